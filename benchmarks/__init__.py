@@ -1,13 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The measurable promises, measured: one small file for each claim, over one harness.
+"""Benchmarks of the performance claims: one small module per claim, on a shared harness.
 
     python -m benchmarks [--quick] [--strict] [--json FILE] [--svg DIR] [--peers results.json] [NAME ...]
     python -m benchmarks --base REV [--quick]
 
 Linux only: they read /proc and pin processes to CPUs.
 
-harness.py (options, groups, tables), procfs.py (what the kernel knows of a process), worker.py (a client process with
-the real client), client.py and fleet.py (client processes of many threads, with the code of any revision), crowd.py
-(thousands of sessions in this process), floors.py (what the machine itself takes), placing.py (on which CPU each
-process runs), demands.py (the promises of speed), versus.py (against another revision), svg.py (plots).
+latency/   duration of calls, failover and membership changes
+load/      throughput, scale and behaviour under load
+cost/      CPU, memory, disk and network use
+peers/     comparison with other lock services
+harness/   core.py (options, groups, tables), procfs.py (process statistics), worker.py (a process with the real
+           client), threaded_client.py and client_pool.py (multi-threaded clients of any revision),
+           session_pool.py (thousands of sessions in one process), baselines.py (the machine's own latencies),
+           cpu_placement.py (CPU pinning), targets.py (performance targets), compare_revision.py, svg.py (plots)
 """

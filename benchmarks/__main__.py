@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the benchmarks one after the other and prints what they found, as Markdown and as JSON."""
+"""Runs the benchmarks in sequence and prints the results as Markdown and JSON."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Addresses at which nobody listens. A port that was free a moment ago is anybody's: this machine runs other tests."""
+"""Addresses at which nothing listens. A port that was free a moment ago is not safe: other tests may take it."""
 
 from __future__ import annotations
 

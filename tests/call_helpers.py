@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What tests of a client's calls share: what is called, a call in a thread of its own, and waiting until it is so."""
+"""Helpers for client tests: call targets, a call in its own thread, and polling for a condition."""
 
 from __future__ import annotations
 

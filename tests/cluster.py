@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The groups of `dthreading.testing`, with what only our own tests ask: raw connections, and commands of operators."""
+"""The clusters of `dthreading.testing`, extended for our own tests with raw connections and operator commands."""
 
 from __future__ import annotations
 

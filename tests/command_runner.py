@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Our programs, run as a person types them: nothing of this process's own settings reaches them."""
+"""Runs the project's commands in a subprocess that inherits none of this process's settings."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What holds for all tests."""
+"""The pytest configuration shared by all tests."""
 
 from __future__ import annotations
 

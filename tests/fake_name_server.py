@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A name server on loopback for the length of a test: whatever it is asked, a function of the test answers."""
+"""A DNS server on loopback for one test. A function that the test supplies answers every query."""
 
 from __future__ import annotations
 

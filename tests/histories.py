@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Histories for property tests: rows of steps, as often long as short.
+"""Hypothesis strategies for sequences of steps that are long as often as short.
 
-Hypothesis's own `lists(step, max_size=60)` are of six elements or so, whatever their most: five steps of one kind and
-one of another never come together in them. It shortens what fails all the same, since the length is drawn first.
+Hypothesis's own `lists(step, max_size=60)` average about six elements whatever the maximum, so five steps of one
+kind and one of another never occur together. Failing examples still shrink, since the length is drawn first.
 """
 
 from __future__ import annotations

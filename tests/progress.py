@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A pytest plugin for long runs: every few seconds a line on how far they are, in the end one on where time went.
+"""A pytest plugin for long runs: prints progress every few seconds, and at the end where the time went.
 
     python -m pytest -p tests.progress -n 3 tests
 
-With -n the tests of a file stay in one process, since they share what they have started; those that share nothing go to
-whichever is free.
+With -n the tests of a file stay in one process, since they share what they have started; tests that share nothing
+go to any free process.
 """
 
 from __future__ import annotations

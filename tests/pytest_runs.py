@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs of pytest as a user starts them, each on one small file."""
+"""Helpers that run pytest on one small file, as a user would."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A client of the fewest lines: a blocking socket, the handshake, and frames. For the server's tests and figures."""
+"""A minimal client for server tests and benchmarks: a blocking socket, the handshake and frames."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Empty hosts with a real sshd each, and a user's machine beside them, all in namespaces of the test's own.
+"""Empty hosts, each with a real sshd, and a user's machine, all in Linux namespaces private to the test.
 
-A host has its own network, processes and home, and a bare Python. It sees neither this project nor what is installed
-for it. The user has keys and a configuration of ssh that are the test's.
+Each host has its own network, processes and home directory, and a bare Python. It sees neither this project nor
+its dependencies. The user's SSH keys and configuration belong to the test.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tracers that tests set: an interrupt at a chosen line, and steps counted, undisturbed by the collector.
+"""Trace functions for tests: raise an interrupt at a chosen line, or count steps, unaffected by garbage collection.
 
-A collection may begin at any allocation, and would run the finalizers of whatever earlier tests left behind under the
-tracer: it would be interrupted, or counted, in the traced code's place.
+A collection may start at any allocation and would run the finalizers of earlier tests' garbage under the tracer,
+so that those would be interrupted or counted instead of the traced code.
 """
 
 from __future__ import annotations

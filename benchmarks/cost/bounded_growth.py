@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Memory and disk stay bounded however many commands there are: a durable group of three, and small values."""
+"""Checks that memory and disk use stay bounded over many commands: three durable replicas, small values."""
 
 from __future__ import annotations
 

@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where the Python of one call goes: the sans-IO parts of a client and three replicas in one process, part by part; and
-what the codec takes of it for each sort of message.
+"""Python time of one call by component, and codec time by message type.
 
-No socket, no disk and no other process, so these are the microseconds that code can save; what a call takes beyond
-them is the system's and the event loop's.
+The sans-IO parts of a client and three replicas run in one process, without sockets or disk. So this is the time
+that code changes can save; the rest of a call is spent in the operating system and the event loop.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a lock pair of one client costs each process: CPU, system calls and wake-ups."""
+"""CPU time, system calls and wake-ups in each process for one client's acquire/release pair."""
 
 from __future__ import annotations
 

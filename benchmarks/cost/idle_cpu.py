@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica and a client take of a core when nobody wants anything."""
+"""CPU use of an idle replica and an idle client."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one idle lock, one session and one waiter take of a replica's memory; and that what is idle is dropped.
+"""Replica memory per idle lock, session and waiter; also checks that idle objects are dropped.
 
-A replica keeps the entries since its last snapshot as well. So a group is driven past a snapshot first: what that frees
-is not given back to the system, and has room for all the entries that follow. What grows then is the state.
+A replica also keeps the log entries since its last snapshot, so the group is first driven past a snapshot. The
+memory that this frees stays in the process and holds the later entries. Any further growth is state.
 """
 
 from __future__ import annotations

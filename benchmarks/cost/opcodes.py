@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How many bytecodes and Python calls a command is on its leader, on a follower and in its client, and whose they are.
+"""Bytecodes and Python calls per command on the leader, a follower and the client, and where they are spent.
 
-A busy machine does not make a count greater, as it does with seconds. Two runs differ by a few in a hundred all the
-same: by what timers did meanwhile, and by how many messages happened to come together.
+Unlike timings, counts do not grow on a busy machine. Runs still differ by a few percent, depending on timers and
+on how messages happen to be batched.
 """
 
 from __future__ import annotations

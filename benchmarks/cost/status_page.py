@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the page takes of a leader's core, with ten browsers, ten thousand held locks and forty threads that wait."""
+"""CPU cost of the status page on the leader, with ten browsers, 10,000 held locks and forty waiting threads."""
 
 from __future__ import annotations
 

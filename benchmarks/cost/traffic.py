@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How many bytes a command is: on the wire from process to process, in the log, and on the disk."""
+"""Bytes per command: on the wire between each pair of processes, in the log, and on disk."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the machine itself takes for what no replicated call can do without: a round trip, a relayed one, and a sync."""
+"""The machine's baseline latencies, which bound any replicated call: a round trip, a relayed one, and a sync."""
 
 from __future__ import annotations
 

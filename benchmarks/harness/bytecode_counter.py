@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process whose bytecodes are counted, function by function: a replica or a client; and how to ask it for the counts.
+"""Runs a replica or a client with per-function bytecode counting, and fetches the counts.
 
-As a replica (`Node.program = "benchmarks.harness.bytecode_counter"`) it writes its counts, on SIGUSR1, to the Unix socket that the
-environment names. As a client (`python -m benchmarks.harness.bytecode_counter --client`) it is a worker with one more word.
+As a replica (with this module as `Node.program`) it writes its counts on SIGUSR1 to the Unix socket named in the
+environment. As a client (run with `python -m` and `--client`) it is a worker with one extra command.
 
-All threads are counted, and neither the counting itself nor what the benchmark runs. Counting is slow, some thirty
-times; and what the interpreter would run as one specialised instruction, it runs and counts as the ones in the source.
+All threads are counted; the counter and the benchmark's own code are not. Counting is about thirty times slower.
+Specialised instructions are run and counted as the unspecialised instructions they replace.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Client processes of a group, what they do together for a while, and what that cost; with the code of any revision."""
+"""Runs a timed workload on a pool of client processes of any revision, and measures its cost."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The working tree against another revision: groups of both side by side, measured in turns within one run.
+"""Compares the working tree with another revision: one group of each, measured alternately in one run.
 
-The other revision is unpacked into a temporary folder; of it come replicas, clients and the command line, of this tree
-the script that says what clients do. So it works for any revision that was released, and for those since.
+The other revision is unpacked into a temporary folder and supplies the replicas, clients and command line. The
+workload script comes from this tree. This works for any released revision and any later one.
 """
 
 from __future__ import annotations

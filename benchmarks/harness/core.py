@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every benchmark shares: how much to do, groups of real replicas, figures against their demands, and tables."""
+"""Shared by all benchmarks: options, groups of real replicas, results with their targets, and tables."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""On which CPU each process runs: all on one (SAME), the leader on one and the rest on another (DIFF), or anywhere.
+"""CPU pinning: all processes on one CPU (SAME), the leader on one and the rest on another (DIFF), or unpinned.
 
-Waking a CPU that idles is most of a short call's time, and the kernel moves processes to and fro; so a latency means
-something only beside floors that were taken in the same placement.
+Waking an idle CPU dominates a short call, and the kernel migrates processes. A latency is therefore comparable
+only with baselines measured in the same placement.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the kernel knows of a process: CPU time, memory, context switches, system calls. Linux only."""
+"""Process statistics from /proc: CPU time, memory, context switches, system calls. Linux only."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Many sessions and many calls at once in this one process, without a thread for any of them.
+"""Drives many sessions and concurrent calls in one process, without threads.
 
-The client's own sans-IO session and its connection are driven from one epoll loop, so ten thousand waiters cost ten
-thousand calls on their call slots and nothing else.
+The client's sans-IO session and its connection run on one epoll loop, so ten thousand waiters cost only ten
+thousand calls in their call slots.
 """
 
 from __future__ import annotations

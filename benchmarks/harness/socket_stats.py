@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How many bytes the TCP connections of this machine have carried, by the kernel's count (sock_diag). Linux only."""
+"""Byte counts of this machine's TCP connections, from the kernel (sock_diag). Linux only."""
 
 from __future__ import annotations
 

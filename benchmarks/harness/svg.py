@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Draws bars and lines as SVG, readable on a light and on a dark page. Every value stands beside what shows it."""
+"""Draws bar and line charts as SVG with labelled values, readable on light and dark pages."""
 
 from __future__ import annotations
 

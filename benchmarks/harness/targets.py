@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The demands of speed, kept or missed, in one table; those against other lock services from what peers/ measured."""
+"""The table of performance targets, met or missed. Targets relative to other lock services use peers/ results."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A client process of several threads, each with one role, which all begin and end by the clock of the machine.
+"""A multi-threaded client process: each thread has one role, and all start and stop by the machine's clock.
 
-It is run as a script and imports nothing of the benchmarks: so it works with the `dthreading` of whatever revision is
-on the path. Words are JSON arrays on standard input, one a line: ["prepare", [[role, {parameters}], ...]] makes the
-objects; ["run", warm_until, until] answers with what each thread did between the two.
+It runs as a script and imports nothing from the benchmarks, so it works with any revision of `dthreading` on the
+path. Commands are JSON arrays on standard input, one per line: ["prepare", [[role, {parameters}], ...]] creates
+the objects; ["run", warm_until, until] replies with what each thread did between those two times.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A client process with the real client, which does what it is told line by line; and its handle in the benchmark.
+"""A subprocess that runs commands with the real client, and the benchmark's handle to it.
 
-Words are JSON arrays on standard input, [what, arguments...]; each has one JSON answer on standard output.
+Commands are JSON arrays on standard input, [name, arguments...]; each gets one JSON reply on standard output.
 """
 
 from __future__ import annotations

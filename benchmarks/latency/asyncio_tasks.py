@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tasks of asyncio beside threads, on three durable replicas: medians of runs that take turns."""
+"""Compares asyncio tasks with threads on three durable replicas: medians of interleaved runs."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two servers whose log PostgreSQL keeps, in turns with a durable group of three on the same disk."""
+"""Compares two servers that log to PostgreSQL with three durable replicas on the same disk, in interleaved runs."""
 
 from __future__ import annotations
 

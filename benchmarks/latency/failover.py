@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long a client's loop stands still when the leader is killed, or is asked to stop."""
+"""How long a client stalls when the leader is killed or stopped gracefully."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Locks and semaphores that stay in their process, beside the same program with DTHREADING_KEEP_LOCKS=0, in turns."""
+"""Compares kept locks and semaphores with the same program under DTHREADING_KEEP_LOCKS=0, in interleaved runs."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How soon a newcomer to a group with much in it is a voter, and what the group's clients notice of it meanwhile."""
+"""How long a learner takes to become a voter in a group with a large state, and the effect on clients."""
 
 from __future__ import annotations
 

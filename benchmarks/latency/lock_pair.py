@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The time of one client's lock pair, beside the floors: in memory and durable, in each placement of the processes.
+"""Latency of one client's acquire/release pair against the baselines: in memory and durable, per CPU placement.
 
-Floors and pairs are taken in turns, a slice of each, so whatever the machine does meanwhile it does to both.
+Baselines and pairs are measured in alternating slices, so background load affects both equally.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long busy clients stand still while a group goes from one replica to three to five, is replaced, and shrinks."""
+"""How long busy clients stall while a group grows from one to three to five replicas, is replaced, and shrinks."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private objects beside the standard library's own: medians of runs that take turns, by processor time."""
+"""Compares private objects with the standard library's: median CPU time of interleaved runs."""
 
 from __future__ import annotations
 

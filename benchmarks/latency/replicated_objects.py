@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Calls of a replicated class, in turns with the previous release; and what the size of an object costs."""
+"""Method calls on a replicated class, interleaved with the previous release; and the cost of object size."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The first moments of a process that uses a lock, and the last of one that is killed while it holds one."""
+"""Start-up time of a process that uses a lock, and the time to free the lock of a killed holder."""
 
 from __future__ import annotations
 

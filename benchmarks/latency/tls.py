@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What encryption costs: durable lock pairs of one client over TLS, beside those in the clear, in turns.
+"""TLS overhead: one client's durable acquire/release pairs over TLS and in plaintext, in interleaved runs.
 
-On loopback a group speaks in the clear unless its operator has certificates of his own and no secret. Such a group is
-the other side here: its replicas encrypt what they say to each other, too, as they do between hosts.
+On loopback a group uses plaintext unless it has the operator's own certificates and no secret. The TLS group is
+set up that way, so traffic between its replicas is encrypted too, as it is between hosts.
 """
 
 from __future__ import annotations

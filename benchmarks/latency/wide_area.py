@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replicas far from each other: how many round trips a lock pair is, and for how long a leader's death is felt.
+"""Wide-area replicas: round trips per acquire/release pair, and the outage after the leader dies.
 
-Each replica and each client is on a host of its own, with 10 ms of wire in each direction. It needs root, on Linux.
+Each replica and client has its own host, with 10 ms of delay in each direction. Needs root on Linux.
 
-A round trip is what a program has of it that sends a word to another host and reads it back: the 20 ms, and what
-kernels, wake-ups and the switch between the hosts (a process in Python) take. It is measured in turns with the pairs,
-and of both the lower quartile counts: other work on this machine makes them slower, never faster.
+A round trip is measured by an echo between two hosts: 20 ms plus the kernels, wake-ups and the switch (a Python
+process). Echoes are interleaved with the lock pairs. The lower quartile of both is used, because other load on
+the machine can only slow them down.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group beside processes that want every core for themselves: how much slower it is, and whether it loses its head.
+"""A group competing with CPU-bound processes: the slowdown, and whether the leader changes.
 
-The hogs have the priority of the replicas. So a replica that wants to run stands in line behind whole slices of theirs,
-and a heartbeat may be late by several of those; no election may come of it. Each hog has a session of its own (setsid)
-as each replica has: where Linux shares the cores between sessions first (sched_autogroup_enabled), a hog in that of the
-client would take the client's share and nobody else's. There nice means nothing between sessions, either.
+The CPU hogs have the replicas' priority, so a replica waits out whole time slices and a heartbeat may be several
+slices late. That must not cause an election. Like each replica, each hog has its own session (setsid): with
+sched_autogroup_enabled, Linux divides the CPU between sessions first, so a hog in the client's session would slow
+only the client. In that mode nice has no effect between sessions either.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A hundred thousand named objects that nobody touches: what a pair on another one takes beside them, and their memory.
+"""Memory of 100,000 idle named objects, and their effect on the acquire/release latency of another lock.
 
-Half of the claim is about objects that are somewhere else than at their beginning (events that are set): they must be
-kept, and cost memory and nothing else. The other half is about objects back at their beginning: they cost nothing.
+Objects that are not in their initial state (events that are set) must be kept, and may cost memory only. Objects
+that are back in their initial state must cost nothing.
 """
 
 from __future__ import annotations

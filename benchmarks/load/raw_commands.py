@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Raw commands: how many a second, and what each costs the replicas, by the number of connections that they come over.
+"""Throughput of raw commands and their cost to the replicas, by number of connections.
 
-The clients are sessions of this one process, each with a connection of its own and one command on its way; so
-no client's threads and interpreter are part of it.
+The clients are sessions in this process, each with its own connection and one command in flight, which excludes
+the overhead of client threads and interpreters.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A thousand locks, a thousand sessions, ten thousand waiters on one lock: each call costs what it costs with one.
+"""Checks that the cost of a call is unchanged with 1,000 locks, 1,000 sessions, or 10,000 waiters on one lock.
 
-Two groups stand side by side, one with little in it and one with much, and take turns.
+A nearly empty group and a heavily loaded group are measured in interleaved runs.
 """
 
 from __future__ import annotations

@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""As many sessions as a group takes, all of whose clients have gone without a word: what they cost the one that is
-there, what a new leader makes of them, and the moment when the leases of all of them end.
+"""A group at its session limit, all abandoned: effect on a live client, on failover, and of mass lease expiry.
 
-That moment is one for all because a new leader gives everybody a full term. A site that loses its power makes the same.
+The leases expire together because a new leader grants each a full term. A power failure at a site does the same.
 """
 
 from __future__ import annotations

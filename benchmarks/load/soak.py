@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether anything creeps up while a group is busy for long: latency, CPU of a command, memory of each process.
+"""Soak test: whether latency, CPU per command or the memory of any process grows under sustained load.
 
-The default is too short to see more than that nothing runs away; `--minutes 20` is the run that means something.
+The default duration only shows runaway growth; use `--minutes 20` for a meaningful result.
 """
 
 from __future__ import annotations

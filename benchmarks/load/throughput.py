@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What many clients get done in a second: own locks and one of all, permits, a condition, a barrier, queues."""
+"""Throughput with many clients: uncontended and contended locks, semaphores, a condition, a barrier, queues."""
 
 from __future__ import annotations
 

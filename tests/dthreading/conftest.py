@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group inside the process for the tests of the mirrored API: all that is above the wire, without a socket."""
+"""Fixtures for tests of the threading and queue API: an in-process group, without sockets."""
 
 import signal
 import sys

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`import dthreading as threading`: every public name is there, ours where they distribute, the stdlib's elsewhere."""
+"""`import dthreading as threading`: every public name exists, as a distributed class or the standard library's own."""
 
 import copy
 import pickle
@@ -22,14 +22,14 @@ OURS = {"Lock", "RLock", "Condition", "Semaphore", "BoundedSemaphore", "Event", 
 
 
 @pytest.mark.parametrize("name", threading.__all__)
-def test_every_public_name_of_threading_is_there(name):
+def test_exports_all_threading_names(name):
     """The very same object, but for the seven that distribute: `except` and `isinstance` work across modules."""
     assert name in dthreading.__all__
     assert (getattr(dthreading, name) is getattr(threading, name)) == (name not in OURS)
 
 
 @pytest.mark.parametrize("name", standard_queue.__all__)
-def test_every_public_name_of_queue_is_there(name):
+def test_exports_all_queue_names(name):
     assert name in dthreading.queue.__all__
     assert hasattr(dthreading.queue, name)
 
@@ -42,7 +42,7 @@ def test_star_import():
     assert len(dthreading.__all__) == len(set(dthreading.__all__))
 
 
-def test_names_below_the_surface_are_the_standard_librarys():
+def test_private_and_deprecated_names_come_from_stdlib():
     """Old spellings and private helpers that programs use anyway; a name that nobody has is an AttributeError."""
     assert dthreading._DummyThread is threading._DummyThread
     assert dthreading.currentThread is threading.currentThread
@@ -51,7 +51,7 @@ def test_names_below_the_surface_are_the_standard_librarys():
     assert not hasattr(dthreading, "__no_such_name__")
 
 
-def test_the_hook_for_uncaught_exceptions_is_set_where_it_works(monkeypatch):
+def test_setting_excepthook_sets_stdlib_hook(monkeypatch):
     """`threading.excepthook = report` must reach the interpreter, which reads it from the real module."""
     monkeypatch.setattr(threading, "excepthook", threading.excepthook)
     seen = []
@@ -63,7 +63,7 @@ def test_the_hook_for_uncaught_exceptions_is_set_where_it_works(monkeypatch):
     assert seen[0].exc_type is ZeroDivisionError
 
 
-def test_the_hook_can_be_patched(monkeypatch):
+def test_excepthook_can_be_patched(monkeypatch):
     """`mock.patch` sets it, and puts back the one that was there, whoever had set that."""
     monkeypatch.setattr(threading, "excepthook", print)
     with mock.patch.object(dthreading, "excepthook") as hook:
@@ -79,7 +79,7 @@ def test_the_hook_can_be_patched(monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["Lock", "get_ident", "_shutdown", *sorted(set(threading.__all__) - {"excepthook"})])
-def test_every_other_name_can_be_patched_as_well(name):
+def test_patching_other_names_leaves_stdlib_unchanged(name):
     """In this module: the real one is everybody's."""
     before = getattr(dthreading, name), getattr(threading, name)
     with mock.patch.object(dthreading, name, "patched"):
@@ -88,7 +88,7 @@ def test_every_other_name_can_be_patched_as_well(name):
     assert (getattr(dthreading, name), getattr(threading, name)) == before
 
 
-def test_functions_that_mention_the_modules_travel_by_value():
+def test_cloudpickle_of_functions_using_the_modules():
     """As Dask, Ray, Spark and joblib send what was typed into a script or notebook: by cloudpickle."""
     namespace = {"__name__": "__main__"}
     source = """
@@ -109,12 +109,12 @@ def test_functions_that_mention_the_modules_travel_by_value():
     assert issubclass(task, threading.Thread)
 
 
-def test_the_module_itself_travels_by_name():
+def test_module_pickles_by_name():
     assert pickle.loads(pickle.dumps(dthreading)) is dthreading
     assert copy.deepcopy(dthreading) is dthreading
 
 
-def test_the_real_modules_stay_where_they_are():
+def test_stdlib_modules_are_not_replaced():
     """logging, concurrent.futures and our own client need them."""
     assert sys.modules["threading"] is threading
     assert sys.modules["queue"] is standard_queue
@@ -122,7 +122,7 @@ def test_the_real_modules_stay_where_they_are():
 
 
 @pytest.mark.parametrize("name", sorted(OURS))
-def test_their_home_is_the_package(name):
+def test_public_classes_report_dthreading_module(name):
     """In reprs and in pickles."""
     assert getattr(dthreading, name).__module__ == "dthreading"
 
@@ -137,7 +137,7 @@ HEAVY = {"asyncio", "dataclasses", "inspect", "multiprocessing", "secrets", "ssl
 """What a first lock brings none of, either."""
 
 
-def test_an_import_is_light():
+def test_import_loads_few_modules():
     """All else comes with the first name that needs it. Counted in modules, which are the same on every machine."""
     ask = """
         import sys, contextlib, functools, importlib, queue, threading, warnings
@@ -154,7 +154,7 @@ def test_an_import_is_light():
     assert not {*second.split()} & HEAVY
 
 
-def test_where_a_program_was_started_is_known_before_its_first_lock(tmp_path):
+def test_start_directory_is_recorded_at_import(tmp_path):
     """It may go elsewhere in between: what was typed in belongs to the folder that it was started in."""
     ask = "import dthreading, os; os.chdir('/'); print(dthreading._client.settings.projects.STARTED_IN)"
     command = [sys.executable, "-c", f"import sys; sys.path += {sys.path!r}\n{ask}"]
@@ -162,7 +162,7 @@ def test_where_a_program_was_started_is_known_before_its_first_lock(tmp_path):
     assert done.stdout.strip() == str(tmp_path)
 
 
-def test_clocks_are_those_of_the_import():
+def test_clock_functions_are_bound_at_import():
     """A test may stop them before it makes its first lock, whose lease must go on."""
     ask = """
         import dthreading, time
@@ -175,7 +175,7 @@ def test_clocks_are_those_of_the_import():
     assert subprocess.run(command, check=True, capture_output=True, text=True).stdout == "True\n"
 
 
-def test_all_that_a_lock_needs_comes_with_its_class(tmp_path):
+def test_lock_needs_no_imports_after_class_import(tmp_path):
     """Whoever changes the root folder afterwards finds no module any more, and has private and shared locks."""
     program = textwrap.dedent(
         """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The queues above the wire: timeouts, subclasses, what cannot be, serializers, priorities, redelivery."""
+"""Shared queues on an in-process group: timeouts, subclasses, unsupported uses, serializers, priorities, redelivery."""
 
 import gc
 import math
@@ -52,13 +52,13 @@ def outcome(function, *arguments, **options):
         lambda q: (q.maxsize, q.put_nowait(1), q.get_nowait(), q.get_nowait()),
     ],
 )
-def test_they_judge_as_the_standard_library_does(kind, maxsize, use):
+def test_arguments_are_validated_like_stdlib(kind, maxsize, use):
     """Negative timeouts above all: an error only where the standard library looks at them."""
     ours = outcome(use, getattr(queue, kind)(maxsize))
     assert ours == outcome(use, getattr(stdlib, kind)(maxsize))
 
 
-def test_the_exceptions_are_the_standard_librarys_own():
+def test_exceptions_are_stdlib_classes():
     """`except queue.Empty` works whichever module it was imported from."""
     assert queue.Empty is stdlib.Empty
     assert queue.Full is stdlib.Full
@@ -67,7 +67,7 @@ def test_the_exceptions_are_the_standard_librarys_own():
     assert set(stdlib.__all__) <= set(queue.__all__)
 
 
-def test_shutdown_works_on_every_version():
+def test_shutdown_on_every_python_version():
     """As in 3.13."""
     q = queue.Queue()
     q.put(1)
@@ -83,7 +83,7 @@ def test_shutdown_works_on_every_version():
 
 @ALL
 @pytest.mark.parametrize("maxsize", [2.0, 1.5, 0.5, -0.5, math.inf, -math.inf, math.nan, Decimal("1.5"), True])
-def test_a_computed_size_is_full_when_the_standard_librarys_is(kind, maxsize):
+def test_computed_maxsize_behaves_like_stdlib(kind, maxsize):
     ours, theirs = getattr(queue, kind)(maxsize), getattr(stdlib, kind)(maxsize)
     late = getattr(queue, kind)()
     late.maxsize = maxsize
@@ -93,12 +93,12 @@ def test_a_computed_size_is_full_when_the_standard_librarys_is(kind, maxsize):
         late.put_nowait(number) if not late.full() else None
 
 
-def test_a_size_is_a_number():
+def test_non_numeric_maxsize_raises():
     with pytest.raises(TypeError):
         queue.Queue("10")
 
 
-def test_maxsize_may_be_assigned(background, until_waiting):
+def test_maxsize_assignment_wakes_putters(background, until_waiting):
     """Putters who wait are let in when there is room; other processes see it too."""
     q = queue.Queue(1, name="tasks")
     q.put(1)
@@ -131,7 +131,7 @@ class Wrapping(queue.Queue):
         return super()._get()[0]
 
 
-def test_a_subclass_may_wrap_refuse_and_skip():
+def test_subclass_overrides_put_and_get_hooks():
     """put and get go through _put and _get, with their own blocking and timeout."""
     q = Wrapping(1)
     with pytest.raises(ValueError, match="bad"):
@@ -158,7 +158,7 @@ class Forwarding(queue.Queue):
         super()._put(item)
 
 
-def test_a_put_inside_a_put_waits_in_its_own_way():
+def test_nested_put_uses_own_blocking_mode():
     log = queue.Queue()
     q = Forwarding(log)
     q.put(1)
@@ -182,7 +182,7 @@ class OwnGet(queue.Queue):
         return "from nowhere"
 
 
-def test_a_subclass_cannot_keep_the_items():
+def test_subclass_with_own_storage_raises():
     """The storage is on the servers, and the error says so."""
     with pytest.raises(TypeError, match="kept by the servers"):
         OwnSize()
@@ -194,7 +194,7 @@ def test_a_subclass_cannot_keep_the_items():
 
 @ALL
 @pytest.mark.parametrize("name", ["mutex", "not_empty", "not_full", "all_tasks_done", "queue"])
-def test_private_attributes_name_the_public_way(kind, name):
+def test_private_attribute_error_suggests_public_api(kind, name):
     """`with q.mutex:` would protect nothing."""
     q = getattr(queue, kind)()
     assert not hasattr(q, name)
@@ -202,7 +202,7 @@ def test_private_attributes_name_the_public_way(kind, name):
         getattr(q, name)
 
 
-def test_who_clears_a_queue_by_its_insides_is_told_how_it_is_emptied():
+def test_clearing_internal_deque_suggests_get_nowait():
     """`with q.mutex: q.queue.clear()`, as people write it."""
     q = queue.Queue()
     q.put("old")
@@ -218,7 +218,7 @@ class Named(queue.Queue):
         self.name = name
 
 
-def test_a_subclass_may_have_a_name_of_its_own():
+def test_subclass_can_set_name_attribute():
     """An attribute that queues in the wild have must not collide with ours."""
     assert Named("mine").name == "mine"
 
@@ -228,7 +228,7 @@ def test_a_subclass_may_have_a_name_of_its_own():
 
 @pytest.mark.parametrize("item", [lambda: 1, threading.Lock(), (1, [threading.Lock()]), object(), (1, object())])
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
-def test_what_cannot_be_sent_is_a_type_error(kind, item):
+def test_put_unpicklable_item_raises_type_error(kind, item):
     """At put, and nothing was put."""
     q = getattr(queue, kind)()
     with pytest.raises(TypeError):
@@ -236,7 +236,7 @@ def test_what_cannot_be_sent_is_a_type_error(kind, item):
     assert q.empty()
 
 
-def test_a_bare_object_is_explained_unless_it_is_a_global():
+def test_put_bare_object_raises_unless_module_global():
     """The copy that comes out would be equal to nothing: a worker would wait for its sentinel for ever."""
     q = queue.Queue()
     with pytest.raises(TypeError, match="`item is SENTINEL` would never be true"):
@@ -273,7 +273,7 @@ class Backwards:
         return data.decode()[::-1]
 
 
-def test_no_pickle_is_loaded_where_there_is_a_serializer():
+def test_serializer_disables_unpickling():
     """Whoever has one of their own may have it for that reason, and anybody who can put could send a pickle."""
     queue.Queue(name="guarded").put(Loud())
     with pytest.raises(ItemUnreadable, match="serializer= rules out"):
@@ -284,7 +284,7 @@ def test_no_pickle_is_loaded_where_there_is_a_serializer():
     assert LOADED, "as it is without one"
 
 
-def test_serializer():
+def test_custom_serializer():
     """Chosen by the user; a queue without it cannot read what was put with it, and says so."""
     q = queue.Queue(name="tasks", serializer=Backwards)
     q.put([1])
@@ -296,7 +296,7 @@ def test_serializer():
         queue.SimpleQueue(serializer=type("S", (), {"dumps": staticmethod(repr), "loads": None})).put(1)
 
 
-def test_a_queue_in_a_queue():
+def test_queue_as_item():
     """A proxy is sent by its name: the answer's queue may travel with the question."""
     questions, answers = queue.Queue(), queue.SimpleQueue()
     questions.put(("what", answers))
@@ -305,7 +305,7 @@ def test_a_queue_in_a_queue():
 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"])
-def test_a_pickled_queue_is_the_same_queue(kind):
+def test_pickled_queue_is_same_queue(kind):
     q = getattr(queue, kind)()
     other = pickle.loads(pickle.dumps(q))
     q.put(1)
@@ -337,7 +337,7 @@ class Job:
         [[Decimal("1.1"), {}], [1.5], [Decimal(2)], [2.1]],
     ],
 )
-def test_the_smallest_comes_first(items):
+def test_priority_queue_returns_smallest_first(items):
     """Whatever plain values can say."""
     q = queue.PriorityQueue()
     for item in reversed(items):
@@ -345,7 +345,7 @@ def test_the_smallest_comes_first(items):
     assert [q.get() for _ in items] == items
 
 
-def test_ties_that_plain_values_cannot_break_are_first_come_first_served():
+def test_priority_queue_ties_are_fifo():
     """So `(priority, anything)` works, where a heap would compare the anythings."""
     q = queue.PriorityQueue()
     items = [(1, {"b": 1}), (1, {"a": 2}), (0, None), (1, {"c": 3})]
@@ -355,7 +355,7 @@ def test_ties_that_plain_values_cannot_break_are_first_come_first_served():
 
 
 @pytest.mark.parametrize("item", [None, {}, print, (None, 1), Wrapping, float("nan"), (1, float("nan"))])
-def test_what_cannot_be_compared_is_refused(item):
+def test_priority_queue_rejects_unorderable_item(item):
     """At put, and it is not left in the queue."""
     q = queue.PriorityQueue()
     with pytest.raises((TypeError, ValueError)):
@@ -363,7 +363,7 @@ def test_what_cannot_be_compared_is_refused(item):
     assert q.empty()
 
 
-def test_what_does_not_compare_with_the_rest_is_refused():
+def test_priority_queue_rejects_mixed_types():
     q = queue.PriorityQueue()
     q.put(1)
     with pytest.raises(TypeError):
@@ -371,7 +371,7 @@ def test_what_does_not_compare_with_the_rest_is_refused():
     assert q.qsize() == 1
 
 
-def test_key():
+def test_priority_queue_key():
     """For all that replicas cannot compare."""
     q = queue.PriorityQueue(key=lambda item: -item["n"])
     for n in (1, 3, 2):
@@ -382,7 +382,7 @@ def test_key():
 # --- other processes ------------------------------------------------------------------------------------------------
 
 
-def test_redelivery(group, other):
+def test_item_is_redelivered_after_session_loss(group, other):
     """An item whose getter's process ends before task_done() goes back to the head, where the queue is told to."""
     q = queue.Queue(name="tasks", redeliver=True)
     q.put("first")
@@ -394,7 +394,7 @@ def test_redelivery(group, other):
 
 
 @pytest.mark.parametrize("redeliver", [True, False])
-def test_a_task_is_not_done_whose_session_was_lost(group, redeliver):
+def test_task_done_after_session_loss_keeps_count(group, redeliver):
     """It went back, or was counted as lost: a count that were lowered once more would end a join too early."""
     q = queue.Queue(name="tasks", redeliver=redeliver)
     q.put("one")
@@ -410,7 +410,7 @@ def test_a_task_is_not_done_whose_session_was_lost(group, redeliver):
     assert q.unfinished_tasks == unfinished - 1
 
 
-def test_redelivery_by_the_environment(monkeypatch):
+def test_redeliver_default_from_environment(monkeypatch):
     monkeypatch.setenv("DTHREADING_REDELIVER", "1")
     assert queue.Queue()._proxy_target.arguments == (0, True)
     assert queue.Queue(redeliver=False)._proxy_target.arguments == (0, False)
@@ -419,7 +419,7 @@ def test_redelivery_by_the_environment(monkeypatch):
         queue.Queue()
 
 
-def test_lost_tasks_end_a_join(group, other, background, until_waiting):
+def test_join_returns_when_tasks_are_lost(group, other, background, until_waiting):
     """Nobody waits for the dead."""
     q = queue.Queue(name="tasks")
     q.put("first")
@@ -436,7 +436,7 @@ def test_lost_tasks_end_a_join(group, other, background, until_waiting):
     assert caught.value.count == 1
 
 
-def test_a_put_on_its_way_when_the_session_ends_is_of_unknown_outcome(group, background, until_waiting):
+def test_put_during_session_loss_raises_outcome_unknown(group, background, until_waiting):
     """It is not repeated: it may be in the queue."""
     q = queue.Queue(1, name="tasks")
     q.put(1)
@@ -447,7 +447,7 @@ def test_a_put_on_its_way_when_the_session_ends_is_of_unknown_outcome(group, bac
         putter.result()
 
 
-def test_a_get_goes_on_in_a_new_session(group, other, background, until_waiting):
+def test_get_retries_in_new_session(group, other, background, until_waiting):
     """Its item, if it had one, is back in the queue: it is asked again."""
     q = queue.Queue(name="tasks")
     getter = background(q.get)
@@ -458,7 +458,7 @@ def test_a_get_goes_on_in_a_new_session(group, other, background, until_waiting)
     assert getter.result() == "late"
 
 
-def test_an_interrupted_get_leaves_its_item(background, until_waiting, interruptible):
+def test_interrupted_get_consumes_no_item(background, until_waiting, interruptible):
     """The item that comes later is for somebody else."""
     q = queue.Queue()
 
@@ -474,7 +474,7 @@ def test_an_interrupted_get_leaves_its_item(background, until_waiting, interrupt
     assert q.get() == 1
 
 
-def test_the_same_name_with_other_arguments_is_an_error_that_names_both():
+def test_same_name_with_other_arguments_raises_mismatch():
     first = queue.Queue(3, name="tasks")
     first.put(1)
     with pytest.raises(dthreading.ObjectMismatch, match=r"(?s)3.*5|5.*3"):
@@ -486,7 +486,7 @@ def test_the_same_name_with_other_arguments_is_an_error_that_names_both():
 # --- SimpleQueue ----------------------------------------------------------------------------------------------------
 
 
-def test_a_put_inside_a_put_comes_after_it(monkeypatch):
+def test_reentrant_put_keeps_order(monkeypatch):
     """A finalizer or a signal handler that puts while a put is under way keeps the order, and takes no lock of ours."""
     q = queue.SimpleQueue()
     encode = queue.encode_item
@@ -502,7 +502,7 @@ def test_a_put_inside_a_put_comes_after_it(monkeypatch):
     assert [q.get() for _ in range(3)] == [1, 2, 3]
 
 
-def test_an_outer_put_that_cannot_be_sent_leaves_the_nested_ones_nothing_to_wait_for():
+def test_failed_outer_put_still_sends_nested_puts():
     """They have returned to their callers; the next put may never come."""
     q = queue.SimpleQueue()
 
@@ -516,7 +516,7 @@ def test_an_outer_put_that_cannot_be_sent_leaves_the_nested_ones_nothing_to_wait
     assert q.get(timeout=0) == "from inside"
 
 
-def test_a_nested_put_that_cannot_be_sent_is_logged_and_the_outer_one_goes_on(monkeypatch, caplog):
+def test_failed_nested_put_is_logged(monkeypatch, caplog):
     """Its caller has returned, and the outer caller has no part in it."""
     q = queue.SimpleQueue()
     encode = queue.encode_item
@@ -533,7 +533,7 @@ def test_a_nested_put_that_cannot_be_sent_is_logged_and_the_outer_one_goes_on(mo
     assert "finalizer or signal handler" in caplog.text
 
 
-def test_a_put_from_a_finalizer_of_the_same_garbage_as_its_queue(group):
+def test_put_from_finalizer_collected_with_queue(group):
     """All finalizers run before the proxy lets go of its object: the last words of a program are put as well."""
     seen = []
 
@@ -556,7 +556,7 @@ def test_a_put_from_a_finalizer_of_the_same_garbage_as_its_queue(group):
     assert group.machine.find(target.namespace, target.name) is None
 
 
-def test_a_queue_that_a_finalizer_brought_back_to_life(group):
+def test_queue_resurrected_by_finalizer_works(group):
     """It goes on, as any object does; it must not have been let go of behind its back."""
     saved = []
 
@@ -578,7 +578,7 @@ def test_a_queue_that_a_finalizer_brought_back_to_life(group):
     assert [saved[0].get() for _ in range(4)] == ["from before", 0, 1, 2]
 
 
-def test_a_collection_runs_nothing_of_ours():
+def test_garbage_collection_runs_no_library_code():
     """What is raised there the interpreter throws away, and a Ctrl-C that comes just then would be lost."""
     ran = []
     sys.setprofile(lambda frame, event, _: ran.append(frame.f_code.co_filename))
@@ -587,7 +587,7 @@ def test_a_collection_runs_nothing_of_ours():
     assert not [file for file in ran if "/dthreading/" in file]
 
 
-def test_simple_queue_has_no_tasks():
+def test_simple_queue_has_no_task_methods():
     for name in ("task_done", "join", "full", "shutdown", "maxsize"):
         assert not hasattr(queue.SimpleQueue(), name)
     with pytest.raises(ValueError, match="non-negative"):
@@ -596,7 +596,7 @@ def test_simple_queue_has_no_tasks():
         queue.SimpleQueue().get(timeout=0)
 
 
-def test_subscription():
+def test_generic_subscription():
     """`Queue[int]` in annotations, and called."""
     for kind in (queue.Queue, queue.PriorityQueue, queue.LifoQueue, queue.SimpleQueue):
         assert kind[int] is not None
@@ -612,7 +612,7 @@ def _target(q):
 
 
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
-def test_an_item_that_cannot_be_read_here_is_not_lost(kind, monkeypatch):
+def test_unreadable_item_error_keeps_its_bytes(kind, monkeypatch):
     """It is out of the queue, as with multiprocessing's: every getter would meet it again. But its bytes are there, so
     that they can be read once what is missing is there.
     """

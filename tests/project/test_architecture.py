@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who may import whom, read from the source with `ast`: fails as soon as one arrow of the architecture turns back."""
+"""Import rules between the layers, checked on the source with `ast`."""
 
 from __future__ import annotations
 
@@ -173,7 +173,7 @@ def is_pure(name: str) -> bool:
     return any(path.startswith(pure) if pure.endswith("/") else path == pure for pure in PURE)
 
 
-def test_imports_follow_the_arrows() -> None:
+def test_imports_follow_layer_order() -> None:
     """A module imports only what lies further in than itself, so each can be read and tested without those outside."""
     wrong = []
     for name, path in SOURCES.items():
@@ -186,7 +186,7 @@ def test_imports_follow_the_arrows() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_no_two_modules_need_each_other() -> None:
+def test_no_import_cycles() -> None:
     """Not even for their types: a reader can take the files one at a time, from the innermost outwards."""
     needs = {
         name: {found.target for found in imports_of(name, types_too=True) if found.target in SOURCES} - {name}
@@ -212,7 +212,7 @@ def reached(needs: dict[str, set[str]], start: str) -> set[str]:
 PURE_MODULES = [name for name in SOURCES if is_pure(name)]
 
 
-def test_pure_parts_import_nothing_that_differs_from_run_to_run() -> None:
+def test_pure_modules_import_nothing_nondeterministic() -> None:
     """The replicated state and the sans-IO cores read no clock, chance, socket or thread, not even at second hand."""
     wrong = []
     seen = set(PURE_MODULES)
@@ -229,7 +229,7 @@ def test_pure_parts_import_nothing_that_differs_from_run_to_run() -> None:
     assert not wrong, "\n".join(wrong)
 
 
-def test_pure_parts_ask_nothing_that_differs_from_run_to_run() -> None:
+def test_pure_modules_use_no_nondeterministic_builtins() -> None:
     """`hash()` is salted for each process, `id()` is an address, a set has no order: none of them may decide."""
     wrong = []
     for name in PURE_MODULES:
@@ -251,7 +251,7 @@ def is_set(node: ast.expr) -> bool:
     return False
 
 
-def test_the_pure_parts_are_there() -> None:
+def test_listed_pure_modules_exist() -> None:
     """A rule about a file that was renamed would hold for ever and say nothing."""
     missing = [pure for pure in PURE if not (ROOT / pure).exists()]
     assert not missing
@@ -274,7 +274,7 @@ assert not late, late
 """
 
 
-def test_importing_does_nothing() -> None:
+def test_import_has_no_side_effects() -> None:
     """`import dthreading` opens no socket, starts no thread, needs no replicas, and leaves `threading` as it was."""
     subprocess.run([sys.executable, "-c", IMPORT_QUIETLY], check=True, cwd=ROOT, timeout=60)
 
@@ -306,7 +306,7 @@ assert not heavy, heavy
 
 
 @pytest.mark.parametrize("program", [LOCK_LIGHTLY, START_LIGHTLY], ids=["client", "replica"])
-def test_a_process_loads_what_it_needs(program: str) -> None:
+def test_process_imports_only_needed_modules(program: str) -> None:
     """Whoever uses the first lock of a program waits for that, and so does each run of tests that has a group."""
     installed = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
     paths = os.pathsep.join([str(ROOT), *installed])
@@ -328,6 +328,6 @@ def test_a_process_loads_what_it_needs(program: str) -> None:
         "replicas.classes.library:Count",
     ],
 )
-def test_what_stored_objects_name_stays_where_it_is(name: str) -> None:
+def test_modules_named_in_stored_data_do_not_move(name: str) -> None:
     """Classes and their pickled states have these names in them; what is written and read by one tree shows no move."""
     assert pkgutil.resolve_name(name).__module__ == name.partition(":")[0]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The import hook of compat/swap: one package's modules see ours, everybody else the standard library's."""
+"""The import hook of compat/swap: one package imports dthreading, all others import the standard library."""
 
 import importlib
 import queue
@@ -42,7 +42,7 @@ def package(tmp_path, monkeypatch):
         del sys.modules[name]
 
 
-def test_imports_of_that_package_alone_are_swapped(package):
+def test_hook_swaps_imports_of_given_package_only(package):
     """In all their forms, at the top and inside functions, and nowhere else."""
     hook.install([package])
     swapped = importlib.import_module(package)
@@ -59,14 +59,14 @@ def test_imports_of_that_package_alone_are_swapped(package):
     assert sys.modules["threading"] is threading
 
 
-def test_it_says_what_it_swapped(package):
+def test_hook_reports_swapped_imports(package):
     """A run in which nothing was swapped has tested nothing, and must not pass for one that has."""
     hook.install([package])
     importlib.import_module(f"{package}.plain")
     assert hook.swapped == [f"{package}: 3", f"{package}.inner: 1"]
 
 
-def test_what_was_imported_before_cannot_be_swapped(package):
+def test_install_after_import_raises(package):
     """It would keep the real ones in silence."""
     importlib.import_module(package)
     with pytest.raises(RuntimeError, match=package):

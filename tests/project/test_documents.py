@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The documents say what the code does: their Python runs, their tables are the code's, their links lead somewhere."""
+"""The documentation matches the code: its Python runs, its tables agree with the code, and its links resolve."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def program_of(page: Path) -> str:
 
 
 @pytest.mark.parametrize("page", PYTHON_PAGES, ids=label)
-def test_python_in_a_page_runs(page: Path, servers: dict[str, str], tmp_path: Path) -> None:
+def test_python_blocks_in_docs_run(page: Path, servers: dict[str, str], tmp_path: Path) -> None:
     """A reader who copies a page's blocks, from the top, into a file and runs it meets no error."""
     script = tmp_path / f"{page.stem}_page.py"
     script.write_text(program_of(page), encoding="utf-8")
@@ -107,7 +107,7 @@ NAMED_BLOCKS = [(page, block) for page in PAGES for block in blocks(page, "pytho
 
 
 @pytest.mark.parametrize(("page", "block"), NAMED_BLOCKS, ids=lambda value: "")
-def test_a_file_in_a_page_runs_twice_at_once(
+def test_example_file_runs_in_two_processes(
     page: Path, block: re.Match[str], servers: dict[str, str], tmp_path: Path
 ) -> None:
     """The first use in the README: two processes count to a hundred together."""
@@ -123,7 +123,7 @@ RECIPES = (ROOT / "docs" / "recipes.md").read_text(encoding="utf-8").split("\n##
 
 
 @pytest.mark.parametrize("recipe", RECIPES, ids=lambda recipe: recipe.partition("\n")[0])
-def test_a_recipe_says_what_it_promises(recipe: str, servers: dict[str, str], tmp_path: Path) -> None:
+def test_recipe_prints_documented_output(recipe: str, servers: dict[str, str], tmp_path: Path) -> None:
     """Its program, run by its command, as processes that begin together. Whose line comes first is up to them."""
     program, command, promised = (found["text"] for found in BLOCK.finditer(recipe))
     command = command.removeprefix("$ ")
@@ -139,7 +139,7 @@ def test_a_recipe_says_what_it_promises(recipe: str, servers: dict[str, str], tm
     assert sorted(done.stdout.splitlines()) == promised.splitlines()
 
 
-def test_workers_that_test_side_by_side_do_not_meet(servers: dict[str, str], tmp_path: Path) -> None:
+def test_documented_conftest_isolates_xdist_workers(servers: dict[str, str], tmp_path: Path) -> None:
     """The page's `conftest.py` keeps pytest-xdist's workers apart: each finds only the item that it has put itself."""
     (conftest,) = [
         block["text"] for block in blocks(ROOT / "docs" / "testing.md", "python") if "def pytest_" in block["text"]
@@ -165,7 +165,7 @@ def code(text: str) -> str:
     return f"`{text}`" if text else ""
 
 
-def test_the_reference_has_the_clients_settings() -> None:
+def test_reference_lists_client_settings() -> None:
     """Each argument of `configure` with its variable, each further variable, and nothing that does not exist."""
     expected = [(name, config.VARIABLES.get(name, "")) for name in inspect.signature(config.configure).parameters]
     expected += [("", name) for name in (config.NAMING_VARIABLE, config.REDELIVER_VARIABLE, config.KEEP_VARIABLE)]
@@ -201,7 +201,7 @@ def option_rows() -> list[list[str]]:
     return found
 
 
-def test_the_servers_help_tells_its_defaults() -> None:
+def test_server_help_shows_actual_defaults() -> None:
     """What `--help` says of a default is what the server does without the option."""
     chosen = options.parse([], {})
     told = {
@@ -253,7 +253,7 @@ TABLES = {
 
 
 @pytest.mark.parametrize("heading", TABLES)
-def test_reference_tables_are_the_codes(heading: str) -> None:
+def test_reference_tables_match_code(heading: str) -> None:
     """Every option and limit stands in the reference with its default, and nothing that does not exist."""
     expected = TABLES[heading]()
     assert rows("reference.md", heading) == expected, "see `python -m tests.project.test_documents`"
@@ -268,7 +268,7 @@ def rewrite_reference() -> None:
     path.write_text(text, encoding="utf-8")
 
 
-def test_each_environment_variable_is_in_the_reference() -> None:
+def test_reference_lists_every_environment_variable() -> None:
     """Whatever the code reads from the environment is a setting that the reference has."""
     read = set()
     for package in ("dthreading", "replicas"):
@@ -278,7 +278,7 @@ def test_each_environment_variable_is_in_the_reference() -> None:
     assert not sorted(name for name in read if f"`{name}`" not in page)
 
 
-def test_each_variable_of_the_tests_is_in_the_contributors_page() -> None:
+def test_contributor_doc_lists_every_test_variable() -> None:
     """Who wants more worlds or runs than the default finds how to ask for it, and nothing that is gone."""
     asked = re.compile(r"""environ\.get\("([A-Z_]+)"(?:, "\d+")?\)(?: or|\)|$)""", re.MULTILINE)
     read = {name for path in (ROOT / "tests").rglob("*.py") for name in asked.findall(path.read_text(encoding="utf-8"))}
@@ -287,7 +287,7 @@ def test_each_variable_of_the_tests_is_in_the_contributors_page() -> None:
     assert read == set(re.findall(r"`([A-Z_]+)`", listed))
 
 
-def test_exit_codes_are_the_servers() -> None:
+def test_documented_exit_codes_match_server() -> None:
     """What a supervisor is told about an exit code is what the server means by it."""
     from replicas.daemon.process.exits import EXIT_CODES_HELP
 
@@ -299,7 +299,7 @@ def test_exit_codes_are_the_servers() -> None:
 # --- errors --------------------------------------------------------------------------------------------------------
 
 
-def test_each_error_has_its_row() -> None:
+def test_every_error_class_is_documented() -> None:
     """With the built-in class that it can be caught as, when it is raised, and what to do."""
     page = (ROOT / "docs" / "errors.md").read_text(encoding="utf-8")
     errors = [
@@ -325,14 +325,14 @@ def anchors(page: Path) -> set[str]:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=label)
-def test_no_table_stands_twice(page: Path) -> None:
+def test_no_duplicate_tables(page: Path) -> None:
     """As when one was pasted over its neighbour."""
     tables = re.findall(r"(?:^\|.*\n)+", page.read_text(encoding="utf-8"), re.MULTILINE)
     assert len(tables) == len(set(tables))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=label)
-def test_links_lead_somewhere(page: Path) -> None:
+def test_links_resolve(page: Path) -> None:
     """A link between our pages names a file, and a heading of it, that are there."""
     for target, anchor in re.findall(r"\]\(([^)#\s]*)(?:#([\w-]+))?\)", page.read_text(encoding="utf-8")):
         if "://" not in target:
@@ -342,7 +342,7 @@ def test_links_lead_somewhere(page: Path) -> None:
 
 
 @pytest.mark.parametrize("page", ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/performance.md"])
-def test_files_that_a_page_names_are_there(page: str) -> None:
+def test_files_named_in_docs_exist(page: str) -> None:
     """By their whole path or its end, as in `wire/auth/handshake.py` and `tests/faults/sim/`."""
     named = re.findall(r"`([\w.-]+(?:/[\w.-]+)+\.\w+|[\w./-]+/)`", (ROOT / page).read_text(encoding="utf-8"))
     # A clone's own folders, and not what was built or installed in it.
@@ -365,7 +365,7 @@ def the_map() -> str:
     return "".join(lines)
 
 
-def test_the_map_is_the_codes() -> None:
+def test_architecture_map_matches_code() -> None:
     """One can see the architecture from the folder names, and the page says of each what its own docstring says."""
     assert blocks(ROOT / "ARCHITECTURE.md", "text")[0]["text"] == the_map(), (
         "see `python -m tests.project.test_documents`"
@@ -379,7 +379,7 @@ def rewrite_map() -> None:
     path.write_text(text, encoding="utf-8")
 
 
-def test_the_first_screen_says_what_is_shared() -> None:
+def test_readme_opens_with_install_usage_and_sharing_rule() -> None:
     """What a newcomer must know stands before anything else: how to install, run and test it, and what is shared."""
     screen = "\n".join((ROOT / "README.md").read_text(encoding="utf-8").splitlines()[:28])
     for words in ("**Shared**", "**Not shared**: your variables", "pip install .", "make demo", "make test"):
@@ -390,7 +390,7 @@ def test_the_first_screen_says_what_is_shared() -> None:
     assert "make test" in (ROOT / ".ci" / "run").read_text(encoding="utf-8")
 
 
-def test_each_distributed_class_has_its_section() -> None:
+def test_every_distributed_class_has_doc_section() -> None:
     """What changes when the import is swapped is said class by class."""
     headings = re.findall(r"^## (.*)$", (ROOT / "docs" / "swap.md").read_text(encoding="utf-8"), re.MULTILINE)
     said = {name for heading in headings for name in re.findall(r"\w+", heading)}

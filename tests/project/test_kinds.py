@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A kind is declared once on each side, and all its parts are found from there: this says which one is missing."""
+"""Each object kind is declared once in the client and once in the replicas; these tests report a missing part."""
 
 import pytest
 
@@ -15,12 +15,12 @@ from tests.faults.sim.checkers.models import reference
 EACH = pytest.mark.parametrize("kind", KINDS.values(), ids=list(KINDS))
 
 
-def test_both_sides_and_the_simulator_know_the_same_kinds():
+def test_client_replicas_and_simulator_have_same_kinds():
     assert {*KINDS, "Object"} == set(objects.KINDS) == set(reference.MODELS)
 
 
 @EACH
-def test_users_find_its_class_which_has_a_local_one_and_a_model(kind):
+def test_kind_has_public_class_local_class_and_model(kind):
     package = dthreading.queue if kind.family is Family.QUEUE else dthreading
     assert kind.name in package.__all__
     assert getattr(package, kind.name) is kind.load()
@@ -30,7 +30,7 @@ def test_users_find_its_class_which_has_a_local_one_and_a_model(kind):
 
 
 @EACH
-def test_the_replicas_do_what_its_family_says(kind):
+def test_replica_class_matches_kind_family(kind):
     """Commands and the pytest plugin go by the family, and replicas by the class."""
     cls = objects.KINDS[kind.name]
     assert cls.operations[kind.load()._proxy_probe[0]].reads

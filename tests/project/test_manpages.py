@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What shells and `man` know of our programs is made of the programs' own options.
+"""Man pages and shell completions are generated from the programs' own options.
 
-`python -m tests.project.test_documents` writes the pages anew.
+`python -m tests.project.test_documents` regenerates the pages.
 """
 
 from __future__ import annotations
@@ -90,7 +90,7 @@ def rewrite() -> None:
 
 
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_the_manual_page_has_the_programs_options(program: str) -> None:
+def test_man_page_matches_program_options(program: str) -> None:
     assert (FOLDER / f"{program}.1").read_text(encoding="utf-8") == page(program), (
         "see `python -m tests.project.test_documents`"
     )
@@ -98,7 +98,7 @@ def test_the_manual_page_has_the_programs_options(program: str) -> None:
 
 @pytest.mark.skipif(shutil.which("man") is None, reason="there is no `man` here")
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_man_shows_it_without_a_complaint(program: str) -> None:
+def test_man_renders_page_without_warnings(program: str) -> None:
     words = ["man", "--warnings", "--local-file", str(FOLDER / f"{program}.1")]
     shown = subprocess.run(
         words, capture_output=True, text=True, check=True, env={"LC_ALL": "C.UTF-8", "PATH": "/usr/bin:/bin"}
@@ -125,7 +125,7 @@ printf '%s\\n' "${{COMPREPLY[@]}}"
         ("dthreading", "dthreading members transf", {"transfer-leader"}),
     ],
 )
-def test_a_shell_completes_our_words(program: str, words: str, offered: set[str], tmp_path: Path) -> None:
+def test_bash_completion_completes_commands(program: str, words: str, offered: set[str], tmp_path: Path) -> None:
     module = {"dthreading": "dthreading.commands", "dthreading-server": "replicas.cli"}[program]
     made = subprocess.run(
         [sys.executable, "-m", module, "--completion", "bash"], capture_output=True, text=True, check=True, cwd=ROOT

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The commands of docs/operations.md, typed as a reader would, on addresses and in folders of our own."""
+"""The commands of docs/operations.md, run as written, with the test's own addresses and directories."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def three(terminal: Terminal) -> Terminal:
     return terminal
 
 
-def test_members_come_and_go_as_the_page_says(terminal: Terminal) -> None:
+def test_documented_membership_commands_work(terminal: Terminal) -> None:
     """Whoever types the commands of the page, one after the other, has the members that it shows."""
     for command, shown in typed("Adding, replacing and removing"):
         said = terminal.type(command)
@@ -139,7 +139,7 @@ def test_members_come_and_go_as_the_page_says(terminal: Terminal) -> None:
             assert said.split() == terminal.here("\n".join(shown)).split()
 
 
-def test_a_lost_disk_and_then_a_lost_majority(three: Terminal) -> None:
+def test_documented_recovery_from_lost_disk_and_lost_majority(three: Terminal) -> None:
     """The replica with a lost disk is replaced; then only the first one is left, and becomes a group of its own."""
     replaced, examined, recovered = (command for command, _ in typed("When a disk is lost"))
     three.kill(three.processes[1])
@@ -156,7 +156,7 @@ def test_a_lost_disk_and_then_a_lost_majority(three: Terminal) -> None:
     three.until_members("5")
 
 
-def test_a_replica_whose_memory_is_bad_is_replaced(three: Terminal) -> None:
+def test_documented_replacement_of_corrupt_replica(three: Terminal) -> None:
     """It has ended by then; here it is killed."""
     three.kill(three.processes[1])
     for command, _ in typed("When a replica diverges"):
@@ -164,7 +164,7 @@ def test_a_replica_whose_memory_is_bad_is_replaced(three: Terminal) -> None:
     assert said == three.here("127.0.0.1:7455 is a member: replica 4\n")
 
 
-def test_a_backup_becomes_a_new_group(three: Terminal) -> None:
+def test_documented_backup_and_restore(three: Terminal) -> None:
     (backup, _), (restore, _) = typed("Backup and restore")
     assert "group.backup has the group " in three.type(backup)
     for process in three.processes:
@@ -174,7 +174,7 @@ def test_a_backup_becomes_a_new_group(three: Terminal) -> None:
     three.until_members("4")
 
 
-def test_what_is_asked_when_looking_inside(three: Terminal) -> None:
+def test_documented_inspection_commands_work(three: Terminal) -> None:
     status, locks = (command.partition("#")[0].strip() for command, _ in typed("Looking inside"))
     three.until_well()
     assert three.type(status).split().count("leader") == 1

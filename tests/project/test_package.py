@@ -38,7 +38,7 @@ def information(wheel: zipfile.ZipFile, name: str) -> str:
     return wheel.read(path).decode()
 
 
-def test_the_wheel_has_two_packages_and_a_plugin(wheel: zipfile.ZipFile) -> None:
+def test_wheel_contains_two_packages_and_pytest_plugin(wheel: zipfile.ZipFile) -> None:
     """`tests`, `compat` and `examples` are no importable names on a user's machine."""
     tops = {name.partition("/")[0] for name in wheel.namelist()}
     assert {top for top in tops if not top.endswith((".dist-info", ".data"))} == {
@@ -55,13 +55,13 @@ def test_the_wheel_has_two_packages_and_a_plugin(wheel: zipfile.ZipFile) -> None
     assert {f"replicas/daemon/page/{name}" for name, _ in FILES.values()} <= set(wheel.namelist())
 
 
-def test_a_client_needs_msgpack_alone(wheel: zipfile.ZipFile) -> None:
+def test_client_depends_only_on_msgpack(wheel: zipfile.ZipFile) -> None:
     """Everything else is asked for by an extra."""
     needed = Parser().parsestr(information(wheel, "METADATA")).get_all("Requires-Dist", [])
     assert [line for line in needed if "extra ==" not in line] == ["msgpack>=1.2.1"]
 
 
-def test_the_commands_are_there(wheel: zipfile.ZipFile) -> None:
+def test_wheel_has_entry_points_and_license(wheel: zipfile.ZipFile) -> None:
     """The commands that the documents name, and the licence."""
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     assert set(scripts) == {"dthreading", "dthreading-server"}
@@ -73,7 +73,7 @@ def test_the_commands_are_there(wheel: zipfile.ZipFile) -> None:
     assert "share/doc/dthreading/deploy/statefulset.yaml" in shared
 
 
-def test_the_manual_comes_with_it(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
+def test_wheel_includes_docs_with_working_links(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
     """Who has only the installed package finds each page, and the links from one to another lead somewhere."""
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-index", "--target", str(tmp_path)]
     subprocess.run([*command, str(wheel.filename)], check=True, capture_output=True, timeout=100)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The test files of docs/testing.md pass as they stand there: they show a bug, and that it is found."""
+"""The example test files of docs/testing.md pass as written: they show a bug and that it is detected."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ PAGE = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
 FILES = re.findall(r"^<!-- pytest ([^\n]+) -->\n```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
 
 
-def test_all_of_them_are_found() -> None:
+def test_all_example_test_files_are_extracted() -> None:
     assert len(FILES) == PAGE.count("<!-- pytest ") >= 3
 
 
 @pytest.mark.parametrize(("words", "text"), FILES, ids=[words for words, _ in FILES])
-def test_a_test_file_of_the_page_passes(words: str, text: str, tmp_path: Path) -> None:
+def test_example_test_file_passes(words: str, text: str, tmp_path: Path) -> None:
     *options, name = words.split()
     (tmp_path / name).write_text(text, encoding="utf-8")
     command = [sys.executable, "-W", "error", "-m", "pytest", "-q", "-p", "no:cacheprovider", *options, name]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A machine with a leader, and two clients."""
+"""Fixtures: a state machine with a leader (`bench`) and two client sessions (`ann`, `bob`)."""
 
 from __future__ import annotations
 

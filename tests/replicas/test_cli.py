@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The two commands as their users meet them: one clear sentence and an exit code, never a traceback."""
+"""The `dthreading-server` and `dthreading` commands: errors give one line and an exit code, never a traceback."""
 
 from __future__ import annotations
 
@@ -39,29 +39,29 @@ def refused(result: subprocess.CompletedProcess[str], code: int, sentence: str) 
     assert sentence in line
 
 
-def test_bad_options_are_refused_in_one_sentence() -> None:
+def test_invalid_options_exit_with_one_line_error() -> None:
     refused(serve("--listen", "0.0.0.0:0"), 2, "--advertise")
 
 
-def test_it_does_not_start_without_its_assertions(tmp_path: Path) -> None:
+def test_server_refuses_to_run_with_assertions_disabled(tmp_path: Path) -> None:
     """They are what keeps a bug from becoming a second holder."""
     refused(serve("--data-dir", str(tmp_path), python=("-O",)), 2, "python -O")
     refused(serve("--data-dir", str(tmp_path), PYTHONOPTIMIZE="1"), 2, "python -O")
 
 
-def test_a_directory_that_is_not_ours_is_left_alone(tmp_path: Path) -> None:
+def test_foreign_data_directory_is_refused_and_untouched(tmp_path: Path) -> None:
     (tmp_path / "thesis.tex").write_text("precious")
     result = serve("--listen", "127.0.0.1:0", "--data-dir", str(tmp_path), "--secret-file", str(tmp_path / "s"))
     refused(result, 2, "is not a dthreading directory")
     assert sorted(path.name for path in tmp_path.iterdir()) in (["lock", "thesis.tex"], ["thesis.tex"])
 
 
-def test_a_file_in_the_place_of_the_directory(tmp_path: Path) -> None:
+def test_data_dir_that_is_a_file_is_refused(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     refused(serve("--data-dir", str(tmp_path / "file")), 2, "cannot be used as a data directory")
 
 
-def test_a_port_that_is_taken(tmp_path: Path) -> None:
+def test_port_in_use_is_refused(tmp_path: Path) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -70,7 +70,7 @@ def test_a_port_that_is_taken(tmp_path: Path) -> None:
     refused(result, 2, f"cannot listen on {address}: another process listens there already")
 
 
-def test_a_directory_in_use_and_damaged_data(tmp_path: Path) -> None:
+def test_locked_and_corrupt_data_dirs_have_distinct_exit_codes(tmp_path: Path) -> None:
     with Cluster(1, directory=tmp_path / "c") as cluster:
         (node,) = cluster.nodes
         options = ("--data-dir", str(node.data), "--secret-file", str(cluster.secret_file), "--listen", "127.0.0.1:0")
@@ -89,14 +89,14 @@ def test_a_directory_in_use_and_damaged_data(tmp_path: Path) -> None:
         refused(serve(*options), 5, "takes no part until it is replaced")
 
 
-def test_a_disk_without_room_for_the_first_segment(tmp_path: Path) -> None:
+def test_full_disk_at_first_start_exits_with_disk_error(tmp_path: Path) -> None:
     """The first start on a full disk ends like a later one: with the disk's exit code and one sentence."""
     command = [sys.executable, "-m", "replicas.cli", "--listen", "127.0.0.1:0", "--data-dir", str(tmp_path / "data")]
     small = "import os, resource, sys; resource.setrlimit(resource.RLIMIT_FSIZE, (65536, 65536))"
     refused(run(["-c", f"{small}; os.execv(sys.argv[1], sys.argv[1:])", *command], {}), 3, "File too large")
 
 
-def test_a_secret_that_others_can_read_is_refused(tmp_path: Path) -> None:
+def test_world_readable_secret_file_is_refused(tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text("00" * 32)
     secret.chmod(0o644)
@@ -104,7 +104,7 @@ def test_a_secret_that_others_can_read_is_refused(tmp_path: Path) -> None:
     refused(result, 2, "chmod 600")
 
 
-def test_the_secret_is_made_for_its_user_alone(tmp_path: Path) -> None:
+def test_first_start_creates_private_secret_file(tmp_path: Path) -> None:
     """On the first start, in a folder that nobody else can enter, where clients of this user look as well."""
     with Cluster(1, directory=tmp_path / "c") as cluster:
         cluster.nodes[0].kill()
@@ -139,7 +139,7 @@ def test_the_secret_is_made_for_its_user_alone(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("option", ["--listen", "--metrics", "--dns-listen"])
-def test_a_name_that_cannot_be_looked_up_is_refused(option: str, tmp_path: Path) -> None:
+def test_malformed_host_name_is_refused(option: str, tmp_path: Path) -> None:
     """Python raises another error for it than for a name that nobody knows."""
     usual = ["--memory", "--listen", "127.0.0.1:0", "--secret-file", str(tmp_path / "secret")]
     usual += ["--domain", "locks.example.org"] if option == "--dns-listen" else []
@@ -148,7 +148,7 @@ def test_a_name_that_cannot_be_looked_up_is_refused(option: str, tmp_path: Path)
     assert "a..b:7450: a part of the name is empty or too long" in result.stderr
 
 
-def test_another_package_named_replicas_is_named() -> None:
+def test_conflicting_replicas_package_is_reported() -> None:
     """Two distributions may own one top-level package, and pip says nothing."""
     program = (
         "import replicas, sys; replicas.__version__ = {}; from replicas import cli;"
@@ -161,13 +161,13 @@ def test_another_package_named_replicas_is_named() -> None:
         assert version.strip("'") in result.stderr
 
 
-def test_the_version_is_the_same_wherever_it_is_written() -> None:
+def test_version_is_consistent_across_packages_and_manifests() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     assert replicas.__version__ == dthreading.__version__ == project["version"]
     assert f"/dthreading:{project['version']}\n" in (ROOT / "deploy" / "statefulset.yaml").read_text()
 
 
-def test_version_and_help() -> None:
+def test_version_and_help_options() -> None:
     assert serve("--version").stdout.startswith("dthreading-server ")
     client = run(["-m", "dthreading.commands", "--version"], {})
     assert client.stdout == f"dthreading {replicas.__version__}\n"
@@ -176,13 +176,13 @@ def test_version_and_help() -> None:
     assert "--data-dir" in help_text
 
 
-def test_who_names_no_command_is_shown_them() -> None:
+def test_missing_subcommand_lists_commands() -> None:
     done = run(["-m", "dthreading.commands"], {})
     assert done.returncode == 2
     assert "    status " in done.stderr
 
 
-def test_systemd_and_json_logs(tmp_path: Path) -> None:
+def test_systemd_notifications_and_json_logs(tmp_path: Path) -> None:
     """READY when it serves, STOPPING when it was asked to end; each log line is one JSON object."""
     supervisor = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notified:
@@ -198,7 +198,7 @@ def test_systemd_and_json_logs(tmp_path: Path) -> None:
     assert {"time", "level", "replica", "text"} <= set(lines[0])
 
 
-def test_a_newcomer_that_waits_tells_systemd_that_it_is_alive(tmp_path: Path, nobody: str) -> None:
+def test_waiting_learner_keeps_notifying_systemd(tmp_path: Path, nobody: str) -> None:
     """Before READY it may take as long as an operator does, and systemd ends what says nothing for 90 seconds."""
     program = (
         "import sys; from replicas import cli; from replicas.daemon import lifecycle; lifecycle.ALIVE_S = 0.05;"
@@ -240,7 +240,7 @@ def embedded(directory: Path, idle_s: str) -> subprocess.Popen[str]:
     )
 
 
-def test_the_embedded_group_is_elected_by_the_lock_and_leaves_when_nobody_needs_it(tmp_path: Path) -> None:
+def test_embedded_daemon_is_exclusive_and_exits_when_idle(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
     (tmp_path / "log").write_text("what its starter keeps beside it\n")
     with embedded(tmp_path, "3") as first:
@@ -268,7 +268,7 @@ def test_the_embedded_group_is_elected_by_the_lock_and_leaves_when_nobody_needs_
         assert third.wait(TIMEOUT_S) == 0
 
 
-def test_a_socket_that_a_killed_group_left_is_no_obstacle(tmp_path: Path) -> None:
+def test_embedded_daemon_starts_despite_stale_socket(tmp_path: Path) -> None:
     tmp_path.chmod(0o700)
     for _ in range(2):
         with embedded(tmp_path, "60") as process:
@@ -278,7 +278,7 @@ def test_a_socket_that_a_killed_group_left_is_no_obstacle(tmp_path: Path) -> Non
     assert (tmp_path / "socket").exists()
 
 
-def test_an_embedded_group_whose_socket_was_taken_away_leaves(tmp_path: Path) -> None:
+def test_embedded_daemon_exits_when_its_socket_is_removed(tmp_path: Path) -> None:
     """Its directory was removed under it, or its socket by whoever cleans up in /tmp: nobody new can find it, and those
     who have would not meet them. It leaves its successor's socket alone.
     """
@@ -305,7 +305,7 @@ def test_an_embedded_group_whose_socket_was_taken_away_leaves(tmp_path: Path) ->
                     second.kill()
 
 
-def test_the_embedded_group_needs_a_private_folder(tmp_path: Path) -> None:
+def test_embedded_daemon_requires_private_directory(tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     result = serve("--embedded", str(tmp_path))
     assert result.stdout == result.stderr, "its starter reads the one, and keeps the other in a file that may be full"

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the machine around a replica may do to it: files in its way, descriptors that are not there, readers that do not
-read. A replica that is told no by its surroundings says so, and neither harms what is not its own nor stops serving.
+"""The commands under operating system failures: conflicting files, closed descriptors and blocked readers.
+
+A replica reports such a failure, leaves files that it does not own untouched, and does not stop serving.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def serve(*arguments: str, folder: Path = ROOT) -> subprocess.CompletedProcess[s
 # --- files in its way
 
 
-def test_a_file_in_the_place_of_the_socket_stays(tmp_path: Path) -> None:
+def test_regular_file_at_socket_path_is_not_removed(tmp_path: Path) -> None:
     """It is refused; the end of a start that was refused must not clear away what it refused to touch."""
     tmp_path.chmod(0o700)
     precious = tmp_path / "precious"
@@ -63,7 +64,7 @@ def test_a_file_in_the_place_of_the_socket_stays(tmp_path: Path) -> None:
     assert precious.read_text() == "a thesis"
 
 
-def test_the_socket_of_a_living_replica_stays(tmp_path: Path) -> None:
+def test_socket_of_running_replica_is_not_removed(tmp_path: Path) -> None:
     """Somebody starts a second replica at the address of the first: the first can be reached as before."""
     tmp_path.chmod(0o700)
     path = tmp_path / "socket"
@@ -77,7 +78,7 @@ def test_the_socket_of_a_living_replica_stays(tmp_path: Path) -> None:
             client.connect(str(path))
 
 
-def test_a_replica_whose_directory_was_moved_away_says_how_it_is() -> None:
+def test_status_works_after_data_dir_is_moved() -> None:
     """It goes on, since its files are open; whoever asks it for its status is not left without an answer."""
     with Cluster(1) as cluster:
         (node,) = cluster.nodes
@@ -112,7 +113,7 @@ sys.exit(cli.main(sys.argv[1:]))
         "--join 127.0.0.1:1 --memory --listen 127.0.0.1:0 --secret-file {closed}/secret",
     ],
 )
-def test_a_place_that_its_user_may_not_enter_is_named(options: str) -> None:
+def test_permission_error_names_the_path(options: str) -> None:
     """As happens to whoever forgets that the directory is the service's, and not his."""
     with tempfile.TemporaryDirectory() as base:
         place = {"closed": Path(base) / "closed", "open": Path(base) / "open"}
@@ -137,7 +138,7 @@ def test_a_place_that_its_user_may_not_enter_is_named(options: str) -> None:
     assert "Permission denied" in line
 
 
-def test_a_directory_whose_name_is_no_text_is_as_good_as_another(tmp_path: Path) -> None:
+def test_non_utf8_data_dir_name_is_supported(tmp_path: Path) -> None:
     """Names of files are bytes. Who asked for the status of a replica in such a directory ended it."""
     data = Path(os.fsdecode(os.fsencode(tmp_path / "data") + b"\xff"))
     with started(tmp_path, subprocess.DEVNULL, "--data-dir", str(data)) as (process, address):
@@ -147,7 +148,7 @@ def test_a_directory_whose_name_is_no_text_is_as_good_as_another(tmp_path: Path)
         assert process.wait(TIMEOUT_S) == 0
 
 
-def test_a_port_that_a_connection_has_for_a_moment_is_waited_for(tmp_path: Path) -> None:
+def test_startup_waits_for_port_held_by_outgoing_connection(tmp_path: Path) -> None:
     """The system gives a port of the usual range to any outgoing connection while its replica is away. The exit code
     of an address that is taken says that no restart is worth the while.
     """
@@ -172,7 +173,7 @@ def test_a_port_that_a_connection_has_for_a_moment_is_waited_for(tmp_path: Path)
                 process.kill()
 
 
-def test_a_port_that_a_connection_keeps_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_port_kept_by_outgoing_connection_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(listener, "TAKEN_S", 0.0)
     with socket.create_server(("127.0.0.1", 0)) as somebody, socket.socket() as outgoing:
         outgoing.bind(("127.0.0.1", 0))
@@ -231,9 +232,7 @@ def started(folder: Path, stderr: int, *options: str) -> Iterator[tuple[subproce
 
 
 @pytest.mark.parametrize("as_json", [False, True])
-def test_a_reader_of_the_log_that_stands_still_stops_nobody(
-    stuck: tuple[int, int], tmp_path: Path, as_json: bool
-) -> None:
+def test_blocked_log_reader_does_not_block_replica(stuck: tuple[int, int], tmp_path: Path, as_json: bool) -> None:
     """A supervisor that hangs, a pager that was left open, a terminal that was stopped: the replica serves on, and its
     log goes on when it is read again.
     """
@@ -250,7 +249,7 @@ def test_a_reader_of_the_log_that_stands_still_stops_nobody(
     assert not as_json or json.loads(lines[-1])["level"] == "info"
 
 
-def test_what_hangs_on_its_way_arrives_whole() -> None:
+def test_partially_written_log_line_is_completed_in_order() -> None:
     """A full pipe takes a part of a line; the rest of it follows, and nothing comes in between."""
     reading, writing = os.pipe()
     try:
@@ -266,7 +265,7 @@ def test_what_hangs_on_its_way_arrives_whole() -> None:
         os.close(writing)
 
 
-def test_a_log_says_how_much_is_missing() -> None:
+def test_log_reports_number_of_dropped_lines() -> None:
     """Only so many lines wait for a reader who comes back."""
     reading, writing = os.pipe()
     try:
@@ -290,7 +289,7 @@ def test_a_log_says_how_much_is_missing() -> None:
         os.close(writing)
 
 
-def test_a_terminal_that_nobody_reads_stops_nobody() -> None:
+def test_unread_terminal_does_not_block_log_writer() -> None:
     """It says that there is room as long as there is any, takes what fits of a line, and blocks for the rest."""
     master, terminal = os.openpty()
     writer, line = _Writer(terminal, "utf-8"), "x" * 300 + "\n"
@@ -311,7 +310,7 @@ def test_a_terminal_that_nobody_reads_stops_nobody() -> None:
         os.close(terminal)
 
 
-def test_a_refusal_waits_for_no_reader(stuck: tuple[int, int]) -> None:
+def test_startup_error_exits_despite_blocked_stderr(stuck: tuple[int, int]) -> None:
     words = [sys.executable, "-m", "replicas.cli", "--listen", "0.0.0.0:0"]
     with subprocess.Popen(words, cwd=ROOT, env={**os.environ, "PYTHONPATH": str(ROOT)}, stderr=stuck[1]) as process:
         try:
@@ -326,7 +325,7 @@ def listens(path: Path) -> bool:
         return client.connect_ex(str(path)) == 0
 
 
-def test_a_process_that_is_started_without_descriptors_gives_their_numbers_to_no_file(tmp_path: Path) -> None:
+def test_closed_standard_descriptors_are_opened_on_devnull(tmp_path: Path) -> None:
     """The interpreter and the C library write what they have to complain of to descriptor 2, whatever that is."""
     shell = 'exec 0<&- 1<&- 2<&-; exec "$0" -m replicas.cli --listen "unix:$1" --data-dir "$2"'
     tmp_path.chmod(0o700)
@@ -348,7 +347,7 @@ def test_a_process_that_is_started_without_descriptors_gives_their_numbers_to_no
 @pytest.mark.parametrize(
     ("place", "options", "code"), [("lifecycle.open_storage", "--memory", 0), ("offline._open", "--check .", 130)]
 )
-def test_an_interrupt_is_no_accident_whenever_it_comes(place: str, options: str, code: int) -> None:
+def test_server_sigint_exits_without_traceback(place: str, options: str, code: int) -> None:
     """To read a large directory takes long enough for somebody to think better of it."""
     program = (
         "import signal, sys; from replicas import cli;"
@@ -362,7 +361,7 @@ def test_an_interrupt_is_no_accident_whenever_it_comes(place: str, options: str,
     assert (result.returncode, result.stderr) == (code, "dthreading-server: interrupted\n")
 
 
-def test_an_interrupted_question_is_no_accident() -> None:
+def test_status_command_sigint_exits_without_traceback() -> None:
     program = (
         "import signal, sys; from dthreading.commands import cli, status;"
         "status.ask_all = lambda *_: signal.raise_signal(signal.SIGINT); sys.exit(cli.main(['status']))"
@@ -402,14 +401,14 @@ def asked(cluster: Cluster, *command: str, output: str) -> subprocess.CompletedP
     ("command", "unbuffered"),
     [("status", ""), ("status", "1"), ("locks --json", ""), ("members list", ""), ("members transfer-leader 1", "")],
 )
-def test_an_answer_that_cannot_be_written_is_one_sentence(group: Cluster, command: str, unbuffered: str) -> None:
+def test_command_output_write_error_is_one_line(group: Cluster, command: str, unbuffered: str) -> None:
     group.terms.environment["PYTHONUNBUFFERED"] = unbuffered
     result = asked(group, *command.split(), output="/dev/full")
     assert result.stderr == "dthreading: the answer cannot be written: No space left on device\n"
     assert result.returncode == 1
 
 
-def test_without_a_standard_output_nothing_is_written_and_nothing_breaks(group: Cluster) -> None:
+def test_status_command_succeeds_with_closed_stdout(group: Cluster) -> None:
     words = ["/bin/sh", "-c", 'exec "$0" -m dthreading.commands status >&-', sys.executable]
     result = subprocess.run(
         words,
@@ -423,7 +422,7 @@ def test_without_a_standard_output_nothing_is_written_and_nothing_breaks(group: 
     assert (result.returncode, result.stderr) == (0, "")
 
 
-def test_an_examination_that_cannot_be_written_is_one_sentence(tmp_path: Path) -> None:
+def test_check_output_write_error_is_one_line(tmp_path: Path) -> None:
     with Cluster(1, directory=tmp_path / "group") as cluster:
         (node,) = cluster.nodes
         node.kill()
@@ -442,7 +441,7 @@ def test_an_examination_that_cannot_be_written_is_one_sentence(tmp_path: Path) -
                 os.close(writing)
 
 
-def test_a_question_that_nobody_can_answer_is_answered_with_no(tmp_path: Path) -> None:
+def test_recover_unsafe_with_closed_stdin_does_nothing(tmp_path: Path) -> None:
     """A survivor is to be recovered from a script without a standard input."""
     with Cluster(1, directory=tmp_path / "group") as cluster:
         (node,) = cluster.nodes
@@ -462,7 +461,7 @@ def test_a_question_that_nobody_can_answer_is_answered_with_no(tmp_path: Path) -
     assert not (tmp_path / "new").exists()
 
 
-def test_a_directory_that_is_only_looked_at_stays_as_it_is(tmp_path: Path) -> None:
+def test_offline_commands_leave_foreign_directory_untouched(tmp_path: Path) -> None:
     """Not even a lock is left in one where no replica has ever been."""
     for files in ((), ("thesis.tex",)):
         for name in files:
@@ -476,7 +475,7 @@ def test_a_directory_that_is_only_looked_at_stays_as_it_is(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize("option", ["check", "data-dir", "secret-file", "recover-unsafe", "config"])
-def test_a_path_that_is_empty_is_refused(option: str, tmp_path: Path) -> None:
+def test_empty_path_option_is_refused(option: str, tmp_path: Path) -> None:
     """`--check "$DIRECTORY"` in a script, where the variable is not set, started a replica."""
     more = ["--data-dir", str(tmp_path / "d")] if option not in {"data-dir", "check"} else []
     result = serve(*more, f"--{option}", "", "--listen", f"unix:{tmp_path}/s", folder=tmp_path)

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Busy clients for tests and benchmarks of a group that changes under them: what each was told is recorded and judged.
+"""Load-generating clients for tests and benchmarks of a changing group. Their results are recorded and checked.
 
-Each client is a process with two threads: one works on a lock around something that two must not enter, on an RLock, on
-permits and on a queue that all share; the other meets all other clients at a barrier, again and again.
+Each client is a process with two threads. One uses a lock around a critical section, an RLock, a semaphore and a
+queue that all clients share; the other repeatedly waits for all other clients at a barrier.
 """
 
 from __future__ import annotations

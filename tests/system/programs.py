@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Client programs as real processes: started, spoken to by lines, signalled, killed, and what they said checked.
+"""Runs client programs as real processes: start, exchange lines, signal, kill, and check their output.
 
-A program is a text as a user would write it, run from a file of its own. It says lines on standard output and is told
-lines on standard input, so that a test waits for what has happened and never for time to pass.
+A program is source text as a user would write it, run from its own file. It writes lines to standard output and
+reads lines from standard input, so that a test waits for events and never sleeps.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs in folders as people lay them out, with nothing configured, on any interpreter of this machine."""
+"""Runs unconfigured programs in typical project directory layouts, on any interpreter of this machine."""
 
 from __future__ import annotations
 

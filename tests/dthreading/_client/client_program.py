@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A program of its own for what concerns a whole process: it speaks to the fake group, and what it says is compared."""
+"""Runs a client program in a subprocess against the fake replica and checks its output."""
 
 from __future__ import annotations
 

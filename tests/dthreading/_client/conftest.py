@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A fake group, and a client of it that is gone after the test."""
+"""Fixtures for a fake replica, and for clients and programs that are closed after each test."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica that is no replica: one thread, real sockets, locks and queues simple enough to be right at a glance.
+"""A fake replica: one thread, real sockets, and minimal locks and queues.
 
-It speaks the whole protocol to any number of clients, remembers each call slot's answer as a replica does, and does on
-demand what a test needs: swallow answers, cut connections, fall silent, send its clients on.
+It implements the whole protocol for any number of clients and remembers each call slot's reply, as a replica
+does. On demand it drops replies, cuts connections, stops responding or redirects its clients.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Another program on the port of a replica."""
+"""A server that is not a replica, listening where the client expects one."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What people write where we read it."""
+"""Suggesting a `unix:` address when a user gives a bare path."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import pytest
 from dthreading._system.text import suggested_unix_address
 
 
-def test_a_path_is_shown_as_it_has_to_be_written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_suggested_unix_address_makes_path_absolute(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("HOME", "/home/ada")
     assert suggested_unix_address("/run/d.sock") == "unix:/run/d.sock"
@@ -21,5 +21,5 @@ def test_a_path_is_shown_as_it_has_to_be_written(tmp_path: Path, monkeypatch: py
 
 
 @pytest.mark.parametrize("address", ["localhost:7450", "[::1]:7450", "unix:/run/d.sock", "locks.example.org", ""])
-def test_an_address_is_no_path(address: str) -> None:
+def test_suggested_unix_address_is_empty_for_addresses(address: str) -> None:
     assert suggested_unix_address(address) == ""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tests of `dthreading.asyncio` that are coroutines run in a loop of their own, on a group within the process."""
+"""Runs each coroutine test of `dthreading.asyncio` in its own event loop, on an in-process group."""
 
 import asyncio
 import inspect

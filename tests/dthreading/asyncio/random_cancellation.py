@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tasks that are cancelled at random moments, and what docs/guarantees.md says to hold then.
+"""A workload that cancels tasks at random moments and checks the guarantees of docs/guarantees.md.
 
-Each round has objects of its own, and looks at them as a program can. The same rounds run in simulated worlds and
+Each round has its own objects and inspects them through the public API. The same rounds run in simulations and
 against real replicas.
 """
 

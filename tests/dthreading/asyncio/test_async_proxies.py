@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shared locks and queues of asyncio: with threads, among tasks, and when a task is cancelled at the worst moment."""
+"""Shared asyncio locks and queues: use with threads, use among tasks, and cancellation races."""
 
 import asyncio as plain
 import gc
@@ -21,7 +21,7 @@ async def cancelled(task):
         await task
 
 
-def test_all_else_is_asyncios_own(monkeypatch):
+def test_other_names_come_from_stdlib_asyncio(monkeypatch):
     """Also what a tool has put there since."""
     ours = {name for name in plain.__all__ if getattr(asyncio, name) is not getattr(plain, name)}
     assert ours == asyncio._OURS - {"ReadWriteLock"}
@@ -32,14 +32,14 @@ def test_all_else_is_asyncios_own(monkeypatch):
     assert asyncio.run is len
 
 
-def test_who_shares_what_is_decided_as_for_threads():
+def test_naming_rules_match_threading_classes():
     assert by_its_place.name.endswith("test_shared.by_its_place")
     assert asyncio.Queue[int](name="given").name == "given"
     assert not hasattr(asyncio.Lock(), "name")
     assert not hasattr(type(by_its_place)(), "name")
 
 
-async def test_threads_have_the_same_objects():
+async def test_objects_are_shared_with_threads():
     lock, queue = dthreading.Lock(name="lock"), dthreading.queue.PriorityQueue(2, name="queue")
     async with asyncio.Lock(name="lock") as nothing:
         assert nothing is None
@@ -60,7 +60,7 @@ async def test_threads_have_the_same_objects():
     assert sorted(passed) == [0, 1]
 
 
-async def test_a_thread_notifies_a_task():
+async def test_thread_notifies_task():
     """The lock of a Condition is an RLock for threads; for a task it is not."""
     condition, theirs = asyncio.Condition(name="told"), dthreading.Condition(name="told")
 
@@ -76,7 +76,7 @@ async def test_a_thread_notifies_a_task():
         await asyncio.gather(condition.wait(), asyncio.to_thread(notify))
 
 
-async def test_a_grant_that_was_not_read_goes_to_the_next(granted):
+async def test_cancelled_acquire_passes_grant_to_next_waiter(granted):
     lock = asyncio.Lock(name="lock")
     await lock.acquire()
     first = await granted(lock.acquire())
@@ -87,14 +87,14 @@ async def test_a_grant_that_was_not_read_goes_to_the_next(granted):
     assert not lock.locked()
 
 
-async def test_an_item_that_was_not_read_goes_back_to_the_front(granted):
+async def test_cancelled_get_returns_item_to_front(granted):
     queue = asyncio.Queue(name="queue")
     await cancelled(await granted(queue.get(), lambda: (queue.put_nowait(1), queue.put_nowait(2))))
     assert [queue.get_nowait(), queue.get_nowait()] == [1, 2]
 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
-async def test_a_put_that_was_not_read_is_taken_back(granted, kind):
+async def test_cancelled_put_is_undone(granted, kind):
     queue = getattr(asyncio, kind)(1, name="queue")
     queue.put_nowait(1)
     await cancelled(await granted(queue.put(2), queue.get_nowait))
@@ -103,14 +103,14 @@ async def test_a_put_that_was_not_read_is_taken_back(granted, kind):
     await queue.join()
 
 
-async def test_a_put_whose_item_somebody_has_counts(granted):
+async def test_cancelled_put_stands_if_item_was_taken(granted):
     queue, got = asyncio.Queue(1, name="queue"), []
     queue.put_nowait(1)
     await cancelled(await granted(queue.put(2), lambda: got.extend([queue.get_nowait(), queue.get_nowait()])))
     assert (got, queue.qsize()) == ([1, 2], 0)
 
 
-async def test_what_a_block_has_got_outlives_a_cancellation_at_its_end(group, monkeypatch):
+async def test_cancel_during_exit_is_deferred_to_next_await(group, monkeypatch):
     """As with asyncio's lock, whose end is no await. The task is cancelled at its next one; a timeout that is over by
     then cancels nothing.
     """
@@ -156,7 +156,7 @@ def struck(group, monkeypatch):
 
 
 @pytest.mark.parametrize("between", [0, 2])
-async def test_who_awaits_a_task_that_ends_there_is_cancelled_in_its_place(struck, between):
+async def test_deferred_cancel_propagates_to_awaiting_task(struck, between):
     """`cancel()` is only handed down to the task that is awaited, and would be lost with it."""
     got = []
 
@@ -173,7 +173,7 @@ async def test_who_awaits_a_task_that_ends_there_is_cancelled_in_its_place(struc
     assert (got, first.cancelling()) == (["item"], 1)
 
 
-async def test_who_tidies_up_is_not_cancelled_with_the_task_that_he_awaits(struck):
+async def test_deferred_cancel_skips_awaiting_task_in_cleanup(struck):
     async def tidy_up():
         asyncio.current_task().cancel()
         with pytest.raises(asyncio.CancelledError):
@@ -184,7 +184,7 @@ async def test_who_tidies_up_is_not_cancelled_with_the_task_that_he_awaits(struc
     assert await asyncio.create_task(tidy_up()) == "item"
 
 
-async def test_a_lost_hold_frees_nobody_elses(group):
+async def test_release_after_loss_does_not_free_new_holder(group):
     """Also where `wait_for` has acquired in a task of its own, as it does before Python 3.12."""
     lock = asyncio.Lock(name="lock")
     await asyncio.ensure_future(lock.acquire())
@@ -201,7 +201,7 @@ async def _acquire(lock):
     await lock.acquire()
 
 
-async def test_what_went_back_with_a_session_is_not_given_again(group):
+async def test_release_and_task_done_after_session_loss_raise(group):
     permits, queue = asyncio.Semaphore(1, name="permits"), asyncio.Queue(name="queue", redeliver=True)
     queue.put_nowait("job")
     await queue.get()
@@ -215,7 +215,7 @@ async def test_what_went_back_with_a_session_is_not_given_again(group):
         assert permits.locked()
 
 
-async def test_each_task_says_done_of_its_own_item(group):
+async def test_task_done_applies_to_calling_tasks_item(group):
     queue = asyncio.Queue(name="queue", redeliver=True)
     queue.put_nowait("slow")
     queue.put_nowait("quick")
@@ -230,14 +230,14 @@ async def test_each_task_says_done_of_its_own_item(group):
     assert [queue.get_nowait(), queue.qsize()] == ["slow", 0]
 
 
-async def test_a_session_is_at_stake_while_a_task_holds_something(group):
+async def test_session_has_holder_while_task_holds_lock(group):
     """Its loss is worth a warning then."""
     async with asyncio.Lock(name="lock"):
         assert any(holds(group.own.session) for holds in session_events.holders)
     assert not any(holds(group.own.session) for holds in session_events.holders)
 
 
-async def test_too_many_are_heard_of_at_once():
+async def test_excess_release_and_task_done_raise_immediately():
     with pytest.raises(RuntimeError, match="not acquired"):
         asyncio.Lock(name="lock").release()
     with pytest.raises(ValueError, match="too many"):
@@ -246,7 +246,7 @@ async def test_too_many_are_heard_of_at_once():
         asyncio.Queue(name="queue").task_done()
 
 
-async def test_a_failure_that_nobody_awaits_is_logged(group, caplog):
+async def test_unawaited_call_failure_is_logged(group, caplog):
     dthreading.Lock(name="taken").acquire()
     with pytest.raises(dthreading.ObjectMismatch):
         await asyncio.Event(name="taken").set()
@@ -258,13 +258,13 @@ async def test_a_failure_that_nobody_awaits_is_logged(group, caplog):
     assert "set of Event 'taken' failed, and nobody waits for it" in caplog.text
 
 
-def test_without_a_loop_a_call_waits_and_raises():
+def test_call_without_event_loop_blocks_and_raises():
     dthreading.Lock(name="taken").acquire()
     with pytest.raises(dthreading.ObjectMismatch):
         asyncio.Event(name="taken").set()
 
 
-def test_a_loop_that_is_closed_keeps_nothing(group):
+def test_closed_loop_keeps_no_grant_or_notification(group):
     """Neither a grant that had come for it, nor one that comes later, nor a notification."""
     early, late = dthreading.Lock(name="early"), dthreading.Lock(name="late")
     condition, theirs = asyncio.Condition(name="told"), dthreading.Condition(name="told")
@@ -289,7 +289,7 @@ def test_a_loop_that_is_closed_keeps_nothing(group):
     assert all(lock.acquire(timeout=60) for lock in (early, late, theirs))
 
 
-async def test_a_waiter_that_is_thrown_away_releases_nobody_elses_hold():
+async def test_discarded_waiter_does_not_release_other_hold():
     condition = asyncio.Condition(name="told")
 
     async def wait():
@@ -315,7 +315,7 @@ class Counted(asyncio.Queue):
         await super().put(item)
 
 
-async def test_a_subclass_keeps_its_methods_and_attributes():
+async def test_subclass_keeps_methods_and_attributes():
     queue = Counted(name="queue")
     await queue.put("item")
     other = pickle.loads(pickle.dumps(queue))
@@ -323,7 +323,7 @@ async def test_a_subclass_keeps_its_methods_and_attributes():
     assert (other.count, await other.get()) == (1, "item")
 
 
-def test_what_cannot_be_shared_says_why():
+def test_unshareable_object_raises_with_reason():
     class Own(asyncio.Queue):
         def _put(self, item):
             pass

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects of users' classes, awaited."""
+"""`awaited()`: calling objects of user-defined replicated classes from coroutines."""
 
 import asyncio
 import pickle
@@ -45,7 +45,7 @@ class Jobs:
         return kind == "KeyError"
 
 
-async def test_methods_and_properties_are_awaited():
+async def test_methods_and_properties_are_awaitable():
     """The first call brings the class."""
     jobs = awaited(named("jobs", Jobs))
     assert await asyncio.gather(jobs.take(), jobs.put("first")) == ["first", None]
@@ -56,7 +56,7 @@ async def test_methods_and_properties_are_awaited():
         await jobs.put(None)
 
 
-async def test_calls_keep_their_order_while_the_class_is_brought():
+async def test_calls_keep_order_during_class_registration():
     """For which no thread of the loop's executor has to be free."""
     jobs, puts, over = awaited(named("jobs", Jobs)), [], threading.Event()
     loop = asyncio.get_running_loop()
@@ -72,7 +72,7 @@ async def test_calls_keep_their_order_while_the_class_is_brought():
     assert [await jobs.take() for _ in puts] == list(range(50))
 
 
-async def test_what_cannot_be_awaited_says_so():
+async def test_unsupported_use_raises():
     jobs = awaited(named("jobs", Jobs))
     with pytest.raises(TypeError, match="missing 1 required"):
         jobs.put()
@@ -86,7 +86,7 @@ async def test_what_cannot_be_awaited_says_so():
         awaited(Jobs)
 
 
-async def test_a_block_is_left_whatever_ends_it():
+async def test_async_with_always_calls_exit():
     jobs = awaited(named("jobs", Jobs))
     async with jobs as inside:
         assert await inside.state == (0, 1)
@@ -102,7 +102,7 @@ async def test_a_block_is_left_whatever_ends_it():
     assert await jobs.state == (0, 0)
 
 
-async def test_a_call_that_is_cancelled_while_it_waits_has_not_happened(granted):
+async def test_cancelled_waiting_call_has_no_effect(granted):
     blocking = named("jobs", Jobs)
     assert blocking.state == (0, 0)
     task = await granted(awaited(blocking).take())
@@ -113,7 +113,7 @@ async def test_a_call_that_is_cancelled_while_it_waits_has_not_happened(granted)
     assert blocking.state == (1, 0)
 
 
-async def test_one_that_has_happened_returns_and_the_next_await_is_cancelled(granted):
+async def test_cancel_after_completion_is_deferred_to_next_await(granted):
     blocking, got = named("jobs", Jobs), []
     assert blocking.state == (0, 0)
 

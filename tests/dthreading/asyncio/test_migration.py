@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A private object is asyncio's own until it is pickled. Then the group has it, with its state and its waiters."""
+"""A private asyncio object is native until it is pickled; then it migrates to the group with its state and waiters."""
 
 import pickle
 import threading
@@ -19,7 +19,7 @@ async def waiting(*calls):
     return asyncio.gather(*tasks)
 
 
-async def test_a_private_one_needs_no_group(group):
+async def test_private_objects_need_no_group(group):
     queue, event, item = asyncio.Queue(), asyncio.Event(), object()
     await queue.put(item)
     assert await queue.get() is item
@@ -30,7 +30,7 @@ async def test_a_private_one_needs_no_group(group):
 
 
 @pytest.mark.parametrize(("kind", "order"), [("Queue", [3, 2]), ("LifoQueue", [3, 1]), ("PriorityQueue", [2, 3])])
-async def test_items_and_tasks_move_along(kind, order):
+async def test_queue_migrates_with_items_and_unfinished_tasks(kind, order):
     queue = getattr(asyncio, kind)(3)
     for item in 1, 3, 2:
         await queue.put(item)
@@ -44,7 +44,7 @@ async def test_items_and_tasks_move_along(kind, order):
     await joined
 
 
-async def test_getters_and_putters_go_on_in_the_group():
+async def test_getters_and_putters_survive_migration():
     """One of each was woken, and has not run yet."""
     empty, full = asyncio.Queue(), asyncio.Queue(1)
     full.put_nowait(0)
@@ -60,7 +60,7 @@ async def test_getters_and_putters_go_on_in_the_group():
 
 @pytest.mark.parametrize("is_woken", [False, True])
 @pytest.mark.parametrize("kind", ["Lock", "Semaphore", "BoundedSemaphore", "Condition"])
-async def test_who_holds_it_and_who_waits(kind, is_woken):
+async def test_holder_and_waiters_survive_migration(kind, is_woken):
     guard, inside = getattr(asyncio, kind)(), []
 
     async def visit():
@@ -80,7 +80,7 @@ async def test_who_holds_it_and_who_waits(kind, is_woken):
     assert not other.locked()
 
 
-async def test_those_who_wait_for_a_signal():
+async def test_event_barrier_and_condition_waiters_survive_migration():
     event, barrier, lock, told = asyncio.Event(), asyncio.Barrier(2), asyncio.Lock(), []
     condition = asyncio.Condition(lock)
 
@@ -99,7 +99,7 @@ async def test_those_who_wait_for_a_signal():
     await waiters
 
 
-async def test_an_executor_pickles_in_a_thread_of_its_own():
+async def test_migration_from_executor_thread():
     """While the loop goes on, or while it waits for that thread."""
     queue, event, others = asyncio.Queue(), asyncio.Event(), []
     got = await waiting(queue.get())
@@ -112,7 +112,7 @@ async def test_an_executor_pickles_in_a_thread_of_its_own():
     assert others[0].is_set()
 
 
-async def test_what_cannot_be_sent_leaves_it_as_it_was():
+async def test_unpicklable_item_keeps_queue_private():
     queue, item = asyncio.Queue(), threading.Lock()
     queue.put_nowait(item)
     with pytest.raises(TypeError):
@@ -120,7 +120,7 @@ async def test_what_cannot_be_sent_leaves_it_as_it_was():
     assert await queue.get() is item
 
 
-async def test_a_fence_shares_its_lock():
+async def test_reading_fence_shares_lock():
     lock = asyncio.Lock()
     async with lock:
         assert lock.fence > 0

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a process says at its end of calls that nobody awaits."""
+"""Reporting of failed, unawaited calls at process exit."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from dthreading._client.session.calls import CHANGE, Question
 from dthreading.errors import GroupUnreachable
 
 
-def test_a_call_that_fails_while_the_process_ends_is_told_once_before_that(
+def test_call_failing_at_exit_is_reported_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The service thread may still have it in hand then, so its finalizer would come too late."""

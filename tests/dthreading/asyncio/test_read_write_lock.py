@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""ReadWriteLock for tasks: the very lock that threads have, whose sides belong to tasks."""
+"""The asyncio ReadWriteLock: the same lock that threads use, with holds owned by tasks."""
 
 import copy
 
@@ -18,7 +18,7 @@ async def enter(side):
 
 
 @pytest.mark.parametrize("name", ["prices", None])
-async def test_readers_meet_and_a_waiting_writer_keeps_later_ones_out(name):
+async def test_readers_share_and_waiting_writer_blocks_later_readers(name):
     lock = asyncio.ReadWriteLock(name=name)
     async with lock.reader:
         assert await asyncio.create_task(enter(copy.deepcopy(lock.reader))) > lock.reader.fence
@@ -29,7 +29,7 @@ async def test_readers_meet_and_a_waiting_writer_keeps_later_ones_out(name):
     assert await writer < await reader
 
 
-async def test_a_task_may_take_again_what_it_holds_and_no_more():
+async def test_reentrancy_is_per_task():
     lock = asyncio.ReadWriteLock(name="prices")
     async with lock.writer, lock.writer, lock.reader:
         assert lock.reader.fence == lock.writer.fence
@@ -44,7 +44,7 @@ async def test_a_task_may_take_again_what_it_holds_and_no_more():
 
 
 @pytest.mark.parametrize("is_granted", [False, True])
-async def test_a_cancelled_writer_leaves_nothing_behind(granted, is_granted):
+async def test_cancelled_writer_leaves_no_hold_or_waiter(granted, is_granted):
     lock = asyncio.ReadWriteLock(name="prices")
     await lock.reader.acquire()
     writer = await granted(enter(lock.writer), lock.reader.release if is_granted else lambda: None)
@@ -54,7 +54,7 @@ async def test_a_cancelled_writer_leaves_nothing_behind(granted, is_granted):
     assert not lock.writer.locked()
 
 
-async def test_a_task_hears_that_its_hold_is_lost(group):
+async def test_exit_raises_lock_lost(group):
     lock = asyncio.ReadWriteLock(name="prices")
     with pytest.raises(LockLost):
         async with lock.writer:
@@ -62,7 +62,7 @@ async def test_a_task_hears_that_its_hold_is_lost(group):
     assert await enter(lock.writer)
 
 
-async def test_an_operator_hears_where_a_holding_task_stands():
+async def test_stack_request_locates_holding_task():
     lock, inside = asyncio.ReadWriteLock(name="prices"), asyncio.get_running_loop().create_future()
 
     async def hold():
@@ -77,7 +77,7 @@ async def test_an_operator_hears_where_a_holding_task_stands():
     holder.cancel()
 
 
-def test_its_place_names_it():
+def test_module_global_gets_automatic_name():
     names = {"asyncio": asyncio, "__name__": "market"}
     exec("prices = asyncio.ReadWriteLock()", names)
     assert names["prices"].name == "market.prices"

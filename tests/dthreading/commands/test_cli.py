@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading status` and `dthreading locks` as their users meet them."""
+"""End-to-end tests of `dthreading status`, `locks`, `delete`, `members` and `backup`."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def ask(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
     return run(["-m", "dthreading.commands", *arguments], cluster.client_environment())
 
 
-def test_status_is_a_line_for_each_replica(busy: Cluster) -> None:
+def test_status_prints_one_row_per_replica(busy: Cluster) -> None:
     result = ask(busy, "status")
     assert result.returncode == 0, result.stderr
     header, *rows = result.stdout.splitlines()
@@ -62,7 +62,7 @@ def test_locks_as_json(busy: Cluster) -> None:
     assert {known["kind"] for known in objects} == {"Lock", "Queue"}
 
 
-def test_a_replica_that_is_down_is_named() -> None:
+def test_status_names_down_replica() -> None:
     with Cluster(3) as cluster:
         leader = cluster.leader()
         victim = next(node for node in cluster.nodes if node is not leader)
@@ -79,7 +79,7 @@ def test_a_replica_that_is_down_is_named() -> None:
         assert ask(cluster, "locks").returncode == 0
 
 
-def test_objects_that_are_not_listed_are_told_of() -> None:
+def test_locks_reports_truncated_listing() -> None:
     """Nobody should take the thousand that fit an answer for all that there are."""
     with Cluster(1) as cluster, cluster.client() as client:
         client.open(60_000)
@@ -92,7 +92,7 @@ def test_objects_that_are_not_listed_are_told_of() -> None:
         assert ask(cluster, "locks", "event 10").stderr == ""
 
 
-def test_a_replica_without_a_leader_is_named(tmp_path: Path) -> None:
+def test_replica_without_leader_is_reported(tmp_path: Path) -> None:
     """It answers, and nothing can be decided: that must not look as if all were well."""
     with Cluster(3, memory=False) as cluster:
         survivor, *others = cluster.nodes
@@ -109,7 +109,7 @@ def test_a_replica_without_a_leader_is_named(tmp_path: Path) -> None:
             assert f"{survivor.address} hears no leader: this is what it knew last" in result.stderr
 
 
-def test_nobody_there(busy: Cluster, tmp_path: Path) -> None:
+def test_unreachable_group_and_bad_usage_exit_nonzero(busy: Cluster, tmp_path: Path) -> None:
     result = ask(busy, "locks", "--servers", f"unix:{tmp_path}/none")
     assert result.returncode == 1
     assert "no replica answered" in result.stderr
@@ -118,7 +118,7 @@ def test_nobody_there(busy: Cluster, tmp_path: Path) -> None:
     assert run(["-m", "dthreading.commands"], {}).returncode == 2
 
 
-def test_an_embedded_group_that_nobody_uses_is_no_failure_to_worry_about(tmp_path: Path) -> None:
+def test_idle_embedded_group_is_reported_as_not_running(tmp_path: Path) -> None:
     """It leaves when nobody uses it; that the name of its socket is not there says nothing to who asks then."""
     for command in ("status", "locks", "members list"):
         result = run(["-m", "dthreading.commands", *command.split()], {"XDG_STATE_HOME": str(tmp_path)})
@@ -128,7 +128,7 @@ def test_an_embedded_group_that_nobody_uses_is_no_failure_to_worry_about(tmp_pat
     assert not list(tmp_path.iterdir()), "asking leaves nothing behind"
 
 
-def test_delete_says_what_it_deleted_and_refuses_what_is_in_use() -> None:
+def test_delete_reports_deleted_and_refuses_object_in_use() -> None:
     """What it refuses is as it was; and whoever asks for a deleted object gets a new one."""
     with Cluster(1) as cluster:
         with cluster.client() as client:
@@ -152,7 +152,7 @@ def test_delete_says_what_it_deleted_and_refuses_what_is_in_use() -> None:
         assert "there is no object of the name 'done'" in again.stderr
 
 
-def test_delete_asks_which_of_several_is_meant() -> None:
+def test_delete_of_ambiguous_name_requires_namespace() -> None:
     """Two projects may have an object of one name."""
     with Cluster(1) as cluster, cluster.client() as client:
         client.open(60_000)
@@ -169,7 +169,7 @@ def test_delete_asks_which_of_several_is_meant() -> None:
     "command",
     ["status", "locks", "why a", "sessions", "delete a", "backup none", "members remove 1", "objects list"],
 )
-def test_who_is_refused_is_not_told_that_nobody_answered(command: str, busy: Cluster, tmp_path: Path) -> None:
+def test_authentication_failure_is_not_reported_as_unreachable(command: str, busy: Cluster, tmp_path: Path) -> None:
     """That would send him to look at networks and firewalls."""
     make_keys(tmp_path / "another")
     (tmp_path / "granted").touch(0o600)
@@ -193,12 +193,12 @@ def test_who_is_refused_is_not_told_that_nobody_answered(command: str, busy: Clu
         ("docs erors", "did you mean 'errors'?"),
     ],
 )
-def test_a_name_that_is_not_there_is_answered_with_the_nearest(command: str, said: str, busy: Cluster) -> None:
+def test_unknown_name_suggests_closest_match(command: str, said: str, busy: Cluster) -> None:
     result = ask(busy, *command.split())
     assert said in result.stdout + result.stderr
 
 
-def test_a_member_has_one_name_however_it_is_typed() -> None:
+def test_member_is_recognized_by_any_address_spelling() -> None:
     with Cluster(3) as cluster:
         victim = next(node for node in cluster.nodes if node is not cluster.leader())
         victim.kill()
@@ -212,7 +212,7 @@ def test_a_member_has_one_name_however_it_is_typed() -> None:
         assert ask(cluster, "members", "remove", "127.0.0.1").returncode == 2, "two are there"
 
 
-def test_a_folder_gets_a_new_backup_each_time(busy: Cluster, tmp_path: Path) -> None:
+def test_backup_to_directory_creates_new_file_each_time(busy: Cluster, tmp_path: Path) -> None:
     written = {json.loads(ask(busy, "backup", "--json", f"{tmp_path}{end}").stdout)["file"] for end in ("", "/")}
     assert len(written) == 2
     assert written == set(map(str, tmp_path.iterdir()))
@@ -221,7 +221,7 @@ def test_a_folder_gets_a_new_backup_each_time(busy: Cluster, tmp_path: Path) -> 
 
 
 @pytest.mark.parametrize(("days", "times"), [(3, 1), (30, 0)])
-def test_the_end_of_a_grant_is_announced(days: int, times: int, busy: Cluster, tmp_path: Path) -> None:
+def test_expiring_grant_is_warned_about(days: int, times: int, busy: Cluster, tmp_path: Path) -> None:
     until = str(dt.datetime.now(dt.UTC).date() + dt.timedelta(days))
     (tmp_path / "grant").touch(0o600)
     (tmp_path / "grant").write_text(ask(busy, "grant", "--role", "operator", "--id", "7", "--until", until).stdout)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading lock` as cron and deploy scripts meet it."""
+"""End-to-end tests of `dthreading lock`, as cron jobs and deploy scripts use it."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ def known(cluster: Cluster, name: str) -> dict[str, Any]:
     return found
 
 
-def test_one_after_the_other_with_fences_that_grow(start: Start, cluster: Cluster) -> None:
+def test_commands_run_one_at_a_time_with_increasing_fences(start: Start, cluster: Cluster) -> None:
     first = start("line")
     fence = int(hears(first).split()[1])
     assert "is held by lock -- sh " in typed(cluster, "why", "line").stdout
@@ -90,7 +90,7 @@ def test_one_after_the_other_with_fences_that_grow(start: Start, cluster: Cluste
     assert ends(second) == (0, "")
 
 
-def test_shared_lets_so_many_in(start: Start) -> None:
+def test_shared_limits_concurrent_commands(start: Start) -> None:
     both = [start("--shared 2 room"), start("--shared 2 room")]
     assert [hears(process) for process in both] == ["has no fence"] * 2
     assert ends(start("--shared 2 --no-wait room"))[0] == 75
@@ -99,7 +99,7 @@ def test_shared_lets_so_many_in(start: Start) -> None:
     assert ends(start("--shared 2 --no-wait room")) == (0, "")
 
 
-def test_the_command_has_its_words_descriptors_and_status(start: Start, cluster: Cluster, tmp_path: Path) -> None:
+def test_command_keeps_arguments_descriptors_and_exit_status(start: Start, cluster: Cluster, tmp_path: Path) -> None:
     assert typed(cluster, "lock", "a", "--", "echo", "--", "--wait", "-h").stdout == "-- --wait -h\n"
     with (tmp_path / "given").open("w") as given:
         script = f"echo here > /dev/fd/{given.fileno()}; exit 7"
@@ -117,9 +117,7 @@ def test_bad_arguments_run_nothing(words: str, cluster: Cluster) -> None:
     assert "Traceback" not in result.stderr
 
 
-def test_a_group_that_is_away_or_refuses_is_not_a_lock_that_is_taken(
-    start: Start, cluster: Cluster, tmp_path: Path
-) -> None:
+def test_unreachable_or_refusing_group_has_own_exit_status(start: Start, cluster: Cluster, tmp_path: Path) -> None:
     """A cron job that takes the one for the other never runs, and nobody hears of it."""
     make_keys(tmp_path / "another")
     assert ends(start(f"a --secret-file {tmp_path}/another"))[0] == 69
@@ -129,7 +127,7 @@ def test_a_group_that_is_away_or_refuses_is_not_a_lock_that_is_taken(
 
 
 @pytest.mark.parametrize("name", ["TERM", "INT", "HUP", "USR1"])
-def test_signals_are_the_commands_and_the_lock_stays(name: str, start: Start, cluster: Cluster) -> None:
+def test_signals_are_forwarded_while_lock_stays_held(name: str, start: Start, cluster: Cluster) -> None:
     script = f"trap 'echo heard; read line; exit 3' {name}; echo has; while :; do sleep 0.05; done"
     holder = start(name, script, before=("env", "--default-signal"))
     assert hears(holder) == "has"
@@ -139,11 +137,11 @@ def test_signals_are_the_commands_and_the_lock_stays(name: str, start: Start, cl
     assert ends(holder) == (3, "")
 
 
-def test_what_nohup_ignores_stays_ignored(start: Start) -> None:
+def test_sighup_stays_ignored_under_nohup(start: Start) -> None:
     assert ends(start("a", "kill -HUP $PPID $$", before=("nohup",))) == (0, "")
 
 
-def test_ctrl_c_at_a_terminal_ends_both_so_that_a_script_ends_too(start: Start) -> None:
+def test_ctrl_c_at_terminal_exits_by_sigint_and_frees_lock(start: Start) -> None:
     ours, theirs = pty.openpty()
     with os.fdopen(ours, "wb", buffering=0) as keys, os.fdopen(theirs, "rb") as terminal:
         before = ("env", "--default-signal", "setsid", "--ctty")
@@ -159,7 +157,7 @@ FAMILY = "(trap '' TERM; exec sh -c 'echo $$; exec sleep 600') & wait"
 
 
 @pytest.mark.parametrize("how", ["release", "delete", "session", "killed"])
-def test_who_loses_the_lock_is_stopped_with_all_that_he_has_started(how: str, start: Start, cluster: Cluster) -> None:
+def test_losing_lock_stops_command_and_its_children(how: str, start: Start, cluster: Cluster) -> None:
     name = f"lost by {how}".replace(" ", "-")
     holder = start(f"{name} --kill-after 1", FAMILY)
     child = str(processes.find(int(hears(holder))))
@@ -174,7 +172,7 @@ def test_who_loses_the_lock_is_stopped_with_all_that_he_has_started(how: str, st
     cluster.until(lambda: not processes.is_alive(child))
 
 
-def test_an_outage_of_a_lease_stops_the_command_with_sigterm_first(start: Start) -> None:
+def test_outage_longer_than_lease_sends_sigterm_first(start: Start) -> None:
     with Cluster(1, memory=True) as own:
         script = "trap 'echo term; exit' TERM; echo has; while :; do sleep 0.05; done"
         holder = start("a --kill-after inf", script, env=own.client_environment(DTHREADING_LEASE="5"))
@@ -184,7 +182,7 @@ def test_an_outage_of_a_lease_stops_the_command_with_sigterm_first(start: Start)
         assert ends(holder)[0] == 70
 
 
-def test_keep_running_only_says_it(start: Start, cluster: Cluster) -> None:
+def test_keep_running_only_warns_when_lock_is_lost(start: Start, cluster: Cluster) -> None:
     holder = start("--keep-running kept", f"{HOLDS}; exit 4")
     hears(holder)
     assert typed(cluster, "release", "--force", "kept").returncode == 0
@@ -193,7 +191,7 @@ def test_keep_running_only_says_it(start: Start, cluster: Cluster) -> None:
     assert ends(holder)[0] == 4
 
 
-def test_with_nothing_configured_it_is_the_lock_of_the_folders_programs(start: Start, tmp_path: Path) -> None:
+def test_unconfigured_lock_uses_project_namespace(start: Start, tmp_path: Path) -> None:
     (tmp_path / "pyproject.toml").touch()
     (tmp_path / "job.py").write_text("import dthreading; print(dthreading.Lock(name='a').locked())")
     (tmp_path / "below").mkdir()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tables that somebody reads in the middle of the night, whatever names programs have chosen."""
+"""Table output: column alignment with unusual names, and the order of rows."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dthreading.commands.printing import print_table
 from dthreading.wire.admin.listing import by_urgency
 
 
-def test_one_long_name_does_not_push_all_others_aside(capsys: pytest.CaptureFixture[str]) -> None:
+def test_one_long_cell_does_not_widen_column(capsys: pytest.CaptureFixture[str]) -> None:
     long = "a" * 300
     print_table(("name", "held by"), [("orders", "worker.py"), (long, "report.py")])
     header, first, second = capsys.readouterr().out.splitlines()
@@ -18,20 +18,20 @@ def test_one_long_name_does_not_push_all_others_aside(capsys: pytest.CaptureFixt
     assert second == f"{long}  report.py", "nothing of it is lost"
 
 
-def test_what_is_long_throughout_has_its_column(capsys: pytest.CaptureFixture[str]) -> None:
+def test_column_of_only_long_cells_stays_aligned(capsys: pytest.CaptureFixture[str]) -> None:
     print_table(("address", "role"), [("a" * 80, "leader")])
     header, row = capsys.readouterr().out.splitlines()
     assert header.index("ROLE") == row.index("leader")
 
 
-def test_columns_stand_below_each_other_in_every_script(capsys: pytest.CaptureFixture[str]) -> None:
+def test_columns_align_with_wide_and_combining_characters(capsys: pytest.CaptureFixture[str]) -> None:
     """Some characters take two places on a terminal, and some none."""
     print_table(("name", "held by"), [("\u9396", "x"), ("e\u0301", "x"), ("ab", "x")])
     _, *rows = capsys.readouterr().out.splitlines()
     assert rows == ["\u9396    x", "e\u0301     x", "ab    x"]
 
 
-def test_what_somebody_waits_for_comes_first() -> None:
+def test_by_urgency_sorts_awaited_then_held_then_idle() -> None:
     """Then what is held: the rest may be thousands."""
     young, old = {"for_s": 1}, {"for_s": 60}
     idle, held, fresh, short, long = (

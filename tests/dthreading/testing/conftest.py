@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Histories written down by hand: `told` turns lines of a story into one. And a shell for runs of pytest."""
+"""Fixtures: `tell` builds a history call by call; `outside` gives nested pytest runs a clean environment."""
 
 from __future__ import annotations
 

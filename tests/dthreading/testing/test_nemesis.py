@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Nemeses against a group that only writes down what is done to it: each one harms, and mends what it has harmed."""
+"""Each nemesis injects faults and heals them, tested against a fake group that records the calls."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Group:
 
 
 @pytest.mark.parametrize("kind", NEMESES)
-def test_each_strikes_again_and_again_and_leaves_the_group_whole(kind: str) -> None:
+def test_each_nemesis_strikes_repeatedly_and_heals_group(kind: str) -> None:
     group = Group()
     with Nemesis(group, kind, every=0.001, seed=7) as nemesis:
         for _ in range(20):
@@ -90,7 +90,7 @@ def test_each_strikes_again_and_again_and_leaves_the_group_whole(kind: str) -> N
         assert {harm[1] for harm in group.seen} > {"r1"}
 
 
-def test_the_same_seed_strikes_the_same() -> None:
+def test_nemesis_is_deterministic_for_a_seed() -> None:
     seen = []
     for _ in range(2):
         group = Group()
@@ -101,7 +101,7 @@ def test_the_same_seed_strikes_the_same() -> None:
     assert seen[0] == seen[1]
 
 
-def test_what_went_wrong_in_a_strike_is_raised_and_a_failed_test_tells_what_was_done() -> None:
+def test_strike_error_is_raised_and_failed_test_lists_strikes() -> None:
     class Broken(Group):
         def kill(self, replica: Written) -> None:
             self.struck.release()
@@ -122,7 +122,7 @@ def test_what_went_wrong_in_a_strike_is_raised_and_a_failed_test_tells_what_was_
     assert "r1 is killed" in failed.value.__notes__[0]
 
 
-def test_a_nemesis_that_there_is_not_is_refused() -> None:
+def test_unknown_or_unsupported_nemesis_is_refused() -> None:
     with pytest.raises(ValueError, match="kill-leader, kill-random, pause"):
         Nemesis(Group(), "earthquake")
     with pytest.raises(ValueError, match="which nemesis"):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A resource that checks fences, and one that cannot: what was lost shows in the end."""
+"""The test `Resource`: it rejects outdated fences, and detects lost updates when fences are not used."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def store(tmp_path: Path) -> Resource:
     return Resource(tmp_path / "balance", 100)
 
 
-def test_who_comes_with_an_older_grant_is_refused(store: Resource) -> None:
+def test_write_with_outdated_fence_raises(store: Resource) -> None:
     assert store.read(5, who="a") == 100
     assert store.read(6, who="b") == 100  # from here on nobody with 5 may write, though b has written nothing yet
     with pytest.raises(Outdated, match="balance: grant 5 is out of date, 6 was here"):
@@ -30,7 +30,7 @@ def test_who_comes_with_an_older_grant_is_refused(store: Resource) -> None:
     store.check()
 
 
-def test_without_fences_a_lost_write_is_found_afterwards(store: Resource) -> None:
+def test_check_detects_lost_update_without_fences(store: Resource) -> None:
     for who in "ab":
         assert store.read(who=who) == 100
     store.write(110, who="a")
@@ -39,7 +39,7 @@ def test_without_fences_a_lost_write_is_found_afterwards(store: Resource) -> Non
         store.check()
 
 
-def test_a_read_without_the_fence_is_no_better(store: Resource) -> None:
+def test_check_detects_lost_update_after_unfenced_read(store: Resource) -> None:
     assert store.read(who="b") == 100
     store.write(110, 5, who="a")
     store.write(120, 6, who="b")
@@ -47,13 +47,13 @@ def test_a_read_without_the_fence_is_no_better(store: Resource) -> None:
         store.check()
 
 
-def test_who_has_a_new_grant_may_write_without_having_read(store: Resource) -> None:
+def test_write_with_new_fence_needs_no_prior_read(store: Resource) -> None:
     for fence, who in enumerate("aba", 1):
         store.write(fence, fence, who=who)
     store.check()
 
 
-def test_processes_share_it_and_who_is_killed_or_stopped_keeps_nobody_out(store: Resource) -> None:
+def test_killed_or_stopped_process_does_not_block_shared_resource(store: Resource) -> None:
     program = f"""
 import os, signal
 from dthreading.testing.resource import Resource
@@ -68,7 +68,7 @@ os.kill(os.getpid(), signal.SIGKILL)
     store.check()
 
 
-def test_a_forked_child_gets_its_own_answers(tmp_path: Path) -> None:
+def test_forked_child_gets_its_own_results(tmp_path: Path) -> None:
     """The child's write is refused. It lands after the parent's read, before that looks for its answer."""
     program = f"""
 import os

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The plain, slow form of the checks in dthreading/wire/schema.py: walks through the annotations at each message.
+"""Slow reference implementation of dthreading/wire/schema.py that walks the annotations for each message.
 
-It is the oracle that the compiled checks are compared with, so it shares no line with them.
+It is the oracle for the compiled checks, so it shares no code with them.
 """
 
 from __future__ import annotations

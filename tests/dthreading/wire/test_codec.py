@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The border of the wire: whatever comes in, either a well-formed message or the one ProtocolError."""
+"""The codec: any input either decodes to a well-formed message or raises ProtocolError."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ _id = st.integers(min_value=0, max_value=2**63)
 
 
 @given(_id, _id, _id, _id, st.text(max_size=30), st.lists(_plain, max_size=5).map(tuple), st.booleans())
-def test_a_call_comes_back_as_it_was(session, call_slot, number, handle, operation, arguments, tell) -> None:
+def test_call_round_trips(session, call_slot, number, handle, operation, arguments, tell) -> None:
     """Exact types too: a tuple stays a tuple and an int of any size an int."""
     call = messages.Call(session, call_slot, number, handle, operation, arguments, tell)
     back = codec.decode(codec.encode(call))
@@ -77,7 +77,7 @@ def test_malformed_bodies_are_refused(body: bytes) -> None:
         codec.decode(body)
 
 
-def test_deep_nesting_is_refused_at_the_border() -> None:
+def test_deep_nesting_raises_protocol_error() -> None:
     """Deeper values would meet the interpreter's recursion limit inside apply, at another depth on each replica."""
     value: Any = ()
     for _ in range(limits.NESTING_MAX + 1):
@@ -87,7 +87,7 @@ def test_deep_nesting_is_refused_at_the_border() -> None:
         codec.decode(body)
 
 
-def test_an_unencodable_value_is_a_type_error() -> None:
+def test_unencodable_value_raises_type_error() -> None:
     with pytest.raises(TypeError, match="object cannot travel"):
         codec.encode(messages.Call(1, 1, 1, 1, "put", (object(),), False))
 

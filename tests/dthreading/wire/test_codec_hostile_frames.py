@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Frames that are made to hurt: small on the wire, and large, deep or endless for whoever unpacks them naively.
+"""Hostile frames: small on the wire, but large, deep or endless for a naive decoder.
 
-What they cost is counted in bytes by tracemalloc, never in seconds. The fuzzers beside this file look for more of them;
-what they find is kept here by name.
+Cost is measured in bytes with tracemalloc, never in seconds. Cases that the fuzzers find are added here.
 """
 
 from __future__ import annotations
@@ -39,7 +38,7 @@ def peak_of(body: bytes) -> int:
 @pytest.mark.parametrize(
     ("head", "end"), [(b"\x92", b"\xa1\xff"), (b"\x92", b"\x81\x90\xc0"), (b"\x81", b"")], ids=["text", "key", "value"]
 )
-def test_nothing_is_kept_of_a_frame_that_ends_badly(head: bytes, end: bytes) -> None:
+def test_malformed_frame_leaks_no_memory(head: bytes, end: bytes) -> None:
     """A stranger may send as many as he likes. msgpack kept what it had read of each, up to version 1.2.0."""
     body = head + msgpack.packb(bytes(2000)) + end
     peak_of(body)  # the first error of a kind may leave something in a cache
@@ -53,14 +52,14 @@ def test_nothing_is_kept_of_a_frame_that_ends_badly(head: bytes, end: bytes) -> 
         tracemalloc.stop()
 
 
-def test_a_tag_with_thousands_of_digits_is_a_protocol_error() -> None:
+def test_huge_tag_raises_protocol_error() -> None:
     """A stranger may send this: anything but ProtocolError would end the replica."""
     with pytest.raises(ProtocolError):
         codec.decode(msgpack.packb([HUGE]))
 
 
 @pytest.mark.parametrize("place", [1, 2])
-def test_a_greeting_with_thousands_of_digits_is_a_protocol_error(place: int) -> None:
+def test_hello_with_huge_int_raises_protocol_error(place: int) -> None:
     """Its version and its role are named in what is said about them."""
     hello: list[Any] = [1, messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, 0, b"n" * 16]
     hello[place + 1] = HUGE
@@ -69,7 +68,7 @@ def test_a_greeting_with_thousands_of_digits_is_a_protocol_error(place: int) -> 
 
 
 @pytest.mark.parametrize("head", [ARRAY_16, ARRAY_32], ids=["16", "32"])
-def test_arrays_within_arrays_cost_a_stranger_no_memory_of_ours(head: bytes) -> None:
+def test_nested_arrays_in_handshake_frame_use_bounded_memory(head: bytes) -> None:
     """msgpack makes room for what an array claims before it reads it."""
     body = head * (limits.HANDSHAKE_FRAME_BYTES_MAX // len(head))
     assert peak_of(body) < 1_000_000
@@ -77,7 +76,7 @@ def test_arrays_within_arrays_cost_a_stranger_no_memory_of_ours(head: bytes) -> 
 
 @pytest.mark.parametrize("size", [100, 510, 513, 1000, 60_000, 70_000])
 @pytest.mark.parametrize("head", [ARRAY_16, ARRAY_32, b"\xdc\x01\xf0", b"\x91"], ids=["16", "32", "496", "one"])
-def test_arrays_within_arrays_cost_little_at_any_length(head: bytes, size: int) -> None:
+def test_nested_arrays_use_memory_linear_in_frame_size(head: bytes, size: int) -> None:
     assert peak_of(head * (size // len(head))) < 2_000_000 + 20 * size
 
 
@@ -85,7 +84,7 @@ def test_arrays_within_arrays_cost_little_at_any_length(head: bytes, size: int) 
     "unit", [b"\xdc\xff\xff", b"\x91", b"\x81\xa0", b"\x80", b"\xc4\x00", b"\xcd\x01\x01", b"\xc7\x00\x01"], ids=repr
 )
 @pytest.mark.parametrize("size", [300, 3000, 100_000])
-def test_a_frame_takes_no_more_steps_than_it_has_bytes(unit: bytes, size: int) -> None:
+def test_decode_steps_are_linear_in_frame_size(unit: bytes, size: int) -> None:
     """Lines of ours that run for it, counted: each byte may cost a few, however the frame is made."""
     body = ARRAY_32 + unit * (size // len(unit))
     lines = 0
@@ -100,16 +99,14 @@ def test_a_frame_takes_no_more_steps_than_it_has_bytes(unit: bytes, size: int) -
     assert lines < 15 * len(body) + 100
 
 
-def test_few_long_arrays_with_much_behind_them_cost_little() -> None:
+def test_few_long_arrays_use_bounded_memory() -> None:
     """As many as pass uncounted."""
     assert peak_of(ARRAY_32 * 16 + bytes(4000)) < 20_000_000
     assert peak_of(ARRAY_16 * 16 + bytes(60_000)) < 20_000_000
 
 
 @pytest.mark.parametrize("filling", [b"\x80", b"\x81\xa0\xc0", b"\x91\x90"], ids=repr)
-def test_a_million_tiny_values_are_refused_before_they_are_made(
-    filling: bytes, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_too_many_elements_are_refused_before_unpacking(filling: bytes, monkeypatch: pytest.MonkeyPatch) -> None:
     """An empty map is one byte on the wire and seventy here: one frame of 16 MB was more than a gigabyte."""
     monkeypatch.setattr(codec, "unpackb", lambda *_, **__: pytest.fail("it was unpacked"))
     row = ARRAY_32 + filling * 65_536
@@ -117,13 +114,13 @@ def test_a_million_tiny_values_are_refused_before_they_are_made(
         codec.decode(b"\x92\x0f\xdc\x00\x10" + row * 16)
 
 
-def test_a_frame_as_full_as_allowed_comes_through() -> None:
+def test_largest_acknowledge_round_trips() -> None:
     """As many answers as a session has call slots, in one Acknowledge."""
     most = messages.Acknowledge(2**63, tuple((call_slot, 2**63) for call_slot in range(limits.LANES_PER_SESSION_MAX)))
     assert codec.decode(codec.encode(most)) == most
 
 
-def test_the_largest_int_of_a_call_is_refused_by_name_before_it_is_sent() -> None:
+def test_oversized_int_in_call_is_refused_before_sending() -> None:
     """Replicas take no larger one, and a call that they refuse would be sent again for ever."""
     largest = 2 ** (8 * limits.INT_BYTES_MAX - 1) - 1
     call = messages.Call(1, 1, 1, 1, "put", (largest, -largest), False)
@@ -138,14 +135,14 @@ def test_the_largest_int_of_a_call_is_refused_by_name_before_it_is_sent() -> Non
         codec.decode(codec.encode(call._replace(arguments=(largest**2,))))
 
 
-def test_what_replicas_add_up_is_still_read() -> None:
+def test_reply_may_exceed_int_limit_of_calls() -> None:
     """A semaphore's value may be more than any one release gave."""
     sum_of_many = 2 ** (8 * limits.INT_BYTES_MAX - 1) * 2**50
     reply = messages.Reply(1, 1, 0, sum_of_many)
     assert codec.decode(codec.encode(reply)) == reply
 
 
-def test_memory_that_ran_out_is_not_the_frame_s_fault(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_memory_error_in_decode_propagates(monkeypatch: pytest.MonkeyPatch) -> None:
     """A replica that skipped a command for it would have another state than the others; so it must end instead."""
 
     def exhausted(*_: object, **__: object) -> None:

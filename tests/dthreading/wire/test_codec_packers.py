@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Packers are kept and used again, by one call at a time: threads, and calls inside calls, never meet in one buffer."""
+"""Packers are reused by one call at a time: threads and nested calls never share a buffer."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def expected(value: Any) -> bytes:
     return msgpack.packb(value, default=codec._pack_other)
 
 
-def test_many_threads_pack_at_once() -> None:
+def test_packing_is_thread_safe() -> None:
     """Ints beyond 64 bits make the packer call Python in the middle of its work, where threads take turns."""
     wrong: list[Any] = []
 
@@ -40,7 +40,7 @@ def test_many_threads_pack_at_once() -> None:
     assert not wrong
 
 
-def test_a_call_inside_a_call_has_a_packer_of_its_own() -> None:
+def test_nested_pack_uses_separate_packer() -> None:
     """A finalizer or a signal handler may pack while its thread is packing."""
     inner: list[bytes] = []
     begun: list[object] = []
@@ -58,7 +58,7 @@ def test_a_call_inside_a_call_has_a_packer_of_its_own() -> None:
     assert pack(value) == expected(value)
 
 
-def test_an_interrupted_packer_is_given_up() -> None:
+def test_packer_is_discarded_after_error() -> None:
     """Half of what it had packed would stand before the next value."""
     pack = codec.packing(codec._pack_other)
     for _ in range(3):
@@ -67,7 +67,7 @@ def test_an_interrupted_packer_is_given_up() -> None:
         assert pack(("whole",)) == expected(("whole",))
 
 
-def test_a_large_value_keeps_no_memory() -> None:
+def test_packing_large_value_retains_no_memory() -> None:
     import tracemalloc
 
     pack = codec.packing(codec._pack_other)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Frames survive any cutting of the stream, and a bad length costs nothing."""
+"""Framing: the stream may be split anywhere, and an invalid length is refused at the prefix."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dthreading.wire.framing import FrameDecoder, frame
 
 
 @given(st.lists(st.binary(min_size=1, max_size=50), max_size=8), st.lists(st.integers(1, 40), max_size=30))
-def test_frames_survive_any_cutting(bodies: list[bytes], cuts: list[int]) -> None:
+def test_frames_decode_from_any_chunking(bodies: list[bytes], cuts: list[int]) -> None:
     stream = b"".join(frame(body) for body in bodies)
     decoder = FrameDecoder()
     got: list[bytes] = []
@@ -27,7 +27,7 @@ def test_frames_survive_any_cutting(bodies: list[bytes], cuts: list[int]) -> Non
 
 
 @pytest.mark.parametrize("size", [0, 101, 2**32 - 1])
-def test_a_bad_length_is_refused_on_the_prefix(size: int) -> None:
+def test_invalid_length_is_refused_at_prefix(size: int) -> None:
     decoder = FrameDecoder(body_bytes_max=100)
     with pytest.raises(ProtocolError, match="a frame of"):
         decoder.feed(struct.pack(">I", size))
@@ -35,7 +35,7 @@ def test_a_bad_length_is_refused_on_the_prefix(size: int) -> None:
         decoder.feed(b"anything")
 
 
-def test_what_came_whole_before_a_bad_length_is_still_given() -> None:
+def test_frames_before_invalid_length_are_returned() -> None:
     """A client's last good call is not lost because garbage followed it in the same read."""
     decoder = FrameDecoder(body_bytes_max=100)
     assert decoder.feed(frame(b"good") + struct.pack(">I", 0)) == [b"good"]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What replicas order items by, against Python's own order: whatever that says, plain values say too."""
+"""The priorities by which replicas order items agree with Python's own ordering."""
 
 from __future__ import annotations
 
@@ -116,7 +116,7 @@ tables = columns.flatmap(lambda names: some.lists(some.tuples(*[KINDS[name] for 
 
 
 @given(tables | some.sampled_from(sorted(KINDS)).flatmap(lambda name: some.lists(KINDS[name], max_size=4)))
-def test_the_order_is_pythons(items: list[Any]) -> None:
+def test_priority_order_matches_python(items: list[Any]) -> None:
     """Of single items, and of tuples, where what the first field leaves open the second one says."""
     for one in items:
         for other in items:
@@ -129,7 +129,7 @@ numbers = some.integers() | some.floats(allow_nan=False) | some.decimals(allow_n
 
 
 @given(some.lists(numbers, max_size=5), some.lists(numbers | some.fractions(), max_size=5))
-def test_a_number_is_never_on_the_wrong_side(items: list[Any], more: list[Any]) -> None:
+def test_mixed_numbers_keep_their_order(items: list[Any], more: list[Any]) -> None:
     """Of however many digits: at worst two that no float can tell apart are equal."""
     more = [item for item in more if not isinstance(item, Decimal)]  # those compare with no Fraction
     for mixed in items, more:
@@ -138,12 +138,12 @@ def test_a_number_is_never_on_the_wrong_side(items: list[Any], more: list[Any]) 
 
 
 @pytest.mark.parametrize("number", ["1e999999999", "-1e999999999", "1e-999999999", "Infinity"])
-def test_no_decimal_is_too_large(number: str) -> None:
+def test_huge_decimal_becomes_float(number: str) -> None:
     """To be written out it would take all memory there is."""
     assert priority_of(Decimal(number)) == float(number)
 
 
-def test_a_fraction_may_be_larger_than_any_float() -> None:
+def test_fraction_beyond_float_range_becomes_int() -> None:
     assert priority_of(Fraction(10**400, 3)) == 10**400 // 3
 
 
@@ -167,7 +167,7 @@ NOW = dt.datetime.combine(dt.date(2026, 5, 1), dt.time(12))
     ],
     ids=lambda item: type(item).__name__,
 )
-def test_what_python_does_not_compare_replicas_do_not(one: Any, other: Any) -> None:
+def test_incomparable_items_have_incomparable_priorities(one: Any, other: Any) -> None:
     """A TypeError for who brings it, and no order that nobody has asked for."""
     for pair in (one, other), (other, one), ((1, one), (1, other)):
         with pytest.raises(TypeError):
@@ -176,13 +176,13 @@ def test_what_python_does_not_compare_replicas_do_not(one: Any, other: Any) -> N
             _ = priority_of(pair[0]) < priority_of(pair[1])  # type: ignore[operator]
 
 
-def test_no_two_kinds_have_the_same_mark() -> None:
+def test_type_marks_are_unique() -> None:
     kinds = "date", "datetime", "aware datetime", "time", "aware time", "timedelta", "IPv4", "IPv6", "path", "uuid"
     assert len({priorities._mark(kind) for kind in kinds}) == len(kinds)
 
 
 @pytest.mark.parametrize("beside", [None, {}, {"a": 1}, {1}, Counter("a"), print, 1j, np.array([1]), ValueError()])
-def test_what_has_no_order_is_first_come_first_served(beside: Any) -> None:
+def test_unordered_field_ends_the_priority(beside: Any) -> None:
     """Beside a priority. Sets and counters compare, but a part of something is not before it."""
     assert priority_of((1, beside, 2)) == model.priority((1, beside, 2)) == (1,)
 
@@ -199,7 +199,7 @@ def test_what_has_no_order_is_first_come_first_served(beside: Any) -> None:
         (np.array(3), 3),
     ],
 )
-def test_what_is_plain_in_other_clothes_is_plain(item: Any, priority: Any) -> None:
+def test_wrapped_plain_values_become_plain_priorities(item: Any, priority: Any) -> None:
     found = priority_of(item)
     assert (found, type(found)) == (priority, type(priority))
 
@@ -207,7 +207,7 @@ def test_what_is_plain_in_other_clothes_is_plain(item: Any, priority: Any) -> No
 @pytest.mark.parametrize(
     "item", [math.nan, Decimal("nan"), Decimal("snan"), np.float32("nan"), np.datetime64("NaT", "s")]
 )
-def test_what_is_no_number_has_no_place(item: Any) -> None:
+def test_nan_priority_raises_value_error(item: Any) -> None:
     with pytest.raises(ValueError, match="has no place in an order"):
         priority_of((1, item))
     with pytest.raises(ValueError, match="NaN has no order"):
@@ -219,7 +219,7 @@ class Backwards(int):
         return int(self) > int(other)
 
 
-def test_a_subclass_with_an_order_of_its_own_is_refused() -> None:
+def test_subclass_with_custom_order_raises_type_error() -> None:
     """It would be served in the opposite one."""
     with pytest.raises(TypeError, match="cannot order by a Backwards"):
         priority_of((1, Backwards(1)))
@@ -227,7 +227,7 @@ def test_a_subclass_with_an_order_of_its_own_is_refused() -> None:
         model.priority((1, Backwards(1)))
 
 
-def test_all_of_it_can_be_sent_however_deep_it_stands() -> None:
+def test_priority_can_be_sent_at_any_nesting_depth() -> None:
     """Marks are tuples too, and frames nest only so deep. Released replicas take the same."""
     for depth in range(NESTING_MAX + 3):
         item: Any = NOW

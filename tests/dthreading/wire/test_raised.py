@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Exceptions as items: they come out as they went in, cause included, or are refused at `put`."""
+"""Exceptions as queue items: they round-trip with their cause, or `put` refuses them."""
 
 from __future__ import annotations
 
@@ -169,19 +169,19 @@ def sight(error: BaseException | None) -> Any:
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_it_comes_out_as_it_went_in(error: BaseException) -> None:
+def test_exception_round_trips_with_cause(error: BaseException) -> None:
     """Whatever its `__init__` takes, and with what it was raised from."""
     assert sight(decode_item(encode_item(error))) == sight(error)
     assert sight(decode_item(encode_item(("in", [error])))[1][0]) == sight(error)
 
 
-def test_released_clients_read_it() -> None:
+def test_exception_item_loads_with_plain_pickle() -> None:
     """They load the pickle as it is, so it names nothing that is ours."""
     error = raised(fails_from(Keyword("no", status=404), None))
     assert sight(pickle.loads(encode_item(error)[1:])) == sight(error)
 
 
-def test_causes_may_go_round() -> None:
+def test_cyclic_causes_round_trip() -> None:
     one, other = ValueError("one"), ValueError("other")
     one.__cause__, other.__cause__ = other, one
     out = decode_item(encode_item(one))
@@ -197,26 +197,26 @@ def test_causes_may_go_round() -> None:
     ],
     ids=lambda error: type(error).__name__,
 )
-def test_what_could_not_come_out_is_refused(error: BaseException) -> None:
+def test_unloadable_exception_is_refused_on_encode(error: BaseException) -> None:
     """At `put`, where somebody can mend it, and not in the process that takes it out."""
     with pytest.raises(TypeError, match="cannot be put into a distributed queue"):
         encode_item(error)
 
 
-def test_what_it_was_raised_during_never_stands_in_its_way() -> None:
+def test_unpicklable_context_is_dropped() -> None:
     """Nobody has chosen to send that."""
     error = raised(fails_during(ValueError("text"), Keyword("holds a lock", status=threading.Lock())))  # type: ignore[arg-type]
     out = decode_item(encode_item(error))
     assert (type(out), out.args, out.__context__) == (ValueError, ("text",), None)
 
 
-def test_a_way_that_was_registered_for_a_class_is_taken(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_copyreg_reducer_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
     """Packages that pickle tracebacks do so."""
     monkeypatch.setitem(copyreg.dispatch_table, Keyword, lambda error: (Reduced, (error.status,)))
     assert decode_item(encode_item(Keyword("no", status=404))).number == 404
 
 
-def test_items_in_queues_name_the_module_that_releases_have_named() -> None:
+def test_exception_pickle_keeps_released_module_name() -> None:
     """What b587be1 has put is read by this name, and what is put today is read there."""
     item = encode_item(Frozen(7))
     assert b"dthreading.wire.raised" in item

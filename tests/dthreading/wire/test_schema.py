@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The compiled checks say exactly what the plain ones (plain.py) say: the same messages, the same errors, word for
-word.
+"""The compiled checks and the reference checks (reference_schema.py) give identical messages and errors.
 
-SCHEMA_CASES in the environment is how many cases each class gets; what CI runs takes a few seconds.
+SCHEMA_CASES in the environment sets the number of cases per class. The default takes a few seconds.
 """
 
 from __future__ import annotations
@@ -71,7 +70,7 @@ def verdict(judge: Any, *arguments: Any) -> tuple[Any, ...]:
 
 
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.__name__)
-def test_compiled_and_plain_checks_agree(cls: Any) -> None:
+def test_compiled_and_reference_checks_agree(cls: Any) -> None:
     luck = random.Random(cls.__name__)
     accept = compiled(cls)
     seen = set()
@@ -95,7 +94,7 @@ def as_unpacked(value: Any) -> Any:
 
 
 @pytest.mark.parametrize("hint", [int, str, bytes, bool, float])
-def test_a_check_that_forgets_a_field_is_noticed(hint: type, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_comparison_detects_missing_field_check(hint: type, monkeypatch: pytest.MonkeyPatch) -> None:
     """The comparison bites: without one line of one check it fails."""
     from dthreading.wire import schema
 
@@ -107,10 +106,10 @@ def test_a_check_that_forgets_a_field_is_noticed(hint: type, monkeypatch: pytest
     monkeypatch.setattr(schema, "_generate", lambda *_: ("\n".join(lines[:place] + lines[place + 2 :]), names))
     monkeypatch.setitem(globals(), "CASES", 50)
     with pytest.raises(AssertionError):
-        test_compiled_and_plain_checks_agree(cls)
+        test_compiled_and_reference_checks_agree(cls)
 
 
-def test_nothing_is_compiled_by_importing_us() -> None:
+def test_checks_are_compiled_on_first_use() -> None:
     """A program that imports us and uses nothing pays for nothing."""
     from dthreading.wire.codec import Codec
 

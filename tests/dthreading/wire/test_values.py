@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Items <-> bytes: every type comes back as itself, and msgpack is used only where it keeps types."""
+"""Item encoding: every type round-trips, and msgpack is used only where it preserves types."""
 
 import collections
 import datetime as dt
@@ -62,7 +62,7 @@ def same(one, other):
 
 @settings(deadline=None)
 @given(plain)
-def test_plain_values_come_back_as_they_are(item):
+def test_plain_values_round_trip(item):
     """A list is no tuple, True is no 1, and any int fits."""
     assert same(decode_item(encode_item(item)), item)
 
@@ -91,7 +91,7 @@ DEEP = functools.reduce(lambda inner, _: [inner], range(20), [])
     ],
     ids=lambda item: type(item).__name__,
 )
-def test_what_msgpack_would_change_is_pickled(item):
+def test_types_changed_by_msgpack_are_pickled(item):
     """Decided by `type() is`: msgpack alone takes an IntEnum for an int and a bytearray for bytes."""
     body = encode_item(item)
     assert body[:1] == PICKLED
@@ -99,14 +99,14 @@ def test_what_msgpack_would_change_is_pickled(item):
 
 
 @pytest.mark.parametrize("item", [None, 1, "x", [1, (2, {"a": b"b"})], 2**64, -(2**100), {1: 2, None: 3}], ids=repr)
-def test_what_msgpack_keeps_is_not_pickled(item):
+def test_types_kept_by_msgpack_are_not_pickled(item):
     """Other programs can read it, and nobody has to load a pickle for it."""
     body = encode_item(item)
     assert body[:1] == PLAIN
     assert same(decode_item(body), item)
 
 
-def test_what_occurs_twice_stays_one_object():
+def test_shared_references_are_preserved():
     """As in pickle: `[x, x]` has one list in it on the other side, too."""
     twice = [[]] * 2
     out = decode_item(encode_item(twice))
@@ -116,34 +116,34 @@ def test_what_occurs_twice_stays_one_object():
     assert out[2] is out
 
 
-def test_not_a_number_is_an_item():
+def test_nan_round_trips():
     assert math.isnan(decode_item(encode_item([math.nan]))[0])
 
 
 @pytest.mark.parametrize("item", [*Missing, [Missing.TOKEN, {"stop": Missing.TOKEN}]])
-def test_a_member_of_an_enum_is_that_member_whatever_its_value_is(item):
+def test_enum_member_round_trips_with_any_value(item):
     """Pickle sends the value, and a copy of many is equal to none."""
     assert decode_item(encode_item(item)) == item
 
 
-def test_the_limit_is_named(monkeypatch):
+def test_oversized_item_error_names_limit(monkeypatch):
     monkeypatch.setattr(values, "LARGE_ITEM_BYTES_MAX", 10)
     with pytest.raises(LimitExceeded, match="LARGE_ITEM_BYTES_MAX"):
         encode_item(b"12345678901")
 
 
-def test_bytes_of_a_newer_version_are_refused():
+def test_unknown_encoding_raises():
     with pytest.raises(TypeError, match="newer version"):
         decode_item(b"?")
 
 
-def test_pickle_protocol_is_one_that_all_our_versions_know():
+def test_pickle_protocol_is_5():
     """A queue is shared by programs on different versions."""
     assert encode_item({1})[1:3] == b"\x80\x05"
     assert pickle.HIGHEST_PROTOCOL >= 5
 
 
-def test_an_older_clients_sentinel_runs_no_script(tmp_path, monkeypatch):
+def test_legacy_sentinel_does_not_import_script(tmp_path, monkeypatch):
     """It is that of a module which is loaded here, or of an installed one; any other may be the program of its
     sender.
     """
@@ -163,7 +163,7 @@ def test_an_older_clients_sentinel_runs_no_script(tmp_path, monkeypatch):
 
 @settings(deadline=None)
 @given(some.lists(some.integers() | some.floats(allow_nan=False), min_size=1))
-def test_plain_priorities_are_themselves(items):
+def test_priority_of_plain_values_is_unchanged(items):
     assert priority_of(tuple(items)) == tuple(items)
 
 
@@ -181,7 +181,7 @@ def test_plain_priorities_are_themselves(items):
         ((), ()),
     ],
 )
-def test_the_longest_prefix_counts(item, priority):
+def test_priority_of_tuple_is_longest_orderable_prefix(item, priority):
     assert same(priority_of(item), priority)
 
 
@@ -196,7 +196,7 @@ OWN = Own()
 
 
 @pytest.mark.parametrize("item", [OWN, (OWN, "job"), [(OWN,)], ((OWN, 1), "job"), (1, OWN), (1, [2, (OWN,)])])
-def test_what_cannot_be_ordered_is_named_itself(item):
+def test_priority_error_names_unorderable_type(item):
     """That a tuple cannot be compared would be untrue, and would not say which of its fields to change. Nor is it taken
     in silence, in no order, because it stands one tuple deeper.
     """

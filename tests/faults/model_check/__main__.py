@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Searches a whole small world: `python -m tests.faults.model_check paxos "ballots=2,slots=2,crashes=1"`, or `... bugs`.
+"""Model-checks a small scope: `python -m tests.faults.model_check paxos "ballots=2,slots=2,crashes=1"`.
 
-`lock "acquires=2,breaks=1"` is the other model. The fields are those of `words.Scope` and `clients.LockScope`; what
-was searched to the end stands in `FINISHED` of agreement.py and mutual.py.
+`lock "acquires=2,breaks=1"` selects the other model. The fields are those of `Scope` (paxos/definitions.py) and
+`LockScope` (lock/clients.py). `FINISHED` in paxos/agreement.py and lock/invariants.py lists the scopes that were
+searched exhaustively.
 
-A fault ends the search with the shortest way to it, in words, and the numbers that `--replay` takes. `bugs` plants each
-bug in turn and shows how soon it is found.
+A violation ends the search and prints the shortest trace to it, with the numbers that `--replay` takes.
+`... bugs` applies each mutant in turn and shows how soon it is found.
 """
 
 from __future__ import annotations

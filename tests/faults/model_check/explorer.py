@@ -1,15 +1,14 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every state that a few processes can reach, each once: breadth first, so the first fault found has a shortest way.
+"""Breadth-first search of all states that a few processes can reach, so the first violation has a shortest trace.
 
-A model is one `Process` for each place (places.py). A process is a live object with an inbox; it moves by an event of
-its own or by something out of its inbox, and what it says lands in the inboxes of others. The shipping code is run once
-for each (object, event), and the product of the processes, which is where the numbers are, is walked here over small
-integers.
+A model has one `Process` per place (process_states.py). A process is a live object with an inbox. It steps on its
+own event or on a message from its inbox, and its output goes to other inboxes. The real code runs once per
+(object, event); the much larger product of the processes' states is explored here as small integers.
 
-Where inboxes are sets that forget nothing, a move that changes no object, and only says something, is made at once and
-nothing else beside it: the state after it can do all that the state before it could (the same objects, every inbox at
-least as full, the same budgets left), so no fault can be reached from the one and not from the other. What is said then
-is not a step of its own: every state is closed under it.
+Where inboxes are sets that only grow, a step that changes no object and only sends messages is taken at once,
+with no alternatives. The resulting state can do everything that the previous one could (same objects, inboxes at
+least as full, same budgets), so no violation is missed. Such sends are not separate steps: every state is closed
+under them.
 """
 
 from __future__ import annotations

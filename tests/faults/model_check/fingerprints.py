@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Copies of live objects, and their fingerprints: the one place that knows how to look at all of an object's state.
+"""Copies and fingerprints of live objects: the only code that inspects an object's entire state.
 
-A fingerprint is a nested tuple of plain values that is equal for equal object graphs: every attribute counts, also one
-that was added to the product yesterday, and who shares an object with whom counts too. Nothing is left out here; what a
-model wants to abstract from (the time of day), it sets to one value in the object before it asks.
+A fingerprint is a nested tuple of plain values, equal for equal object graphs. Every attribute counts, including
+ones added to the product later, and so does aliasing. Nothing is omitted here: to abstract from something (such
+as the time), a model sets it to a fixed value before taking the fingerprint.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bugs on purpose: one method of the shipping code is wrong for a while, to see that a search finds it."""
+"""Mutants for the model checker: temporarily replaces one method of the product, to test that a search finds it."""
 
 from __future__ import annotations
 import __future__

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One place of a model: what a process is to the search, and every object and inbox it was ever met with, numbered.
+"""One place of a model: the search's interface to a process, and a numbering of all its objects and inboxes.
 
-Since a move depends on nothing but the process and its inbox, the code is run once for each (object, event) that ever
-comes up, and what came of it is looked up from then on. This file knows nothing of the other places.
+A step depends only on the process and its inbox, so the code runs once per (object, event) and the result is
+cached. This module knows nothing of the other places.
 """
 
 from __future__ import annotations

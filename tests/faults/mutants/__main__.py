@@ -1,11 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Searches afresh for every bug: `python -m tests.faults.mutants`, or `python -m tests.faults.mutants NAME AREA ... --seeds 200`.
+"""Searches afresh for a simulation that catches each mutant: `python -m tests.faults.mutants`.
 
-Prints a table: bug, area, worlds until caught, in which world, by which check, seconds of processor; or which test
-catches it where no world does (as is recorded with the bug, and not tried here). Exit code 1 when a bug escapes both.
-`--record` keeps what was found in recorded.json, from which CI runs each bug's world again; what was
-searched for and escapes is kept as that; with `--again`, after a change of the simulator, only what the recorded worlds
-do not catch any more is searched for. `--list` says what each bug is and what catches it.
+To select mutants: `python -m tests.faults.mutants NAME AREA ... --seeds 200`. Prints a table: mutant, area,
+simulations until caught, which simulation, which check, and CPU seconds; or, if no simulation catches it, the
+test that does (as recorded with the mutant, not run here). The exit code is 1 if a mutant escapes both.
+
+`--record` saves the results, including escapes, in recorded.json, from which CI replays each mutant's simulation.
+`--again`, for use after a change to the simulator, searches only for mutants that their recorded simulations no
+longer catch. `--list` describes each mutant and what catches it.
 """
 
 from __future__ import annotations

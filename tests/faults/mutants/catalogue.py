@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The deliberate bugs, as they stand in bugs/*.toml: each names a function of the product, and what it does wrong.
+"""Loads the mutants from bugs/*.toml: each names a function of the product and how to break it.
 
-Each file of bugs/ is an area, and each of its tables a bug, under the name by which recorded.json knows it:
+Each file of bugs/ is an area, and each of its tables is a mutant, under the name that recorded.json uses:
 
     wrong      what goes wrong, in a sentence
     function   "replicas/paxos Leadership.chosen": the folder, and the function, with its class where that helps
     skips, true, false, confuses, replaces, returns
-               exactly one of them: the fault, as faults.py describes it
-    unit       where there is one: one case of a test, as pytest is told of it, that fails with this bug
+               exactly one of them: the mutation, as described in mutations.py
+    unit       optional: the pytest id of one test case that fails with this mutant
 
 So lines may be rewritten, and functions may move between the files of a folder, without a change here.
 """

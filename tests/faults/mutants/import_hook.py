@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Plants a bug in this process: the module that it changes is compiled from changed code when it is imported.
+"""Applies a mutant in this process: an import hook compiles the affected module from mutated code.
 
-Nothing is written, so any number of bugs run side by side on one tree, while somebody edits it.
+Nothing is written to disk, so any number of mutants can run in parallel on one tree, even while it is edited.
 """
 
 from __future__ import annotations

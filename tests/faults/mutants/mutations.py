@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The ways in which a function can be made wrong, by the names that it uses and not by the text of its lines.
+"""Mutation operators, which find their place in a function by the names that it uses, not by its source text.
 
-Names are those of variables, attributes and functions; underscores at their beginning do not count. Where one name is
-not enough to tell two places apart, several stand side by side: "ballot promised". Asserts are left as they are.
+Names are those of variables, attributes and functions; leading underscores are ignored. Where one name is
+ambiguous, several are given: "ballot promised". Asserts are never mutated.
 """
 
 from __future__ import annotations

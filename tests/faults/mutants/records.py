@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""recorded.json: of each bug the world that caught it when it was last searched for, or that none did.
+"""Reads and writes recorded.json: the simulation that caught each mutant in the last search, if any did.
 
-CI runs that world again. When the simulator's worlds change, a recorded seed may stand for another world, in which the
-bug does no harm: search again with `python -m tests.faults.mutants --record`, for all bugs or the named ones.
+CI replays that simulation. After a change to the simulator, a recorded seed may give a different simulation that
+misses the mutant: search again with `python -m tests.faults.mutants --record`, for all mutants or the named ones.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs trials in processes of their own and reads what they say; how a bug is searched for, seed after seed."""
+"""Runs trials in subprocesses and parses their output; searches seed by seed for one that catches a mutant."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The gate of the simulation: deliberate bugs still fit the product, and each is caught by the world that caught it.
+"""The simulator's gate: every mutant still applies to the product, and its recorded simulation still catches it.
 
-CI runs the recorded world of each bug, which takes less than a second, and some more where it has become another since.
-Where no world catches a bug it runs the test that does (`unit` in the bug's entry), with that bug planted.
-`make mutants` searches afresh and records nothing, `python -m tests.faults.mutants --record` searches and records.
+CI runs each mutant's recorded simulation, which takes under a second, and a few more if that one has changed. If
+no simulation catches a mutant, CI runs the test that does (`unit` in its entry) with the mutant applied.
+`make mutants` searches afresh without recording; `python -m tests.faults.mutants --record` searches and records.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ SEARCH_AGAIN = "record it again with: python -m tests.faults.mutants --record "
 
 
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS.keys())
-def test_a_bug_fits_the_product_as_it_is(bug: Bug) -> None:
+def test_mutant_applies_to_current_source(bug: Bug) -> None:
     """One function has its name and a place for its fault, and becomes another program by it."""
     assert bug.wrong.endswith(".")
     assert set(SIMULATIONS) >= set(bug.simulations)
@@ -45,14 +45,14 @@ def test_a_bug_fits_the_product_as_it_is(bug: Bug) -> None:
     assert compile(tree, path, "exec") != compile(path.read_bytes(), path, "exec")
 
 
-def test_every_bug_was_searched_for() -> None:
+def test_every_mutant_has_a_recorded_result() -> None:
     """Also one that escapes is recorded, as that."""
     assert set(RECORDED) == set(BUGS), SEARCH_AGAIN
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("name", CAUGHT)
-def test_a_bug_is_caught(name: str) -> None:
+def test_mutant_is_caught_by_recorded_simulation(name: str) -> None:
     """Deterministic: the same seeds, the same worlds, the same ends. Where the recorded world has become another, the
     test has to catch it that is named in the bug's entry; or some more worlds, where none is.
     """
@@ -90,13 +90,13 @@ ONLY_UNITS = [(bug.name, bug.unit) for bug in BUGS.values() if bug.unit and bug.
 
 @pytest.mark.deep
 @pytest.mark.parametrize("first", range(0, len(ONLY_UNITS), TOGETHER))
-def test_bugs_are_caught_by_a_test_alone(first: int) -> None:
+def test_mutants_that_escape_simulation_are_caught_by_unit_tests(first: int) -> None:
     """By the one that is recorded."""
     _are_caught_by_tests(ONLY_UNITS[first : first + TOGETHER])
 
 
 @pytest.mark.deep
-def test_those_tests_pass_without_their_bugs() -> None:
+def test_unit_tests_pass_without_mutants() -> None:
     """With the same modules planted as they are: a test that looks at a file's name, say, would catch any bug."""
     pairs = [(bug.name, bug.unit) for bug in BUGS.values() if bug.unit]
     (outcome,) = search.run_units(pairs, control=True)
@@ -118,7 +118,7 @@ WORLDS = sorted({world.name for world in CAUGHT.values() if world.seed >= TESTED
 
 @pytest.mark.deep
 @pytest.mark.parametrize("first", range(0, len(WORLDS), TOGETHER))
-def test_the_recorded_worlds_pass_without_their_bugs(first: int) -> None:
+def test_recorded_simulations_pass_without_mutants(first: int) -> None:
     """Else it would be the worlds that fail, and not the bugs that are caught."""
     assert not search.passes(WORLDS[first : first + TOGETHER])
 
@@ -126,7 +126,7 @@ def test_the_recorded_worlds_pass_without_their_bugs(first: int) -> None:
 # --- the gate itself
 
 
-def test_a_test_that_fails_by_itself_or_for_a_broken_bug_catches_nothing() -> None:
+def test_broken_test_or_mutant_does_not_count_as_caught() -> None:
     """What the control shows, and what is told from a failure that counts."""
     name, unit = next((bug.name, bug.unit) for bug in BUGS.values() if bug.unit)
     (nothing_ran,) = search.run_units([(name, unit.partition("::")[0] + "::test_that_is_not_there")])
@@ -143,7 +143,7 @@ def test_a_test_that_fails_by_itself_or_for_a_broken_bug_catches_nothing() -> No
 @pytest.mark.parametrize(
     ("function", "name"), [("no_such_function", "self"), ("Log.page", "nothing"), ("__init__", "self")]
 )
-def test_a_bug_that_does_not_fit_is_said_to_be_written_anew(function: str, name: str) -> None:
+def test_inapplicable_mutant_raises(function: str, name: str) -> None:
     """A function that is gone, one without a place for the fault, and a name that several have plant nothing."""
     with pytest.raises(DoesNotApplyError, match="'strange' does not apply any more"):
         Bug("strange", "paxos", "It is.", f"replicas/paxos {function}", ("skips", name)).module()
@@ -160,7 +160,7 @@ def test_a_bug_that_does_not_fit_is_said_to_be_written_anew(function: str, name:
         ("confuses", "last with first", "self.log = last", "self.log = first"),
     ],
 )
-def test_a_fault_changes_what_it_names_and_nothing_else(fault: str, given: str, before: str, after: str) -> None:
+def test_mutation_changes_only_its_target(fault: str, given: str, before: str, after: str) -> None:
     """The smallest check, the whole statement, and no assert."""
     source = (
         "def f():\n    assert ballot > 0\n    if not self.ready or ballot > self.promised:\n        self._sync()\n"
@@ -171,7 +171,7 @@ def test_a_fault_changes_what_it_names_and_nothing_else(fault: str, given: str, 
     assert ast.unparse(function) == source.replace(before, after)
 
 
-def test_a_planted_bug_is_in_its_process_alone() -> None:
+def test_mutant_affects_only_its_own_process() -> None:
     """The tree is left as it was, so any number of bugs can be tried at one time, and whoever edits it is not met."""
     name, world = next(iter(CAUGHT.items()))
     path, _ = BUGS[name].module()
@@ -183,13 +183,13 @@ def test_a_planted_bug_is_in_its_process_alone() -> None:
     assert path.read_bytes() == before
 
 
-def test_a_trial_that_cannot_begin_catches_nothing() -> None:
+def test_trial_that_cannot_start_raises() -> None:
     """A simulator that cannot be imported, or a name that is not known, is no bug that was caught."""
     with pytest.raises(RuntimeError, match="could not begin"):
         search.trial("no such bug", ["group:0"])
 
 
-def test_a_bug_that_names_what_is_not_there_is_no_bug() -> None:
+def test_mutant_using_undefined_name_does_not_count_as_caught() -> None:
     """It would be caught by any world, and prove nothing: the product has changed under it, at the other end."""
     bug = Bug("strange", "paxos", "It is.", "replicas/paxos Log.__init__", ("returns", "gone"))
     path, tree = bug.module()
@@ -200,7 +200,7 @@ def test_a_bug_that_names_what_is_not_there_is_no_bug() -> None:
     assert trial._said(failure.value).startswith(BROKEN)
 
 
-def test_a_world_that_fails_by_itself_catches_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_simulation_failing_without_mutant_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else one fault of the product, or of the simulator, would make every bug look caught."""
     fails = {"any bug": {"group:1", "group:2"}, NO_BUG: {"group:1"}}
 
@@ -221,7 +221,7 @@ def test_a_world_that_fails_by_itself_catches_nothing(monkeypatch: pytest.Monkey
     assert found.recorded == Recorded(3, World("group", 2, "it fails", 0.1))
 
 
-def test_a_world_that_ends_its_process_is_caught(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_interpreter_crash_counts_as_caught(monkeypatch: pytest.MonkeyPatch) -> None:
     """Some bugs end in the interpreter's own death: the world that was under way when it happened is named."""
     ended = subprocess.CompletedProcess(
         [], -6, '{"simulation": "group", "seed": 0, "check": null, "cpu_s": 0.1}\n', "x"

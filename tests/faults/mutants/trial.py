@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One process that runs seeds against one bug: `python -m tests.faults.mutants.trial BUG group:0 group:1 ...`.
+"""Runs seeds against one mutant in one process: `python -m tests.faults.mutants.trial BUG group:0 group:1 ...`.
 
-For each world it prints a line of JSON: whether it failed, by which check, at what cost. Without a bug (`-`) it shows
-that the same worlds pass. A world that takes far more time or memory than any of an unharmed product has failed, too:
-it hangs, or runs away.
+For each simulation it prints a line of JSON: whether it failed, by which check, and at what cost. Without a
+mutant (`-`) it shows that the same simulations pass. A simulation that takes far more time or memory than any
+does on the unmutated product also counts as failed: it hangs or runs away.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs tests with bugs planted, each in a process of its own: `python -m tests.faults.mutants.unit_runner BUG=TEST ...`.
+"""Runs tests against mutants, one process each: `python -m tests.faults.mutants.unit_runner BUG=TEST ...`.
 
-A TEST is what pytest is told of: a file, a folder or one test, several with commas between. For each pair a line of
-JSON says which test failed first, if one did. With `--control` all tests run together, with the same modules planted
-as they are, without the bugs: a test that looks at the product's files by their names, or that fails by itself, fails
-then too, and catches nothing. A bug that names what the product does not know (any more) catches nothing either.
+A TEST is a pytest argument: a file, a folder or one test, or several separated by commas. For each pair, a line
+of JSON names the first test that failed, if any. With `--control` all tests run together, with the same modules
+loaded through the import hook but unmutated: a test that depends on the product's file names, or that fails
+anyway, fails there too and does not count. Nor does a mutant that uses a name which the product no longer has.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fire by hand: `python -m tests.faults.nemesis --minutes 3`, for each nemesis and size, with a line on each."""
+"""Runs the nemesis test by hand: `python -m tests.faults.nemesis --minutes 3`. One line per nemesis and size."""
 
 from __future__ import annotations
 

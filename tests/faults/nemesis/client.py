@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One client of the fire, a process of its own: `python -m tests.faults.nemesis.client LABEL FOLDER SEED`.
+"""One client process of the nemesis test: `python -m tests.faults.nemesis.client LABEL FOLDER SEED`.
 
-Its threads use whatever there is, each time something else, and go on after every error that the documents promise. All
-that they ask and hear is in a journal at once. Every few seconds all clients turn to new objects, whose names follow
-from the time: so the history of each one is short enough to be judged.
+Its threads use all kinds of objects in turn, and continue after every documented error. Each call and result is
+journalled at once. Every few seconds all clients switch to new objects, named after the time, so that each
+object's history is short enough to check.
 
-Whoever waits without a time limit has given before what he waits for. So nobody may be left waiting in the end.
+A thread that waits without a timeout has first supplied what it waits for, so none may be left waiting at the
+end.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real clients at work on real replicas while nemeses strike both; what the clients were told is judged in the end.
+"""Runs real clients against real replicas while nemeses inject faults into both, then checks the histories.
 
-Each replica and each client has a machine of its own, in a network namespace. Where the system allows none, all are
-processes of this one: then nobody is cut off.
+Each replica and each client has its own machine, a network namespace. Where namespaces are not available, all are
+plain local processes and there are no partitions.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the clients of the fire were told, held against the documents alone.
+"""Checks the nemesis clients' histories against the documentation alone.
 
-Each history needs an order that explains it, and nobody may be left who could go on. An error that tells of the group
-has to be one that docs/guarantees.md and docs/errors.md promise for that call.
+Each history must have an order that explains it, and no waiter that could proceed may be left. An error about the
+group must be one that docs/guarantees.md and docs/errors.md allow for that call.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`@pytest.mark.nemesis(...)`: the group is harmed while the test runs, and whole again for the next one."""
+"""`@pytest.mark.nemesis(...)` injects faults into the group during a test, and heals it before the next one."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def test_has_no_links():
 """
 
 
-def test_a_marked_test_is_struck_and_tells_how(tmp_path: Path) -> None:
+def test_nemesis_marker_injects_and_reports_faults(tmp_path: Path) -> None:
     (tmp_path / "test_it.py").write_text(TESTS)
     outside = {name: value for name, value in os.environ.items() if not name.startswith(("PYTEST_", "DTHREADING_"))}
     command = [sys.executable, "-m", "pytest", "-rs", "-p", "no:cacheprovider", "--dthreading=3", "test_it.py"]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A minute of the fire. `make nemesis` has more of it."""
+"""A one-minute nemesis run. `make nemesis` runs longer."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def have_machines() -> bool:
 
 @pytest.mark.deep
 @pytest.mark.parametrize("size", [3, 5])
-def test_what_clients_are_told_under_fire_can_be_explained(size: int, tmp_path: Path) -> None:
+def test_client_histories_are_valid_under_faults(size: int, tmp_path: Path) -> None:
     """And is promised; nobody is left waiting, and no write comes too late."""
     fire = Fire(tmp_path, size, tuple(NEMESES), seed=size, machines=have_machines())
     judgement = fire.run(BURNS_S)

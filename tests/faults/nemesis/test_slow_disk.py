@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica's disk is as slow as it was told to be, and quick again after that."""
+"""The slow-disk nemesis delays a replica's writes by the given time, until it is healed."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from dthreading.testing.groups import Group
 DELAY_S = 0.3
 
 
-def test_each_write_takes_longer() -> None:
+def test_slow_disk_delays_each_write() -> None:
     with Group(1) as group:
         group.wait_until_ready()
         client = Client(config.Settings(servers=(group.address,), secret=group.terms.secret_file))

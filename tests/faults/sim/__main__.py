@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Long runs on all cores: `python -m tests.faults.sim --minutes 60` (or `--worlds 2000`), with a summary in the end.
+"""Long runs on all cores: `python -m tests.faults.sim --minutes 60` (or `--worlds 2000`), then a summary.
 
-Each minute a line on stderr says how far it is. Each failing world is shrunk, and shown with the command that repeats
-it. Exit code 1 if any failed. Ctrl-C ends the run early, with the summary of what was run until then.
+Progress goes to stderr once a minute. Each failing simulation is shrunk and shown with the command that replays
+it. The exit code is 1 if any failed. Ctrl-C ends the run early and prints the summary so far.
 """
 
 from __future__ import annotations

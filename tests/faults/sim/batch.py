@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Many worlds, one after another, and what they came to: what one worker process of a long run does."""
+"""Runs a batch of simulations and collects their results: the job of one worker process in a long run."""
 
 from __future__ import annotations
 

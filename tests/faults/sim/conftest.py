@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How many seeds the simulations run, and the first of them.
+"""Options for the number of seeds that the simulations run, and for the first seed.
 
-`pytest tests/faults/sim --sim-seeds 2000`, or SIM_SEEDS=2000 in the environment; `--sim-first` begins elsewhere than at 0. A
-test that takes `sim_seed` (bare consensus), `group_seed` (whole groups) or `program_seed` (programs of users) runs once
-for each seed.
+Use `pytest tests/faults/sim --sim-seeds 2000`, or SIM_SEEDS=2000 in the environment; `--sim-first` starts at a
+seed other than 0. A test that takes `sim_seed` (consensus alone), `group_seed` (whole groups) or `program_seed`
+(user programs) runs once per seed.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Repeats one seed and tells its story: `python -m tests.faults.sim.replay group 17`, or `... consensus 17 --replicas 3`.
+"""Replays a seed and prints its trace: `python -m tests.faults.sim.replay group 17`.
 
-`--object orders` and `--session 5` keep only those lines of the story; `--shrink` first looks for the smallest world
-that fails in the same way.
+For consensus alone: `... consensus 17 --replicas 3`. `--object orders` and `--session 5` filter the trace;
+`--shrink` first looks for the smallest simulation that fails in the same way.
 """
 
 from __future__ import annotations

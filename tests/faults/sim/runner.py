@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs the world of a seed, and says of a failure how to see it again: the one entry for tests, searches and gates."""
+"""Runs the simulation of a seed, and adds the replay command to a failure. Used by tests, searches and gates."""
 
 from __future__ import annotations
 

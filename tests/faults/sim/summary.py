@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a long run came to: how much was tried, what went wrong in it on purpose, and what was never met.
+"""The summary of a long run: how much was run, which faults were injected, and which situations never occurred.
 
-"Sometimes" conditions: a simulation proves nothing about what it never reaches, so everything that should be reached is
-counted, and what was not is named.
+"Sometimes" conditions: a simulation proves nothing about what it never reaches, so each coverage goal is counted,
+and those not reached are listed.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The tools around the simulation: one seed is one story in every process, and a failing world is made small."""
+"""The simulator's tools: a seed gives the same trace in every process, and a failing simulation is shrunk."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def _traces(hash_seed: str) -> str:
     return done.stdout
 
 
-def test_a_seed_is_one_story_whatever_the_hashes_are() -> None:
+def test_trace_is_independent_of_hash_seed() -> None:
     """An iteration over a set, in the product or in the simulator, would tell another story in another process."""
     assert _traces("1") == _traces("2")
 
@@ -63,7 +63,7 @@ def seed(monkeypatch: pytest.MonkeyPatch) -> int:
     return next(seed for seed in range(100) if runner.fails(seed, SHORT))
 
 
-def test_a_failing_world_is_made_small(seed: int, capsys: pytest.CaptureFixture[str]) -> None:
+def test_failing_simulation_is_shrunk(seed: int, capsys: pytest.CaptureFixture[str]) -> None:
     small = runner.shrunk(seed, SHORT)
     plan = small.plan(seed)
     assert [mishap.kind for mishap in plan.mishaps] == ["cut", "mend"]
@@ -72,28 +72,28 @@ def test_a_failing_world_is_made_small(seed: int, capsys: pytest.CaptureFixture[
     assert "it was cut and mended" in capsys.readouterr().out
 
 
-def test_a_failure_says_how_to_see_it_again(seed: int) -> None:
+def test_failure_shows_replay_command(seed: int) -> None:
     with pytest.raises(AssertionError) as raised:
         runner.run_group(seed, SHORT)
     (note,) = raised.value.__notes__
     assert f"see it again with: python -m tests.faults.sim.replay group {seed} --replicas 3 --seconds 20" in note
 
 
-def test_a_story_can_be_told_of_one_object(capsys: pytest.CaptureFixture[str]) -> None:
+def test_replay_filters_trace_by_object(capsys: pytest.CaptureFixture[str]) -> None:
     assert replay(["group", "6", "--seconds", "3", "--object", "lock a", "--lines", "100000"]) == 0
     told = capsys.readouterr().out
     assert "'acquire'" in told
     assert "'put'" not in told
 
 
-def test_a_search_ends_with_a_summary(capsys: pytest.CaptureFixture[str]) -> None:
+def test_search_prints_summary(capsys: pytest.CaptureFixture[str]) -> None:
     assert search(["--worlds", "4", "--jobs", "2"]) == 0
     told = capsys.readouterr().out
     assert told.startswith("4 worlds, ")
     assert told.endswith("none failed\n")
 
 
-def test_a_search_tells_at_once_which_world_failed_and_of_what(
+def test_search_reports_failing_seed_immediately(
     capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     try:
@@ -112,7 +112,7 @@ def test_a_search_tells_at_once_which_world_failed_and_of_what(
     assert told.out.endswith("1 failed\n")
 
 
-def test_the_summary_names_what_was_never_met() -> None:
+def test_summary_lists_unreached_coverage_goals() -> None:
     assert "TakeOver" in NOTHING.never
     assert any(line.split() == ["TakeOver", "NEVER"] for line in NOTHING.lines())
     assert {"Call", "Accept", "Forward", "mishap: crash"} <= {*summary.expected()}

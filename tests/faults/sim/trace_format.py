@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The story of a world, for people: which lines to show, and what a message says in words."""
+"""Formats a simulation's trace for people: selects the lines to show, and describes messages."""
 
 from __future__ import annotations
 

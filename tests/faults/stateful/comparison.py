@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The same steps on the standard library's objects and on ours, and what is compared after each.
+"""Runs the same steps on the standard library's objects and on ours, and compares them after each step.
 
-For every thread: whether it waits; if it has come back, what its call returned, or which exception with which text. And
-what everybody may read: sizes, counts, flags.
+For every thread it compares whether it is blocked, and its call's result or exception and message. It also
+compares all readable state: sizes, counts and flags.
 """
 
 from __future__ import annotations

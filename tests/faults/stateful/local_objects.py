@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private objects among threads that take turns (`baton`): while local, their locks and clocks are the baton's.
+"""Private objects under the deterministic scheduler, which supplies their locks and clocks while they are local.
 
-Everything else is the product's, and the standard library's as it is imported.
+Everything else is the unmodified product and standard library.
 """
 
 from __future__ import annotations

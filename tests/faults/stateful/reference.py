@@ -1,21 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The standard library's own classes, over a lock that takes turns (`baton`): what ours are compared with.
+"""The reference for comparisons: the standard library's own classes, over the deterministic scheduler's lock.
 
-Their source is the running interpreter's, class by class; only the lock and the clock that they find in their module
-are others. Where the order among waiters is not defined there (who gets a Lock next), it is first come, first served
-here, which is one of the orders that it may have, and the one that we promise.
+Their source comes from the running interpreter, class by class; only the lock and the clock in their module are
+replaced. Where the order of waiters is unspecified (who gets a Lock next), it is FIFO here, which is one legal
+order and the one that we promise.
 
-A class's own inner lock goes to whoever has its turn first, so that those whom a full barrier lets through are out of
-it before somebody who came to abort it meanwhile is in; the standard library may do it either way.
+A class's internal lock goes to the thread that is scheduled first. So threads released by a full barrier leave it
+before a later abort enters; the standard library allows either order.
 
-These differences are meant, and stand here: a Condition's waiter whose time is up leaves the line at that moment (in
-the standard library it may still swallow a notification that it then does not report); queues know `shutdown` on every
-version, as they do from 3.13 on; and Ctrl-C in the middle of a wait does what our table of outcomes says, where the
-standard library leaves it to chance. Who was granted a lock, a permit or an item and is struck before it can say so
-gives it back, and the next in line has it (there the notification is lost). A put for which there was room is done, and
-then the interrupt is raised. A Condition's wait ends with the lock held, whatever strikes. Ctrl-C at a barrier breaks
-it, as a timeout does, unless it was full. As long as ours is private, Ctrl-C does what it does in the standard library:
-a put that it strikes is not done, and a barrier stays whole.
+These differences are intended, and implemented here. A Condition's waiter leaves the queue the moment that it
+times out (in the standard library it may still consume a notification without reporting it). Queues have
+`shutdown` on every version, as they do from 3.13 on. Ctrl-C during a wait follows our table of outcomes where the
+standard library leaves it to chance: a thread interrupted just after being granted a lock, permit or item gives
+it back to the next waiter (the standard library loses the notification); a put that had room completes before the
+interrupt is raised; a Condition's wait always ends with the lock held; and Ctrl-C breaks a barrier, as a timeout
+does, unless it was full. While our object is private, Ctrl-C behaves as in the standard library: an interrupted
+put is not done, and a barrier is not broken.
 """
 
 from __future__ import annotations

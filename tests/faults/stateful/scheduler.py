@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Real threads of which exactly one runs at a time, by turns that nothing but the program decides; and a clock.
+"""A deterministic scheduler for real threads, of which exactly one runs at a time, and a virtual clock.
 
-A thread keeps the baton until it waits (`wait`) or has done what it was given (`begin`). Whoever became able to go on
-first goes on first. Time stands still but for `pass_time`. So a run is the same each time, and a thread that blocks is
-known to block: no clock of the machine is asked and nothing sleeps.
+A thread runs until it waits (`wait`) or finishes its job (`begin`). Threads resume in the order in which they
+became runnable. Time advances only through `pass_time`. So every run is the same, and a blocked thread is known
+to be blocked: no real clock is read and nothing sleeps.
 
-A thread that waits may be struck by Ctrl-C: at once, or in the very moment in which it could have gone on.
+A waiting thread can be interrupted by Ctrl-C, either at once or just as it becomes runnable.
 """
 
 from __future__ import annotations

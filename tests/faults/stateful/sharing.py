@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Duels in which ours begins as a private object of the first process, and is shared in the middle of everything.
+"""Comparisons in which our object starts private to the first process, and is shared partway through.
 
-The standard library's side is told when that happens (`Baton.is_local`): Ctrl-C does other things before than after.
+The standard library's side is told when that happens (`Baton.is_local`), because Ctrl-C behaves differently
+before and after.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is done to each primitive and queue, and what is read of it after every step.
+"""The operations on each primitive and queue, and the state that is read after every step.
 
-An operation is (its text, what the thread does). Those that a wait hinges on stand more than once, so that they are
-chosen more often.
+An operation is (its text, the thread's action). Operations that matter for waits are listed more than once, so
+that they are chosen more often.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The real proxies on the real replicated state and real client sessions, with threads that take turns (`baton`).
+"""The real proxies, replicated state and client sessions, with threads run by the deterministic scheduler.
 
-In place of `client.py`'s socket and service thread stands `SteppedClient`: what a session says is applied at once, and
-whoever waits for an answer gives the baton away.
+`SteppedClient` replaces the socket and service thread of `client.py`: a session's messages are applied at once,
+and a thread that waits for a reply yields to the scheduler.
 """
 
 from __future__ import annotations

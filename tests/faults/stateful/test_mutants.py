@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The duel finds faults: each of these is planted in one of our objects, and must come to light.
+"""The comparison with the standard library must find each of these mutants of our objects.
 
-They are faults that look harmless from where they are made: the wrong end of a line, one waiter too few, a wake-up left
-out on a way that is seldom gone.
+They look harmless locally: the wrong end of a queue, one waiter too few, a wake-up omitted on a rare path.
 """
 
 from __future__ import annotations
@@ -221,7 +220,7 @@ FAULTS: tuple[tuple[str, Spec, Plant], ...] = (
 
 
 @pytest.mark.parametrize(("spec", "plant"), [fault[1:] for fault in FAULTS], ids=[fault[0] for fault in FAULTS])
-def test_a_fault_is_found(spec: Spec, plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_comparison_finds_mutant(spec: Spec, plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
     """In the first programs that are tried: the search is not the thing here, so nothing is made shorter."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     plant(monkeypatch)

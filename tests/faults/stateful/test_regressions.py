@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Differences that were found, each as the shortest program that shows it."""
+"""Regression tests: each past difference from the standard library, as the shortest program that shows it."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def play(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
-def test_a_queue_that_was_shut_down_says_so_whatever_the_timeout(play, kind):
+def test_queue_checks_shutdown_before_timeout_argument(play, kind):
     """It is looked at before the arguments are: ShutDown, not ValueError. But get() while there are items."""
     play(
         queue(kind, 1),
@@ -44,7 +44,7 @@ def test_a_queue_that_was_shut_down_says_so_whatever_the_timeout(play, kind):
     )
 
 
-def test_a_negative_timeout_is_judged_by_the_size_that_holds(play):
+def test_negative_put_timeout_is_checked_against_current_maxsize(play):
     """Another process has given the queue a bound, or taken it away."""
     play(
         queue("Queue", 0),
@@ -75,7 +75,7 @@ def private(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
 BY_COPY = 0
 
 
-def test_who_waits_for_a_lock_local_follows_it(private):
+def test_private_lock_waiter_survives_sharing(private):
     """It was shared while somebody had it, and another process releases it."""
     duel = private(LOCK, processes=2)
     duel.step(0, *call("it", "acquire"))
@@ -86,7 +86,7 @@ def test_who_waits_for_a_lock_local_follows_it(private):
     duel.step(1, *call("it", "release"))
 
 
-def test_who_waits_for_a_private_condition_follows_it(private):
+def test_private_condition_waiters_survive_sharing(private):
     """Who waits for another one over the same lock does, too."""
     duel = private(conditions("Lock"))
     duel.step(0, *within("full", "wait"))
@@ -96,7 +96,7 @@ def test_who_waits_for_a_private_condition_follows_it(private):
     duel.step(2, *within("empty", "notify"))
 
 
-def test_a_private_notification_is_not_spent_on_whose_time_is_up(private):
+def test_private_condition_notify_skips_timed_out_waiter(private):
     """He waits for the lock by then."""
     duel = private(conditions("RLock"))
     duel.step(0, *within("full", "wait", 1))
@@ -107,7 +107,7 @@ def test_a_private_notification_is_not_spent_on_whose_time_is_up(private):
     duel.step(2, *call("it", "release"))
 
 
-def test_a_private_permit_is_not_lost_on_who_is_interrupted(private):
+def test_private_semaphore_passes_on_permit_of_interrupted_waiter(private):
     """He was to have it in that very moment: the next one has it."""
     duel = private(semaphore("Semaphore", 0))
     duel.step(0, *call("it", "acquire"))
@@ -115,7 +115,7 @@ def test_a_private_permit_is_not_lost_on_who_is_interrupted(private):
     duel.race_interrupt(0, 2, *call("it", "release"), on_the_way=False)
 
 
-def test_tasks_that_are_done_before_their_items_are_taken_out_stay_done(private):
+def test_task_done_before_get_survives_sharing(private):
     """It makes no sense, and is counted all the same."""
     duel = private(queue("LifoQueue", 0))
     duel.step(0, *call("it", "put", 1))
@@ -124,7 +124,7 @@ def test_tasks_that_are_done_before_their_items_are_taken_out_stay_done(private)
     duel.step(0, *call("it", "join"))
 
 
-def test_who_moves_has_the_time_that_is_left(private):
+def test_waiter_keeps_remaining_timeout_after_sharing(private):
     """Also where he has waited more than once, since others were faster."""
     duel = private(semaphore("Semaphore", 0))
     duel.step(0, *call("it", "acquire", timeout=2.5))

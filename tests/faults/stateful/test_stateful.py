@@ -1,11 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ours and the standard library's own, step by step, in whatever order hypothesis thinks of: equal after each.
+"""Runs hypothesis-generated steps on our objects and the standard library's, which must be equal after each.
 
-Among the steps are Ctrl-C where a thread waits, Ctrl-C in the very moment of the grant (before the thread's turn, or
-with the withdrawal on its way while another thread does something), and timeouts that are up just as they are granted.
+Steps include Ctrl-C during a wait, Ctrl-C at the moment of the grant (before the thread resumes, or with the
+withdrawal in flight while another thread acts), and timeouts that expire just as the call is granted.
 
-STATEFUL_EXAMPLES=n in the environment runs n programs of each kind instead of the default, with seeds of chance, and
-prints how many steps were compared (with -s). `duel` says what is compared, `reference` where the two differ by intent.
+STATEFUL_EXAMPLES=n in the environment runs n programs of each kind instead of the default, with random seeds, and
+prints how many steps were compared (with -s). comparison.py says what is compared, and reference.py lists the
+intended differences.
 """
 
 from __future__ import annotations
@@ -120,7 +121,7 @@ def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Duel] = Duel, **h
 
 @pytest.mark.timeout(0 if ASKED else 120)
 @pytest.mark.parametrize("specs", SPECS, ids=lambda specs: specs[0].name)
-def test_ours_does_what_the_standard_library_does(specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_objects_match_standard_library(specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch) -> None:
     """Results, exceptions and their texts, who waits and who does not, sizes and flags."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     before = compared[0]
@@ -131,7 +132,9 @@ def test_ours_does_what_the_standard_library_does(specs: tuple[Spec, ...], monke
 
 @pytest.mark.timeout(0 if ASKED else 120)
 @pytest.mark.parametrize("specs", SPECS, ids=lambda specs: specs[0].name)
-def test_it_may_move_in_the_middle_of_everything(specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_objects_match_standard_library_when_shared_midway(
+    specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch
+) -> None:
     """It is private at first, and shared while threads wait, hold it, or have filled it."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     before = compared[0]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benchmarks of speed run, and judge: each at a tiny size, with no word about how fast anything is."""
+"""Smoke tests of the speed benchmarks and their reports, each at a tiny size. Nothing here asserts a speed."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def bench(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.deep
-def test_the_benchmarks_of_speed_give_figures_tables_and_plots(tmp_path: Path) -> None:
+def test_speed_benchmarks_produce_figures_tables_and_plots(tmp_path: Path) -> None:
     """Every figure is a positive number, each kind of object was measured, and what is asked stands beside it."""
     found = tmp_path / "found.json"
     result = bench("pair", "rates", "raw", "moments", "--json", str(found), "--svg", str(tmp_path / "plots"))
@@ -61,7 +61,7 @@ def test_the_benchmarks_of_speed_give_figures_tables_and_plots(tmp_path: Path) -
 
 
 @in_git
-def test_the_released_version_is_measured_beside_this_one() -> None:
+def test_released_version_is_benchmarked_as_baseline() -> None:
     """Its replicas, clients and commands are its own, whatever has moved since."""
     result = bench("--base", FIRST, "pair", "hand-offs-8")
     if f"{FIRST}: fatal" in result.stderr:
@@ -73,7 +73,7 @@ def test_the_released_version_is_measured_beside_this_one() -> None:
 
 
 @in_git
-def test_a_revision_that_there_is_not_is_refused_in_a_sentence() -> None:
+def test_unknown_base_revision_fails_without_traceback() -> None:
     result = bench("--base", "no-such-revision")
     assert result.returncode == 1
     assert "no-such-revision" in result.stderr
@@ -96,7 +96,7 @@ def goal(value: float, **bounds: float) -> Figure:
         (goal(math.nan, at_least=0.7), "not measured"),
     ],
 )
-def test_the_table_of_demands_says_what_is_missed(figure: Figure, verdict: str) -> None:
+def test_targets_table_reports_missed_targets(figure: Figure, verdict: str) -> None:
     """Also the measured figure, what it is relative to, the ratio and what was asked."""
     row = targets.table([figure]).rows[0]
     assert row[-1] == verdict
@@ -104,7 +104,7 @@ def test_the_table_of_demands_says_what_is_missed(figure: Figure, verdict: str) 
     assert row[4] == figure.demand
 
 
-def test_demands_against_peers_come_from_their_results() -> None:
+def test_targets_against_peers_use_peer_results() -> None:
     """Less time is better and more in a second is; what was not measured is neither kept nor missed."""
     ours = {"W1": {"p50_us": 500.0}, "W2 16": {"ops_per_s": 9000.0}}
     systems = {
@@ -119,13 +119,13 @@ def test_demands_against_peers_come_from_their_results() -> None:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_each_benchmark_can_begin(name: str) -> None:
+def test_every_benchmark_starts(name: str) -> None:
     """Most take too long to be tests, and what they stand on moves."""
     assert callable(importlib.import_module(f"benchmarks.{NAMES[name]}").run)
 
 
 @pytest.mark.parametrize("lines", [False, True])
-def test_a_plot_is_well_formed_and_labelled(lines: bool) -> None:
+def test_plot_is_well_formed_and_labelled(lines: bool) -> None:
     """Title, unit, what is across and what each colour means; and colours for a dark page."""
     plot = Plot("x", "Pairs & <more>", "us", ["one", "two"], {"floor": [10.0, 1000.0], "pair": [25.0, 1.5]}, lines)
     text = svg.draw(plot)
@@ -138,7 +138,7 @@ def test_a_plot_is_well_formed_and_labelled(lines: bool) -> None:
             assert 0 <= float(element.get(name, 0)) <= svg.HEIGHT
 
 
-def test_placements_part_the_leader_from_the_others() -> None:
+def test_cpu_placements_separate_leader_from_others() -> None:
     """SAME is one CPU for all; DIFF has two, with nothing in common; free is anywhere."""
     assert cpu_placement.leader_cpus(Placement.SAME) == cpu_placement.other_cpus(Placement.SAME)
     assert cpu_placement.other_cpus(Placement.FREE) == cpu_placement.ALL

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The benchmarks that count (bytecodes, bytes, ballots) count right: against programs whose numbers are known, and once
-each at a tiny size against a real group.
+"""Accuracy of the counting benchmarks (bytecodes, bytes, ballots).
+
+They are checked against programs with known counts, and once each at a tiny size against a real group.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ def run(program: str) -> str:
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=60).stdout
 
 
-def test_each_bytecode_of_each_thread_is_counted_once() -> None:
+def test_bytecode_counter_counts_each_thread_once() -> None:
     """What was run before, and what was run unwatched, is not among them."""
     counts = Counts.from_json(run(PROGRAM))
     assert counts.calls["far.py:near"] == 300
@@ -66,7 +67,7 @@ def test_each_bytecode_of_each_thread_is_counted_once() -> None:
     assert not any("counted.py" in name for name in counts.steps)
 
 
-def test_counts_are_the_difference() -> None:
+def test_counts_since_returns_difference() -> None:
     before = Counts(Counter({"a:f": 3}), Counter({"a:f": 1}))
     after = Counts(Counter({"a:f": 5, "a:g": 2, "b:f": 1}), Counter({"a:f": 2}))
     assert after.since(before).files() == {"a": 4, "b": 1}
@@ -74,7 +75,7 @@ def test_counts_are_the_difference() -> None:
 
 
 @pytest.mark.parametrize("threads", [0, 2])
-def test_the_bytecodes_of_a_command(threads: int) -> None:
+def test_bytecodes_per_command_are_counted(threads: int) -> None:
     """All three processes are counted while they serve, and a command is that of the product: no more, no less."""
     found = opcodes.measure(memory=True, threads=threads, pairs=4, windows=1)
     assert set(found) == {"leader", "follower", "client"}
@@ -87,7 +88,7 @@ def test_the_bytecodes_of_a_command(threads: int) -> None:
     assert acquire == found["leader"].commands // 2
 
 
-def test_the_bytes_of_a_connection() -> None:
+def test_bytes_per_connection_are_counted() -> None:
     """As many as were sent, in each direction; a process that has no part in it gets none."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         port = listening.getsockname()[1]
@@ -111,7 +112,7 @@ def test_the_bytes_of_a_connection() -> None:
                 assert set(socket_stats.carried(pids)) == {("here", "there"), ("there", "here")}
 
 
-def test_the_bytes_of_a_command() -> None:
+def test_bytes_per_command_are_counted() -> None:
     with group(memory=False) as cluster, Crowd(cluster) as crowd:
         streams = [Stream(crowd.open(1)[0], lock("one"))]
         pump(crowd, streams, 10)
@@ -127,7 +128,7 @@ def test_the_bytes_of_a_command() -> None:
         assert log % 512 == 0
 
 
-def test_elections_beside_hogs_are_counted() -> None:
+def test_elections_under_cpu_load_are_counted() -> None:
     with group(memory=True) as cluster, cpu_contention.Hogs(1) as busy:
         before = cpu_contention.highest_ballot(cluster)
         with busy.running():
@@ -138,7 +139,7 @@ def test_elections_beside_hogs_are_counted() -> None:
     assert all(process.poll() is not None for process in busy.processes)
 
 
-def test_sessions_stay_when_they_are_abandoned_and_not_when_they_are_closed() -> None:
+def test_abandoned_sessions_remain_and_closed_ones_do_not() -> None:
     """Nothing would be measured beside sessions that were closed."""
     with group(memory=True) as cluster, Crowd(cluster) as crowd:
         crowd.abandon(crowd.open(3))
@@ -165,7 +166,7 @@ def judged(samples: list[soak.Sample]) -> set[str]:
     return {figure.what for figure in section.figures if figure.kept is False}
 
 
-def test_drift_is_told_from_a_steady_run() -> None:
+def test_drift_is_distinguished_from_steady_run() -> None:
     """And from a machine that became busier, where waiting for a core has grown as much as the latency."""
     assert judged([sample(minute) for minute in range(30)]) == set()
     slower = [sample(minute, p50_us=1000.0 + 20 * minute) for minute in range(30)]

@@ -12,7 +12,7 @@ HERE = Path(__file__).parent
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("version", ["3.11", "3.13"])
-def test_a_users_program_is_strictly_typed(version: str) -> None:
+def test_user_programs_pass_mypy_strict(version: str) -> None:
     """`x: threading.Lock` and `Queue[int]` mean what they say, misuse is an error, and later versions' names are there,
     whichever version runs this.
     """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects of users' classes for tests: a state with a leader's part and hosts at hand, and a plain twin. No I/O."""
+"""Harness for user-defined classes, without I/O: a state machine with a leader and workers, and a plain reference."""
 
 from __future__ import annotations
 

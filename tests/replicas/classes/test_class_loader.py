@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A class that works in one process works in a group, with whatever it imports; state outside `self` is refused."""
+"""A class that works in one process works in a group, with all its imports; state outside `self` is rejected."""
 
 from __future__ import annotations
 
@@ -127,13 +127,13 @@ def helped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 @pytest.mark.parametrize("expression", EXPRESSIONS)
-def test_it_does_what_it_does_in_one_process(helped: Path, expression: str) -> None:
+def test_expression_using_imports_matches_plain_python(helped: Path, expression: str) -> None:
     cls = module_of(HEAD.replace("return {}", f"return {expression}"), helped).Plainly
     with local.group():
         assert cls().it() == plain_class(cls)().it()
 
 
-def test_decorated_methods_and_cached_properties_are_called_there(helped: Path) -> None:
+def test_decorated_methods_and_cached_properties_run_in_worker(helped: Path) -> None:
     with local.group():
         plainly = module_of(HEAD, helped).Plainly()
         assert (plainly.once, plainly.once, plainly.doubled(4)) == (1, 1, 8)
@@ -173,7 +173,7 @@ def echo(tmp_path: Path) -> Any:
     return module_of(ECHO, tmp_path)
 
 
-def test_arguments_and_answers_arrive_as_what_they_are(echo: Any) -> None:
+def test_arguments_and_results_keep_their_types(echo: Any) -> None:
     with local.group():
         shared = echo.Echo()
         for value in Path("/a"), ipaddress.ip_network("10.0.0.0/8"), 1 + 2j, echo.Name("Ada"):
@@ -184,14 +184,14 @@ def test_arguments_and_answers_arrive_as_what_they_are(echo: Any) -> None:
         assert ring[0] is ring
 
 
-def test_an_error_is_of_its_own_class_and_names_the_users_line(echo: Any) -> None:
+def test_error_keeps_its_class_and_names_source_line(echo: Any) -> None:
     with local.group(), pytest.raises(json.JSONDecodeError) as raised:
         echo.Echo().parse("{")
     assert raised.value.pos == 1
     assert raised.value.__notes__ == [f'in the group: File "{echo.__file__}", line 20: return json.loads(text)']
 
 
-def test_a_read_that_changes_something_is_kept_as_any_call(echo: Any) -> None:
+def test_mutation_in_read_method_is_persisted(echo: Any) -> None:
     with local.group():
         shared = echo.Echo()
         assert [shared.next(), shared.next()] == [1, 2]
@@ -200,13 +200,13 @@ def test_a_read_that_changes_something_is_kept_as_any_call(echo: Any) -> None:
         assert shared.next() == 3
 
 
-def test_what_a_class_has_computed_is_the_same_in_each_host(echo: Any) -> None:
+def test_computed_class_attribute_is_same_in_worker(echo: Any) -> None:
     with local.group():
         assert echo.Echo().mark() == plain_class(echo.Echo).MARK
 
 
 @pytest.mark.parametrize(("method", "name"), [("spoil", "RULES"), ("remember", "cache")])
-def test_a_change_outside_of_self_is_refused_though_no_text_shows_it(echo: Any, method: str, name: str) -> None:
+def test_runtime_mutation_outside_self_is_rejected(echo: Any, method: str, name: str) -> None:
     """The next host would not know of it. Nor does the next call."""
     with local.group():
         shared = echo.Echo()
@@ -224,7 +224,7 @@ class _Runs:
         return Path.touch, (self._file,)
 
 
-def test_no_caller_makes_a_host_load_a_pickle(echo: Any, tmp_path: Path) -> None:
+def test_worker_does_not_unpickle_arguments(echo: Any, tmp_path: Path) -> None:
     """Whoever may call an object could run anything there."""
     replica = Replica(plain_class(echo.Echo))
     body = pickle.dumps([_Runs(tmp_path / "touched")])
@@ -235,7 +235,7 @@ def test_no_caller_makes_a_host_load_a_pickle(echo: Any, tmp_path: Path) -> None
     assert not (tmp_path / "touched").exists()
 
 
-def test_a_package_that_the_host_lacks_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_package_error_names_package(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "site-packages").mkdir()
     (tmp_path / "site-packages" / "only_here.py").write_text("def one(): return 1\n", encoding="utf-8")
     with monkeypatch.context() as patched:
@@ -248,7 +248,7 @@ def test_a_package_that_the_host_lacks_is_named(tmp_path: Path, monkeypatch: pyt
         replica.call("f")
 
 
-def test_ready_made_classes_are_there_though_nobody_has_brought_them() -> None:
+def test_ready_made_classes_need_no_registration() -> None:
     led = Led()
     led.name = pack(plain_class(Counter)).program.name
     assert led.say(led.attach(5), "add", 2) == 7
@@ -258,7 +258,7 @@ def test_ready_made_classes_are_there_though_nobody_has_brought_them() -> None:
 
 
 @pytest.mark.parametrize("line", ["limit = 3; double = lambda n: 2 * n", "if True: double = lambda n: 2 * n"])
-def test_a_function_that_shares_its_line_is_bundled_alone(line: str, tmp_path: Path) -> None:
+def test_function_sharing_source_line_is_bundled_alone(line: str, tmp_path: Path) -> None:
     module = module_of(f"{line}\nclass Own:\n    def of(self, n): return double(n)\n", tmp_path)
     assert Replica(module.Own).call("of", 4) == 8
 
@@ -273,12 +273,12 @@ def test_a_function_that_shares_its_line_is_bundled_alone(line: str, tmp_path: P
         "times = lambda k: lambda n: k * n\ndouble = times(2)",
     ],
 )
-def test_lambdas_of_one_line_are_told_apart(line: str, tmp_path: Path) -> None:
+def test_lambdas_on_one_line_are_distinguished(line: str, tmp_path: Path) -> None:
     module = module_of(f"{line}\nclass Own:\n    def of(self, n): return double(n)\n", tmp_path)
     assert Replica(module.Own).call("of", 4) == 8
 
 
-def test_a_lambda_without_an_assignment_of_its_own_is_refused(tmp_path: Path) -> None:
+def test_lambda_without_own_assignment_is_rejected(tmp_path: Path) -> None:
     text = "other = lambda: 0; double, k = lambda n: 2 * n, 1\nclass Own:\n    def of(self, n): return double(n)\n"
     with pytest.raises(TypeError, match="write it with def"):
         pack(module_of(text, tmp_path).Own)

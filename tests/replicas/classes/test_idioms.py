@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Classes whose authors never thought of pickles or hosts, from idioms.txt: each goes on in the next host as it does
-in one process, or is refused.
+"""Classes from idioms.txt, written without regard to pickling or workers.
+
+Each either behaves after a worker restart as it does in a single process, or is rejected.
 """
 
 from __future__ import annotations
@@ -27,7 +28,7 @@ HABITS = dict(one.split("\n", 1) for one in TEXT.split("## ")[1:])
 
 
 @pytest.mark.parametrize("name", [name for name in HABITS if not name.startswith(REFUSED)])
-def test_it_goes_on_in_the_next_host(tmp_path: Path, name: str) -> None:
+def test_state_survives_worker_restart(tmp_path: Path, name: str) -> None:
     cls = module_of(HEAD + HABITS[name], tmp_path).It
     replica, plain = Replica(cls), Plain(cls)
     for _ in range(4):
@@ -36,7 +37,7 @@ def test_it_goes_on_in_the_next_host(tmp_path: Path, name: str) -> None:
 
 
 @pytest.mark.parametrize("name", [name for name in HABITS if name.startswith(REFUSED)])
-def test_what_the_next_host_would_lack_is_refused(tmp_path: Path, name: str) -> None:
+def test_unrestorable_state_is_rejected(tmp_path: Path, name: str) -> None:
     replica = Replica(module_of(HEAD + HABITS[name], tmp_path).It)
     with pytest.raises(TypeError, match=name.removeprefix(REFUSED)):
         replica.call("step")
@@ -50,14 +51,14 @@ def test_what_the_next_host_would_lack_is_refused(tmp_path: Path, name: str) -> 
         ("edges hashed by their nodes", "nodes", lambda nodes: [len(one.edges) for one in nodes] == [4, 4, 4]),
     ],
 )
-def test_such_instances_are_answers_too(tmp_path: Path, name: str, answer: str, seen: Any) -> None:
+def test_unusual_instances_can_be_returned(tmp_path: Path, name: str, answer: str, seen: Any) -> None:
     text = f"{HEAD}{HABITS[name]}    def answer(self): return self.{answer}\n"
     replica = Replica(module_of(text, tmp_path).It)
     replica.call("step")
     assert seen(replica.call("answer"))
 
 
-def test_what_its_module_has_set_on_a_class_comes_along(tmp_path: Path) -> None:
+def test_class_attribute_set_by_module_is_bundled(tmp_path: Path) -> None:
     text = "class Tax:\n    rate = 1\nTax.rate = 7\nclass It:\n    def step(self): return Tax.rate\n"
     with local.group():
         assert replicated(module_of(text, tmp_path).It)().step() == 7

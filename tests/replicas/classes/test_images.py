@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is on `self`: the next host finds it as it was, a call that fails leaves it so, and a large dict costs what
-changes in it.
-"""
+"""State on `self`: it survives a worker restart, a failed call is rolled back, and large changes are limited."""
 
 from __future__ import annotations
 
@@ -82,7 +80,7 @@ def box(folder: Path, keep: str, use: str = "return str(self.kept)") -> Any:
         (CHAIN, "return self.kept.next.next.n, self.kept.next.back is self.kept"),
     ],
 )
-def test_the_next_host_finds_what_was_kept(tmp_path: Path, keep: str, use: str) -> None:
+def test_attributes_survive_worker_restart(tmp_path: Path, keep: str, use: str) -> None:
     cls = box(tmp_path, keep, use)
     plain, replica = Plain(cls), Replica(cls)
     for side in plain, replica:
@@ -94,14 +92,14 @@ def test_the_next_host_finds_what_was_kept(tmp_path: Path, keep: str, use: str) 
 @pytest.mark.parametrize(
     "kept", ["(n for n in range(3))", "{}.keys()", "threading.Thread()", "[io.BufferedReader(io.BytesIO())]"]
 )
-def test_what_cannot_be_kept_is_named_and_the_call_undone(tmp_path: Path, kept: str) -> None:
+def test_unstorable_attribute_is_named_and_call_rolled_back(tmp_path: Path, kept: str) -> None:
     replica = Replica(box(tmp_path, f"self.other = 1; self.kept = {kept}", "return self.kept, self.other"))
     with pytest.raises(TypeError, match=r"^self\.kept cannot be kept"):
         replica.call("keep")
     assert replica.call("use") == (None, None)
 
 
-def test_too_large_a_change_is_refused_and_a_large_one_comes_in_parts(tmp_path: Path) -> None:
+def test_oversized_change_is_rejected_and_large_change_is_split(tmp_path: Path) -> None:
     """An entry that does not fit a frame would end the followers."""
     replica = Replica(
         box(tmp_path, "self.kept = bytes(20_000_000)", "self.other = bytes(15_000_000); return self.kept")
@@ -113,7 +111,7 @@ def test_too_large_a_change_is_refused_and_a_large_one_comes_in_parts(tmp_path: 
     assert len(replica.object("it").image) > 15_000_000
 
 
-def test_a_generator_is_used_up_inside_its_call(tmp_path: Path) -> None:
+def test_generator_is_consumed_within_call(tmp_path: Path) -> None:
     replica = Replica(box(tmp_path, "self.kept = 1; yield 1; raise ValueError(7)"))
     with pytest.raises(ValueError, match="7"):
         replica.call("keep")
@@ -122,7 +120,7 @@ def test_a_generator_is_used_up_inside_its_call(tmp_path: Path) -> None:
 
 @settings(max_examples=200, derandomize=True, deadline=None, database=None)
 @given(st.lists(st.tuples(st.integers(0, 3_000), st.integers(0, 400), st.binary(max_size=400)), max_size=6))
-def test_hunks_make_the_new_image_of_the_old(edits: list[tuple[int, int, bytes]]) -> None:
+def test_difference_reconstructs_new_image(edits: list[tuple[int, int, bytes]]) -> None:
     new = old = random.Random(1).randbytes(1_500) * 2
     for at, cut, put in edits:
         new = new[:at] + put + new[at + cut :]

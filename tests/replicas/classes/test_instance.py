@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an entry of a host may do to an object; and objects whose class gets another text, or goes and comes back."""
+"""Which worker log entries apply to an object; objects whose class is edited, or removed and registered again."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def entry(tables: Tables, *steps: Any, after: Any = None) -> log_commands.Ran:
     return log_commands.Ran(known.number, after, (9, 9, 9), (), steps, b"", 0, True, 0, None, False, "")
 
 
-def test_an_entry_counts_only_behind_the_state_that_it_names(tables: Tables) -> None:
+def test_entry_for_stale_state_is_ignored(tables: Tables) -> None:
     """A reset has come between, or a deposed leader's entry is chosen after all."""
     table = tables.attach()
     waits = tables.waits("first", table=table)
@@ -90,7 +90,7 @@ def test_an_entry_counts_only_behind_the_state_that_it_names(tables: Tables) -> 
     assert not waits.waits
 
 
-def test_an_entry_counts_only_if_all_whom_it_answers_still_wait(tables: Tables) -> None:
+def test_entry_answering_withdrawn_call_is_ignored(tables: Tables) -> None:
     """Else what was taken for one who has given up would be nobody's."""
     first, second = tables.waits("first"), tables.waits("first")
     tables.holds = True
@@ -101,7 +101,7 @@ def test_an_entry_counts_only_if_all_whom_it_answers_still_wait(tables: Tables) 
     assert second.waits
 
 
-def test_who_waits_when_a_class_cannot_take_over_hears_of_the_next_one(tables: Tables) -> None:
+def test_failed_upgrade_keeps_state_and_waiters(tables: Tables) -> None:
     """An `upgrade` that fails changes nothing."""
     tables.say(tables.attach(), "let", 7)
     waits = tables.waits("first")
@@ -114,7 +114,7 @@ def test_who_waits_when_a_class_cannot_take_over_hears_of_the_next_one(tables: T
     assert tables.say(tables.attach(), "size") == (1, 0)
 
 
-def test_a_state_that_does_not_fit_stays_for_the_next_text(tables: Tables) -> None:
+def test_incompatible_state_is_kept_for_next_class_version(tables: Tables) -> None:
     tables.say(tables.attach(), "fill", 3)
     tables.edit("", 2, TABLE.replace("Row", "Line"))
     with pytest.raises(ClassMismatch, match="its state does not fit the class any more"):
@@ -123,7 +123,7 @@ def test_a_state_that_does_not_fit_stays_for_the_next_text(tables: Tables) -> No
     assert tables.say(tables.attach(), "size") == (3, 0)
 
 
-def test_an_edited_class_gets_what_its_init_makes_besides(tables: Tables) -> None:
+def test_edited_class_gets_new_init_attributes(tables: Tables) -> None:
     tables.say(tables.attach(), "fill", 3)
     tables.edit(
         "def more(self): return self.total, len(self.rows)", 1, TABLE.replace("0, None", "0, None; self.total = 5")
@@ -131,7 +131,7 @@ def test_an_edited_class_gets_what_its_init_makes_besides(tables: Tables) -> Non
     assert tables.say(tables.attach(), "more") == (5, 3)
 
 
-def test_a_class_that_comes_back_hears_who_has_left_meanwhile(tables: Tables) -> None:
+def test_reregistered_class_is_told_of_departed_clients(tables: Tables) -> None:
     guest, other = tables.attach(), tables.attach()
     tables.say(guest, "fill", 3)
     tables.do(log_commands.Forget("n", tables.name))
@@ -143,13 +143,13 @@ def test_a_class_that_comes_back_hears_who_has_left_meanwhile(tables: Tables) ->
     assert tables.say(tables.attach(), "size") == (3, 1)
 
 
-def test_a_function_that_is_kept_may_stand_in_another_line_of_the_next_text(tables: Tables) -> None:
+def test_stored_function_survives_line_number_change(tables: Tables) -> None:
     tables.say(tables.attach(), "keep")
     tables.edit("", 2, f"def other(): pass\n{TABLE}")
     assert tables.say(tables.attach(), "use") == [6, 4]
 
 
-def test_who_is_sent_on_keeps_his_place_among_those_who_wait_there(tables: Tables) -> None:
+def test_forwarded_call_keeps_its_wait_order(tables: Tables) -> None:
     first, second = tables.waits("enter"), tables.waits("pass_on")
     tables.say(tables.attach(), "let", 1)
     tables.again()
@@ -157,20 +157,20 @@ def test_who_is_sent_on_keeps_his_place_among_those_who_wait_there(tables: Table
     assert (first.waits, second.waits) == (False, True)
 
 
-def test_a_guard_that_asks_who_calls_is_asked_for_each(tables: Tables) -> None:
+def test_guard_using_caller_is_evaluated_per_waiter(tables: Tables) -> None:
     first, second = tables.waits("mine"), tables.waits("mine")
     tables.say(tables.attach(), "let", str(second.client.id))
     assert (first.waits, second.waits) == (True, False)
 
 
-def test_all_go_on_though_they_fill_several_entries(tables: Tables) -> None:
+def test_waiters_spanning_several_entries_all_resume(tables: Tables) -> None:
     table = tables.attach()
     waits = [tables.waits("first", table=table) for _ in range(BATCH_STEPS + 50)]
     tables.say(table, "fill", 1)
     assert not any(one.waits for one in waits)
 
 
-def test_the_next_leader_asks_a_guard_that_looks_at_the_clock(tables: Tables) -> None:
+def test_new_leader_reevaluates_time_based_guard(tables: Tables) -> None:
     waits = tables.waits("until", NOW_S + 5)
     tables.again()
     tables.go_on(2)
@@ -179,7 +179,7 @@ def test_the_next_leader_asks_a_guard_that_looks_at_the_clock(tables: Tables) ->
     assert tables.result(waits.outcome()) == NOW_S + 6
 
 
-def test_who_waits_with_fewer_arguments_than_a_new_guard_looks_at_hears_that(tables: Tables) -> None:
+def test_waiter_with_outdated_arguments_gets_type_error(tables: Tables) -> None:
     waits = tables.waits("first")
     tables.edit("@when(lambda self, n: n)\n    def first(self, n): pass", 2)
     with pytest.raises(TypeError, match=r"first\(\) takes other arguments"):
@@ -187,14 +187,14 @@ def test_who_waits_with_fewer_arguments_than_a_new_guard_looks_at_hears_that(tab
 
 
 @pytest.mark.parametrize("arguments", [b"\x90", b"\x05", b"\x81\x01\x02", b"\xc1"])
-def test_a_call_with_other_arguments_is_refused_and_the_object_goes_on(tables: Tables, arguments: bytes) -> None:
+def test_call_with_wrong_arguments_leaves_object_usable(tables: Tables, arguments: bytes) -> None:
     table = tables.attach()
     with pytest.raises(TypeError, match=r"fill\(\)"):
         table.call("fill", arguments)
     assert tables.say(table, "size") == (0, 0)
 
 
-def test_a_guard_that_fails_is_an_error_of_its_own_call(tables: Tables) -> None:
+def test_guard_error_fails_only_its_own_call(tables: Tables) -> None:
     tables.edit("@when(lambda self: self.rows and 1 / self.open)\n    def odd(self): pass")
     waits = tables.waits("odd")
     assert tables.say(tables.attach(), "fill", 1) is None
@@ -202,7 +202,9 @@ def test_a_guard_that_fails_is_an_error_of_its_own_call(tables: Tables) -> None:
         tables.result(waits.outcome())
 
 
-def test_what_fails_by_itself_is_told_once_and_tried_again(tables: Tables, capsys: pytest.CaptureFixture[str]) -> None:
+def test_failing_scheduled_method_is_logged_once_and_retried(
+    tables: Tables, capsys: pytest.CaptureFixture[str]
+) -> None:
     tables.say(tables.attach(), "plan", NOW_S + 1)
     tables.go_on(1)
     entries = len(tables.log)

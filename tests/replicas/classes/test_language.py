@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a class does in a group is what it does in plain Python: the same answers, errors and state, method by
-method."""
+"""A replicated class matches plain Python, method by method: the same results, errors and state."""
 
 from __future__ import annotations
 
@@ -28,7 +27,7 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> type:
 
 
 @pytest.mark.parametrize("what", METHODS)
-def test_a_method_does_what_it_does_in_plain_python(what: str, own: type) -> None:
+def test_method_matches_plain_python(what: str, own: type) -> None:
     """Its answer, with the type of each part; and the object comes back from its image."""
     name = f"m{list(METHODS).index(what)}"
     plain, replica = Plain(own), Replica(own)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs and hosts may run different Pythons: a class means the same on all, and each reads what another has kept."""
+"""Clients and workers on different Python versions agree on a class and can read each other's stored state."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def find(version: str) -> str:
     return found.stdout.strip()
 
 
-def test_a_class_with_types_in_brackets_is_the_same_without(tmp_path: Path) -> None:
+def test_type_parameters_do_not_change_class_digest(tmp_path: Path) -> None:
     """Programs on newer Pythons may write it so, and replicas on the oldest one run it."""
     written = {sys.executable: "", **{str(python): "[T]" for python in map(find, ("3.12", "3.13")) if python}}
     digests = {}
@@ -121,7 +121,7 @@ kept.write_bytes(image.whole()[0])
 """
 
 
-def test_each_python_goes_on_from_what_another_has_kept(tmp_path: Path) -> None:
+def test_state_is_portable_across_python_versions(tmp_path: Path) -> None:
     program = tmp_path / "program"
     program.write_bytes(pack(module_of(TEXT, tmp_path).Mixture).program.encode())
     found = [*filter(None, map(find, ("3.12", "3.13", "3.14"))), Path(sys.executable)]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Large dicts, which rely on how the interpreter counts references and calls its subclasses of dict."""
+"""Large dicts in replicated objects, which rely on CPython's reference counts and its handling of dict subclasses."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ class Store:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_large_dicts_do_as_plain_ones(tmp_path: Path, seed: int) -> None:
+def test_large_dicts_match_plain_dicts(tmp_path: Path, seed: int) -> None:
     """Whoever shares their entries, whatever fails half way, and whenever another host goes on."""
     cls, luck = module_of(STORE, tmp_path).Store, random.Random(seed)
     plain, replica = Plain(cls, 300), Replica(cls, 300)
@@ -78,7 +78,7 @@ def test_large_dicts_do_as_plain_ones(tmp_path: Path, seed: int) -> None:
     assert len(replica.object("it").tables) >= 4
 
 
-def test_a_call_costs_what_it_changes(tmp_path: Path) -> None:
+def test_call_cost_is_proportional_to_change(tmp_path: Path) -> None:
     """In the log, and in what is pickled: the image itself is small."""
     replica = Replica(module_of(STORE, tmp_path).Store, 5_000)
     replica.call("do", [("like", 1)], False)

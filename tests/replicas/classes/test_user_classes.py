@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Classes as users write them: they do what they do in plain Python, or are refused in one sentence that is right."""
+"""Typical user-written classes behave as in plain Python, or are rejected with an accurate one-sentence message."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
     return module_of(SHOP, tmp_path).Shop
 
 
-def test_what_users_write_does_the_same_on_a_replica(shop: Any) -> None:
+def test_typical_class_matches_plain_python(shop: Any) -> None:
     """Helpers of other files, by either import; types made by calls; bases in brackets; slices and iterators."""
     plain, replica = Plain(plain_class(shop)), Replica(plain_class(shop))
     for call in PLAY:
@@ -99,7 +99,7 @@ def test_what_users_write_does_the_same_on_a_replica(shop: Any) -> None:
     replica.again()
 
 
-def test_it_is_used_like_any_object(shop: Any) -> None:
+def test_proxy_supports_attributes_and_container_protocol(shop: Any) -> None:
     with local.group() as group:
         shared = shop()
         shared.put(1, 2, 3)
@@ -128,7 +128,7 @@ class Meeting:
 """
 
 
-def test_a_caller_is_sent_on_to_a_method_that_nobody_else_may_call(tmp_path: Path) -> None:
+def test_then_forwards_caller_to_private_method(tmp_path: Path) -> None:
     """So many that some begin to use the object while others still bring its class."""
     parties = 12
     with (
@@ -145,9 +145,7 @@ def test_a_caller_is_sent_on_to_a_method_that_nobody_else_may_call(tmp_path: Pat
         assert not group.faults
 
 
-def test_a_call_keeps_its_object_while_another_thread_brings_the_class(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_object_stays_attached_during_concurrent_registration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The other one turns the proxy to the object anew; what this call is made to must stay attached until it ends."""
     with local.group() as group:
         meeting, client = module_of(MEETING, tmp_path).Meeting(1), group.own
@@ -167,7 +165,7 @@ def test_a_call_keeps_its_object_while_another_thread_brings_the_class(
         assert let_go
 
 
-def test_each_local_group_of_a_process_gets_to_know_a_class(tmp_path: Path) -> None:
+def test_class_is_registered_with_each_local_group(tmp_path: Path) -> None:
     """Each test of a user's has a group of its own, and the class is that of his module."""
     cls = module_of(MEETING, tmp_path).Meeting
     for _ in range(2):
@@ -186,7 +184,7 @@ class Seats:
 """
 
 
-def test_an_object_is_not_new_when_one_who_waited_has_used_its_reset(tmp_path: Path) -> None:
+def test_object_used_by_waiter_after_reset_is_not_dropped(tmp_path: Path) -> None:
     """Else it would be dropped with its last user, and what was taken would be free again."""
     with ThreadPoolExecutor(1) as pool, local.group() as group:
         seats = named("seats", module_of(SEATS, tmp_path).Seats)
@@ -212,7 +210,7 @@ class Bells:
 """
 
 
-def test_what_is_due_at_one_time_is_done_one_after_the_other(tmp_path: Path) -> None:
+def test_scheduled_calls_due_together_all_run(tmp_path: Path) -> None:
     """A method that does one thing a time is called again, though the next is due at the same moment."""
     with local.group():
         bells = module_of(BELLS, tmp_path).Bells(1.0, 1.0, 2.0)
@@ -236,7 +234,7 @@ class Gate:
 """
 
 
-def test_time_alone_lets_who_waits_go_on(tmp_path: Path) -> None:
+def test_time_based_guard_and_schedule_fire_without_calls(tmp_path: Path) -> None:
     """A guard that looks at the clock is asked again, and what is due at a datetime is done, though nobody calls."""
     with ThreadPoolExecutor(1) as pool, local.group() as group:
         gate = named("gate", module_of(GATE, tmp_path).Gate, 5)
@@ -286,7 +284,7 @@ class Settings:
 """
 
 
-def test_guards_take_arguments_as_methods_do(tmp_path: Path) -> None:
+def test_guards_take_arguments_like_methods(tmp_path: Path) -> None:
     with local.group() as group:
         box = module_of(KINDS, tmp_path).Box("a", "b")
         assert box.have("b", "a") == 2
@@ -296,14 +294,14 @@ def test_guards_take_arguments_as_methods_do(tmp_path: Path) -> None:
         assert not group.faults
 
 
-def test_a_class_that_is_generic_can_be_named_with_its_types(tmp_path: Path) -> None:
+def test_generic_class_can_be_subscripted(tmp_path: Path) -> None:
     cls = module_of(KINDS, tmp_path).Box
     with local.group():
         assert cls[str]("a").have("a") == 1
         assert named("box", cls[str], "a").have("a") == 1
 
 
-def test_a_wrong_name_is_told_in_words(tmp_path: Path) -> None:
+def test_name_errors_have_clear_messages(tmp_path: Path) -> None:
     cls: Any = module_of(KINDS, tmp_path).Box
     with local.group():
         box = named("box", cls)
@@ -314,7 +312,7 @@ def test_a_wrong_name_is_told_in_words(tmp_path: Path) -> None:
             named(cls, "box")
 
 
-def test_a_subclass_is_replicated_as_well_or_refused(tmp_path: Path) -> None:
+def test_subclass_is_replicated_or_rejected(tmp_path: Path) -> None:
     """Else its own methods would run here, each call in them by itself, and others could come between."""
     cls: Any = module_of(KINDS, tmp_path).Box
 
@@ -328,7 +326,7 @@ def test_a_subclass_is_replicated_as_well_or_refused(tmp_path: Path) -> None:
                 make()
 
 
-def test_the_default_of_an_attribute_is_not_taken_for_its_value(tmp_path: Path) -> None:
+def test_class_default_does_not_shadow_instance_attribute(tmp_path: Path) -> None:
     """The class has it, and each object for itself: that one is with the group."""
     module = module_of(KINDS, tmp_path)
     with local.group():
@@ -342,7 +340,7 @@ def test_the_default_of_an_attribute_is_not_taken_for_its_value(tmp_path: Path) 
                 setattr(owner, name, 1)
 
 
-def test_an_error_inside_with_reaches_exit_as_text(tmp_path: Path) -> None:
+def test_exit_receives_exception_as_text(tmp_path: Path) -> None:
     """No other process may know its class. It must not be hidden by one of ours, nor the end be left out."""
     with local.group():
         box = module_of(KINDS, tmp_path).Box()
@@ -366,7 +364,7 @@ assert data.loads(data.dumps({Size.LARGE: 1, "other": 2})) == {Size.LARGE: 1, "o
 
 
 @pytest.mark.parametrize("pure", ["", "1"])
-def test_members_of_an_enum_of_texts_are_keys(pure: str) -> None:
+def test_str_enum_keys_with_both_msgpack_implementations(pure: str) -> None:
     """msgpack comes in two makes, and replicas may have either."""
     subprocess.run([sys.executable, "-c", KEYS], env={**os.environ, "MSGPACK_PUREPYTHON": pure}, check=True)
 
@@ -386,7 +384,7 @@ class Watch:
 """
 
 
-def test_a_read_is_answered_as_things_are(tmp_path: Path) -> None:
+def test_read_returns_current_state_and_time(tmp_path: Path) -> None:
     """Also one that rests on the time."""
     with local.group() as group:
         watch = module_of(WATCH, tmp_path).Watch()
@@ -425,7 +423,7 @@ class Plan(Drawing):
 """
 
 
-def test_an_abstract_class_has_no_instances(tmp_path: Path) -> None:
+def test_abstract_class_cannot_be_instantiated(tmp_path: Path) -> None:
     """Neither for callers, who hear Python's own words, nor inside of a method."""
     shapes = module_of(SHAPES, tmp_path)
     with local.group() as group:
@@ -458,7 +456,7 @@ class Tally:
 """
 
 
-def test_operators_are_calls_like_any_other(tmp_path: Path) -> None:
+def test_operators_are_remote_calls(tmp_path: Path) -> None:
     """What a class defines can be used; where it says that it cannot do it, Python's own sentence comes."""
     with local.group() as group:
         first = tally = named("tally", module_of(TALLY, tmp_path).Tally)
@@ -507,7 +505,7 @@ class Office:
 """
 
 
-def test_what_annotations_name_and_marks_can_be_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_annotated_types_and_sentinels_can_be_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Whatever these classes are, and by whichever name. Another one is in nobody's way until then."""
     (tmp_path / "helpers_of_users.py").write_text(f"{HELPERS}NOTHING = object()\n", encoding="utf-8")
     monkeypatch.syspath_prepend(str(tmp_path))
@@ -532,7 +530,7 @@ def test_what_annotations_name_and_marks_can_be_sent(tmp_path: Path, monkeypatch
         assert not group.faults
 
 
-def test_the_modules_of_an_installed_program_are_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_installed_programs_own_modules_are_bundled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """What runs where it was written runs where it was installed, too."""
     package = tmp_path / "site-packages" / "shop_of_users"
     package.mkdir(parents=True)
@@ -582,7 +580,7 @@ class Sums:
 """
 
 
-def test_functions_that_others_have_made_do_what_they_do_in_plain_python(tmp_path: Path) -> None:
+def test_decorated_functions_match_plain_python(tmp_path: Path) -> None:
     cls = module_of(DECORATED, tmp_path).Sums
     with local.group():
         assert cls().sum(1) == ["in", 10, "out"] == plain_class(cls)().sum(1)
@@ -606,7 +604,7 @@ class Shelf(MutableMapping):
 """
 
 
-def test_views_of_dicts_are_lists_on_their_way(tmp_path: Path) -> None:
+def test_dict_views_are_sent_as_lists(tmp_path: Path) -> None:
     """Both ways; but none can be kept."""
     with local.group() as group:
         shelf = module_of(SHELF, tmp_path).Shelf()
@@ -619,7 +617,7 @@ def test_views_of_dicts_are_lists_on_their_way(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("base", ["dict", "list", "set", "int", "str", "Decimal", "datetime", "deque"])
-def test_a_class_that_is_made_of_data_is_refused(base: str, tmp_path: Path) -> None:
+def test_subclass_of_data_type_is_rejected(base: str, tmp_path: Path) -> None:
     """Its callers would have a proxy without what makes it one."""
     head = "from collections import deque; from datetime import datetime; from decimal import Decimal\n"
     with pytest.raises(TypeError, match=rf"A is a kind of {base}, .* keep one on self"):
@@ -667,7 +665,7 @@ class A:
 
 
 @pytest.mark.parametrize("body", REFUSED)
-def test_what_cannot_be_is_refused_with_its_line(body: str, tmp_path: Path) -> None:
+def test_unsupported_code_is_rejected_with_line_number(body: str, tmp_path: Path) -> None:
     with pytest.raises(TypeError) as refusal:
         module_of(f"{BEFORE}{indent(body, '    ')}\n", tmp_path)
     place, _, why = str(refusal.value).partition(".py:")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An authority that issues certificates, as an organisation has one."""
+"""A certificate authority that issues certificates for tests."""
 
 from __future__ import annotations
 

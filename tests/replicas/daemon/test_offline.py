@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A data directory without its replica: it is examined, and a lost majority's survivor becomes a new group."""
+"""Offline commands on a data directory: `--check`, and `--recover-unsafe` after the loss of a majority."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ def server(*arguments: str, told: str = "") -> subprocess.CompletedProcess[str]:
     )
 
 
-def test_a_sound_directory_is_examined(three: Cluster, tmp_path: Path) -> None:
+def test_check_reports_intact_directory_without_changing_it(three: Cluster, tmp_path: Path) -> None:
     node = three.nodes[0]
     before = {path.name: path.read_bytes() for path in node.data.iterdir() if path.name.startswith("log-")}
     result = server("--check", str(node.data))
@@ -68,7 +68,7 @@ def test_a_sound_directory_is_examined(three: Cluster, tmp_path: Path) -> None:
     assert "in use by another process" in server("--check", str(node.data)).stderr
 
 
-def test_damage_is_found(three: Cluster) -> None:
+def test_check_detects_corrupt_log_segment(three: Cluster) -> None:
     node = three.nodes[0]
     segment = next(path for path in sorted(node.data.iterdir()) if path.name.startswith("log-"))
     data = bytearray(segment.read_bytes())
@@ -80,7 +80,7 @@ def test_damage_is_found(three: Cluster) -> None:
     assert "no damage" not in result.stdout
 
 
-def test_what_a_survivor_has_becomes_a_new_group(three: Cluster, tmp_path: Path) -> None:
+def test_recover_unsafe_creates_new_group_from_survivor(three: Cluster, tmp_path: Path) -> None:
     """Items and holds are there, fences are far beyond the old ones, and the old group's members are refused."""
     old, survivor, _ = three.nodes
     new = tmp_path / "new"
@@ -140,7 +140,7 @@ def test_what_a_survivor_has_becomes_a_new_group(three: Cluster, tmp_path: Path)
         assert "start it on an empty data directory with --join" in said
 
 
-def test_a_group_that_can_still_have_a_majority_is_not_given_up(three: Cluster, tmp_path: Path) -> None:
+def test_recover_unsafe_refused_while_majority_is_possible(three: Cluster, tmp_path: Path) -> None:
     """One other member runs: this one need only be started again, and there would be two groups otherwise."""
     first, second, third = three.nodes
     first.start(wait=False)
@@ -158,7 +158,7 @@ def test_a_group_that_can_still_have_a_majority_is_not_given_up(three: Cluster, 
     three.leader()
 
 
-def test_members_whose_names_are_gone_count_as_lost(
+def test_recover_unsafe_treats_unresolvable_members_as_lost(
     three: Cluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """When hosts are lost for good, their DNS records often go with them."""
@@ -174,7 +174,7 @@ def test_members_whose_names_are_gone_count_as_lost(
     assert f"{new} holds a new group of one" in capsys.readouterr().out
 
 
-def test_a_group_that_lives_is_not_ended_by_one_that_was_made_of_it(three: Cluster, tmp_path: Path) -> None:
+def test_live_group_keeps_serving_after_its_copy_is_recovered(three: Cluster, tmp_path: Path) -> None:
     """Somebody has recovered a copy of a directory while nobody could be reached: the old group's members say what they
     are told, and serve on.
     """
@@ -194,7 +194,7 @@ def test_a_group_that_lives_is_not_ended_by_one_that_was_made_of_it(three: Clust
         assert client.call(client.attach("Lock", "held"), "locked") is True
 
 
-def test_a_directory_that_is_marked_as_wrong_is_the_last_resort(three: Cluster, tmp_path: Path) -> None:
+def test_recover_unsafe_warns_about_corruption_mark(three: Cluster, tmp_path: Path) -> None:
     """It may be all that is left; whoever recovers it is told what was found."""
     node = three.nodes[0]
     storage = Storage.open(Directory(node.data))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The story of an outage, as a replica's log tells it: each worry once when it begins, and once when it is over."""
+"""Each problem is logged once when it begins and once when it is resolved."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def told(outages: WorryLog, seconds: range, **facts: Any) -> list[str]:
     return lines
 
 
-def test_the_story_of_a_lost_majority() -> None:
+def test_lost_majority_is_logged_at_start_and_at_recovery() -> None:
     outages, two, three = WorryLog(), (2, "two:1"), (3, "three:1")
     assert told(outages, range(10)) == []
     (line,) = told(outages, range(10, 20), silent=[two], leader=1)
@@ -37,27 +37,27 @@ def test_the_story_of_a_lost_majority() -> None:
     ]
 
 
-def test_a_moment_is_no_outage() -> None:
+def test_brief_outage_is_not_logged() -> None:
     """Nobody is to get up for a restart."""
     outages = WorryLog()
     assert told(outages, range(3), silent=[(2, "two:1")], leader=None) == []
     assert told(outages, range(3, 20)) == []
 
 
-def test_members_that_are_there_without_a_leader() -> None:
+def test_no_leader_with_all_members_reachable_is_logged() -> None:
     """It is said as it is: whoever looks for a dead machine would look in vain."""
     (line,) = told(WorryLog(), range(5), leader=None)
     assert "3 of the 3 members are in reach, and have not agreed on one" in line
 
 
-def test_who_was_replaced_is_not_back() -> None:
+def test_replaced_member_is_logged_as_removed_not_recovered() -> None:
     """Though somebody answers at its address."""
     outages = WorryLog()
     told(outages, range(5), silent=[(3, "three:1")])
     assert told(outages, range(6, 8), ids=(1, 2, 4)) == ["replica 3 at three:1 is no member any more, after 6 s"]
 
 
-def test_a_disk_that_fills_is_told_at_once_and_once() -> None:
+def test_low_disk_space_is_logged_immediately_and_once() -> None:
     outages = WorryLog()
     (line,) = told(outages, range(1), disk_free=90_000_000)
     assert line.endswith("make room where /data is")
@@ -65,7 +65,7 @@ def test_a_disk_that_fills_is_told_at_once_and_once() -> None:
     assert told(outages, range(9, 12), disk_free=10**10) == ["the disk of one:1 is in order again, after 9 s"]
 
 
-def test_what_gives_way_to_another_worry_is_not_over() -> None:
+def test_superseded_problem_is_not_logged_as_resolved() -> None:
     outages = WorryLog()
     (line,) = told(outages, range(5), hindrance="nobody listens", **OUTSIDE)
     assert line == "one:1 is in no group yet: nobody listens"

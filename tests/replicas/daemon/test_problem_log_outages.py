@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the logs of real replicas tell of an outage."""
+"""What real replicas log during an outage or after data loss."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.cluster import Cluster, Node
 from tests.command_runner import run
 
 
-def test_an_outage_is_told_by_every_replica() -> None:
+def test_outage_is_logged_by_every_replica() -> None:
     """One process is stopped, which keeps its connections; then a majority is gone, and comes back."""
     with Cluster(3, memory=False) as cluster:
         leader = cluster.leader()
@@ -53,7 +53,7 @@ def grown(cluster: Cluster) -> list[Node]:
 
 
 @pytest.mark.parametrize("whom_it_joined", ["runs", "is gone"])
-def test_a_lost_disk_of_one_that_joined(whom_it_joined: str, nobody: str) -> None:
+def test_data_loss_of_joined_member_is_reported_with_working_fix(whom_it_joined: str, nobody: str) -> None:
     """It is told everywhere, once, and what is told mends it; a second time as well."""
     with Cluster(1) as cluster:
         first, _, victim = grown(cluster)
@@ -72,7 +72,7 @@ def test_a_lost_disk_of_one_that_joined(whom_it_joined: str, nobody: str) -> Non
             cluster.until(lambda: not status(cluster))
 
 
-def test_a_second_lost_disk_of_one_that_formed_the_group() -> None:
+def test_second_data_loss_of_founding_member_names_current_id() -> None:
     """Its list calls it by the id that it had at first, to which nobody answers any more."""
     with Cluster(3) as cluster:
         victim = cluster.nodes[2]
@@ -85,7 +85,7 @@ def test_a_second_lost_disk_of_one_that_formed_the_group() -> None:
         assert victim.log_text().rstrip().endswith("--replace 4.")
 
 
-def test_a_lost_disk_of_one_that_began_alone() -> None:
+def test_data_loss_of_sole_founder_advises_join_and_replace() -> None:
     """It does so again, and there are two groups."""
     with Cluster(1) as cluster:
         victim, *_ = grown(cluster)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replicas as processes: they come up, keep what they acknowledged through kill -9, and stop when they are asked to."""
+"""Replica processes: startup, durability of acknowledged writes across SIGKILL, and clean shutdown."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def same_state(cluster: Cluster) -> None:
     cluster.until(lambda: len({node.ask("status")["digest"] for node in cluster.nodes}) == 1)
 
 
-def test_a_group_of_three_serves(three: Cluster) -> None:
+def test_three_replica_group_serves_clients(three: Cluster) -> None:
     leader = three.leader()
     with three.client(leader) as client:
         client.open()
@@ -54,7 +54,7 @@ def test_a_group_of_three_serves(three: Cluster) -> None:
         assert node.ready_line.startswith(f"dthreading-server ready: replica {node.number} of 3 at {node.address}")
 
 
-def test_a_client_is_served_through_any_replica(three: Cluster) -> None:
+def test_follower_serves_clients(three: Cluster) -> None:
     leader = three.leader()
     follower = next(node for node in three.nodes if node is not leader)
     with three.client(follower) as client:
@@ -65,7 +65,7 @@ def test_a_client_is_served_through_any_replica(three: Cluster) -> None:
         assert client.call(queue, "qsize") == 1
 
 
-def test_what_was_acknowledged_survives_the_death_of_all(three: Cluster) -> None:
+def test_acknowledged_state_survives_sigkill_of_all_replicas(three: Cluster) -> None:
     """kill -9 of all replicas at once: held locks are held, queued items are queued, and the session lives on."""
     client = three.client()
     session = client.open(ttl_ms=60_000)
@@ -91,7 +91,7 @@ def test_what_was_acknowledged_survives_the_death_of_all(three: Cluster) -> None
         assert client.call(lock, "locked") is False
 
 
-def test_the_death_of_the_leader_is_survived_and_it_comes_back(three: Cluster) -> None:
+def test_killed_leader_is_replaced_and_catches_up_after_restart(three: Cluster) -> None:
     old = three.leader()
     with three.client(old) as client:
         session, nonce = client.open(ttl_ms=60_000), client.nonce
@@ -130,7 +130,7 @@ def test_sigterm_hands_leadership_over(three: Cluster) -> None:
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_a_signal_stops_a_single_replica_cleanly(one: Cluster, number: int) -> None:
+def test_signal_stops_single_replica_cleanly(one: Cluster, number: int) -> None:
     (node,) = one.nodes
     with one.client() as client:
         client.open()
@@ -143,11 +143,11 @@ def test_a_signal_stops_a_single_replica_cleanly(one: Cluster, number: int) -> N
     assert three_sessions == 1, "the session was not closed by the end of its replica"
 
 
-def test_all_stop_at_once(three: Cluster) -> None:
+def test_simultaneous_stop_of_all_replicas_exits_cleanly(three: Cluster) -> None:
     assert three.stop() == [0, 0, 0]
 
 
-def test_a_frozen_leader_is_replaced_and_follows_when_it_wakes(three: Cluster) -> None:
+def test_suspended_leader_is_replaced_and_resumes_as_follower(three: Cluster) -> None:
     old = three.leader()
     old.signal(signal.SIGSTOP)
     others = [node for node in three.nodes if node is not old]
@@ -156,7 +156,7 @@ def test_a_frozen_leader_is_replaced_and_follows_when_it_wakes(three: Cluster) -
     three.until(lambda: old.ask("status")["role"] == "follower" and old.ask("status")["leader"] is not None)
 
 
-def test_a_memory_replica_that_comes_back_empty_does_not_vote() -> None:
+def test_restarted_memory_replica_refuses_to_vote() -> None:
     """What it had promised is forgotten; it says so, and how it is to be replaced."""
     with Cluster(3, memory=True) as cluster:
         leader = cluster.leader()
@@ -169,7 +169,7 @@ def test_a_memory_replica_that_comes_back_empty_does_not_vote() -> None:
             client.open()
 
 
-def test_an_emptied_directory_does_not_vote(three: Cluster) -> None:
+def test_replica_with_emptied_data_dir_refuses_to_vote(three: Cluster) -> None:
     leader = three.leader()
     victim = next(node for node in three.nodes if node is not leader)
     victim.kill()
@@ -180,7 +180,7 @@ def test_an_emptied_directory_does_not_vote(three: Cluster) -> None:
     assert f"with --join and the address of another member, and --replace {victim.number}" in victim.log_text()
 
 
-def test_a_directory_of_another_place_is_refused(three: Cluster) -> None:
+def test_data_dir_of_another_replica_is_refused(three: Cluster) -> None:
     first, second, _ = three.nodes
     first.kill()
     second.kill()
@@ -190,7 +190,7 @@ def test_a_directory_of_another_place_is_refused(three: Cluster) -> None:
     assert "is that of replica 2" in first.log_text()
 
 
-def test_a_group_forms_only_of_all_its_members() -> None:
+def test_group_forms_only_when_all_members_are_up() -> None:
     """Two of three empty replicas must wait: the third may hold the only memory of an older group."""
     cluster = Cluster(3)
     try:
@@ -207,7 +207,7 @@ def test_a_group_forms_only_of_all_its_members() -> None:
         cluster.close()
 
 
-def test_a_stranger_on_the_port_of_a_replica_is_no_replica() -> None:
+def test_unauthenticated_listener_on_member_port_gets_no_link() -> None:
     """The link proves the secret both ways before a word is said over it."""
     cluster = Cluster(3)
     try:
@@ -242,7 +242,7 @@ def fill(cluster: Cluster, client: Raw, queue: int, megabytes: int) -> None:
         client.call(queue, "get", True)
 
 
-def test_the_log_is_cut_by_snapshots_and_the_state_survives(three: Cluster) -> None:
+def test_state_survives_log_truncation_by_snapshots(three: Cluster) -> None:
     """Whoever was away meanwhile gets a snapshot; whoever restarts begins at his own."""
     leader = three.leader()
     away = next(node for node in three.nodes if node is not leader)
@@ -274,7 +274,7 @@ def test_the_log_is_cut_by_snapshots_and_the_state_survives(three: Cluster) -> N
         assert client.call(queue, "qsize") == 1
 
 
-def test_the_next_segment_of_the_log_is_made_before_it_is_needed(one: Cluster) -> None:
+def test_next_log_segment_is_preallocated(one: Cluster) -> None:
     """Else a batch, and all that the loop serves, waits until 16 MB of zeros are on the disk."""
     (node,) = one.nodes
     with one.client() as client:
@@ -291,7 +291,7 @@ def use(client: Raw, lock: int, times: int) -> None:
         client.call(lock, "release", None)
 
 
-def test_a_disk_that_fails_ends_the_replica_with_one_sentence(one: Cluster) -> None:
+def test_disk_write_failure_exits_with_one_line_error(one: Cluster) -> None:
     """A failed write is never tried again: what the page cache forgot would be reported as written."""
     (node,) = one.nodes
     with one.client() as client:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bad input to the port of a real replica, with a healthy client beside it that is served between any two of them."""
+"""Invalid input on a real replica's port. A healthy client must still be served after each case."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def until_cut(stranger: socket.socket) -> None:
             pass
 
 
-def test_random_bytes(cluster: Cluster, healthy: Raw) -> None:
+def test_random_bytes_do_not_affect_other_clients(cluster: Cluster, healthy: Raw) -> None:
     luck = random.Random(7)
     for _ in range(200):
         with connect(cluster.nodes[0].address) as stranger, contextlib.suppress(ConnectionError):
@@ -61,7 +61,7 @@ def test_random_bytes(cluster: Cluster, healthy: Raw) -> None:
     assert is_served(healthy)
 
 
-def test_random_bytes_in_whole_frames_after_the_handshake(cluster: Cluster, healthy: Raw) -> None:
+def test_random_frames_after_handshake_disconnect_sender(cluster: Cluster, healthy: Raw) -> None:
     """Whoever knows the secret may still be broken: he is cut, and nobody else notices."""
     luck = random.Random(8)
     for _ in range(100):
@@ -71,7 +71,7 @@ def test_random_bytes_in_whole_frames_after_the_handshake(cluster: Cluster, heal
     assert is_served(healthy)
 
 
-def test_mutated_messages(cluster: Cluster, healthy: Raw) -> None:
+def test_mutated_messages_do_not_affect_other_clients(cluster: Cluster, healthy: Raw) -> None:
     luck = random.Random(9)
     messages = [
         Call(1, 0, 1, 1, "acquire", (True, 1), False),
@@ -90,7 +90,7 @@ def test_mutated_messages(cluster: Cluster, healthy: Raw) -> None:
     assert is_served(healthy)
 
 
-def test_odd_but_well_formed_calls(cluster: Cluster, healthy: Raw) -> None:
+def test_well_formed_invalid_calls_get_error_replies(cluster: Cluster, healthy: Raw) -> None:
     """Anything that is a message goes into the log: apply must answer all of it with an error, and never break."""
     with cluster.client() as client:
         session = client.open(60_000)
@@ -111,7 +111,7 @@ def test_odd_but_well_formed_calls(cluster: Cluster, healthy: Raw) -> None:
     assert is_served(healthy)
 
 
-def test_no_client_can_give_so_many_permits_that_others_cannot_read_the_number(cluster: Cluster, healthy: Raw) -> None:
+def test_oversized_semaphore_release_disconnects_client(cluster: Cluster, healthy: Raw) -> None:
     """Replicas add up what clients say, and an answer may be longer by so much. Whoever says more than a client may is
     cut: else everybody who looks at that semaphore would lose one connection after the other.
     """
@@ -135,21 +135,21 @@ def test_no_client_can_give_so_many_permits_that_others_cannot_read_the_number(c
 
 
 @pytest.mark.parametrize("size", [0, 4097, 2**24 + 1, 2**31, 2**32 - 1])
-def test_a_bad_length_is_refused_on_the_prefix(cluster: Cluster, healthy: Raw, size: int) -> None:
+def test_invalid_length_prefix_disconnects_peer(cluster: Cluster, healthy: Raw, size: int) -> None:
     with connect(cluster.nodes[0].address) as stranger:
         stranger.sendall(struct.pack(">I", size))
         until_cut(stranger)
     assert is_served(healthy)
 
 
-def test_a_known_client_may_not_send_more_than_a_frame(cluster: Cluster, healthy: Raw) -> None:
+def test_oversized_frame_disconnects_authenticated_client(cluster: Cluster, healthy: Raw) -> None:
     with cluster.client() as client:
         client.socket.sendall(struct.pack(">I", 2**24 + 1))
         until_cut(client.socket)
     assert is_served(healthy)
 
 
-def test_half_frames_and_silence(cluster: Cluster, healthy: Raw) -> None:
+def test_partial_frames_time_out_at_handshake_deadline(cluster: Cluster, healthy: Raw) -> None:
     """They cost a descriptor until the handshake's deadline, and then nothing."""
     with contextlib.ExitStack() as stack:
         strangers = [stack.enter_context(connect(cluster.nodes[0].address)) for _ in range(50)]
@@ -161,7 +161,7 @@ def test_half_frames_and_silence(cluster: Cluster, healthy: Raw) -> None:
     assert is_served(healthy)
 
 
-def test_another_session_is_nobodys_to_use(cluster: Cluster, healthy: Raw) -> None:
+def test_using_another_clients_session_is_refused(cluster: Cluster, healthy: Raw) -> None:
     """A client that names the session of another is hung up, and that session does not notice."""
     with cluster.client() as thief:
         thief.open()
@@ -183,7 +183,7 @@ def test_another_session_is_nobodys_to_use(cluster: Cluster, healthy: Raw) -> No
     ["nonsense", "127.0.0.1:99999", "unix:relative", "", "h" * 300 + ":1", "unix:/" + "p" * 300, "\0" * 5_000_000],
     ids=lambda address: address[:10],
 )
-def test_what_is_no_address_comes_into_no_log(
+def test_member_request_with_invalid_address_is_refused(
     cluster: Cluster, healthy: Raw, question: str, before: tuple[str, ...], address: str, after: tuple[object, ...]
 ) -> None:
     """Every replica dials whoever is admitted, now and after each start: none could live with such an entry."""
@@ -196,7 +196,7 @@ def test_what_is_no_address_comes_into_no_log(
 
 
 @pytest.mark.parametrize("question", ["remove", "transfer"])
-def test_a_member_of_five_thousand_digits_is_no_member(cluster: Cluster, healthy: Raw, question: str) -> None:
+def test_member_id_of_5000_digits_is_reported_as_unknown(cluster: Cluster, healthy: Raw, question: str) -> None:
     """More digits than Python turns into a number."""
     answer = cluster.nodes[0].ask(f"members.{question}", "9" * 5000, *([0] if question == "transfer" else []))
     assert "there is no replica 999" in answer["say"]
@@ -204,9 +204,7 @@ def test_a_member_of_five_thousand_digits_is_no_member(cluster: Cluster, healthy
 
 
 @pytest.mark.parametrize("place", range(3))
-def test_an_error_that_names_a_condition_s_lock_is_no_longer_than_a_frame(
-    cluster: Cluster, healthy: Raw, place: int
-) -> None:
+def test_condition_with_oversized_lock_name_disconnects_client(cluster: Cluster, healthy: Raw, place: int) -> None:
     """What a Condition is over is said in full to whoever waits with another lock. An answer that fits no frame would
     end the replica that owes it, and the next one that its client turns to.
     """
@@ -221,7 +219,7 @@ def test_an_error_that_names_a_condition_s_lock_is_no_longer_than_a_frame(
 
 
 @pytest.mark.parametrize("place", range(3))
-def test_a_session_of_long_words_is_not_opened(cluster: Cluster, healthy: Raw, place: int) -> None:
+def test_open_with_oversized_fields_is_refused(cluster: Cluster, healthy: Raw, place: int) -> None:
     """Its label stands at each of its locks in what operators are shown: 8 MB a hundred thousand times."""
     words: list[object] = [b"n" * 16, "n", "l"]
     words[place] *= 100_000  # type: ignore[operator]
@@ -232,7 +230,7 @@ def test_a_session_of_long_words_is_not_opened(cluster: Cluster, healthy: Raw, p
     assert is_served(healthy)
 
 
-def test_a_client_that_does_not_read(cluster: Cluster, healthy: Raw) -> None:
+def test_client_that_does_not_read_is_disconnected(cluster: Cluster, healthy: Raw) -> None:
     """Its answers are kept up to a limit; then it is cut, and the replica's memory is its own again."""
     with cluster.client() as client:
         session = client.open(60_000)
@@ -248,7 +246,7 @@ def test_a_client_that_does_not_read(cluster: Cluster, healthy: Raw) -> None:
     assert is_served(healthy)
 
 
-def test_many_idle_connections(cluster: Cluster, healthy: Raw) -> None:
+def test_idle_connections_do_not_block_other_clients(cluster: Cluster, healthy: Raw) -> None:
     """Silent strangers and silent clients by the hundred: a descriptor each, and nobody waits for them."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = 2 * IDLE_CONNECTIONS + 100

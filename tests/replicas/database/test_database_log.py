@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each rule of `DatabaseLog`, on the simulator's database and a clock that is moved by hand."""
+"""Each rule of `DatabaseLog`, on the simulator's database with a manually advanced clock."""
 
 from __future__ import annotations
 
@@ -154,7 +154,7 @@ def bench() -> Bench:
 # --- who leads
 
 
-def test_a_leader_that_lives_stays_and_the_members_are_who_is_there(bench: Bench) -> None:
+def test_live_leader_stays_and_membership_tracks_live_servers(bench: Bench) -> None:
     third = bench.start()
     assert third.log.role is Role.LEARNER
     bench.kill(bench.follower)
@@ -163,7 +163,7 @@ def test_a_leader_that_lives_stays_and_the_members_are_who_is_there(bench: Bench
     assert (third.log.role, third.log.configuration.ids, third.state) == (Role.FOLLOWER, (1, 3), [b"first"])
 
 
-def test_a_dead_leader_is_missed_sooner_than_a_silent_one(bench: Bench) -> None:
+def test_dead_leader_is_detected_sooner_than_silent_one(bench: Bench) -> None:
     bench.wait(1000)
     bench.leader.stands_still = True
     bench.wait(400)
@@ -173,7 +173,7 @@ def test_a_dead_leader_is_missed_sooner_than_a_silent_one(bench: Bench) -> None:
     assert bench.follower.log.ready
 
 
-def test_a_leader_that_was_deposed_appends_and_confirms_nothing(bench: Bench) -> None:
+def test_deposed_leader_cannot_append_or_confirm(bench: Bench) -> None:
     bench.leader.stands_still = True
     bench.commit(b"second")
     bench.leader.log.propose_all(deque([b"stale"]))
@@ -183,7 +183,7 @@ def test_a_leader_that_was_deposed_appends_and_confirms_nothing(bench: Bench) ->
     assert (bench.leader.state, bench.leader.confirmed, bench.leader.failed) == ([b"first"], [], ["read"])
 
 
-def test_a_write_confirms_only_who_asked_before_it_left(bench: Bench) -> None:
+def test_write_confirms_only_earlier_reads(bench: Bench) -> None:
     leader = bench.leader
     leader.log.confirm("before")
     leader.take()
@@ -193,7 +193,7 @@ def test_a_write_confirms_only_who_asked_before_it_left(bench: Bench) -> None:
     assert leader.confirmed == ["before"]
 
 
-def test_what_is_proposed_goes_out_before_the_lead_is_handed_over(bench: Bench) -> None:
+def test_hand_over_flushes_proposals_first(bench: Bench) -> None:
     bench.leader.log.propose_all(deque([b"last"]))
     bench.leader.log.hand_over()
     bench.wait(150)
@@ -201,21 +201,21 @@ def test_what_is_proposed_goes_out_before_the_lead_is_handed_over(bench: Bench) 
     assert bench.follower.state == [b"first", b"last"]
 
 
-def test_a_batch_has_its_limit(bench: Bench) -> None:
+def test_batch_size_is_limited(bench: Bench) -> None:
     values = deque([b"x"] * (BATCH_ENTRIES + 1))
     bench.leader.log.propose_all(values)
     assert len(values) == 1
 
 
 @pytest.mark.parametrize("arrives", [True, False])
-def test_an_append_without_an_answer_happens_once(bench: Bench, arrives: bool) -> None:
+def test_unanswered_append_is_applied_once(bench: Bench, arrives: bool) -> None:
     bench.leader.log.propose_all(deque([b"second"]))
     bench.leader.is_cut = not arrives
     bench.leader.ask(hears=False)
     assert bench.commit(b"third").state == bench.follower.state == [b"first", b"second", b"third"]
 
 
-def test_nothing_is_handed_out_before_the_term_is_taken(bench: Bench) -> None:
+def test_no_entries_are_delivered_before_term_is_acquired(bench: Bench) -> None:
     """Its clients would be answered from what may not be on the standby."""
     leader = bench.leader
     leader.log.propose_all(deque([b"second"]))
@@ -227,7 +227,7 @@ def test_nothing_is_handed_out_before_the_term_is_taken(bench: Bench) -> None:
     assert leader.state == [b"first"]
 
 
-def test_who_is_behind_the_log_loads_the_snapshot(bench: Bench) -> None:
+def test_lagging_server_loads_snapshot(bench: Bench) -> None:
     bench.follower.stands_still = True
     for value in (b"second", b"third"):
         bench.commit(value).cut()
@@ -240,7 +240,7 @@ def test_who_is_behind_the_log_loads_the_snapshot(bench: Bench) -> None:
 # --- failovers
 
 
-def test_the_leader_gives_back_what_was_lost_however_late_he_comes_in_his_time(bench: Bench) -> None:
+def test_late_leader_rewrites_lost_entries(bench: Bench) -> None:
     bench.lose(b"second")
     bench.leader.stands_still = True
     bench.wait(4000)
@@ -252,7 +252,7 @@ def test_the_leader_gives_back_what_was_lost_however_late_he_comes_in_his_time(b
 
 
 @pytest.mark.parametrize("former", ["follows", "is gone"])
-def test_he_gives_it_back_to_a_backup_from_before_his_term(bench: Bench, former: str) -> None:
+def test_leader_rewrites_entries_to_backup_from_earlier_term(bench: Bench, former: str) -> None:
     rows = bench.database.rows
     bench.leader.log.hand_over()
     assert bench.commit(b"second") is bench.follower
@@ -264,7 +264,7 @@ def test_he_gives_it_back_to_a_backup_from_before_his_term(bench: Bench, former:
     assert all(server.state == [b"first", b"second", b"third"] for server in bench.servers)
 
 
-def test_the_leader_before_a_lost_change_of_leader_lets_the_later_one_go_first(bench: Bench) -> None:
+def test_former_leader_defers_to_later_one_after_lost_election(bench: Bench) -> None:
     """He has not heard of it, is back first, and would go on without what the other one has answered."""
     bench.leader.stands_still = True
     bench.lose(b"second")
@@ -274,7 +274,7 @@ def test_the_leader_before_a_lost_change_of_leader_lets_the_later_one_go_first(b
     assert bench.commit(b"third").state == bench.leader.state == [b"first", b"second", b"third"]
 
 
-def test_if_that_one_is_too_late_he_has_all_sessions_ended(bench: Bench) -> None:
+def test_later_leader_returning_too_late_ends_all_sessions(bench: Bench) -> None:
     bench.leader.stands_still = True
     bench.lose(b"second")
     bench.leader.stands_still, bench.follower.stands_still = False, True
@@ -284,7 +284,7 @@ def test_if_that_one_is_too_late_he_has_all_sessions_ended(bench: Bench) -> None
     assert RENEWAL in bench.leading().state
 
 
-def test_but_not_once_another_has_led_there_in_a_lower_term() -> None:
+def test_no_rewrite_after_other_leader_in_lower_term() -> None:
     bench = Bench(synchronous=True)
     rows = bench.database.rows
     for value in (b"second", b"third"):
@@ -300,7 +300,7 @@ def test_but_not_once_another_has_led_there_in_a_lower_term() -> None:
     assert RENEWAL in bench.leading().state
 
 
-def test_what_only_a_follower_has_read_is_given_back_too(bench: Bench) -> None:
+def test_entries_read_only_by_follower_are_rewritten(bench: Bench) -> None:
     """Or that one would find another log than it knows, and have all sessions ended."""
     rows = bench.database.rows
     bench.leader.log.propose_all(deque([b"second"]))
@@ -312,7 +312,7 @@ def test_what_only_a_follower_has_read_is_given_back_too(bench: Bench) -> None:
     assert bench.commit(b"third").state == bench.follower.state == [b"first", b"second", b"third"]
 
 
-def test_without_him_all_sessions_end_and_who_knows_most_goes_first(bench: Bench) -> None:
+def test_loss_without_leader_ends_sessions_and_longest_log_leads(bench: Bench) -> None:
     bench.lose(b"second")
     bench.kill(bench.leader)
     fresh = bench.start()
@@ -320,7 +320,7 @@ def test_without_him_all_sessions_end_and_who_knows_most_goes_first(bench: Bench
     assert bench.commit(b"third").state == fresh.state == [b"first", b"second", RENEWAL, b"third"]
 
 
-def test_who_has_seen_another_lead_is_not_the_last_leader(bench: Bench) -> None:
+def test_server_that_saw_another_leader_is_not_last_leader(bench: Bench) -> None:
     bench.leader.log.hand_over()
     assert bench.commit(b"second") is bench.follower
     bench.leader.stands_still = True
@@ -330,7 +330,7 @@ def test_who_has_seen_another_lead_is_not_the_last_leader(bench: Bench) -> None:
     assert bench.leading().state == [b"first", b"second", RENEWAL]
 
 
-def test_nor_is_he_who_was_deposed(bench: Bench) -> None:
+def test_deposed_server_is_not_last_leader(bench: Bench) -> None:
     bench.leader.stands_still = True
     bench.fail_over(bench.database.rows)
     bench.database.rows = replace(bench.database.rows, term=2, leader=bench.follower.id)
@@ -340,7 +340,7 @@ def test_nor_is_he_who_was_deposed(bench: Bench) -> None:
     assert bench.leading().state == [b"first", RENEWAL]
 
 
-def test_the_doubt_outlives_who_has_raised_it(bench: Bench) -> None:
+def test_suspected_loss_outlives_server_that_detected_it(bench: Bench) -> None:
     bench.lose(b"second")
     bench.kill(bench.follower)
     while bench.database.rows.term == 1:
@@ -352,7 +352,7 @@ def test_the_doubt_outlives_who_has_raised_it(bench: Bench) -> None:
     assert bench.leading().state == [b"first", RENEWAL]
 
 
-def test_after_a_synchronous_standby_has_taken_over_only_the_fences_leap() -> None:
+def test_synchronous_failover_only_advances_fences() -> None:
     bench = Bench(synchronous=True)
     bench.fail_over(bench.database.rows)
     bench.kill(bench.leader)
@@ -360,7 +360,7 @@ def test_after_a_synchronous_standby_has_taken_over_only_the_fences_leap() -> No
     assert bench.follower.log.configuration.settings == b"leap"
 
 
-def test_it_is_noted_when_commits_wait_no_longer() -> None:
+def test_switch_to_asynchronous_commits_is_recorded() -> None:
     bench = Bench(synchronous=True)
     bench.database.synchronous = False
     bench.wait(200)
@@ -371,7 +371,7 @@ def test_it_is_noted_when_commits_wait_no_longer() -> None:
     assert bench.leading().state == [b"first", b"second", RENEWAL]
 
 
-def test_a_copy_in_another_system_begins_anew() -> None:
+def test_copy_in_other_database_system_ends_all_sessions() -> None:
     bench = Bench(synchronous=True)
     bench.kill(*bench.servers)
     bench.database.here = bench.database.here._replace(system="another")
@@ -380,7 +380,7 @@ def test_a_copy_in_another_system_begins_anew() -> None:
 
 
 @pytest.mark.parametrize("more", [0, 1, 5])
-def test_who_finds_another_log_than_it_knows_has_all_sessions_ended(bench: Bench, more: int) -> None:
+def test_diverged_log_ends_all_sessions(bench: Bench, more: int) -> None:
     """A volume was brought back, which nothing shows, and a server that knew nothing has gone on from there."""
     rows = bench.database.rows
     for value in (b"second", b"third", b"fourth"):
@@ -404,7 +404,7 @@ def test_who_finds_another_log_than_it_knows_has_all_sessions_ended(bench: Bench
     [b"\x91\x92\x01\xc4\x01y", b"\xc1", b"\x90", b"\x91\x01"],
     ids=["another value", "no list", "empty", "no entry"],
 )
-def test_a_damaged_batch_is_not_applied(bench: Bench, entries: bytes) -> None:
+def test_corrupt_batch_is_not_applied(bench: Bench, entries: bytes) -> None:
     bench.leader.log.propose_all(deque([b"x"]))
     bench.leader.take()
     question = bench.leader.log.question
@@ -428,7 +428,7 @@ def test_a_damaged_batch_is_not_applied(bench: Bench, entries: bytes) -> None:
     ],
     ids=["chain", "first", "last", "no kind", "no value", "truncated", "missing"],
 )
-def test_who_starts_alone_says_where_the_log_is_damaged(bench: Bench, damage: dict[str, Any] | None) -> None:
+def test_lone_server_reports_position_of_corruption(bench: Bench, damage: dict[str, Any] | None) -> None:
     bench.commit(b"second")
     bench.commit(b"third")
     bench.kill(*bench.servers)
@@ -440,7 +440,7 @@ def test_who_starts_alone_says_where_the_log_is_damaged(bench: Bench, damage: di
     assert (bool(log.verdict), log.is_damaged, log.chosen) == (True, True, sound[-1].last)
 
 
-def test_who_has_lost_a_connection_does_not_call_another_log_damaged(bench: Bench) -> None:
+def test_diverged_log_after_reconnect_is_not_reported_corrupt(bench: Bench) -> None:
     """An operator would delete what is sound."""
     rows = bench.database.rows
     bench.commit(b"second")
@@ -454,7 +454,7 @@ def test_who_has_lost_a_connection_does_not_call_another_log_damaged(bench: Benc
     assert (bool(bench.follower.log.verdict), bench.follower.log.is_damaged) == (True, False)
 
 
-def test_a_server_of_another_group_leaves_the_tables_alone(bench: Bench) -> None:
+def test_server_of_other_group_leaves_tables_unchanged(bench: Bench) -> None:
     rows = bench.database.rows = Rows(SnapshotHeader(1, Configuration("other", 1, (), b""), 0, b""), [])
     bench.wait(10_000)
     assert bench.database.rows == rows
@@ -462,7 +462,7 @@ def test_a_server_of_another_group_leaves_the_tables_alone(bench: Bench) -> None
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_whatever_was_answered_is_kept_or_all_sessions_end(seed: int) -> None:
+def test_random_faults_keep_answered_entries_or_end_all_sessions(seed: int) -> None:
     """Servers die and stand still at any moment, also in the midst of seeing to a loss."""
     bench, luck = Bench(), random.Random(seed)
     answered: list[bytes] = []

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica says of members that the group knows by name: as its own machine finds them, with its pitfalls."""
+"""Resolving members' host names on the replica's machine, including failed and machine-local results."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def looked_up(at: HostResolver, *nodes: Node) -> list[tuple[str, ...]]:
     return [tuple(at.addresses(node.host)) for node in nodes]
 
 
-def test_a_name_that_cannot_be_looked_up_keeps_its_address(system: Found) -> None:
+def test_failed_lookup_keeps_previous_addresses(system: Found) -> None:
     at = HostResolver()
     assert at.addresses("one") == ()
     system.update(one=["192.0.2.1", "2001:db8::1"], two=["192.0.2.2"])
@@ -51,9 +51,7 @@ def test_a_name_that_cannot_be_looked_up_keeps_its_address(system: Found) -> Non
     assert looked_up(at, ONE, TWO) == [("192.0.2.1", "2001:db8::1"), ("192.0.2.7",)]
 
 
-def test_the_address_that_only_this_machine_can_reach_is_told_nobody(
-    system: Found, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_loopback_address_is_replaced_by_source_address(system: Found, monkeypatch: pytest.MonkeyPatch) -> None:
     """Debian gives a machine's own name 127.0.1.1. What others reach it at is its address on the way to them."""
     system.update(one=["127.0.1.1"], two=["192.0.2.2"])
     monkeypatch.setattr(addresses, "_source_address", lambda others: ("192.0.2.1",) if others == ["192.0.2.2"] else ())
@@ -61,7 +59,7 @@ def test_the_address_that_only_this_machine_can_reach_is_told_nobody(
     assert looked_up(HostResolver(), ONE) == [()]
 
 
-def test_a_name_that_only_neighbours_know_gets_another_one(system: Found) -> None:
+def test_search_domain_name_is_replaced_by_in_zone_name(system: Found) -> None:
     """As in a cluster whose machines append its domain: `locks-0.locks.default.svc`. Others would look in vain."""
     full, short = Node(1, "one.example.org", 7450), Node(2, "locks-0.locks.default.svc", 7450)
     at, domain = HostResolver(), dns.name.from_text("locks.example.org")
@@ -77,11 +75,11 @@ def test_a_name_that_only_neighbours_know_gets_another_one(system: Found) -> Non
     assert targets() == {"one.example.org.", "replica-2.locks.example.org."}, "it is not known to be otherwise"
 
 
-def test_the_way_to_another_member_has_an_address_of_ours() -> None:
+def test_source_address_is_local_address_towards_peer() -> None:
     assert addresses._source_address(["127.0.0.9"]) == ("127.0.0.1",)
 
 
-def test_a_look_up_that_hangs_keeps_no_other_waiting(system: Found, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_hung_lookup_does_not_block_others(system: Found, monkeypatch: pytest.MonkeyPatch) -> None:
     system.update(two=["192.0.2.2"])
 
     async def look_up(self: Any, host: str, port: int, **_: Any) -> Any:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The name server beside real replicas, asked by UDP and TCP as any resolver would."""
+"""The name server of real replicas, queried over UDP and TCP."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def parent(pid: int) -> int:
         return 0
 
 
-def test_members_are_found_as_they_are_now(cluster: Cluster) -> None:
+def test_answers_follow_membership_changes(cluster: Cluster) -> None:
     one = cluster.nodes[0]
     cluster.until(lambda: ports(one) == {int(one.address.rpartition(":")[2])})
     assert ask(one, tcp=True).answer == ask(one).answer
@@ -76,7 +76,7 @@ def test_members_are_found_as_they_are_now(cluster: Cluster) -> None:
     cluster.until(lambda: ports(one) == ports(two) == both)
 
 
-def test_one_that_dies_comes_again_and_none_outlives_its_replica(cluster: Cluster) -> None:
+def test_name_server_is_restarted_and_exits_with_its_replica(cluster: Cluster) -> None:
     one = cluster.nodes[0]
     cluster.until(lambda: ports(one))
     (pid,) = beside(cluster)
@@ -87,7 +87,7 @@ def test_one_that_dies_comes_again_and_none_outlives_its_replica(cluster: Cluste
     cluster.until(lambda: state_of(pid) in {"", "Z"})
 
 
-def test_many_questions_on_one_connection_and_half_a_question(cluster: Cluster) -> None:
+def test_tcp_serves_pipelined_queries_despite_stalled_client(cluster: Cluster) -> None:
     """Who does not end what he began is no trouble to others."""
     one = cluster.nodes[0]
     cluster.until(lambda: ports(one))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every right and wrong question to the name server, as packets: no socket is involved."""
+"""DNS responses to valid and invalid query packets, without sockets."""
 
 from __future__ import annotations
 
@@ -98,19 +98,19 @@ def texts(answer: Message) -> set[str]:
         ("replica-6.locks.example.org", "A", {"198.51.100.6"}),
     ],
 )
-def test_each_kind_of_record(name: str, kind: str, records: set[str]) -> None:
+def test_each_record_type_is_answered_authoritatively(name: str, kind: str, records: set[str]) -> None:
     answer = ask(responder(), name, kind)
     assert answer.rcode() == dns.rcode.NOERROR
     assert answer.flags & dns.flags.AA
     assert texts(answer) == records
 
 
-def test_concoords_users_find_the_same_members() -> None:
+def test_concoord_srv_name_returns_same_members() -> None:
     ours, theirs = (texts(ask(responder(), name, "SRV")) for name in (SERVICE, "_concoord._tcp.locks.example.org"))
     assert theirs == ours
 
 
-def test_addresses_come_with_the_names_that_only_this_zone_knows() -> None:
+def test_srv_answer_includes_addresses_of_in_zone_targets() -> None:
     """Or a client would have to ask three times more."""
     answer = ask(responder(), SERVICE, "SRV")
     found = {(str(records.name).split(".")[0], record.to_text()) for records in answer.additional for record in records}
@@ -128,7 +128,7 @@ def test_addresses_come_with_the_names_that_only_this_zone_knows() -> None:
         ("a.replica-1.locks.example.org", "A", dns.rcode.NXDOMAIN),
     ],
 )
-def test_that_there_is_nothing_is_said_for_sure(name: str, kind: str, code: int) -> None:
+def test_negative_answer_is_authoritative_with_soa(name: str, kind: str, code: int) -> None:
     """With the SOA, which says how long that may be remembered. A name that has others below it does exist."""
     answer = ask(responder(), name, kind)
     assert answer.rcode() == code
@@ -149,31 +149,31 @@ def test_that_there_is_nothing_is_said_for_sure(name: str, kind: str, code: int)
         ("locks.example.org", "TXT", {"rdclass": "CH"}),
     ],
 )
-def test_what_is_not_ours_to_answer_is_refused(name: str, kind: str, more: dict[str, Any]) -> None:
+def test_unsupported_or_out_of_zone_query_is_refused(name: str, kind: str, more: dict[str, Any]) -> None:
     answer = ask(responder(), name, kind, **more)
     assert answer.rcode() == dns.rcode.REFUSED
     assert not any((answer.answer, answer.authority, answer.additional))
 
 
-def test_names_that_take_long_are_not_looked_at() -> None:
+def test_name_with_too_many_labels_is_refused() -> None:
     packet = dns.message.make_query(f"{'a.' * 100}locks.example.org", "A").to_wire()
     answer = responder().answer(packet, udp=True)
     assert answer is not None
     assert dns.message.from_wire(answer).rcode() == dns.rcode.REFUSED
 
 
-def test_a_replica_that_does_not_know_the_group_lets_others_answer() -> None:
+def test_replica_without_zone_answers_servfail() -> None:
     """A newcomer knows members of before; that there are none would be remembered by everybody."""
     assert ask(Responder(DOMAIN, None), SERVICE, "SRV").rcode() == dns.rcode.SERVFAIL
     assert ask(Responder(DOMAIN, None), "example.com", "SRV").rcode() == dns.rcode.REFUSED
 
 
-def test_who_asks_for_everything_gets_one_kind_of_record() -> None:
+def test_any_query_returns_one_record_set() -> None:
     """A small question with a forged sender must not become a large answer."""
     assert len(ask(responder(), "locks.example.org", "ANY").answer) == 1
 
 
-def test_more_than_a_packet_holds_is_cut_and_comes_by_tcp() -> None:
+def test_large_answer_is_truncated_over_udp_and_whole_over_tcp() -> None:
     members = tuple(Node(number, f"{'long' * 15}.{'name' * 15}.{number}.example.net", 7450) for number in range(1, 12))
     large = responder(View("1f2e", 1, members, leads=False))
     for most, more in ((PLAIN_BYTES_MAX, {}), (1000, {"payload": 1000}), (UDP_BYTES_MAX, {"payload": 4096})):
@@ -185,7 +185,7 @@ def test_more_than_a_packet_holds_is_cut_and_comes_by_tcp() -> None:
         assert len(whole.answer[0]) == len(members)
 
 
-def test_a_later_version_of_edns_is_told_which_one_is_spoken() -> None:
+def test_unsupported_edns_version_gets_badvers() -> None:
     answer = ask(responder(), "locks.example.org", "A", use_edns=1)
     assert (answer.rcode(), answer.edns) == (dns.rcode.BADVERS, 0)
 
@@ -210,7 +210,7 @@ def header(packet: bytes, **fields: int) -> bytes:
         ({"flags": 0x8000}, None),
     ],
 )
-def test_headers_that_lie(fields: dict[str, int], code: int | None) -> None:
+def test_invalid_header_is_dropped_or_gets_error_code(fields: dict[str, int], code: int | None) -> None:
     """What is an answer itself is not answered: two servers would talk for ever."""
     query, at = dns.message.make_query("locks.example.org", "A").to_wire(), responder()
     assert at.answer(query, udp=True), "which is remembered"
@@ -246,7 +246,7 @@ def packets(chance: random.Random, count: int) -> Any:
 
 
 @pytest.mark.parametrize("count", [3_000, pytest.param(60_000, marks=pytest.mark.deep)])
-def test_no_packet_does_any_harm(count: int) -> None:
+def test_fuzzed_packets_do_not_break_responder(count: int) -> None:
     """Each is answered or not, never with more than was asked for, and the next question is answered as ever."""
     at = responder()
     answered = 0
@@ -264,7 +264,7 @@ def test_no_packet_does_any_harm(count: int) -> None:
     assert texts(ask(at, "locks.example.org", "AAAA")) == {"2001:db8::3", "2001:db8::6"}
 
 
-def test_what_was_answered_once_is_not_made_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_cached_answer_keeps_query_id_and_letter_case(monkeypatch: pytest.MonkeyPatch) -> None:
     """Parsing and writing take twenty times as long as finding the answer. Its asker's number, and the case of his
     letters, are his own.
     """

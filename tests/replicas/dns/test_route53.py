@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Records at Amazon, which is moto's server on loopback here: no name, account or machine of Amazon's is involved."""
+"""Route 53 records, tested against moto's server on loopback. No real AWS name, account or host is involved."""
 
 from __future__ import annotations
 
@@ -82,7 +82,7 @@ def write(client: Any, hosted: str, name: str, kind: str, value: str) -> None:
     client.change_resource_record_sets(HostedZoneId=hosted, ChangeBatch=batch)
 
 
-def test_only_what_changed_is_written_and_in_one_batch(client: Any, hosted: str) -> None:
+def test_sync_writes_only_changes_in_one_batch(client: Any, hosted: str) -> None:
     batches: list[Any] = []
     client.meta.events.register(
         "provide-client-params.route53.ChangeResourceRecordSets",
@@ -101,7 +101,7 @@ def test_only_what_changed_is_written_and_in_one_batch(client: Any, hosted: str)
     assert [records(client, hosted)[service, "SRV"] for service in services] == [places, places]
 
 
-def test_a_former_leader_undoes_nothing(client: Any, hosted: str) -> None:
+def test_sync_by_former_leader_does_not_overwrite_newer_records(client: Any, hosted: str) -> None:
     """It comes late; or its successor writes between its look at the records and its change."""
     route53.sync(client, hosted, zone(THREE), THREE)
     fifth = FOURTH._replace(epoch=9, nodes=FOURTH.nodes[1:])
@@ -124,7 +124,7 @@ def test_a_former_leader_undoes_nothing(client: Any, hosted: str) -> None:
     assert records(client, hosted) == after
 
 
-def test_what_others_have_written_stays(client: Any, hosted: str) -> None:
+def test_sync_preserves_foreign_records(client: Any, hosted: str) -> None:
     write(client, hosted, "locks.example.org", "TXT", '"v=spf1 -all"')
     write(client, hosted, "www.locks.example.org", "A", "198.51.100.1")
     for view in (THREE, FOURTH):
@@ -151,7 +151,9 @@ def test_what_others_have_written_stays(client: Any, hosted: str) -> None:
         (r"caf\303\251.", "A", "198.51.100.1"),
     ],
 )
-def test_it_stays_whatever_it_looks_like(name: str, kind: str, value: str, client: Any, hosted: str) -> None:
+def test_sync_preserves_foreign_records_resembling_ours(
+    name: str, kind: str, value: str, client: Any, hosted: str
+) -> None:
     name += "locks.example.org."
     write(client, hosted, name, kind, value)
     for view in (THREE, FOURTH):
@@ -163,7 +165,7 @@ def test_it_stays_whatever_it_looks_like(name: str, kind: str, value: str, clien
 
 
 @pytest.mark.parametrize(("kind", "value"), [("A", "198.51.100.1"), ("CNAME", "other.example.org.")])
-def test_a_new_member_does_not_take_somebodys_name(kind: str, value: str, client: Any, hosted: str) -> None:
+def test_sync_raises_conflict_if_new_member_name_is_taken(kind: str, value: str, client: Any, hosted: str) -> None:
     write(client, hosted, "replica-4.locks.example.org", kind, value)
     route53.sync(client, hosted, zone(THREE), THREE)
     before = records(client, hosted)
@@ -172,7 +174,7 @@ def test_a_new_member_does_not_take_somebodys_name(kind: str, value: str, client
     assert records(client, hosted) == before
 
 
-def test_a_name_that_is_in_use_is_not_taken(client: Any, hosted: str) -> None:
+def test_sync_raises_conflict_if_domain_is_in_use(client: Any, hosted: str) -> None:
     """By a machine, or by another group: programs would find now one, now the other."""
     write(client, hosted, "locks.example.org", "A", "198.51.100.1")
     with pytest.raises(route53.ZoneConflict, match="that no group made"):
@@ -186,7 +188,7 @@ def test_a_name_that_is_in_use_is_not_taken(client: Any, hosted: str) -> None:
     assert route53.sync(client, hosted, zone_of(other, heir, lambda host: [host]), heir)
 
 
-def test_the_hosted_zone_must_be_clear(client: Any, hosted: str) -> None:
+def test_sync_raises_conflict_for_missing_or_ambiguous_zone(client: Any, hosted: str) -> None:
     with pytest.raises(route53.ZoneConflict, match=r"no hosted zone example\.com"):
         route53.sync(client, "example.com", zone(THREE), THREE)
     second = client.create_hosted_zone(Name="example.org", CallerReference="another")["HostedZone"]["Id"]
@@ -195,7 +197,7 @@ def test_the_hosted_zone_must_be_clear(client: Any, hosted: str) -> None:
     client.delete_hosted_zone(Id=second)
 
 
-def test_who_asks_too_often_is_told_to_wait_and_does(client: Any, hosted: str) -> None:
+def test_sync_retries_when_throttled(client: Any, hosted: str) -> None:
     refused = []
     text = "<ErrorResponse><Error><Code>Throttling</Code><Message>Rate exceeded</Message></Error></ErrorResponse>"
 
@@ -212,7 +214,7 @@ def test_who_asks_too_often_is_told_to_wait_and_does(client: Any, hosted: str) -
     assert len(refused) == 2
 
 
-def test_the_leader_of_a_group_keeps_them(client: Any, hosted: str) -> None:
+def test_running_leader_publishes_records(client: Any, hosted: str) -> None:
     with Cluster(1, options=("--domain", "locks.example.org", "--route53", "example.org")) as cluster:
         (node,) = cluster.nodes
         service = "_dthreading._tcp.locks.example.org.", "SRV"

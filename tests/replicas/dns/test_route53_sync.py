@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When Amazon is asked, and how a refusal is taken. What is asked stands in test_amazon."""
+"""When records are synced to Route 53, and how failures are retried. test_route53 covers the records themselves."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def until(condition: Callable[[], object]) -> None:
         await asyncio.sleep(0.001)
 
 
-def test_the_leader_alone_writes_and_once_for_each_change(kept: list[Any]) -> None:
+def test_only_leader_syncs_and_once_per_change(kept: list[Any]) -> None:
     async def story(records: Route53Sync) -> None:
         records.update(ZONE, LED._replace(leads=False))
         records.update(ZONE, LED)
@@ -69,7 +69,7 @@ def test_the_leader_alone_writes_and_once_for_each_change(kept: list[Any]) -> No
     run(story)
 
 
-def test_what_was_refused_is_said_and_tried_again(kept: list[Any], caplog: pytest.LogCaptureFixture) -> None:
+def test_failed_sync_is_logged_and_retried_with_backoff(kept: list[Any], caplog: pytest.LogCaptureFixture) -> None:
     kept += [route53.ZoneConflict("somebody has that name"), OSError("nobody is there")]
 
     async def story(records: Route53Sync) -> None:
@@ -82,7 +82,7 @@ def test_what_was_refused_is_said_and_tried_again(kept: list[Any], caplog: pytes
     assert said[1] == "the records in Route 53 are not kept: nobody is there; again in 0.004 s"
 
 
-def test_credentials_may_come_later(kept: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sync_reconnects_to_pick_up_late_credentials(kept: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
     """A client looks for them once, when it is made."""
     clients = iter(("one without credentials", "a client"))
     monkeypatch.setattr(route53, "connect", lambda: next(clients))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A machine with a log at hand, and clients that speak to it in its own words. For tests; no I/O."""
+"""Test harness without I/O: a state machine with a log, and clients that send it wire commands."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Random commands of every kind, from a seed, as a log of bytes; and what must hold of the state after each of them."""
+"""Seeded generator of encoded logs with every kind of command, and the invariants to check after each entry."""
 
 from __future__ import annotations
 

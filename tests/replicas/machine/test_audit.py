@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Digests of the state: equal where the history is, different where one field is, and no dearer for more of a state."""
+"""State digests: equal for equal histories, different if any field differs, at a cost independent of state size."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def whole(machine: Machine) -> dict[int, bytes]:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_a_state_that_was_restored_has_the_digests_of_one_that_was_lived(seed: int) -> None:
+def test_restored_state_has_same_digests(seed: int) -> None:
     """Else a replica that was restarted would be taken for one that is wrong."""
     chaos = Chaos(seed)
     luck = random.Random(seed)
@@ -84,7 +84,7 @@ def rotten(bench: Bench) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("what", rotten(Bench()))
-def test_whatever_goes_bad_makes_a_difference_where_it_is(what: str) -> None:
+def test_corrupted_field_changes_digest_of_its_part(what: str) -> None:
     """Each field of each part; and none but that part, but the head counts what there is."""
     bench = Bench()
     spoils = rotten(bench)
@@ -108,7 +108,7 @@ def test_whatever_goes_bad_makes_a_difference_where_it_is(what: str) -> None:
         assert all(key <= 0 for key in differ)
 
 
-def test_what_lies_deep_goes_bad_no_more_quietly() -> None:
+def test_digest_covers_last_item_waiter_and_handle() -> None:
     """The last of many items, the last who waits, and the last handle of a session: an image is digested to its end."""
     bench = Bench()
     ann = bench.open("ann")
@@ -134,7 +134,7 @@ def test_what_lies_deep_goes_bad_no_more_quietly() -> None:
     assert {key for key in before if before[key] != after[key]} == {items.number, -ann.id}
 
 
-def test_a_round_comes_by_everything_in_pieces_of_one_size() -> None:
+def test_audit_round_covers_whole_state_in_bounded_pieces() -> None:
     """However many objects, sessions and attachments of one session there are, and while they come and go."""
     bench = Bench()
     crowd = bench.open("crowd")
@@ -161,7 +161,7 @@ def test_a_round_comes_by_everything_in_pieces_of_one_size() -> None:
     assert bench.do(round.next(machine)).audit is not None
 
 
-def test_an_audit_costs_the_same_however_much_there_is() -> None:
+def test_audit_cost_is_independent_of_object_count() -> None:
     """Sixteen times as many objects make the rounds longer, and no piece of them dearer."""
 
     def piece_among(count: int) -> Callable[[], None]:
@@ -182,7 +182,7 @@ def test_an_audit_costs_the_same_however_much_there_is() -> None:
     assert times_dearer(piece_among, few=2 * PIECE, many=16 * 2 * PIECE) <= 1.2
 
 
-def test_a_large_object_is_digested_in_slices_while_it_changes() -> None:
+def test_sliced_digest_ignores_later_changes() -> None:
     """The images are those of the audit's slot, whatever was applied since."""
     bench = Bench()
     ann = bench.open()
@@ -205,7 +205,7 @@ def test_a_large_object_is_digested_in_slices_while_it_changes() -> None:
     assert slowly.name(-(10**6)) == "session 1000000"
 
 
-def test_the_form_of_the_digests_is_known() -> None:
+def test_digest_format_is_pinned() -> None:
     """When this fails, an image has changed its shape: raise FORM, and write the new digests here. Else, while a group
     is upgraded replica by replica, the first one that is new differs from the majority, and stops.
     """

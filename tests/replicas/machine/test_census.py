@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects counted a slice at a time, and lines that move or stand still from one count to the next."""
+"""The census: counting objects incrementally, and detecting wait queues that stall between two counts."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ def counted(bench: Bench, former: Census | None = None, now_s: float = 0.0) -> C
     return census
 
 
-def test_a_line_stands_still_until_somebody_else_is_first_in_it(bench: Bench, ann: Client, bob: Client) -> None:
+def test_wait_queue_stall_time_resets_when_head_changes(bench: Bench, ann: Client, bob: Client) -> None:
     lock, same = ann.attach("Lock", "a"), bob.attach("Lock", "a")
     fence = lock.acquire(True, 1)
     first, _ = same.parked("acquire", True, 1), same.parked("acquire", True, 2)
@@ -27,7 +27,7 @@ def test_a_line_stands_still_until_somebody_else_is_first_in_it(bench: Bench, an
     assert [(line.length, line.still_s) for line in counted(bench, two, 160.0).lines] == [(1, 0.0)]
 
 
-def test_what_ends_while_it_counts_is_not_counted(bench: Bench, ann: Client) -> None:
+def test_census_skips_objects_removed_while_counting(bench: Bench, ann: Client) -> None:
     """A count takes several turns, and the state goes on in between."""
     names = [str(number) for number in range(2 * SLICE)]
     handles = [ann.attach("Lock", name) for name in names]
@@ -44,7 +44,7 @@ def test_what_ends_while_it_counts_is_not_counted(bench: Bench, ann: Client) -> 
     assert (census.items, census.items_most, census.broken) == (3, 3, 0)
 
 
-def test_the_longest_lines_are_named_first(bench: Bench, ann: Client) -> None:
+def test_busiest_lists_longest_wait_queues_first(bench: Bench, ann: Client) -> None:
     for name, waiting in (("short", 1), ("long", 3), ("middle", 2)):
         lock = ann.attach("Lock", name)
         lock.acquire(True, 1)

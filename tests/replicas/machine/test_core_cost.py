@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a call costs does not depend on how much else there is: counted in steps of the interpreter, not in seconds."""
+"""The cost of a call is independent of the size of the state. Measured in interpreter steps, not in seconds."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def pair(client: Client, handle: Any) -> Callable[[], None]:
     return run
 
 
-def test_a_thousand_locks() -> None:
+def test_call_cost_is_independent_of_lock_count() -> None:
     def pair_among(others: int) -> Callable[[], None]:
         ann = Bench().open()
         for number in range(others):
@@ -31,7 +31,7 @@ def test_a_thousand_locks() -> None:
     assert times_dearer(pair_among, few=0, many=1000) <= 1.2
 
 
-def test_a_thousand_sessions() -> None:
+def test_call_cost_is_independent_of_session_count() -> None:
     def pair_among(others: int) -> Callable[[], None]:
         bench = Bench()
         ann = bench.open()
@@ -44,7 +44,7 @@ def test_a_thousand_sessions() -> None:
 
 
 @pytest.mark.parametrize("kind", ["Lock", "Semaphore", "Condition", "Queue"])
-def test_ten_thousand_waiters(kind: str) -> None:
+def test_call_cost_is_independent_of_waiter_count(kind: str) -> None:
     """To hand over, to join the line and to leave its middle costs the same for ten as for ten thousand."""
 
     def turn_among(waiters: int) -> Callable[[], None]:
@@ -92,7 +92,7 @@ def test_ten_thousand_waiters(kind: str) -> None:
     assert times_dearer(turn_among, few=10, many=10_000) <= 1.2
 
 
-def test_the_end_of_a_session_costs_what_it_holds() -> None:
+def test_session_end_cost_is_independent_of_other_objects() -> None:
     """Not what the others hold, nor what it once was attached to."""
 
     def end_among(others: int) -> Callable[[], Any]:
@@ -109,7 +109,7 @@ def test_the_end_of_a_session_costs_what_it_holds() -> None:
     assert times_dearer(end_among, few=10, many=2000) <= 1.2
 
 
-def test_a_slice_of_a_snapshot_is_small() -> None:
+def test_snapshot_step_respects_its_budget() -> None:
     """However much there is, a step does about what its budget says: one item may be large, a million are cut up."""
     bench = Bench()
     ann = bench.open()

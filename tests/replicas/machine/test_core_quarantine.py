@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An object of ours that breaks: one InternalError for the caller, quarantine for the object, and everything else goes
-on, on every replica alike. Running out of memory is no object's fault and ends the process.
+"""Quarantine of a built-in object that raises an unexpected exception.
+
+The caller gets an InternalError, the object is quarantined and everything else continues, identically on every
+replica. A MemoryError is not the object's fault and ends the process.
 """
 
 from __future__ import annotations
@@ -113,7 +115,7 @@ def bench() -> LoudBench:
     return bench
 
 
-def test_a_class_of_ones_own_comes_through_the_same_door(ann: Client) -> None:
+def test_custom_kind_supports_park_withdraw_and_undo(ann: Client) -> None:
     """Parked, withdrawn by the default hook, answered, undone."""
     glass = ann.attach("Glass", "g")
     waiting = glass.parked("call", "", True)
@@ -127,7 +129,9 @@ def test_a_class_of_ones_own_comes_through_the_same_door(ann: Client) -> None:
 
 
 @pytest.mark.parametrize("park", [False, True])
-def test_the_caller_and_whoever_waits_hear_of_it(bench: LoudBench, ann: Client, bob: Client, park: bool) -> None:
+def test_fault_raises_internal_error_in_caller_and_waiters(
+    bench: LoudBench, ann: Client, bob: Client, park: bool
+) -> None:
     """And the message has nothing in it that differs from replica to replica, such as the error's own text."""
     glass, other = ann.attach("Glass", "g"), bob.attach("Glass", "g")
     waiting = other.parked("call", "", True)
@@ -166,7 +170,7 @@ def breaking(bench: LoudBench, glass: Handle, where: str) -> None:
 
 
 @pytest.mark.parametrize("where", ["withdrawn", "abandoned", "undo", "acknowledged", "session_ended"])
-def test_hooks_may_break_too(bench: LoudBench, ann: Client, bob: Client, where: str) -> None:
+def test_fault_in_hook_quarantines_object(bench: LoudBench, ann: Client, bob: Client, where: str) -> None:
     """The session goes on (or ends) as if nothing had been; the object is in quarantine, also after a restore."""
     glass, other = ann.attach("Glass", "g"), bob.attach("Glass", "g")
     waiting = other.parked("call", "", True)
@@ -188,7 +192,7 @@ def test_hooks_may_break_too(bench: LoudBench, ann: Client, bob: Client, where: 
     assert Machine.restore([bench.machine.dump()]).dump() == bench.machine.dump()
 
 
-def test_a_fault_that_is_raised_again_and_again_stays_small(bench: LoudBench, ann: Client) -> None:
+def test_stored_error_does_not_accumulate_traceback(bench: LoudBench, ann: Client) -> None:
     """A kept exception that is raised itself would collect the frames of every raise."""
     glass = ann.attach("Glass", "g")
     with pytest.raises(InternalError):
@@ -203,7 +207,7 @@ def test_a_fault_that_is_raised_again_and_again_stays_small(bench: LoudBench, an
     assert [one.__traceback__ for one in kept] == [None, None]
 
 
-def test_a_read_that_breaks_is_an_answer(bench: LoudBench, ann: Client) -> None:
+def test_fault_in_read_returns_error_without_quarantine(bench: LoudBench, ann: Client) -> None:
     """Only an entry of the log may quarantine: a read is answered by one replica alone."""
     glass = ann.attach("Glass", "g")
     glass.call("look", False)
@@ -213,20 +217,20 @@ def test_a_read_that_breaks_is_an_answer(bench: LoudBench, ann: Client) -> None:
     assert bench.object("g").fault is None
 
 
-def test_an_object_that_cannot_be_made(bench: LoudBench, ann: Client) -> None:
+def test_fault_in_constructor_raises_internal_error(bench: LoudBench, ann: Client) -> None:
     with pytest.raises(InternalError):
         ann.attach("Glass", "g", 1).look()
     assert len(bench.faults) == 1
 
 
-def test_out_of_memory_is_not_quarantined(bench: LoudBench, ann: Client) -> None:
+def test_memory_error_propagates_without_quarantine(bench: LoudBench, ann: Client) -> None:
     """It is this process's trouble and no other replica's: it ends, with the entry unanswered."""
     glass = ann.attach("Glass", "g")
     with pytest.raises(MemoryError):
         glass.call("memory", False)
 
 
-def test_replicas_agree_about_a_broken_object(bench: LoudBench) -> None:
+def test_quarantine_is_deterministic(bench: LoudBench) -> None:
     """Two machines, one log, one quarantine."""
     twin = LoudBench()
     twin.leads()
@@ -240,7 +244,7 @@ def test_replicas_agree_about_a_broken_object(bench: LoudBench) -> None:
     assert bench.machine.dump() == twin.machine.dump()
 
 
-def test_a_broken_lock_under_a_condition(bench: LoudBench, ann: Client, bob: Client) -> None:
+def test_quarantined_lock_fails_condition_waiters(bench: LoudBench, ann: Client, bob: Client) -> None:
     """Its waiters hear of it when they want it back; those in its line at once."""
     locks = [one.attach("Lock", "l") for one in (ann, bob)]
     condition = ann.attach("Condition", "c", "n", "l", "Lock")
@@ -259,7 +263,7 @@ def test_a_broken_lock_under_a_condition(bench: LoudBench, ann: Client, bob: Cli
         condition.wait(locks[0].number, 1, None)
 
 
-def test_a_lock_that_breaks_while_a_notified_waiter_is_on_its_way(bench: LoudBench, ann: Client, bob: Client) -> None:
+def test_lock_fault_during_notify_fails_notified_waiter(bench: LoudBench, ann: Client, bob: Client) -> None:
     """The waiter stands in no line at that moment, and must not be forgotten: it would wait for ever."""
     locks = [one.attach("Lock", "l") for one in (ann, bob)]
     conditions = [one.attach("Condition", "c", "n", "l", "Lock") for one in (ann, bob)]
@@ -278,6 +282,6 @@ def test_a_lock_that_breaks_while_a_notified_waiter_is_on_its_way(bench: LoudBen
     assert bench.object("c") is None
 
 
-def test_refusals_have_a_code_that_clients_know() -> None:
+def test_refused_rejects_unknown_code() -> None:
     with pytest.raises(AssertionError):
         Refused("no such code")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whole histories: the invariants hold after every entry, replicas agree byte for byte, and snapshots are the state."""
+"""Random logs: invariants hold after every entry, replicas agree byte for byte, and snapshots preserve the state."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_invariants_hold_after_every_entry(seed: int) -> None:
         fence = chaos.machine.fence
 
 
-def test_chaos_reaches_everything() -> None:
+def test_random_logs_cover_all_waits_and_outcomes() -> None:
     """A random log that never parks, grants, breaks or expires would prove nothing."""
     seen: set[str] = set()
     for seed in SEEDS:
@@ -61,7 +61,7 @@ def test_chaos_reaches_everything() -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_replicas_with_the_same_log_are_equal(seed: int) -> None:
+def test_same_log_gives_same_replies_and_state(seed: int) -> None:
     """Same log, same replies, same digest, same bytes of the whole state."""
     chaos = Chaos(seed)
     first, second = Machine(), Machine()
@@ -72,7 +72,7 @@ def test_replicas_with_the_same_log_are_equal(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_snapshot_written_in_slices_is_of_its_slot(seed: int) -> None:
+def test_sliced_snapshot_holds_state_at_its_start(seed: int) -> None:
     """Written a few bytes at a time while commands go on, it holds what the state was when it began: not a byte more.
 
     This is what finds a change that nobody announced with `touch`.
@@ -100,7 +100,7 @@ def test_a_snapshot_written_in_slices_is_of_its_slot(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_restored_state_behaves_the_same_for_ever_after(seed: int) -> None:
+def test_restored_machine_behaves_like_original(seed: int) -> None:
     """restore(dump(state)) gives the same replies to everything that follows, and the same bytes at the end."""
     chance = random.Random(seed)
     entries = list(Chaos(seed, moves=seed % 2 == 1).entries(LENGTH))
@@ -122,7 +122,7 @@ def test_a_restored_state_behaves_the_same_for_ever_after(seed: int) -> None:
         assert other.dump() == machine.dump()
 
 
-def test_a_snapshot_that_was_cut_short_is_refused() -> None:
+def test_truncated_snapshot_is_refused() -> None:
     """At whatever byte it ends early."""
     chaos = Chaos(1)
     for _ in chaos.entries(200):
@@ -134,7 +134,7 @@ def test_a_snapshot_that_was_cut_short_is_refused() -> None:
             Machine.restore([whole[:length]])
 
 
-def test_a_snapshot_of_another_format_is_refused() -> None:
+def test_snapshot_of_unknown_format_is_refused() -> None:
     """By name; and so is a record that this version does not know."""
     whole = Machine().dump()
     length = int.from_bytes(whole[:4], "big")
@@ -161,7 +161,7 @@ print(chaos.machine.digest.hex(), chaos.machine.dump().hex())
 """
 
 
-def test_processes_with_other_hash_seeds_agree() -> None:
+def test_state_is_independent_of_hash_seed() -> None:
     """Nothing depends on the order of a set or on hash()."""
     root = Path(__file__).resolve().parents[3]
     outputs = {

@@ -1,15 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The machine does with every log what the simulator's reference says: the answers, what anybody may read, who ends.
+"""The state machine matches the simulator's reference model on random logs: replies, reads and session ends.
 
-In simulated worlds users behave like users, and what several strange things at once lead to is met there once in a
-thousand worlds: two threads of one session with an unheard notify when it ends, an undo of what somebody else gave
-back. Here nobody behaves. Sessions by the dozen begin, attach, call, withdraw, acknowledge, repeat and end at random,
-a hundred thousand entries in the time of a few worlds, and every entry is judged by the models of tests/faults/sim/checkers.
+Simulated users behave sensibly, so combinations of unusual events occur in about one simulation in a thousand:
+a session that ends while two of its threads have an unacknowledged notify, or an undo of something that another
+caller released. Here dozens of sessions open, attach, call, withdraw, acknowledge, repeat and end at random.
+A hundred thousand entries take as long as a few simulations, and the simulator's checkers verify every entry.
 
-From time to time the machine is exchanged for what a snapshot holds that was begun some entries before, and the log
-since then: whatever is lost on that way is missed by the reference, too.
+Periodically the machine is replaced by a snapshot begun some entries earlier plus the log since then, so the
+comparison also detects state that a snapshot loses.
 
-`REFERENCE_LOGS` in the environment: how many logs, where CI does a few.
+The environment variable `REFERENCE_LOGS` sets the number of logs; CI runs only a few.
 """
 
 from __future__ import annotations
@@ -303,7 +303,7 @@ class Coroutines(Users):
 
 
 @pytest.mark.parametrize("seed", range(12))
-def test_the_machine_does_as_the_reference_for_coroutines(seed: int) -> None:
+def test_machine_matches_reference_with_asyncio_operations(seed: int) -> None:
     """A put that is taken back and a party that leaves, among threads and through snapshots."""
     users = Coroutines(seed)
     for _ in users.entries(LENGTH):
@@ -311,7 +311,7 @@ def test_the_machine_does_as_the_reference_for_coroutines(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(LOGS))
-def test_the_machine_does_as_the_reference(seed: int) -> None:
+def test_machine_matches_reference(seed: int) -> None:
     """Whatever the log."""
     users = Users(seed)
     for _ in users.entries(LENGTH):
@@ -319,7 +319,7 @@ def test_the_machine_does_as_the_reference(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(LOGS))
-def test_the_machine_does_as_the_reference_in_a_crowd(seed: int) -> None:
+def test_machine_matches_reference_with_many_callers(seed: int) -> None:
     """What it takes many of the same strange things for."""
     users = Crowd(seed)
     for _ in users.entries(LENGTH):
@@ -327,14 +327,14 @@ def test_the_machine_does_as_the_reference_in_a_crowd(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(LOGS))
-def test_the_machine_does_as_the_reference_while_objects_are_deleted(seed: int) -> None:
+def test_machine_matches_reference_with_deletions(seed: int) -> None:
     """An operator may do that at any time; nobody waits for what is no more."""
     users = Deleted(seed)
     for _ in users.entries(LENGTH):
         check(users.machine)
 
 
-def test_the_logs_reach_what_is_rare_in_simulated_worlds() -> None:
+def test_random_logs_cover_rare_cases() -> None:
     """Or nothing would have been judged."""
     seen: Counter[str] = Counter()
     for seed in range(len(SCENES) + 1):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sessions and call slots: each call at most once, however often and late it comes; ends judged from the log."""
+"""Sessions and call slots: at-most-once calls despite duplicates and delays, and expiry decided by the log alone."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from tests.replicas.machine.harness import PARKED, Bench, Client
 # --- open, resume, close, expire -------------------------------------------------------------------------------------
 
 
-def test_the_same_nonce_is_the_same_session(bench: Bench) -> None:
+def test_duplicate_open_returns_same_session(bench: Bench) -> None:
     """An Open that was sent twice; and the second shows that the client is there, so it raises the lease epoch."""
     opening = wire.Open(b"n", 10_000, "n", "label")
     first = list(bench.do(opening).opened)
@@ -36,11 +36,11 @@ def test_the_same_nonce_is_the_same_session(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize(("asked", "given"), [(1, SESSION_TTL_MS_MIN), (10**12, SESSION_TTL_MS_MAX), (7000, 7000)])
-def test_leases_have_bounds(bench: Bench, asked: int, given: int) -> None:
+def test_lease_duration_is_clamped(bench: Bench, asked: int, given: int) -> None:
     assert bench.machine.sessions[bench.open(ttl_ms=asked).id].ttl_ms == given
 
 
-def test_resume(bench: Bench, ann: Client) -> None:
+def test_resume_raises_epoch_and_requires_nonce(bench: Bench, ann: Client) -> None:
     """It raises the epoch. With a wrong nonce nothing happens to the session, and only the stranger may be told."""
     assert list(bench.do(wire.Resume(ann.id, ann.nonce)).resumed) == [ann.id]
     assert bench.machine.sessions[ann.id].epoch == 2
@@ -63,13 +63,13 @@ def test_resume(bench: Bench, ann: Client) -> None:
         wire.Close(4711),
     ],
 )
-def test_unknown_sessions_are_told_that_they_have_ended(bench: Bench, command: object) -> None:
+def test_command_for_unknown_session_returns_ended(bench: Bench, command: object) -> None:
     """By apply only, and finally."""
     assert bench.do(command).replies == [(4711, Ended(4711))]
     assert not bench.machine.registry.objects
 
 
-def test_expiry_is_judged_from_the_log_alone(bench: Bench, ann: Client) -> None:
+def test_expire_requires_current_ballot_and_epoch(bench: Bench, ann: Client) -> None:
     """Only by the ballot in force, and only if no Resume or Open was chosen since it was proposed."""
     known = bench.machine.sessions[ann.id]
     bench.leads(2, 3)
@@ -84,7 +84,7 @@ def test_expiry_is_judged_from_the_log_alone(bench: Bench, ann: Client) -> None:
     assert not bench.do(log_commands.Expire(ann.id, known.epoch, 2, 3)).replies
 
 
-def test_the_ballot_in_force_never_goes_back(bench: Bench, ann: Client) -> None:
+def test_ballot_in_force_never_decreases(bench: Bench, ann: Client) -> None:
     """A later leader chooses again what an earlier one left, its LEADS among it; what that one proposed stays dead."""
     bench.leads(3, 1)
     bench.leads(2, 2)
@@ -93,7 +93,7 @@ def test_the_ballot_in_force_never_goes_back(bench: Bench, ann: Client) -> None:
     assert bench.machine.ballot_in_force == (3, 1)
 
 
-def test_the_ballot_of_the_entry_does_not_matter(ann: Client, bench: Bench) -> None:
+def test_apply_ignores_ballot_of_entry(ann: Client, bench: Bench) -> None:
     """Replicas that learn an entry late have it at another ballot; only its value is the same everywhere."""
     value = log_commands.codec.encode(log_commands.Expire(ann.id, 1, 1, 1))
     twin = Machine.restore([bench.machine.dump()])
@@ -106,14 +106,14 @@ def test_the_ballot_of_the_entry_does_not_matter(ann: Client, bench: Bench) -> N
 # --- numbers ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_copy_is_answered_and_not_applied_again(ann: Client) -> None:
+def test_duplicate_call_is_answered_without_reapplying(ann: Client) -> None:
     lock = ann.attach("Lock", "l")
     fence = lock.acquire(True, 1, call_slot=0)
     for _ in range(2):
         assert ann.again(lock.number, "acquire", True, 1, call=ann.last) == [Reply(0, 1, Status.OK, fence)]
 
 
-def test_a_copy_of_a_parked_call_is_told_so(ann: Client, bob: Client) -> None:
+def test_duplicate_of_parked_call_returns_parked(ann: Client, bob: Client) -> None:
     """Whether it asked to be told or not: after a reconnect silence would be ambiguous."""
     bob.attach("Lock", "l").acquire(True, 1)
     lock = ann.attach("Lock", "l")
@@ -124,7 +124,7 @@ def test_a_copy_of_a_parked_call_is_told_so(ann: Client, bob: Client) -> None:
     assert ann.heard[-1] == Reply(*ann.last, Status.PARKED, None)
 
 
-def test_the_answer_of_a_blocked_call_survives_a_reconnect(bench: Bench, ann: Client, bob: Client) -> None:
+def test_reply_to_parked_call_survives_reconnect(bench: Bench, ann: Client, bob: Client) -> None:
     """The grant writes the answer into the waiter's call slot; whoever asks again, of whichever replica, gets it."""
     lock, other = ann.attach("Lock", "l"), bob.attach("Lock", "l")
     fence = lock.acquire(True, 1)
@@ -137,7 +137,7 @@ def test_the_answer_of_a_blocked_call_survives_a_reconnect(bench: Bench, ann: Cl
     assert reply in bench.machine.answers(bob.id)
 
 
-def test_an_error_is_an_answer_too(ann: Client) -> None:
+def test_duplicate_call_returns_stored_error(ann: Client) -> None:
     queue = ann.attach("Queue", "q", 0, False)
     with pytest.raises(Empty):
         queue.get(False, call_slot=0)
@@ -148,7 +148,7 @@ def test_an_error_is_an_answer_too(ann: Client) -> None:
     assert queue.qsize() == 1
 
 
-def test_lower_numbers_are_ignored_and_gaps_are_not(bench: Bench, ann: Client) -> None:
+def test_old_call_numbers_are_ignored_and_gaps_allowed(bench: Bench, ann: Client) -> None:
     lock = ann.attach("Lock", "l")
     ann.numbers[0] = 41
     fence = lock.acquire(True, 1, call_slot=0)
@@ -168,9 +168,7 @@ def ends_alike(bench: Bench, ended: Client) -> bool:
     return again.replies == effects.replies and restored.digest == bench.machine.digest
 
 
-def test_what_a_session_held_passes_on_in_the_order_in_which_it_came_to_hold_it(
-    bench: Bench, ann: Client, bob: Client
-) -> None:
+def test_session_end_releases_holds_in_acquisition_order(bench: Bench, ann: Client, bob: Client) -> None:
     """On a replica that was restarted, too: or its answers would be others, and it would be taken for a broken one."""
     older, younger = ann.attach("Lock", "older"), ann.attach("Lock", "younger")
     younger.acquire(True, 1)
@@ -180,7 +178,7 @@ def test_what_a_session_held_passes_on_in_the_order_in_which_it_came_to_hold_it(
     assert ends_alike(bench, ann)
 
 
-def test_a_sessions_waits_end_in_the_order_in_which_they_began(bench: Bench, ann: Client, bob: Client) -> None:
+def test_session_end_cancels_waits_in_start_order(bench: Bench, ann: Client, bob: Client) -> None:
     """Whatever call slots they are on."""
     for name, call_slot in (("b", 9), ("a", 3)):
         assert ann.attach("Barrier", name, 3).wait(False, call_slot=call_slot) is PARKED
@@ -189,7 +187,7 @@ def test_a_sessions_waits_end_in_the_order_in_which_they_began(bench: Bench, ann
     assert ends_alike(bench, ann)
 
 
-def test_a_new_call_undoes_what_waits_on_its_call_slot(bench: Bench, ann: Client, bob: Client) -> None:
+def test_new_call_undoes_parked_call_in_same_slot(bench: Bench, ann: Client, bob: Client) -> None:
     """Whoever waited there has gone: no ghost is granted later."""
     fence = bob.attach("Lock", "l").acquire(True, 1)
     lock = ann.attach("Lock", "l")
@@ -199,7 +197,7 @@ def test_a_new_call_undoes_what_waits_on_its_call_slot(bench: Bench, ann: Client
     assert bench.object("l").owner is None
 
 
-def test_a_withdraw_that_overtakes_its_call_leaves_no_ghost(bench: Bench, ann: Client) -> None:
+def test_withdraw_arriving_before_its_call_cancels_it(bench: Bench, ann: Client) -> None:
     """It consumes the number, so the call that comes later is a copy of something that never happened."""
     lock = ann.attach("Lock", "l")
     lock.locked(call_slot=0)
@@ -211,7 +209,7 @@ def test_a_withdraw_that_overtakes_its_call_leaves_no_ghost(bench: Bench, ann: C
     assert bench.object("l").owner is None
 
 
-def test_a_withdraw_that_comes_twice(bench: Bench, ann: Client) -> None:
+def test_duplicate_withdraw_undoes_nothing_more(bench: Bench, ann: Client) -> None:
     """The second finds nothing to give back; in between the lock may be somebody else's."""
     lock = ann.attach("Lock", "l")
     lock.acquire(True, 1, call_slot=0)
@@ -224,7 +222,7 @@ def test_a_withdraw_that_comes_twice(bench: Bench, ann: Client) -> None:
     assert bench.object("l").owner == ann.id
 
 
-def test_an_acknowledged_answer_is_kept_no_longer(bench: Bench, ann: Client) -> None:
+def test_acknowledged_reply_is_discarded(bench: Bench, ann: Client) -> None:
     """A copy that comes after the acknowledgement is dropped: the client has said that it needs no answer."""
     queue = ann.attach("Queue", "q", 0, False)
     queue.put(True, b"x" * 1000)
@@ -240,7 +238,7 @@ def test_an_acknowledged_answer_is_kept_no_longer(bench: Bench, ann: Client) -> 
 # --- reads -----------------------------------------------------------------------------------------------------------
 
 
-def test_reads_change_nothing(bench: Bench, ann: Client) -> None:
+def test_read_does_not_change_state(bench: Bench, ann: Client) -> None:
     """Answered from the state, with every error that apply would give; and the call slot never hears of it."""
     lock = ann.attach("Lock", "l")
     before = bench.machine.dump()
@@ -266,7 +264,7 @@ def configuration(epoch: int, **settings: int) -> Configuration:
     return Configuration("c", epoch, (), Limits(**settings).to_settings())
 
 
-def test_limits_come_from_the_log() -> None:
+def test_limits_are_set_by_configuration_entries() -> None:
     """An error that names the limit, and nothing has happened; a configuration entry raises it."""
     bench = Bench(Machine(configuration(1, sessions_max=1, lanes_per_session_max=1, attachments_per_session_max=1)))
     ann = bench.open()
@@ -289,7 +287,7 @@ def test_limits_come_from_the_log() -> None:
     assert bench.open().id
 
 
-def test_an_open_said_again_finds_its_session_in_a_group_that_is_full() -> None:
+def test_duplicate_open_succeeds_at_session_limit() -> None:
     """With that session it is full: whoever is turned away for it would be turned away for being there."""
     bench = Bench(Machine(configuration(1, sessions_max=1)))
     ann = bench.open()
@@ -297,7 +295,7 @@ def test_an_open_said_again_finds_its_session_in_a_group_that_is_full() -> None:
     assert (list(again.opened), list(again.rejected)) == ([(ann.id, ann.nonce)], [])
 
 
-def test_only_the_next_epoch_counts() -> None:
+def test_configuration_entry_requires_next_epoch() -> None:
     """A configuration entry that does not follow the epoch in force is a no-op."""
     machine = Machine(configuration(4))
     bench = Bench(machine)
@@ -306,31 +304,31 @@ def test_only_the_next_epoch_counts() -> None:
     assert machine.limits.sessions_max == 3
 
 
-def test_settings_that_make_no_sense_are_the_defaults() -> None:
+def test_invalid_settings_give_default_limits() -> None:
     for settings in (b"", b"\xc1", b"\x01", b"\x81\xa1x\x01", b"\x81\xacsessions_max\xff", b"\x81\xacsessions_max\xc3"):
         assert Limits.from_settings(settings) == Limits()
 
 
-def test_a_newer_machine_version_stops_this_code() -> None:
+def test_unknown_machine_version_raises() -> None:
     """Applying what it does not know would make this replica differ from the others."""
     with pytest.raises(RuntimeError, match="upgrade"):
         Machine(configuration(1, machine_version=MACHINE_VERSION + 1))
 
 
-def test_fences_start_above_the_floor() -> None:
+def test_fences_start_above_fence_floor() -> None:
     """After a restore from a backup no token repeats."""
     bench = Bench(Machine(configuration(1, fence_floor=1000)))
     assert bench.open().attach("Lock", "l").acquire(True, 1) == 1001
     assert Machine.restore([bench.machine.dump()]).fence == 1001
 
 
-def test_the_log_is_contiguous(bench: Bench) -> None:
+def test_apply_rejects_noncontiguous_slot(bench: Bench) -> None:
     for slot in (bench.machine.applied, bench.machine.applied + 2):
         with pytest.raises(AssertionError, match="contiguous"):
             bench.machine.apply(Entry(slot, Ballot(1, 1), EntryKind.NOOP, b""))
 
 
-def test_bytes_that_are_no_command_do_nothing(bench: Bench) -> None:
+def test_undecodable_entry_is_a_no_op(bench: Bench) -> None:
     """And nothing is what they do on every replica. An internal command is none of a client's."""
     before = bench.machine.dump()
     for value in (b"", b"\xc1", b"\x01", log_commands.codec.encode(log_commands.Delete("n", "x"))[:-1]):
@@ -341,7 +339,7 @@ def test_bytes_that_are_no_command_do_nothing(bench: Bench) -> None:
         decode(log_commands.codec.encode(log_commands.Expire(1, 1, 1, 1)))
 
 
-def test_cheap_refusals() -> None:
+def test_prechecks_refuse_invalid_commands() -> None:
     """What is not worth an entry of the log."""
     check = prechecks.refusal_reason
     assert check(wire.Call(1, 0, 1, 1, "acquire", (True, 1), False)) is None
@@ -351,7 +349,7 @@ def test_cheap_refusals() -> None:
     assert check(wire.Close(1)) is None
 
 
-def test_who_holds_is_told_before_what_is_idle(bench: Bench, ann: Client, bob: Client) -> None:
+def test_describe_lists_busy_objects_before_idle_ones(bench: Bench, ann: Client, bob: Client) -> None:
     """An answer has so many rows only, and whoever asks wants to know what is held, and who waits for it."""
     for number in range(OBJECTS_LISTED_MAX):
         ann.attach("Event", f"idle {number}")
@@ -363,7 +361,7 @@ def test_who_holds_is_told_before_what_is_idle(bench: Bench, ann: Client, bob: C
     assert len(bench.machine.describe("locks", ("idle",))) == OBJECTS_LISTED_MAX
 
 
-def test_what_people_ask(bench: Bench, ann: Client, bob: Client) -> None:
+def test_describe_lists_holders_and_waiters(bench: Bench, ann: Client, bob: Client) -> None:
     """Who holds, who waits, in which order; plain values that can be sent."""
     from dthreading.wire.codec import pack
 
@@ -384,7 +382,7 @@ def test_what_people_ask(bench: Bench, ann: Client, bob: Client) -> None:
         bench.machine.describe("meaning of life")
 
 
-def test_so_many_waiters_are_listed_and_all_are_counted(bench: Bench, ann: Client, bob: Client) -> None:
+def test_describe_truncates_waiters_but_counts_all(bench: Bench, ann: Client, bob: Client) -> None:
     """Or nobody would see how long a line has become."""
     ann.attach("Lock", "orders").acquire(True, 7)
     waiting = bob.attach("Lock", "orders")
@@ -395,7 +393,7 @@ def test_so_many_waiters_are_listed_and_all_are_counted(bench: Bench, ann: Clien
     assert told["waiting"] == bench.machine.describe("status")["waiting"] == WAITERS_MAX + 1
 
 
-def test_labels_of_old_that_are_too_long_are_shown_in_part(bench: Bench) -> None:
+def test_describe_truncates_oversized_labels(bench: Bench) -> None:
     """They stand at each holder and waiter: one that fills a frame, shown a thousand times, would take all memory."""
     client = bench.open(label="x" * 1_000_000, namespace="y" * 1_000_000)
     for number in range(20):
@@ -404,7 +402,7 @@ def test_labels_of_old_that_are_too_long_are_shown_in_part(bench: Bench) -> None
         assert len(encode(Answer(1, bench.machine.describe(question)))) < 100_000
 
 
-def test_what_locks_are_asked_for_is_written_out_once(bench: Bench, ann: Client) -> None:
+def test_describe_converts_filter_to_string_once(bench: Bench, ann: Client) -> None:
     """It may be as long as a frame, and there may be a hundred thousand objects."""
     written: list[int] = []
 
@@ -419,7 +417,7 @@ def test_what_locks_are_asked_for_is_written_out_once(bench: Bench, ann: Client)
     assert len(written) == 1
 
 
-def test_a_snapshot_that_leaves_the_group_proves_nothing(bench: Bench, ann: Client) -> None:
+def test_exported_snapshot_omits_session_nonces(bench: Bench, ann: Client) -> None:
     """Whoever has a session's nonce may take it over; all else is as it was, however the bytes are cut."""
     ann.attach("Queue", "work", 0, False).put(True, b"x" * 5_000, None)
     whole, nonce = bench.machine.dump(), bench.machine.sessions[ann.id].nonce

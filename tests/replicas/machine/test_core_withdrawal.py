@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The table of outcomes: what becomes of each kind of call that is withdrawn, or whose session ends under it."""
+"""The outcome of each kind of call when it is withdrawn or its session ends."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def free_again(handle: Handle, arguments: tuple[Any, ...]) -> bool:
 
 @pytest.mark.parametrize(("kind", "arguments", "call"), ACQUIRES)
 @pytest.mark.parametrize("undo", [False, True])
-def test_acquire_withdrawn_while_parked(
+def test_withdraw_of_parked_acquire_leaves_wait_queue(
     ann: Client, bob: Client, kind: str, arguments: Any, call: Any, undo: bool
 ) -> None:
     """It leaves the queue."""
@@ -44,7 +44,7 @@ def test_acquire_withdrawn_while_parked(
 
 
 @pytest.mark.parametrize(("kind", "arguments", "call"), ACQUIRES)
-def test_acquire_withdrawn_after_it_was_granted(
+def test_granted_acquire_survives_withdraw_but_not_undo(
     bench: Bench, ann: Client, bob: Client, kind: str, arguments: Any, call: Any
 ) -> None:
     """Given back, the next in line is granted. Who asks for the verdict instead hears of the grant and keeps it."""
@@ -61,7 +61,7 @@ def test_acquire_withdrawn_after_it_was_granted(
 
 @pytest.mark.parametrize(("kind", "arguments", "call"), ACQUIRES)
 @pytest.mark.parametrize("how", ["close", "expire"])
-def test_acquire_when_the_session_ends(
+def test_session_end_passes_hold_to_another_session(
     bench: Bench, ann: Client, bob: Client, kind: str, arguments: Any, call: Any, how: str
 ) -> None:
     """The old grant dies with the old session, which never gets its own second thread's turn; the next client does."""
@@ -77,7 +77,7 @@ def test_acquire_when_the_session_ends(
     assert not bench.object("x").waiting
 
 
-def test_a_queued_waiter_that_dies_is_never_granted(bench: Bench, ann: Client, bob: Client) -> None:
+def test_waiter_of_ended_session_is_skipped(bench: Bench, ann: Client, bob: Client) -> None:
     """Nor does it keep those behind it waiting."""
     carol = bench.open("carol")
     first, second, third = (one.attach("Lock", "x") for one in (ann, bob, carol))
@@ -105,14 +105,14 @@ class Waiting:
         self.locks[1].release(None, 1)
 
 
-def test_condition_wait_withdrawn_while_parked(bench: Bench) -> None:
+def test_withdraw_of_parked_condition_wait_reacquires_lock(bench: Bench) -> None:
     """Moves to the lock's queue and returns when it holds the lock: here at once, since it is free."""
     waiting = Waiting(bench)
     assert waiting.wait.withdraw()[0] is False
     assert bench.object("l").owner == waiting.ann.id
 
 
-def test_condition_wait_withdrawn_after_it_was_granted(bench: Bench) -> None:
+def test_withdraw_of_granted_condition_wait_keeps_lock(bench: Bench) -> None:
     """Kept, whether the caller waits for the verdict or not: it returns with the lock held."""
     waiting = Waiting(bench)
     waiting.notify()
@@ -123,7 +123,7 @@ def test_condition_wait_withdrawn_after_it_was_granted(bench: Bench) -> None:
     assert bench.object("l").owner == waiting.ann.id
 
 
-def test_condition_wait_when_the_session_ends(bench: Bench) -> None:
+def test_session_end_removes_condition_waiter(bench: Bench) -> None:
     """Gone from both queues; and what it held again passes on."""
     waiting = Waiting(bench)
     bench.expire(waiting.ann)
@@ -135,7 +135,7 @@ def test_condition_wait_when_the_session_ends(bench: Bench) -> None:
     assert next_one.outcome()
 
 
-def test_put(bench: Bench, ann: Client, bob: Client) -> None:
+def test_queue_put_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: Client) -> None:
     """Parked: leaves the queue, Full. Granted: kept. Parked when the session ends: nothing was put."""
     queue, other = ann.attach("Queue", "q", 1, False), bob.attach("Queue", "q", 1, False)
     assert queue.put(True, b"a") is None
@@ -151,7 +151,7 @@ def test_put(bench: Bench, ann: Client, bob: Client) -> None:
         other.get(False)
 
 
-def test_get(bench: Bench, ann: Client, bob: Client) -> None:
+def test_queue_get_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: Client) -> None:
     """Parked: leaves, Empty. Granted: handed over; back to the head if the caller has gone, or its session."""
     queue, other = ann.attach("Queue", "q", 0, False), bob.attach("Queue", "q", 0, False)
     waiting = queue.parked("get", True)
@@ -169,7 +169,9 @@ def test_get(bench: Bench, ann: Client, bob: Client) -> None:
 
 
 @pytest.mark.parametrize("operation", [("Semaphore", (0,), "release", (1,)), ("Event", (), "set", ())])
-def test_what_cannot_be_undone(bench: Bench, ann: Client, bob: Client, operation: Any) -> None:
+def test_semaphore_release_and_event_set_cannot_be_undone(
+    bench: Bench, ann: Client, bob: Client, operation: Any
+) -> None:
     """Semaphore.release, Event.set: a withdraw changes nothing and hears the answer; nor does the session's end."""
     kind, arguments, name, call = operation
     assert ann.call(ann.attach(kind, "x", *arguments).number, name, *call) is None
@@ -179,14 +181,14 @@ def test_what_cannot_be_undone(bench: Bench, ann: Client, bob: Client, operation
     assert (other.value() == 1) if kind == "Semaphore" else other.is_set()
 
 
-def test_release_is_not_undone(bench: Bench, ann: Client) -> None:
+def test_lock_release_cannot_be_undone(bench: Bench, ann: Client) -> None:
     lock = ann.attach("Lock", "x")
     lock.release(lock.acquire(True, 1))
     assert ann.withdraw(ann.last, undo=True) is None
     assert bench.object("x").owner is None
 
 
-def test_barrier_wait(bench: Bench, ann: Client, bob: Client) -> None:
+def test_barrier_wait_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: Client) -> None:
     """Parked: it breaks, as a timeout does. Granted: the index stands. The session ends: BrokenBarrierError for all."""
     barrier, other = ann.attach("Barrier", "b", 2), bob.attach("Barrier", "b", 2)
     first = barrier.parked("wait", False)
@@ -203,7 +205,7 @@ def test_barrier_wait(bench: Bench, ann: Client, bob: Client) -> None:
 
 
 @pytest.mark.parametrize("undo", [False, True])
-def test_event_wait(bench: Bench, ann: Client, bob: Client, undo: bool) -> None:
+def test_event_wait_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: Client, undo: bool) -> None:
     """Leaves, and takes nothing along."""
     event = ann.attach("Event", "e")
     waiting = event.parked("wait")
@@ -217,7 +219,7 @@ def test_event_wait(bench: Bench, ann: Client, bob: Client, undo: bool) -> None:
     assert not bench.object("e").waiting
 
 
-def test_all_waits_go_before_any_holding_passes_on(bench: Bench, ann: Client, bob: Client) -> None:
+def test_session_end_cancels_waits_before_releasing_holds(bench: Bench, ann: Client, bob: Client) -> None:
     """Across objects: what its first thread holds must not be granted to its second, in whichever order they stand."""
     names = "abcd"
     mine = [ann.attach("Lock", name) for name in names]

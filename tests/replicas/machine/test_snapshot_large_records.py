@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""States whose records are as large as clients can make them: a snapshot is of use only if it can be read back, since
-every replica starts from one, and all would fail alike.
+"""Snapshots with the largest records that clients can create can be restored.
+
+Every replica starts from a snapshot, so an unreadable one would stop them all.
 """
 
 from __future__ import annotations
@@ -16,7 +17,7 @@ from replicas.objects.kinds.condition import Condition
 from tests.replicas.machine.harness import Bench, Client
 
 
-def test_a_priority_of_as_many_elements_as_a_frame_may_have_is_restored(bench: Bench, ann: Client) -> None:
+def test_snapshot_restores_priority_of_maximum_size(bench: Bench, ann: Client) -> None:
     """A snapshot puts more around it than the call did, and no replica could start from one that it cannot read."""
     queue = ann.attach("PriorityQueue", "q", 0, False)
     rows = ((0,) * 65_000,) * 16
@@ -39,7 +40,7 @@ def with_small_records(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.mark.parametrize("size", [3, 63, 64, 600])
-def test_notifies_that_many_have_not_heard_of_are_restored(
+def test_snapshot_restores_unacknowledged_notifies_of_many_slots(
     bench: Bench, ann: Client, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
     """A session may have more call slots than a record's array may have elements, and so may a group have sessions."""
@@ -60,7 +61,7 @@ def test_notifies_that_many_have_not_heard_of_are_restored(
     assert restored.dump() == bench.machine.dump()
 
 
-def test_notifies_that_many_sessions_have_not_heard_of_are_restored(
+def test_snapshot_restores_unacknowledged_notifies_of_many_sessions(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     with_small_records(monkeypatch)
@@ -81,7 +82,7 @@ def test_notifies_that_many_sessions_have_not_heard_of_are_restored(
     assert restored.dump() == bench.machine.dump()
 
 
-def test_notifies_of_a_former_snapshot_are_all_read() -> None:
+def test_condition_loads_notifies_from_old_snapshot_format() -> None:
     """They all stood in one record."""
     condition = Condition(Machine(), "n", "l", "Lock")
     condition.load(((7, 1, 2), (8, 3)))

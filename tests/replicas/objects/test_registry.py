@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Attachments and lifetimes: what a name means, how long it means it, and that nothing is kept for nobody."""
+"""The object registry: name resolution, attachments, lifetimes, and removal of unused objects."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from tests.replicas.machine.harness import PARKED, Bench, Client
 from tests.replicas.machine.random_log import check
 
 
-def test_a_mismatch_names_both(bench: Bench, ann: Client, bob: Client) -> None:
+def test_mismatch_error_names_both_kinds(bench: Bench, ann: Client, bob: Client) -> None:
     """And is the answer to every call on that handle; the object itself is not touched."""
     ann.attach("Semaphore", "s", 3)
     for kind, arguments in (("Semaphore", (5,)), ("Lock", ())):
@@ -38,14 +38,16 @@ def test_a_mismatch_names_both(bench: Bench, ann: Client, bob: Client) -> None:
         ("Condition", ("n",), TypeError), ("Event", (0,), TypeError), ("SimpleQueue", (0,), TypeError),
     ],
 )  # fmt: skip
-def test_what_cannot_be_made(bench: Bench, ann: Client, kind: str, arguments: Any, error: type[Exception]) -> None:
+def test_attach_with_invalid_kind_or_arguments_creates_nothing(
+    bench: Bench, ann: Client, kind: str, arguments: Any, error: type[Exception]
+) -> None:
     handle = ann.attach(kind, "x", *arguments)
     with pytest.raises(error):
         handle.anything()
     assert bench.object("x") is None
 
 
-def test_names_have_a_limit(bench: Bench, ann: Client) -> None:
+def test_attach_rejects_long_name_and_invalid_lifetime(bench: Bench, ann: Client) -> None:
     with pytest.raises(LimitExceeded, match="name_bytes_max"):
         ann.attach("Lock", "x" * 2000).locked()
     with pytest.raises(ValueError, match="lifetime"):
@@ -53,7 +55,7 @@ def test_names_have_a_limit(bench: Bench, ann: Client) -> None:
     assert not bench.machine.registry.objects
 
 
-def test_a_late_copy_of_an_attach_is_harmless(bench: Bench, ann: Client) -> None:
+def test_duplicate_attach_is_ignored(bench: Bench, ann: Client) -> None:
     """Handles grow and are never reused: one at or below the highest is a copy, even when it was detached since."""
     lock, other = ann.attach("Lock", "a"), ann.attach("Lock", "b")
     lock.detach()
@@ -65,7 +67,7 @@ def test_a_late_copy_of_an_attach_is_harmless(bench: Bench, ann: Client) -> None
         lock.locked()
 
 
-def test_a_late_detach_ends_its_own_attachment_only(bench: Bench, ann: Client) -> None:
+def test_duplicate_detach_leaves_other_attachments(bench: Bench, ann: Client) -> None:
     first = ann.attach("Lock", "a")
     second = ann.attach("Lock", "a")
     for _ in range(3):
@@ -74,7 +76,7 @@ def test_a_late_detach_ends_its_own_attachment_only(bench: Bench, ann: Client) -
     assert second.locked() is False
 
 
-def test_an_object_in_its_initial_state_costs_nothing(bench: Bench, ann: Client, bob: Client) -> None:
+def test_object_in_initial_state_is_dropped_when_unused(bench: Bench, ann: Client, bob: Client) -> None:
     """It is dropped with its last attachment; fences go on growing under its name."""
     lock = ann.attach("Lock", "a")
     fence = lock.acquire(True, 1)
@@ -99,7 +101,7 @@ def test_an_object_in_its_initial_state_costs_nothing(bench: Bench, ann: Client,
         ("Queue", (0, True), ("shutdown", True)), ("SimpleQueue", (), ("put", True, b"x")),
     ],
 )  # fmt: skip
-def test_named_state_outlives_its_users(bench: Bench, kind: str, arguments: Any, change: Any) -> None:
+def test_named_object_keeps_state_after_last_session(bench: Bench, kind: str, arguments: Any, change: Any) -> None:
     client = bench.open()
     client.call(client.attach(kind, "x", *arguments).number, *change)
     client.close()
@@ -109,7 +111,7 @@ def test_named_state_outlives_its_users(bench: Bench, kind: str, arguments: Any,
     assert again.client.bench.machine.describe("locks")[0]["attached"] == 1
 
 
-def test_a_queue_is_initial_again_when_all_is_done(bench: Bench, ann: Client) -> None:
+def test_drained_queue_is_dropped_when_unused(bench: Bench, ann: Client) -> None:
     queue, simple = ann.attach("Queue", "q", 0, False), ann.attach("SimpleQueue", "s")
     for one in (queue, simple):
         one.put(True, b"x")
@@ -119,7 +121,7 @@ def test_a_queue_is_initial_again_when_all_is_done(bench: Bench, ann: Client) ->
     assert not bench.machine.registry.objects
 
 
-def test_an_acknowledgement_may_be_the_last_thing(bench: Bench, ann: Client) -> None:
+def test_detached_queue_is_dropped_at_last_acknowledgement(bench: Bench, ann: Client) -> None:
     """Detached first, acknowledged then: that was all that kept it."""
     simple = ann.attach("SimpleQueue", "s")
     simple.put(True, b"x")
@@ -134,7 +136,7 @@ def test_an_acknowledgement_may_be_the_last_thing(bench: Bench, ann: Client) -> 
 # --- private ---------------------------------------------------------------------------------------------------------
 
 
-def test_private_objects_end_with_their_users(bench: Bench, ann: Client, bob: Client) -> None:
+def test_private_object_is_dropped_with_last_attachment(bench: Bench, ann: Client, bob: Client) -> None:
     """Whatever their state; and are never made anew."""
     event = ann.attach("Event", "p", lifetime=Lifetime.PRIVATE)
     event.set()
@@ -148,7 +150,7 @@ def test_private_objects_end_with_their_users(bench: Bench, ann: Client, bob: Cl
         late.is_set()
 
 
-def test_a_private_lock_may_be_dropped_while_held(bench: Bench, ann: Client) -> None:
+def test_held_private_lock_is_dropped_on_detach(bench: Bench, ann: Client) -> None:
     """Its holder let go of the proxy: nobody can ever ask for it again, and the session forgets it.
 
     Whoever acquired it and has gone before the answer came hears that this is undone: its call slot waits for that
@@ -169,7 +171,7 @@ def test_a_private_lock_may_be_dropped_while_held(bench: Bench, ann: Client) -> 
     ann.close()
 
 
-def test_waiters_keep_a_private_object(bench: Bench, ann: Client) -> None:
+def test_private_object_is_kept_while_it_has_waiters(bench: Bench, ann: Client) -> None:
     event = ann.attach("Event", "p", lifetime=Lifetime.PRIVATE)
     waiting = event.parked("wait")
     event.detach()
@@ -178,7 +180,7 @@ def test_waiters_keep_a_private_object(bench: Bench, ann: Client) -> None:
     assert bench.object("p") is None
 
 
-def test_a_condition_and_its_lock_live_while_somebody_waits(bench: Bench, ann: Client) -> None:
+def test_detached_condition_and_lock_are_kept_during_wait(bench: Bench, ann: Client) -> None:
     """Detached while it waits: both are kept until it has the lock again."""
     lock = ann.attach("RLock", "l", lifetime=Lifetime.PRIVATE)
     condition = ann.attach("Condition", "c", "n", "l", "RLock", lifetime=Lifetime.PRIVATE)
@@ -191,7 +193,7 @@ def test_a_condition_and_its_lock_live_while_somebody_waits(bench: Bench, ann: C
     assert not bench.machine.registry.objects
 
 
-def test_a_name_outlives_a_place(bench: Bench, ann: Client, bob: Client) -> None:
+def test_longest_lifetime_wins(bench: Bench, ann: Client, bob: Client) -> None:
     """Attached as automatic by one and by name by another, it lives as long as the longer of the two."""
     ann.attach("Event", "x", lifetime=Lifetime.PRIVATE).set()
     bob.attach("Event", "x", lifetime=Lifetime.AUTOMATIC)
@@ -212,7 +214,7 @@ def reset(bench: Bench, namespace: str = "n", epoch: int | None = None) -> None:
     bench.do(log_commands.Reset(namespace, known, *bench.machine.ballot_in_force))
 
 
-def test_automatic_objects_go_one_lease_after_the_last_session(bench: Bench, ann: Client, bob: Client) -> None:
+def test_automatic_objects_are_reset_after_namespace_goes_idle(bench: Bench, ann: Client, bob: Client) -> None:
     """The second run of a program starts afresh; a run that overlaps it, or comes within the lease, does not."""
     ann.attach("Event", "x", lifetime=Lifetime.AUTOMATIC).set()
     ann.attach("Event", "named").set()
@@ -233,7 +235,7 @@ def test_automatic_objects_go_one_lease_after_the_last_session(bench: Bench, ann
     assert not bench.machine.registry.namespaces
 
 
-def test_a_deposed_leaders_reset_is_ignored(bench: Bench, ann: Client) -> None:
+def test_reset_from_deposed_leader_is_ignored(bench: Bench, ann: Client) -> None:
     ann.attach("Event", "x", lifetime=Lifetime.AUTOMATIC).set()
     ann.close()
     epoch = bench.machine.idle_namespaces["n"]
@@ -242,7 +244,7 @@ def test_a_deposed_leaders_reset_is_ignored(bench: Bench, ann: Client) -> None:
     assert bench.object("x") is not None
 
 
-def test_whoever_attaches_uses_the_namespace(bench: Bench, ann: Client) -> None:
+def test_attach_from_other_namespace_prevents_reset(bench: Bench, ann: Client) -> None:
     """A session of another namespace keeps the objects alive that it has attached to."""
     foreign = bench.open("foreign", namespace="m")
     ann.attach("Event", "x", lifetime=Lifetime.AUTOMATIC).set()
@@ -253,7 +255,7 @@ def test_whoever_attaches_uses_the_namespace(bench: Bench, ann: Client) -> None:
     assert list(foreign.close().idle) == ["n"]
 
 
-def test_namespaces_without_a_trace(bench: Bench) -> None:
+def test_namespaces_are_isolated_and_dropped_when_empty(bench: Bench) -> None:
     """Nothing is left of a namespace whose sessions left nothing, and what one holds is not seen from another."""
     ann, bob = bench.open(namespace="a"), bench.open(namespace="b")
     ann.attach("Lock", "x", namespace="a").acquire(True, 1)
@@ -267,7 +269,7 @@ def test_namespaces_without_a_trace(bench: Bench) -> None:
 # --- deletion --------------------------------------------------------------------------------------------------------
 
 
-def test_delete(bench: Bench, ann: Client, bob: Client) -> None:
+def test_delete_fails_waiters_and_handles_and_frees_name(bench: Bench, ann: Client, bob: Client) -> None:
     """Whoever waits is told, every old handle is dead, and the name is free for a new object."""
     lock = ann.attach("Lock", "x")
     fence = lock.acquire(True, 1)
@@ -286,7 +288,9 @@ def test_delete(bench: Bench, ann: Client, bob: Client) -> None:
 
 @pytest.mark.parametrize("doomed", ["l", "c"])
 @pytest.mark.parametrize("notified", [False, True])
-def test_delete_under_a_waiting_condition(bench: Bench, ann: Client, bob: Client, doomed: str, notified: bool) -> None:
+def test_delete_of_condition_or_its_lock_fails_waiters(
+    bench: Bench, ann: Client, bob: Client, doomed: str, notified: bool
+) -> None:
     """Its lock, or itself, in whichever line its waiters stand: none of them waits for ever."""
     locks = [one.attach("RLock", "l") for one in (ann, bob)]
     conditions = [one.attach("Condition", "c", "n", "l", "RLock") for one in (ann, bob)]
@@ -310,7 +314,9 @@ def test_delete_under_a_waiting_condition(bench: Bench, ann: Client, bob: Client
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
-def test_delete_of_a_lock_with_a_notified_waiter(bench: Bench, ann: Client, bob: Client, kind: str) -> None:
+def test_delete_of_lock_with_notified_waiter_strands_no_waiter(
+    bench: Bench, ann: Client, bob: Client, kind: str
+) -> None:
     """One notified waiter stands there and goes with it; the next one, who gets its notify, must not take its place in
     a line that nobody will ever serve, and that no snapshot knows.
     """
@@ -334,7 +340,7 @@ def test_delete_of_a_lock_with_a_notified_waiter(bench: Bench, ann: Client, bob:
     assert not bench.machine.registry.objects
 
 
-def test_an_attachment_that_its_detach_has_overtaken_attaches_nothing(bench: Bench, ann: Client) -> None:
+def test_attach_arriving_after_its_detach_is_ignored(bench: Bench, ann: Client) -> None:
     """It was said on a connection of old that is still being read, and nobody would end it before the session ends."""
     bench.do(wire.Detach(ann.id, 1))
     late = ann.attach("Lock", "l")
@@ -345,7 +351,7 @@ def test_an_attachment_that_its_detach_has_overtaken_attaches_nothing(bench: Ben
     assert ann.attach("Lock", "l").acquire(True, 1)
 
 
-def test_a_copy_of_an_attachment_that_there_was_no_room_for_attaches_nothing(bench: Bench, ann: Client) -> None:
+def test_duplicate_of_refused_attach_is_ignored(bench: Bench, ann: Client) -> None:
     """There may be room when it comes; but its Detach has been by then, and nobody would end it."""
     bench.machine.set_limits(Limits(attachments_per_session_max=1).to_settings())
     first, second = ann.attach("Lock", "l"), ann.attach("Lock", "m")
@@ -356,7 +362,7 @@ def test_a_copy_of_an_attachment_that_there_was_no_room_for_attaches_nothing(ben
     assert not bench.machine.registry.objects
 
 
-def test_what_is_said_by_name_is_measured_in_bytes() -> None:
+def test_name_and_label_limits_count_bytes() -> None:
     """So it is on the wire and in the memory of all replicas, whatever the alphabet."""
     judge = prechecks.refusal_reason
     name, label = "\u00e4" * (NAME_BYTES_MAX // 2), "\u00e4" * (LABEL_BYTES_MAX // 2)
@@ -370,7 +376,7 @@ def test_what_is_said_by_name_is_measured_in_bytes() -> None:
         assert judge(wire.Attach(1, 1, longer[0], longer[1], "Lock", longer[2], 0, True)) == "limit", place
 
 
-def test_a_session_uses_no_more_namespaces_than_it_may_be_attached_to_objects(bench: Bench) -> None:
+def test_namespaces_per_session_are_limited(bench: Bench) -> None:
     """It leaves none before it ends, so one that comes and goes would fill the memory of all replicas."""
     bench.machine.set_limits(Limits(attachments_per_session_max=3).to_settings())
     client = bench.open(namespace="own")
@@ -384,7 +390,7 @@ def test_a_session_uses_no_more_namespaces_than_it_may_be_attached_to_objects(be
     assert Machine.restore([bench.machine.dump()]).dump() == bench.machine.dump()
 
 
-def test_a_name_that_has_moved(bench: Bench, ann: Client, bob: Client) -> None:
+def test_moved_object_keeps_state_and_waiters(bench: Bench, ann: Client, bob: Client) -> None:
     """It is one object wherever it is looked for, with all that it had and who waits there; also when restored."""
     ann.attach("Queue", "q", 0, False, namespace="script").put(True, b"item", None, 1)
     full = ann.attach("Lock", "l", namespace="script")
@@ -403,7 +409,7 @@ def test_a_name_that_has_moved(bench: Bench, ann: Client, bob: Client) -> None:
     assert bench.do(log_commands.Delete("script", "q")).deleted[0][2]
 
 
-def test_a_name_moves_only_where_there_is_none(bench: Bench, ann: Client) -> None:
+def test_object_moves_only_to_an_unused_name(bench: Bench, ann: Client) -> None:
     """Nothing is lost, joined, or out of reach."""
     places = "one", "two", "project"
     for place in places:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A few replicas on a bench: every message, sync and millisecond moves only when a test says so."""
+"""A deterministic harness for a few Paxos replicas: the test drives every message, sync and clock tick."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an acceptor believes to be on its disk is what the batches that are there hold, in whatever order it wrote.
+"""The acceptor's durable position matches its synced batches, in whatever order the slots were written.
 
-A new leader writes slots again that an older batch under way holds, too, and several batches are handed out before the
-first of them is synced. The acceptor keeps one number for all that; here each record is kept, and looked up.
+A new leader rewrites slots that an older pending batch also holds, and several batches can be pending before the
+first is synced. The acceptor tracks this with one number; the test compares it with a model of every record.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Disk:
 
 @settings(derandomize=True, database=None, max_examples=300, deadline=None)
 @given(STEPS)
-def test_durable_is_what_the_disk_holds(steps: list[tuple[str, int]]) -> None:
+def test_durable_slot_matches_synced_records(steps: list[tuple[str, int]]) -> None:
     """Neither more, which would count what a crash loses, nor less in the end, which would stand still."""
     disk = Disk()
     for what, number in steps:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Phase 1: promises, pages, what is proposed again, and who has to catch up first."""
+"""Paxos phase 1: promises, paging, reproposed values, and catch-up of lagging candidates."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def leads(slot: int, ballot: tuple[int, int]) -> Entry:
     return Entry(slot, Ballot(*ballot), EntryKind.LEADS, encode_ballot(Ballot(*ballot)))
 
 
-def test_a_promise_leaves_only_when_it_is_on_disk() -> None:
+def test_promise_is_sent_only_after_sync() -> None:
     """Persistent before any message that depends on it: else a crash forgets a promise that a leader counts on."""
     paxos = core()
     paxos.step(2, Prepare(Ballot(1, 2), 1, False))
@@ -44,7 +44,7 @@ def test_a_promise_leaves_only_when_it_is_on_disk() -> None:
     assert not only(output.send_now, Promise)
 
 
-def test_a_prepare_leaves_only_when_the_own_promise_is_on_disk() -> None:
+def test_prepare_is_sent_only_after_own_promise_is_synced() -> None:
     """Its promise is durable before Prepare leaves: a restarted leader must never use one ballot for two values."""
     paxos = core()
     paxos.tick(260)
@@ -56,7 +56,7 @@ def test_a_prepare_leaves_only_when_the_own_promise_is_on_disk() -> None:
     assert len(only(output.send_after_sync, Prepare)) == 2
 
 
-def test_the_own_promise_counts_only_from_its_sync_on() -> None:
+def test_own_promise_counts_only_after_sync() -> None:
     """A candidate is an acceptor like the others: its vote before its sync would be an answer that can be forgotten."""
     paxos = core()
     paxos.tick(260)
@@ -69,14 +69,14 @@ def test_the_own_promise_counts_only_from_its_sync_on() -> None:
     assert paxos.role is Role.LEADER
 
 
-def test_a_lower_prepare_is_refused_with_the_promise() -> None:
+def test_lower_prepare_is_refused_with_promised_ballot() -> None:
     """A refused Prepare answers Refuse(promised)."""
     paxos = core(durable=Durable(promised=Ballot(5, 3)))
     paxos.step(2, Prepare(Ballot(4, 2), 1, False))
     assert only(settle(paxos), Refuse) == [Refuse(Ballot(5, 3), 0)]
 
 
-def test_the_value_with_the_highest_ballot_is_proposed_again() -> None:
+def test_value_with_highest_ballot_is_reproposed() -> None:
     """For each slot the new leader takes the value with the highest accepted ballot, and proposes it under its own."""
     old = Durable(promised=Ballot(3, 1), entries=(entry(1, (2, 2), b"mine"), entry(2, (3, 1), b"newest")))
     paxos, prepare = candidate(old)
@@ -86,14 +86,14 @@ def test_the_value_with_the_highest_ballot_is_proposed_again() -> None:
     assert {e.ballot for e in paxos._log.span(1, paxos._log.last)} == {prepare.ballot}
 
 
-def test_a_slot_that_nobody_knows_becomes_a_noop() -> None:
+def test_gap_in_promises_is_filled_with_noop() -> None:
     """Else a no-op: the log is contiguous, and nothing was chosen there."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(3, (1, 2), b"x"),), 0, (), 0))
     assert proposed(paxos)[:3] == [(EntryKind.NOOP, b""), (EntryKind.NOOP, b""), (EntryKind.COMMAND, b"x")]
 
 
-def test_nothing_older_is_proposed_again_behind_the_beginning_of_a_reign() -> None:
+def test_older_ballot_after_leads_entry_is_not_reproposed() -> None:
     """A leader proposes LEADS behind all that may have been chosen before it. What stands behind that under an older
     ballot was never chosen; proposed again, it would be chosen without what its own leader had proposed before it.
     (Zab's "primary order": a call must not be applied when the attachment it follows is not.)
@@ -106,7 +106,7 @@ def test_nothing_older_is_proposed_again_behind_the_beginning_of_a_reign() -> No
     assert proposed(paxos)[:3] == [(EntryKind.COMMAND, b"call"), (EntryKind.LEADS, reign.value), (EntryKind.NOOP, b"")]
 
 
-def test_nothing_older_is_proposed_again_behind_a_reign_that_was_chosen() -> None:
+def test_older_ballot_after_chosen_leads_entry_is_not_reproposed() -> None:
     """The same when LEADS is known to be chosen: what it was chosen before is behind the floor."""
     reign = leads(1, (12, 2))
     kept = (reign, entry(2, (11, 1), b"call on what was lost"))
@@ -116,7 +116,7 @@ def test_nothing_older_is_proposed_again_behind_a_reign_that_was_chosen() -> Non
     assert proposed(paxos)[0] == (EntryKind.NOOP, b"")
 
 
-def test_what_a_reign_itself_proposed_is_proposed_again() -> None:
+def test_same_or_later_ballot_after_leads_entry_is_reproposed() -> None:
     """Behind LEADS, and under its ballot or a later one, a value may have been chosen."""
     reign = leads(1, (12, 2))
     kept = (reign, entry(2, (12, 2), b"own"), entry(3, (13, 3), b"later"))
@@ -125,7 +125,7 @@ def test_what_a_reign_itself_proposed_is_proposed_again() -> None:
     assert [value for _, value in proposed(paxos)][1:3] == [b"own", b"later"]
 
 
-def test_a_reign_that_was_proposed_again_begins_where_it_began() -> None:
+def test_reproposed_leads_entry_keeps_its_original_ballot() -> None:
     """A later leader has proposed that LEADS again and gone no further: what stands behind it was chosen under its own
     ballot, perhaps, and that of the later leader says nothing about it.
     """
@@ -135,7 +135,7 @@ def test_a_reign_that_was_proposed_again_begins_where_it_began() -> None:
     assert [value for _, value in proposed(paxos)][1] == b"own"
 
 
-def test_a_promise_counts_when_its_last_page_has_come() -> None:
+def test_promise_counts_only_after_last_page() -> None:
     """Promises come in pages; a value on the second page may be the chosen one."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2))
@@ -146,7 +146,7 @@ def test_a_promise_counts_when_its_last_page_has_come() -> None:
     assert [value for _, value in proposed(paxos)][:2] == [b"a", b"b"]
 
 
-def test_a_page_that_came_twice_or_late_does_not_count() -> None:
+def test_duplicate_or_stale_promise_page_is_ignored() -> None:
     """Only the page that was asked for takes a vote on; a doubled first page must not stand for the last."""
     paxos, prepare = candidate(Durable(), (1, 2, 3, 4, 5))
     page = Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2)
@@ -158,7 +158,7 @@ def test_a_page_that_came_twice_or_late_does_not_count() -> None:
     assert paxos.role is Role.CANDIDATE
 
 
-def test_an_acceptor_promises_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_acceptor_sends_promise_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """No message grows with the log."""
     monkeypatch.setattr(log, "PAGE_ENTRIES", 2)
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"%d" % s) for s in range(1, 4)))
@@ -173,7 +173,7 @@ def test_an_acceptor_promises_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     assert second.next_slot == 0
 
 
-def test_a_page_is_limited_in_bytes_but_never_empty() -> None:
+def test_promise_page_is_size_limited_but_never_empty() -> None:
     """A single value above the limit still travels, alone."""
     big = bytes(limits.PAGE_BYTES + 1)
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), big) for s in (1, 2)))
@@ -184,7 +184,7 @@ def test_a_page_is_limited_in_bytes_but_never_empty() -> None:
     assert promise.next_slot == 2
 
 
-def test_a_promise_tells_only_what_is_above_the_floor() -> None:
+def test_promise_omits_entries_up_to_chosen_floor() -> None:
     """At or below its floor the acceptor says "chosen": those slots may be gone from its entries."""
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"%d" % s) for s in (1, 2, 3)), chosen=2)
     paxos = core(durable=old)
@@ -194,7 +194,7 @@ def test_a_promise_tells_only_what_is_above_the_floor() -> None:
     assert promise.chosen == 2
 
 
-def test_a_candidate_that_lags_fetches_before_it_stands() -> None:
+def test_lagging_candidate_fetches_before_prepare() -> None:
     """A candidate that lags fetches chosen entries first, best during pre-vote."""
     paxos = core()
     paxos.tick(260)
@@ -205,7 +205,7 @@ def test_a_candidate_that_lags_fetches_before_it_stands() -> None:
     assert not output.persist, "it does not promise before it has caught up"
 
 
-def test_a_candidate_that_lags_a_promise_does_not_lead() -> None:
+def test_candidate_behind_promised_floor_fetches_before_leading() -> None:
     """A voter's floor says that slots are chosen whose values it did not send: a leader would fill them with no-ops."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (), 3, (), 0))
@@ -213,7 +213,7 @@ def test_a_candidate_that_lags_a_promise_does_not_lead() -> None:
     assert only(settle(paxos), Fetch) == [Fetch(1)]
 
 
-def test_the_floor_of_a_promise_is_that_of_its_last_page() -> None:
+def test_promise_floor_is_taken_from_last_page() -> None:
     """It may rise from page to page, and what lies between the two stands in no page: a leader would fill that with
     no-ops.
     """
@@ -225,7 +225,7 @@ def test_the_floor_of_a_promise_is_that_of_its_last_page() -> None:
     assert only(settle(paxos), Fetch) == [Fetch(1)]
 
 
-def test_votes_of_a_candidacy_are_asked_for_again() -> None:
+def test_lost_pre_vote_and_prepare_are_resent() -> None:
     """A lost Prepare or PreVote must not cost an election timeout."""
     bench = Bench(3)
     bench[1]._election.deadline_ms = 0
@@ -241,7 +241,7 @@ def test_votes_of_a_candidacy_are_asked_for_again() -> None:
     assert bench[1].ready
 
 
-def test_what_a_quorum_accepted_survives_its_leader() -> None:
+def test_chosen_value_survives_leader_failure() -> None:
     """The whole point: a chosen value is found by every later quorum."""
     bench = Bench(5)
     bench.elect(1)
@@ -255,14 +255,14 @@ def test_what_a_quorum_accepted_survives_its_leader() -> None:
     assert bench.nodes[5].values == [b"kept"]
 
 
-def test_a_member_of_no_configuration_does_not_count() -> None:
+def test_promise_from_non_member_does_not_count() -> None:
     """The proposer checks who is a voter: a learner's promise is no promise."""
     paxos, prepare = candidate(Durable())
     paxos.step(9, Promise(prepare.ballot, 1, (), 0, (), 0))
     assert paxos.role is Role.CANDIDATE
 
 
-def test_a_replica_votes_though_it_does_not_know_that_it_is_a_voter() -> None:
+def test_learner_answers_prepare_and_accept() -> None:
     """A replica votes whether or not it knows that it is a voter: it may have missed the entry that made it one."""
     paxos = core(9, (1, 2, 3))
     assert paxos.role is Role.LEARNER
@@ -273,7 +273,7 @@ def test_a_replica_votes_though_it_does_not_know_that_it_is_a_voter() -> None:
     assert paxos.promised == Ballot(4, 1)
 
 
-def test_phase_1_starts_anew_when_catching_up_crosses_a_configuration() -> None:
+def test_phase_1_restarts_when_catch_up_crosses_configuration() -> None:
     """If that crosses a configuration entry, phase 1 starts anew in the new epoch: other members vote there."""
     from replicas.paxos.messages import Chosen
     from replicas.paxos.values import encode_configuration
@@ -287,7 +287,7 @@ def test_phase_1_starts_anew_when_catching_up_crosses_a_configuration() -> None:
     assert paxos.role is not Role.LEADER, "the promise of 2 is worth nothing in the new epoch"
 
 
-def test_a_promise_that_is_said_again_waits_for_the_disk_like_the_first() -> None:
+def test_repeated_promise_also_waits_for_sync() -> None:
     """The second time it has nothing of its own to write, and what it says is on its way to the disk all the same."""
     paxos = core()
     paxos.step(2, Prepare(Ballot(5, 2), 1, transfer=False))
@@ -303,7 +303,7 @@ def test_a_promise_that_is_said_again_waits_for_the_disk_like_the_first() -> Non
         assert bool(only(output.send_after_sync, Promise)) != durable
 
 
-def test_whoever_has_answered_in_part_is_asked_for_the_rest() -> None:
+def test_prepare_retry_requests_next_promise_page() -> None:
     """A lost question for the second page is asked again as that: the first one would be a page that was there."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2))
@@ -315,7 +315,7 @@ def test_whoever_has_answered_in_part_is_asked_for_the_rest() -> None:
     assert paxos.role is Role.LEADER
 
 
-def test_a_doubt_about_what_the_candidate_knows_to_be_chosen_does_not_matter() -> None:
+def test_doubtful_slot_below_candidates_floor_is_ignored() -> None:
     """Nobody is asked about it; and where it is not remembered for good, nobody else could ever lead."""
     paxos, prepare = candidate(Durable(promised=Ballot(1, 2), entries=(entry(1, (1, 2), b"a"),), chosen=1))
     paxos.step(3, Promise(prepare.ballot, 2, (), 0, (1,), 0))

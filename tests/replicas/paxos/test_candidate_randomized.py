@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whatever a quorum has accepted is found by every later candidate, among ballots of which many are of one round.
+"""Randomized phase 1: every later candidate finds what a quorum accepted, even among ballots of the same round.
 
-In a simulated group two candidates of one round that both come to lead are rare. Here acceptors and candidacies are
-driven without messages and time: of six ballots in two rounds each is led at most once, by any quorum, in any order,
-and each acceptor takes of it what it may, as far as it likes. Some lose on a crash what they had accepted, and know it.
+In the simulation, two candidates of one round rarely both lead. Here acceptors and candidacies are driven
+directly, without messages or time. Each of six ballots in two rounds is led at most once, by any quorum and in
+any order, and each acceptor accepts any permitted prefix. Some lose accepted entries in a crash and know it.
 """
 
 from __future__ import annotations
@@ -118,7 +118,7 @@ class Group:
             self.doubt(replica, luck.randint(1, 3))
 
 
-def test_what_a_quorum_has_accepted_is_chosen_for_ever() -> None:
+def test_later_candidates_find_every_value_accepted_by_quorum() -> None:
     """Also where the two ballots that a candidate finds in a slot, or around a LEADS, are of one round."""
     for seed in range(HISTORIES):
         luck = random.Random(seed)

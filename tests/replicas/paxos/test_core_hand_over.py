@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What changes of members ask of consensus: who is there, handing over to one replica, and whom a learner may ask."""
+"""Consensus support for membership changes: live members, hand-over to a named replica, and a learner's sources."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.replicas.paxos.harness import TIMING, Bench, accept, configuration, c
 # --- present(): before a change that would leave the group without a majority, the leader looks who is there ----------
 
 
-def test_those_are_present_whom_the_leader_has_heard() -> None:
+def test_present_contains_members_heard_by_leader() -> None:
     bench = Bench(5, learners=1)
     paxos = bench.elect(1)
     bench.run(300)
@@ -20,7 +20,7 @@ def test_those_are_present_whom_the_leader_has_heard() -> None:
     assert bench[2].present() == frozenset(), "only a leader can know"
 
 
-def test_who_is_silent_for_an_election_timeout_is_not_present() -> None:
+def test_member_silent_for_election_timeout_is_not_present() -> None:
     """No sooner: one lost heartbeat is nothing. And it is again, as soon as it is heard again."""
     bench = Bench(5)
     paxos = bench.elect(1)
@@ -35,7 +35,7 @@ def test_who_is_silent_for_an_election_timeout_is_not_present() -> None:
     assert paxos.present() == {1, 2, 3, 4, 5}
 
 
-def test_a_new_leader_has_heard_those_alone_who_have_answered_it() -> None:
+def test_new_leader_counts_only_responders_as_present() -> None:
     """What was known to its predecessor is not known to it: it must not take a dead member for one that is there."""
     bench = Bench(5)
     bench.elect(1)
@@ -51,7 +51,7 @@ def test_a_new_leader_has_heard_those_alone_who_have_answered_it() -> None:
     assert paxos.present() == {1, 2, 3, 4}
 
 
-def test_who_answers_and_lags_by_more_than_a_window_is_not_present() -> None:
+def test_member_lagging_more_than_window_is_not_present() -> None:
     """Its disk hangs, or it fetches what it has missed: it could not carry the group from now on."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -71,7 +71,7 @@ def test_who_answers_and_lags_by_more_than_a_window_is_not_present() -> None:
 # --- hand_over(target): a leader that is to be removed lets one lead that stays ---------------------------------------
 
 
-def test_leadership_goes_to_whom_it_is_meant_for() -> None:
+def test_hand_over_transfers_to_named_target() -> None:
     """Not to whoever has most: that one may be leaving, too."""
     for target in (2, 3, 4, 5):
         bench = Bench(5)
@@ -84,7 +84,7 @@ def test_leadership_goes_to_whom_it_is_meant_for() -> None:
         assert paxos.role is Role.FOLLOWER
 
 
-def test_it_waits_until_that_one_has_everything() -> None:
+def test_hand_over_waits_for_target_to_catch_up() -> None:
     """Else its first deed would be to fetch what it lacks, and nobody would be served meanwhile."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -104,7 +104,7 @@ def test_it_waits_until_that_one_has_everything() -> None:
     assert bench.nodes[3].values == [b"a"]
 
 
-def test_it_does_not_wait_for_ever() -> None:
+def test_hand_over_stops_waiting_after_election_timeout() -> None:
     """After an election timeout it is told to take over as far as it is; and if it is gone, somebody else stands."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -126,7 +126,7 @@ def test_it_does_not_wait_for_ever() -> None:
     assert {tuple(node.values) for node in bench.nodes.values()} == {(b"a", b"b")}
 
 
-def test_one_that_is_no_follower_is_no_target() -> None:
+def test_hand_over_to_learner_falls_back_to_follower() -> None:
     """Whoever has most leads then: the operator's choice was out of date, and the leader has to go all the same."""
     bench = Bench(3, learners=1)
     paxos = bench.elect(1)
@@ -136,7 +136,7 @@ def test_one_that_is_no_follower_is_no_target() -> None:
     assert bench.leader() in {2, 3}
 
 
-def test_a_second_word_does_not_turn_it_to_another() -> None:
+def test_second_hand_over_does_not_change_target() -> None:
     """Two that are told to take over would outbid each other."""
     bench = Bench(3)
     leader = bench.elect(1)
@@ -147,7 +147,7 @@ def test_a_second_word_does_not_turn_it_to_another() -> None:
     assert told == [2]
 
 
-def test_an_acknowledgement_makes_it_go_at_once() -> None:
+def test_hand_over_proceeds_on_acknowledgement_without_tick() -> None:
     """It waits for no tick: each millisecond is one in which nobody is served."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -171,7 +171,7 @@ def asked(paxos: Paxos, times: int) -> list[int]:
     return found
 
 
-def test_a_learner_asks_its_guides_besides_the_members_that_it_knows() -> None:
+def test_learner_fetches_from_guides_and_members_in_turn() -> None:
     """All in turn, and each once: the ones that are gone cost a heartbeat each."""
     paxos = core(9, (1, 2, 3))
     paxos.guides = (7, 3, 8)
@@ -181,7 +181,7 @@ def test_a_learner_asks_its_guides_besides_the_members_that_it_knows() -> None:
     assert sorted(found[:5]) == [1, 2, 3, 7, 8]
 
 
-def test_guides_that_change_are_asked_from_then_on() -> None:
+def test_learner_fetches_from_updated_guides() -> None:
     paxos = core(9, ())
     assert asked(paxos, 2) == []
     paxos.guides = (5,)
@@ -189,7 +189,7 @@ def test_guides_that_change_are_asked_from_then_on() -> None:
     assert [target for target, _ in settle(paxos)] == [5]
 
 
-def test_a_learner_asks_the_leader_once_it_hears_one() -> None:
+def test_learner_fetches_only_from_leader_once_known() -> None:
     """It is the one that has everything, and it is not asked by all members beside."""
     paxos = core(9, (1, 2, 3))
     paxos.guides = (7,)
@@ -198,14 +198,14 @@ def test_a_learner_asks_the_leader_once_it_hears_one() -> None:
     assert set(asked(paxos, 3)) == {2}
 
 
-def test_a_member_asks_no_guide() -> None:
+def test_voting_member_does_not_fetch_from_guides() -> None:
     """It is told by its leader, or stands for election; what it may not do is to learn from whoever is there."""
     paxos = core(1, (1, 2, 3))
     paxos.guides = (7,)
     assert asked(paxos, 10) == []
 
 
-def test_a_learner_whose_members_are_all_gone_learns_from_its_guides() -> None:
+def test_learner_catches_up_from_guides_when_members_are_gone() -> None:
     """And becomes a voter of a configuration of which it knew nobody."""
     bench = Bench(1, learners=3)
     bench.elect(1)

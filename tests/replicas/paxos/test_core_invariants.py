@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is asserted in production: each of these stops a replica rather than let it go on wrongly."""
+"""Invariants asserted in production. A violation stops the replica before it can act on wrong state."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from replicas.paxos.values import Ballot, Durable, Entry
 from tests.replicas.paxos.harness import COMMAND, accept, configuration, core, entry, settle
 
 
-def test_a_promise_never_decreases() -> None:
+def test_non_increasing_promise_asserts() -> None:
     """Asserted in production: promised never decreases."""
     acceptor = Acceptor(Durable(promised=Ballot(3, 1)))
     with pytest.raises(AssertionError):
@@ -22,7 +22,7 @@ def test_a_promise_never_decreases() -> None:
         acceptor.promise(Ballot(3, 1))
 
 
-def test_one_value_per_slot_and_ballot_in_the_log() -> None:
+def test_two_values_for_slot_and_ballot_in_log_asserts() -> None:
     """Asserted in production: one value per (slot, ballot)."""
     log = Log(0, 0, [entry(1, (1, 2), b"a")])
     log.put(entry(1, (1, 2), b"a"))
@@ -32,7 +32,7 @@ def test_one_value_per_slot_and_ballot_in_the_log() -> None:
         log.put(entry(1, (1, 2), b"a")._replace(kind=0))
 
 
-def test_one_value_per_slot_and_ballot_among_promises() -> None:
+def test_two_values_for_slot_and_ballot_in_promises_asserts() -> None:
     """Two acceptors that report different values under one ballot: somebody's disk or code is broken."""
     candidacy = Candidacy(
         replica=1, ballot=Ballot(5, 1), configuration=configuration((1, 2, 3)), from_slot=1, preparing=True
@@ -42,7 +42,7 @@ def test_one_value_per_slot_and_ballot_among_promises() -> None:
         candidacy.promised(3, Promise(Ballot(5, 1), 1, (entry(1, (1, 2), b"b"),), 0, (), 0))
 
 
-def test_one_value_per_slot_and_ballot_from_one_leader() -> None:
+def test_two_values_for_slot_and_ballot_from_leader_asserts() -> None:
     """A leader that sends a slot twice sends the same value."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a", b"b"))
@@ -51,7 +51,7 @@ def test_one_value_per_slot_and_ballot_from_one_leader() -> None:
         paxos.step(2, accept((1, 2), 1, b"a", b"X", b"c"))
 
 
-def test_a_chosen_value_never_changes() -> None:
+def test_changing_chosen_value_asserts() -> None:
     """Asserted in production: a chosen value never changes, under whatever ballot."""
     log = Log(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
     log.choose(1)
@@ -61,7 +61,7 @@ def test_a_chosen_value_never_changes() -> None:
         log.put(entry(1, (3, 3), b"x"))
 
 
-def test_the_log_is_contiguous() -> None:
+def test_log_gap_or_write_below_snapshot_asserts() -> None:
     """Asserted in production: the log is contiguous, and nothing is written below a snapshot."""
     log = Log(5, 0, [])
     with pytest.raises(AssertionError, match="gap"):
@@ -72,7 +72,7 @@ def test_the_log_is_contiguous() -> None:
         log.get(6)
 
 
-def test_nothing_is_chosen_that_is_not_there() -> None:
+def test_choosing_missing_slot_or_lowering_floor_asserts() -> None:
     """The floor rises, over entries that are in the log."""
     log = Log(0, 0, [entry(1, (1, 2), b"a")])
     with pytest.raises(AssertionError):
@@ -82,7 +82,7 @@ def test_nothing_is_chosen_that_is_not_there() -> None:
         log.choose(0)
 
 
-def test_the_hash_chain_tells_different_logs_apart_and_ballots_not() -> None:
+def test_hash_chain_covers_entries_but_not_ballots() -> None:
     """Running hash chain: over slots, kinds and values. Replicas may hold one chosen value under different ballots."""
     base = entry(1, (1, 2), b"a")
     assert link(0, base) == link(0, base._replace(ballot=Ballot(7, 7)))
@@ -92,7 +92,7 @@ def test_the_hash_chain_tells_different_logs_apart_and_ballots_not() -> None:
     assert link(link(0, base), follow) != link(link(0, others[0]), follow), "a difference never heals"
 
 
-def test_a_heartbeat_with_another_chain_stops_the_follower() -> None:
+def test_heartbeat_with_mismatched_chain_asserts() -> None:
     """Compared in heartbeats: somebody's log is not the group's, and going on would spread it."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
@@ -104,7 +104,7 @@ def test_a_heartbeat_with_another_chain_stops_the_follower() -> None:
         paxos.step(2, accept((1, 2), 2, commit=1, chain=good + 1, beat=2))
 
 
-def test_a_chain_ahead_of_the_floor_is_compared_when_it_is_reached() -> None:
+def test_chain_ahead_of_floor_is_checked_after_sync() -> None:
     """The follower's disk may be behind when the leader tells."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
@@ -114,26 +114,26 @@ def test_a_chain_ahead_of_the_floor_is_compared_when_it_is_reached() -> None:
         paxos.synced(output.batch)
 
 
-def test_no_batch_is_synced_that_was_not_handed_out() -> None:
+def test_sync_of_unknown_batch_asserts() -> None:
     """No ack before its sync: so no sync that nobody asked for."""
     with pytest.raises(AssertionError):
         Acceptor(Durable()).synced(1)
 
 
-def test_an_unknown_message_is_our_own_mistake() -> None:
+def test_unknown_message_type_asserts() -> None:
     """At the border it would have been refused."""
     with pytest.raises(AssertionError):
         core().step(2, Entry(1, Ballot(1, 1), COMMAND, b""))
 
 
-def test_every_message_has_one_tag() -> None:
+def test_message_tags_are_unique_and_in_range() -> None:
     """Tags 1 to 19 are consensus'."""
     assert len(set(MESSAGES.values())) == len(MESSAGES)
     assert all(0 < tag < 20 for tag in MESSAGES)
     assert MESSAGES[5] is Accept
 
 
-def test_a_prepare_by_proxy_is_not_heard() -> None:
+def test_prepare_from_non_owner_of_ballot_is_ignored() -> None:
     """A ballot belongs to one replica, and nobody else stands for it."""
     paxos = core()
     paxos.step(3, Prepare(Ballot(4, 2), 1, False))
@@ -141,7 +141,7 @@ def test_a_prepare_by_proxy_is_not_heard() -> None:
     assert paxos.promised == Ballot(0, 0)
 
 
-def test_forgetting_twice_is_forgetting_once() -> None:
+def test_forget_below_first_slot_is_noop() -> None:
     """A snapshot's slot may be below what was forgotten already."""
     log = Log(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
     log.choose(2)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Other members: the entry that changes them, what may be proposed around it, and replicas that only learn."""
+"""Reconfiguration: the configuration entry, limits on proposals around it, and learners."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ def change(bench: Bench, leader: int, ids: tuple[int, ...]) -> int | None:
     return bench[leader].reconfigure(configuration(ids, bench[leader].configuration.epoch + 1))
 
 
-def test_a_configuration_is_the_same_after_its_bytes() -> None:
+def test_configuration_encoding_round_trips() -> None:
     """It lives in the log, as bytes that consensus itself reads."""
     members = configuration((1, 2, 5), epoch=7)._replace(settings=b"limits", cluster="clüster")
     assert decode_configuration(encode_configuration(members)) == members
@@ -26,7 +26,7 @@ def test_a_configuration_is_the_same_after_its_bytes() -> None:
         decode_configuration(encode_configuration(members)[:-1])
 
 
-def test_nothing_is_proposed_beyond_an_unchosen_configuration() -> None:
+def test_no_proposals_beyond_unchosen_configuration() -> None:
     """The leader proposes nothing beyond i until i is chosen: nobody knows yet which quorum those slots need."""
     bench = Bench(3, learners=2)
     paxos = bench.elect(1)
@@ -41,7 +41,7 @@ def test_nothing_is_proposed_beyond_an_unchosen_configuration() -> None:
     assert paxos.propose(b"x") is not None
 
 
-def test_the_new_configuration_rules_by_a_fresh_phase_1() -> None:
+def test_new_configuration_starts_with_fresh_phase_1() -> None:
     """The new configuration rules from i + 1: its members have promised nobody anything, so phase 1 runs anew in it.
 
     A leader that went on with its old ballot could meet newcomers that have let another, lower ballot choose there.
@@ -61,7 +61,7 @@ def test_the_new_configuration_rules_by_a_fresh_phase_1() -> None:
     assert bench[4].configuration.epoch == 2
 
 
-def test_old_members_alone_choose_nothing_in_the_new_epoch() -> None:
+def test_new_epoch_requires_quorum_of_new_configuration() -> None:
     """A quorum of the slot's own configuration: 1 to 3 were everybody, and are 3 of 6 now."""
     bench = Bench(3, learners=3)
     bench.elect(1)
@@ -77,7 +77,7 @@ def test_old_members_alone_choose_nothing_in_the_new_epoch() -> None:
     assert bench.leader() in {1, 2, 3, 4}
 
 
-def test_even_sizes_have_majorities() -> None:
+def test_quorum_is_majority_for_even_group_sizes() -> None:
     """Even sizes are legal: 2 of 2, 3 of 4."""
     assert [configuration(range(size)).quorum for size in (1, 2, 3, 4, 5, 6, 7)] == [1, 2, 2, 3, 3, 4, 4]
     bench = Bench(2)
@@ -88,7 +88,7 @@ def test_even_sizes_have_majorities() -> None:
     assert bench.nodes[1].values == []
 
 
-def test_a_configuration_that_names_another_epoch_is_a_noop() -> None:
+def test_configuration_for_wrong_epoch_is_noop() -> None:
     """It names the epoch that it changes; a late one, made for an earlier epoch, must change nothing."""
     paxos = core()
     late = encode_configuration(configuration((7, 8, 9), epoch=5))
@@ -106,7 +106,7 @@ def _chain(value: bytes) -> int:
     return link(0, Entry(1, Ballot(1, 2), CONFIGURATION, value))
 
 
-def test_a_new_leader_that_finds_a_configuration_stops_at_it() -> None:
+def test_new_leader_stops_reproposing_at_configuration_entry() -> None:
     """A new leader that re-chooses i runs a fresh phase 1 in the new configuration; what lies beyond i is of another
     epoch.
     """
@@ -133,7 +133,7 @@ def test_a_new_leader_that_finds_a_configuration_stops_at_it() -> None:
     assert bench[1].configuration.epoch == 2
 
 
-def test_a_new_leader_that_finds_a_configuration_of_another_epoch_goes_on() -> None:
+def test_new_leader_continues_past_configuration_of_wrong_epoch() -> None:
     """It changes nothing, so nothing ends there: a leader that waited for its epoch would wait for ever."""
     late = Entry(2, Ballot(1, 2), CONFIGURATION, encode_configuration(configuration((7, 8, 9), epoch=1)))
     tail = (entry(1, (1, 2), b"a"), late, entry(3, (1, 2), b"behind"))
@@ -143,7 +143,7 @@ def test_a_new_leader_that_finds_a_configuration_of_another_epoch_goes_on() -> N
     assert bench[1].configuration.ids == (1, 2, 3)
 
 
-def test_a_leader_that_is_left_out_leads_no_more() -> None:
+def test_removed_leader_becomes_learner() -> None:
     """It is a learner from then on, and the others find a leader."""
     bench = Bench(3)
     bench.elect(1)
@@ -156,7 +156,7 @@ def test_a_leader_that_is_left_out_leads_no_more() -> None:
     assert bench.nodes[1].values == [b"after"], "it still learns"
 
 
-def test_a_group_can_be_replaced_wholly() -> None:
+def test_all_members_can_be_replaced_at_once() -> None:
     """Even when no old member stays: newcomers hear of the entry by learning."""
     bench = Bench(1, learners=2)
     bench.run(100)
@@ -166,7 +166,7 @@ def test_a_group_can_be_replaced_wholly() -> None:
     assert bench[1].role is Role.LEARNER
 
 
-def test_a_removed_replica_disturbs_nobody_and_learns_that_it_is_removed() -> None:
+def test_removed_replica_becomes_learner_without_deposing_leader() -> None:
     """It does not know yet, and asks for votes; the refusal tells it that there is more to know."""
     bench = Bench(3)
     bench.elect(1)
@@ -180,7 +180,7 @@ def test_a_removed_replica_disturbs_nobody_and_learns_that_it_is_removed() -> No
     assert bench[bench.leader()].ballot == ballot
 
 
-def test_a_learner_never_stands() -> None:
+def test_learner_never_becomes_candidate() -> None:
     """A member of no configuration learns, page after page, and asks all members in turn."""
     bench = Bench(3, learners=1)
     bench.elect(1)
@@ -193,14 +193,14 @@ def test_a_learner_never_stands() -> None:
     assert bench[4].promised <= bench[1].promised
 
 
-def test_a_learner_alone_in_the_world_asks_nobody() -> None:
+def test_learner_without_members_sends_nothing() -> None:
     """Nothing breaks in a configuration without others."""
     paxos = core(9, ())
     paxos.tick(200)
     assert settle(paxos) == []
 
 
-def test_what_was_chosen_before_a_crash_still_configures_after_it() -> None:
+def test_chosen_configuration_applies_after_restart() -> None:
     """Entries that are known to be chosen are obeyed when they are read back."""
     value = encode_configuration(configuration((1, 2), epoch=2))
     durable = Durable(promised=Ballot(1, 2), entries=(Entry(1, Ballot(1, 2), CONFIGURATION, value),), chosen=1)

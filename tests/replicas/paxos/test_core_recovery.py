@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica starts from and goes on from: snapshots, truncation, and slots that its disk may have lost."""
+"""Recovery: snapshots, log truncation, and doubtful slots (those that the disk may have lost)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from tests.replicas.paxos.harness import COMMAND, Bench, accept, configuration, 
 from tests.replicas.paxos.test_candidate import candidate
 
 
-def test_installing_keeps_the_promise_and_every_entry_above() -> None:
+def test_snapshot_install_keeps_promise_and_later_entries() -> None:
     """What was accepted above the snapshot's slot may be chosen by this very acceptor's vote."""
     entries = tuple(entry(slot, (3, 2), b"%d" % slot) for slot in range(1, 6))
     paxos = core(durable=Durable(promised=Ballot(3, 2), entries=entries))
@@ -28,7 +28,7 @@ def test_installing_keeps_the_promise_and_every_entry_above() -> None:
     assert promise.chosen == 3
 
 
-def test_installing_far_above_leaves_an_empty_log() -> None:
+def test_snapshot_install_beyond_log_empties_it() -> None:
     """The log begins anew after the snapshot, without a gap."""
     paxos = core(durable=Durable(entries=(entry(1, (1, 2), b"a"),)))
     paxos.installed(9, configuration((1, 2, 3)), 5, Ballot(1, 2))
@@ -37,7 +37,7 @@ def test_installing_far_above_leaves_an_empty_log() -> None:
     assert only(settle(paxos), Accepted)[-1].upto == 10
 
 
-def test_installing_promises_what_the_snapshot_was_chosen_under() -> None:
+def test_snapshot_install_raises_promise_to_snapshot_ballot() -> None:
     """Its slots count as accepted from now on, which a leader with a ballot below their choosing must not hear.
 
     The same hole as with fetched entries: leader 1 of (1, 1) wrote another value to slot 3, alone.
@@ -49,7 +49,7 @@ def test_installing_promises_what_the_snapshot_was_chosen_under() -> None:
     assert not only(settle(paxos), Accepted)
 
 
-def test_an_older_snapshot_changes_nothing() -> None:
+def test_older_snapshot_is_ignored() -> None:
     """It came late; the log is ahead of it."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -61,7 +61,7 @@ def test_an_older_snapshot_changes_nothing() -> None:
     assert paxos.ready
 
 
-def test_what_is_handed_out_follows_the_snapshot() -> None:
+def test_entries_covered_by_snapshot_are_not_delivered() -> None:
     """The machine is at the snapshot's slot: entries that it holds are not handed out again, whenever they were
     chosen.
     """
@@ -78,7 +78,7 @@ def test_what_is_handed_out_follows_the_snapshot() -> None:
     assert [e.slot for e in paxos.take().chosen] == [3]
 
 
-def test_a_leader_that_is_behind_a_snapshot_leads_no_more() -> None:
+def test_leader_steps_down_on_newer_snapshot() -> None:
     """A candidate asked for it, was elected meanwhile, and more was chosen than it has counted so far."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -87,14 +87,14 @@ def test_a_leader_that_is_behind_a_snapshot_leads_no_more() -> None:
     assert paxos.chosen == 100
 
 
-def test_a_candidate_begins_anew_after_a_snapshot() -> None:
+def test_candidate_becomes_follower_on_snapshot_install() -> None:
     """Another configuration may be in force there."""
     paxos, _ = candidate(Durable())
     paxos.installed(5, configuration((1, 2, 3), epoch=2), 5, Ballot(0, 2))
     assert paxos.role is Role.FOLLOWER
 
 
-def test_compacting_checks_the_chain_and_keeps_the_rest() -> None:
+def test_compact_verifies_chain_and_keeps_later_entries() -> None:
     """A snapshot made from other entries than this log must not replace them."""
     entries = tuple(entry(slot, (3, 2), b"%d" % slot) for slot in range(1, 6))
     paxos = core(durable=Durable(promised=Ballot(3, 2), entries=entries, chosen=4))
@@ -110,7 +110,7 @@ def test_compacting_checks_the_chain_and_keeps_the_rest() -> None:
     assert paxos.chosen == 4
 
 
-def test_a_doubtful_slot_does_not_count_towards_a_quorum() -> None:
+def test_doubtful_slot_does_not_count_towards_quorum() -> None:
     """For slots that its disk may have lost, its Promise says "unknown" and does not count for them.
 
     Slot 1 was chosen by 2 and 3; 3 has lost it. With 1 and 3 alone nobody knows, so nobody may propose there.
@@ -123,7 +123,7 @@ def test_a_doubtful_slot_does_not_count_towards_a_quorum() -> None:
     assert paxos._log.get(1).value == b"chosen"
 
 
-def test_an_acceptor_names_its_doubtful_slots() -> None:
+def test_promise_lists_doubtful_slots() -> None:
     """And never hands them out, though it once knew them to be chosen."""
     kept = (entry(1, (1, 2), b"a"), Entry(2, NO_BALLOT, int(EntryKind.NOOP), b""))
     paxos = core(durable=Durable(promised=Ballot(1, 2), entries=kept, chosen=2, doubtful=frozenset({2, 3})))
@@ -132,7 +132,7 @@ def test_an_acceptor_names_its_doubtful_slots() -> None:
     assert only(settle(paxos), Promise)[0].unknown == (2, 3)
 
 
-def test_a_candidate_does_not_count_itself_for_its_doubtful_slots() -> None:
+def test_candidate_does_not_count_itself_for_doubtful_slots() -> None:
     """It is an acceptor like the others."""
     lost = Durable(promised=Ballot(1, 2), entries=(entry(1, (1, 2), b"older"),), doubtful=frozenset({1}))
     paxos, prepare = candidate(lost)
@@ -142,7 +142,7 @@ def test_a_candidate_does_not_count_itself_for_its_doubtful_slots() -> None:
     assert paxos.role is Role.LEADER
 
 
-def test_a_doubtful_slot_counts_again_once_accepted_or_learned_anew() -> None:
+def test_doubtful_slot_is_cleared_when_accepted_or_learned() -> None:
     """Until it has accepted or learned them anew."""
     lost = Durable(promised=Ballot(1, 2), doubtful=frozenset({1, 2, 3}))
     paxos = core(durable=lost)
@@ -154,7 +154,7 @@ def test_a_doubtful_slot_counts_again_once_accepted_or_learned_anew() -> None:
     assert only(settle(paxos), Promise)[0].unknown == (3,)
 
 
-def test_a_doubtful_slot_is_not_taken_for_accepted_after_a_restart() -> None:
+def test_doubtful_slot_is_not_acknowledged_after_restart() -> None:
     """What stands there is an older record; whether it was the last one is just what is in doubt."""
     stale = (entry(1, (2, 2), b"a"), entry(2, (2, 2), b"b"))
     paxos = core(durable=Durable(promised=Ballot(2, 2), entries=stale, doubtful=frozenset({2})))
@@ -162,7 +162,7 @@ def test_a_doubtful_slot_is_not_taken_for_accepted_after_a_restart() -> None:
     assert only(settle(paxos), Accepted)[-1].upto == 1
 
 
-def test_a_former_leader_acknowledges_its_floor_only_when_it_is_on_disk() -> None:
+def test_former_leader_acknowledges_floor_only_after_sync() -> None:
     """A leader's floor may be ahead of its disk. As a follower it may count those slots only once they are written."""
     bench = Bench(3)
     bench.elect(1)
@@ -181,7 +181,7 @@ def test_a_former_leader_acknowledges_its_floor_only_when_it_is_on_disk() -> Non
     assert max(m.upto for m in only(bench.flight, Accepted) if m.ballot == Ballot(9, 2)) == floor
 
 
-def test_a_learned_page_that_does_not_fit_is_not_taken() -> None:
+def test_non_contiguous_chosen_page_is_ignored() -> None:
     """It was asked for by an earlier life, or is known already, or leaves a gap."""
     paxos = core()
     page = Chosen(3, bytes([COMMAND]), (b"c",), 3, Ballot(1, 2))
@@ -195,7 +195,7 @@ def test_a_learned_page_that_does_not_fit_is_not_taken() -> None:
     assert paxos.chosen == 3
 
 
-def test_a_page_from_above_the_own_candidacy_ends_it() -> None:
+def test_chosen_page_with_higher_ballot_ends_candidacy() -> None:
     """Learning raised the promise: this candidate's own ballot is below it now, and another attempt asks anew."""
     paxos, prepare = candidate(Durable())
     assert prepare.ballot == Ballot(1, 1)
@@ -206,7 +206,7 @@ def test_a_page_from_above_the_own_candidacy_ends_it() -> None:
     assert paxos.chosen == 1
 
 
-def test_a_fetch_that_is_done_is_not_asked_again() -> None:
+def test_satisfied_fetch_is_not_retried() -> None:
     """What was fetched may have come another way in between."""
     bench = Bench(3)
     bench.elect(1)
@@ -217,7 +217,7 @@ def test_a_fetch_that_is_done_is_not_asked_again() -> None:
     assert bench[2]._catch_up.source is None
 
 
-def test_a_follower_in_doubt_is_sent_again_what_it_had_acknowledged() -> None:
+def test_leader_resends_slots_that_became_doubtful() -> None:
     """An acknowledgement was true when it was given; a disk in doubt takes it back, and the leader has to fill the
     slot.
     """
@@ -234,7 +234,7 @@ def test_a_follower_in_doubt_is_sent_again_what_it_had_acknowledged() -> None:
     assert node.values == [b"a", b"b"]
 
 
-def test_a_long_way_is_fetched_page_by_page(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_catch_up_is_fetched_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each page asks for the next one at once, until the goal is reached."""
     from replicas.paxos import log
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Phase 2 on both sides: what an acknowledgement covers, who is counted, and what is fetched as chosen."""
+"""Paxos phase 2 on leader and follower: acknowledgements, quorum counting, and fetching chosen entries."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from replicas.paxos.values import Ballot, ChosenTo, Durable, EntryKind
 from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, entry, only, settle
 
 
-def test_an_acknowledgement_leaves_only_when_the_entries_are_on_disk() -> None:
+def test_acknowledgement_is_sent_only_after_sync() -> None:
     """No ack before its sync."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
@@ -23,7 +23,7 @@ def test_an_acknowledgement_leaves_only_when_the_entries_are_on_disk() -> None:
     assert not only(output.send_now, Accepted)
 
 
-def test_a_heartbeat_is_answered_without_a_disk_and_claims_nothing_for_it() -> None:
+def test_heartbeat_reply_is_immediate_and_omits_unsynced_entries() -> None:
     """Heartbeats and their answers never wait for a disk: else one slow sync costs the leadership."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
@@ -34,7 +34,7 @@ def test_a_heartbeat_is_answered_without_a_disk_and_claims_nothing_for_it() -> N
     assert only(output.send_after_sync, Accepted) == [Accepted(Ballot(1, 2), 1, 1, 0)]
 
 
-def test_a_heartbeat_at_a_new_ballot_waits_for_the_promise() -> None:
+def test_heartbeat_reply_at_new_ballot_waits_for_promise_sync() -> None:
     """Following a ballot is promising it, and what others may count on is on disk first."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
@@ -43,7 +43,7 @@ def test_a_heartbeat_at_a_new_ballot_waits_for_the_promise() -> None:
     assert only(output.send_after_sync, Accepted)
 
 
-def test_a_lower_accept_is_refused() -> None:
+def test_lower_accept_is_refused() -> None:
     """A refused Accept answers Refuse(promised)."""
     paxos = core(durable=Durable(promised=Ballot(5, 3)))
     paxos.step(2, accept((4, 2), 1, b"a"))
@@ -51,14 +51,14 @@ def test_a_lower_accept_is_refused() -> None:
     assert paxos._log.last == 0
 
 
-def test_an_accept_by_proxy_is_not_heard() -> None:
+def test_accept_from_non_owner_of_ballot_is_ignored() -> None:
     """A ballot belongs to one replica, and nobody else speaks for it."""
     paxos = core()
     paxos.step(3, accept((1, 2), 1, b"a"))
     assert not settle(paxos)
 
 
-def test_an_old_suffix_is_neither_acknowledged_nor_chosen_below_base() -> None:
+def test_stale_entries_below_base_are_not_acknowledged_or_chosen() -> None:
     """While its floor is below base - 1 it fetches: an old suffix may hold values that were never chosen.
 
     Slots 1 to 3 hold what a deposed leader proposed to us alone. The new leader's base is 4 and its commit 3: raising
@@ -88,7 +88,7 @@ def test_an_old_suffix_is_neither_acknowledged_nor_chosen_below_base() -> None:
     assert only(output.send_now, Accepted)[-1].upto == 3, "now it takes part"
 
 
-def test_the_floor_rises_only_to_what_was_received_at_this_ballot() -> None:
+def test_floor_rises_only_over_entries_of_current_ballot() -> None:
     """A follower raises its floor to min(commit, its upto): slot 2 is still another leader's here."""
     junk = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"junk") for s in (1, 2)))
     paxos = core(durable=junk)
@@ -101,7 +101,7 @@ def test_the_floor_rises_only_to_what_was_received_at_this_ballot() -> None:
     assert [e.value for e in settle_chosen] == [b"a"]
 
 
-def test_entries_after_a_gap_are_not_taken() -> None:
+def test_entries_after_gap_are_ignored() -> None:
     """`upto` grows only by entries received at this ballot without a gap."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
@@ -111,7 +111,7 @@ def test_entries_after_a_gap_are_not_taken() -> None:
     assert max(answer.upto for answer in answers) == 1
 
 
-def test_nothing_is_truncated_by_an_old_or_short_accept() -> None:
+def test_old_or_short_accept_does_not_truncate_log() -> None:
     """Never truncate: what this acceptor accepted may be chosen, whatever a delayed message says."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a", b"b", b"c"))
@@ -131,7 +131,7 @@ def test_chosen_slots_count_as_accepted_at_later_ballots() -> None:
     assert max(answer.upto for answer in only(settle(paxos), Accepted)) == 3
 
 
-def test_chosen_slots_do_not_count_at_a_ballot_below_their_choosing() -> None:
+def test_chosen_slots_do_not_count_at_earlier_ballots() -> None:
     """... at every *later* ballot. A deposed leader must not count them for the other value that it proposes there.
 
     Leader 1 wrote `w` to slot 1 under (1, 1), alone. Others chose `v` there under (2, 2), and replica 3 learns that by
@@ -147,7 +147,7 @@ def test_chosen_slots_do_not_count_at_a_ballot_below_their_choosing() -> None:
     assert only(sent, Refuse)
 
 
-def test_learning_never_lowers_what_was_accepted() -> None:
+def test_fetched_entry_does_not_lower_accepted_ballot() -> None:
     """A fetched entry is recorded as if accepted at our promise, never under the older ballot that its sender had.
 
     Replica 3 accepted `v` under (4, 2) and is one of the quorum that chose it. If a page overwrote that with a lower
@@ -158,7 +158,7 @@ def test_learning_never_lowers_what_was_accepted() -> None:
     assert paxos._log.get(1).ballot >= Ballot(4, 2)
 
 
-def test_distinct_acceptors_are_counted_not_acknowledgements() -> None:
+def test_quorum_counts_distinct_acceptors() -> None:
     """A slot is chosen when a quorum of distinct replicas says so; one that says it five times is one."""
     bench = Bench(5)
     paxos = bench.elect(1)
@@ -173,7 +173,7 @@ def test_distinct_acceptors_are_counted_not_acknowledgements() -> None:
     assert paxos.chosen == slot
 
 
-def test_an_acknowledgement_of_a_stranger_or_of_another_ballot_does_not_count() -> None:
+def test_acknowledgement_from_non_member_or_other_ballot_is_ignored() -> None:
     """Of that slot's configuration, at this ballot."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -186,7 +186,7 @@ def test_an_acknowledgement_of_a_stranger_or_of_another_ballot_does_not_count() 
     assert paxos.chosen < slot
 
 
-def test_a_leader_need_not_wait_for_its_own_disk() -> None:
+def test_follower_quorum_commits_without_leaders_sync() -> None:
     """The leader need not gate a commit on its own disk, if a quorum of others has it."""
     bench = Bench(3)
     bench.elect(1)
@@ -197,7 +197,7 @@ def test_a_leader_need_not_wait_for_its_own_disk() -> None:
     assert bench.nodes[1].waiting
 
 
-def test_a_leader_does_not_count_itself_before_its_own_sync() -> None:
+def test_leader_does_not_count_itself_before_sync() -> None:
     """It does not count itself before its own sync: with one follower that would be one copy, called two."""
     bench = Bench(3)
     bench.elect(1)
@@ -211,7 +211,7 @@ def test_a_leader_does_not_count_itself_before_its_own_sync() -> None:
     assert bench.nodes[1].values == [b"a"]
 
 
-def test_a_leader_that_lost_its_unsynced_writes_proposes_only_above_its_promise() -> None:
+def test_restarted_leader_uses_higher_ballot_and_recovers_writes() -> None:
     """After a restart it proposes only above its durable promise, and learns what was chosen without its disk."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -228,7 +228,7 @@ def test_a_leader_that_lost_its_unsynced_writes_proposes_only_above_its_promise(
     assert bench.nodes[1].values == [b"a"]
 
 
-def test_what_the_network_lost_is_sent_again() -> None:
+def test_lost_accept_is_resent() -> None:
     """The answer to a heartbeat shows what the follower received; the leader goes on from there."""
     bench = Bench(3)
     bench.elect(1)
@@ -243,7 +243,7 @@ def test_what_the_network_lost_is_sent_again() -> None:
     assert all(node.values == [b"a", b"b"] for node in bench.nodes.values())
 
 
-def test_a_restarted_follower_goes_on_where_its_disk_is() -> None:
+def test_restarted_follower_resumes_from_its_durable_log() -> None:
     """What it accepted at this ballot before the crash still counts; it is not asked for twice."""
     bench = Bench(3)
     bench.elect(1)
@@ -259,7 +259,7 @@ def test_a_restarted_follower_goes_on_where_its_disk_is() -> None:
     assert bench.nodes[2].values == [b"a", b"b", b"c"]
 
 
-def test_a_follower_that_waits_is_told_at_once() -> None:
+def test_inform_sends_commit_to_follower_immediately() -> None:
     """inform(): a client of that follower waits for what was proposed, and the next heartbeat may be far off."""
     bench = Bench(3)
     bench.elect(1)
@@ -272,7 +272,7 @@ def test_a_follower_that_waits_is_told_at_once() -> None:
     bench[2].inform(3)  # no leader: nothing to tell
 
 
-def test_a_follower_is_not_thought_to_have_what_went_to_another(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sent_position_is_tracked_per_follower(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two of them lack the same, and one is sent nothing of it, for it has answered too little already."""
     monkeypatch.setattr(leader_module, "PAGES_IN_FLIGHT", 2)
     bench = Bench(5)
@@ -290,7 +290,7 @@ def test_a_follower_is_not_thought_to_have_what_went_to_another(monkeypatch: pyt
             assert leader._leadership.followers[target].sent == message.first + len(message.values) - 1
 
 
-def test_equal_followers_get_the_very_same_message() -> None:
+def test_followers_at_same_position_share_accept_message() -> None:
     """So the shell encodes it once."""
     bench = Bench(3)
     bench.elect(1)
@@ -301,7 +301,7 @@ def test_equal_followers_get_the_very_same_message() -> None:
     assert accepts[0].values == (b"a", b"b")
 
 
-def test_the_window_is_limited_in_entries_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_proposal_window_limits_entries_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
     """Pipelining under a limit; one value larger than the whole window still passes, alone."""
     monkeypatch.setattr(leader_module, "WINDOW_ENTRIES", 3)
     monkeypatch.setattr(leader_module, "WINDOW_BYTES", 1000)
@@ -317,7 +317,7 @@ def test_the_window_is_limited_in_entries_and_bytes(monkeypatch: pytest.MonkeyPa
     assert bench.propose(1, bytes(200)) == [None]
 
 
-def test_an_unsynced_backlog_counts_against_the_window(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unsynced_entries_count_against_window(monkeypatch: pytest.MonkeyPatch) -> None:
     """A leader whose disk lags would otherwise run ahead of it without bound."""
     monkeypatch.setattr(leader_module, "WINDOW_ENTRIES", 3)
     bench = Bench(3)
@@ -332,7 +332,7 @@ def test_an_unsynced_backlog_counts_against_the_window(monkeypatch: pytest.Monke
     assert bench.propose(1, b"d") != [None]
 
 
-def test_a_follower_that_does_not_answer_gets_a_bounded_number_of_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pages_in_flight_to_silent_follower_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """What a leader has under way to one follower is bounded; the rest goes in larger pages once it answers."""
     monkeypatch.setattr(leader_module, "PAGES_IN_FLIGHT", 2)
     bench = Bench(3)
@@ -347,7 +347,7 @@ def test_a_follower_that_does_not_answer_gets_a_bounded_number_of_pages(monkeypa
     assert bench[3]._log.last == bench[1]._log.last
 
 
-def test_a_long_backlog_is_sent_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_backlog_is_sent_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
     """No message grows with a follower's lag."""
     monkeypatch.setattr(log, "PAGE_ENTRIES", 2)
     monkeypatch.setattr(leader_module, "PAGE_ENTRIES", 2)
@@ -365,7 +365,7 @@ def test_a_long_backlog_is_sent_in_pages(monkeypatch: pytest.MonkeyPatch) -> Non
     assert bench.nodes[3].values == bench.nodes[1].values
 
 
-def test_a_follower_far_behind_is_sent_to_the_snapshot() -> None:
+def test_follower_behind_truncated_log_fetches_snapshot() -> None:
     """Catch-up by entries, or by a snapshot when the entries were truncated."""
     bench = Bench(3)
     bench.elect(1)
@@ -384,7 +384,7 @@ def test_a_follower_far_behind_is_sent_to_the_snapshot() -> None:
     assert bench[3].chain == bench[1].chain
 
 
-def test_no_snapshot_is_asked_for_when_the_entries_have_come_meanwhile() -> None:
+def test_stale_truncated_message_triggers_no_snapshot_fetch() -> None:
     """A late word of somebody who has dropped them: to fetch it all for nothing could take minutes."""
     paxos = core()
     paxos.step(2, Chosen(1, bytes([COMMAND] * 3), (b"a", b"b", b"c"), 3, Ballot(1, 2)))
@@ -395,7 +395,7 @@ def test_no_snapshot_is_asked_for_when_the_entries_have_come_meanwhile() -> None
     assert paxos.take().fetch_snapshot_from == 3
 
 
-def test_a_page_that_is_late_is_asked_for_at_its_own_pace() -> None:
+def test_fetch_retries_are_rate_limited() -> None:
     """Time passes in milliseconds, and each question is answered with a page."""
     paxos = core()
     paxos.step(2, accept((1, 2), 9, base=9, commit=8, chain=1))
@@ -407,7 +407,7 @@ def test_a_page_that_is_late_is_asked_for_at_its_own_pace() -> None:
     assert asked == 2, "each fifth of a second"
 
 
-def test_the_snapshot_is_asked_for_again_until_it_is_there() -> None:
+def test_snapshot_fetch_is_retried_until_installed() -> None:
     """A shell that failed to fetch it just waits for the next word."""
     bench = Bench(3)
     bench.elect(1)
@@ -422,7 +422,7 @@ def test_the_snapshot_is_asked_for_again_until_it_is_there() -> None:
         assert bench.nodes[3].fetch_snapshot_from == 1
 
 
-def test_a_fetch_is_asked_again_when_it_got_lost() -> None:
+def test_lost_fetch_is_retried() -> None:
     """A lost page must not stop the catching up."""
     bench = Bench(3)
     bench.elect(1)
@@ -440,7 +440,7 @@ def test_a_fetch_is_asked_again_when_it_got_lost() -> None:
     assert bench.nodes[3].values == [b"a"]
 
 
-def test_a_fetch_is_answered_with_what_is_kept() -> None:
+def test_fetch_is_answered_with_chosen_page_or_truncated() -> None:
     """Pages of chosen entries; a word when they are gone; nothing when there is nothing new."""
     paxos = core(durable=Durable(entries=tuple(entry(s, (1, 2), b"%d" % s) for s in (1, 2, 3)), chosen=2))
     paxos.step(3, Fetch(1))
@@ -455,7 +455,7 @@ def test_a_fetch_is_answered_with_what_is_kept() -> None:
     assert settle(paxos) == [(3, kept)], "whoever has the snapshot needs this one next, and would wait for ever"
 
 
-def test_the_chosen_floor_is_written_along_with_other_records() -> None:
+def test_chosen_floor_is_persisted_with_other_records() -> None:
     """A restarted replica knows its floor again, and no sync was spent on it."""
     bench = Bench(3)
     bench.elect(1)
@@ -469,7 +469,7 @@ def test_the_chosen_floor_is_written_along_with_other_records() -> None:
     assert ChosenTo(0) not in output.persist
 
 
-def test_a_new_leader_answers_nothing_before_its_leads_is_chosen() -> None:
+def test_new_leader_is_not_ready_until_leads_entry_is_chosen() -> None:
     """Until then it confirms no read and no keepalive: something may have been chosen that it has not applied yet."""
     bench = Bench(3)
     bench[1]._election.deadline_ms = 0
@@ -488,7 +488,7 @@ def test_a_new_leader_answers_nothing_before_its_leads_is_chosen() -> None:
 
 
 @pytest.mark.parametrize("older", [Ballot(3, 3), Ballot(5, 1)])
-def test_the_ballot_in_force_never_falls(older: Ballot) -> None:
+def test_ballot_in_force_never_decreases(older: Ballot) -> None:
     """An older LEADS that is proposed again behind a newer one takes nothing back: its Expires would rule again."""
     from replicas.paxos.values import encode_ballot
 
@@ -502,7 +502,7 @@ def test_the_ballot_in_force_never_falls(older: Ballot) -> None:
     assert paxos.ballot_in_force == Ballot(5, 2)
 
 
-def test_a_late_answer_to_an_earlier_role_is_not_heard() -> None:
+def test_leader_ignores_late_replies_to_earlier_roles() -> None:
     """Votes and pages for what this replica no longer is change nothing."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -518,7 +518,7 @@ def test_a_late_answer_to_an_earlier_role_is_not_heard() -> None:
     assert output.fetch_snapshot_from is None
 
 
-def test_a_pre_vote_is_only_a_question() -> None:
+def test_pre_vote_changes_no_state() -> None:
     """It changes no state: nothing to persist, nothing promised."""
     paxos = core()
     paxos.step(2, PreVote(Ballot(7, 2)))
@@ -528,7 +528,7 @@ def test_a_pre_vote_is_only_a_question() -> None:
     assert paxos.promised == Ballot(0, 0)
 
 
-def test_a_late_word_of_catching_up_does_not_stop_a_follower_that_is_there() -> None:
+def test_reordered_acknowledgement_does_not_restart_catch_up() -> None:
     """The network may reorder: what it has acknowledged at this ballot stands."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -541,7 +541,7 @@ def test_a_late_word_of_catching_up_does_not_stop_a_follower_that_is_there() -> 
     assert leadership.followers[2].acked == paxos.chosen
 
 
-def test_two_heartbeats_in_one_turn_are_one() -> None:
+def test_heartbeats_in_one_iteration_are_coalesced() -> None:
     """A round for reads and the heartbeat that is due anyway go out together."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -551,7 +551,7 @@ def test_two_heartbeats_in_one_turn_are_one() -> None:
 
 
 @pytest.mark.parametrize("late_ms", [40, 140, 260, 380])
-def test_what_got_lost_is_found_however_long_answers_take(late_ms: int) -> None:
+def test_lost_accept_is_resent_despite_slow_replies(late_ms: int) -> None:
     """Also when several heartbeats have left before the first of them is answered."""
     bench = Bench(3)
     bench.elect(1)

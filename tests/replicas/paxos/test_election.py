@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who may disturb whom: pre-vote, live leaders, step-down, refusals, transfers, pauses, and rounds that confirm
-reads.
-"""
+"""Elections: pre-vote, live leaders, step-down, refusals, transfers, pauses, and read confirmation rounds."""
 
 from __future__ import annotations
 
@@ -25,7 +23,7 @@ from replicas.paxos.values import Ballot, Durable
 from tests.replicas.paxos.harness import TIMING, Bench, accept, core, entry, only, settle
 
 
-def test_a_group_elects_one_leader_by_itself() -> None:
+def test_group_of_any_size_elects_one_leader() -> None:
     """Of any legal size, the even ones too."""
     for size in (1, 2, 3, 4, 5, 7):
         bench = Bench(size)
@@ -36,7 +34,7 @@ def test_a_group_elects_one_leader_by_itself() -> None:
         assert all(node.paxos.leader == leader for node in bench.nodes.values())
 
 
-def test_a_follower_with_a_live_leader_refuses_the_prepare_of_another() -> None:
+def test_follower_with_live_leader_refuses_other_candidates() -> None:
     """Else a replica that cannot hear the leader deposes it again and again."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
@@ -48,7 +46,7 @@ def test_a_follower_with_a_live_leader_refuses_the_prepare_of_another() -> None:
     assert paxos.promised == Ballot(1, 2)
 
 
-def test_a_leader_itself_counts_as_a_live_leader() -> None:
+def test_leader_with_quorum_refuses_prepare() -> None:
     """The leader refuses as its followers do, as long as it hears a quorum."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -57,7 +55,7 @@ def test_a_leader_itself_counts_as_a_live_leader() -> None:
     assert paxos.ready
 
 
-def test_the_live_leaders_own_higher_prepare_is_heard() -> None:
+def test_follower_promises_higher_ballot_of_its_leader() -> None:
     """It renews its ballot above one that it heard of; it needs its followers for that, and stays their leader."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
@@ -68,7 +66,7 @@ def test_the_live_leaders_own_higher_prepare_is_heard() -> None:
     assert paxos.leader == 2
 
 
-def test_a_transfer_overrides_the_live_leader() -> None:
+def test_transfer_prepare_overrides_live_leader() -> None:
     """The leader itself asked for it."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
@@ -77,7 +75,7 @@ def test_a_transfer_overrides_the_live_leader() -> None:
     assert only(settle(paxos), Promise)
 
 
-def test_a_leader_that_was_not_heard_for_an_election_timeout_is_not_live() -> None:
+def test_follower_forgets_leader_after_election_timeout() -> None:
     """Then others may lead, and the replica sends its clients on."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
@@ -91,7 +89,7 @@ def test_a_leader_that_was_not_heard_for_an_election_timeout_is_not_live() -> No
     assert only(settle(paxos), PreVoteGranted)
 
 
-def test_a_replica_that_cannot_hear_the_leader_disturbs_nobody() -> None:
+def test_replica_cut_off_from_leader_does_not_depose_it() -> None:
     """Pre-vote and step-down together: the deaf replica stands for ever and changes no ballot; the leader stays."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -104,7 +102,7 @@ def test_a_replica_that_cannot_hear_the_leader_disturbs_nobody() -> None:
     assert bench[3].promised == ballot
 
 
-def test_a_leader_without_a_quorum_steps_down() -> None:
+def test_leader_without_quorum_steps_down() -> None:
     """A leader that hears no quorum for an election timeout steps down: it could serve nobody, and its clients wait."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -119,7 +117,7 @@ def test_a_leader_without_a_quorum_steps_down() -> None:
     assert bench.leader() in {2, 3}
 
 
-def test_a_leader_that_is_heard_but_hears_nobody_steps_down_so_that_others_can_lead() -> None:
+def test_leader_that_can_send_but_not_receive_steps_down() -> None:
     """Its heartbeats keep the followers from voting, so nothing would ever be chosen again."""
     bench = Bench(3)
     bench.elect(1)
@@ -128,7 +126,7 @@ def test_a_leader_that_is_heard_but_hears_nobody_steps_down_so_that_others_can_l
     assert bench.leader() in {2, 3}
 
 
-def test_a_leader_that_hears_nothing_but_acknowledgements_steps_down() -> None:
+def test_leader_without_heartbeat_replies_steps_down() -> None:
     """Those may come on its own connections, when no follower reaches it any more: it could confirm no keepalive."""
     bench = Bench(3)
     bench.elect(1)
@@ -140,7 +138,7 @@ def test_a_leader_that_hears_nothing_but_acknowledgements_steps_down() -> None:
 
 
 @pytest.mark.parametrize("rounds", [0, 6])
-def test_a_replica_that_promised_in_a_failed_candidacy_is_not_shut_out(rounds: int) -> None:
+def test_leader_renews_ballot_above_failed_candidacy(rounds: int) -> None:
     """A leader that hears of a higher ballot from a member runs phase 1 above it, also above one of its own round."""
     bench = Bench(3)
     old = bench.elect(1).ballot
@@ -155,7 +153,7 @@ def test_a_replica_that_promised_in_a_failed_candidacy_is_not_shut_out(rounds: i
     assert bench.nodes[3].values == [b"a", b"b"]
 
 
-def test_a_strangers_higher_ballot_moves_nobody() -> None:
+def test_higher_ballot_from_non_member_is_ignored() -> None:
     """Only a member of the leader's configuration can make it renew its ballot."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -166,7 +164,7 @@ def test_a_strangers_higher_ballot_moves_nobody() -> None:
     assert paxos.ballot == ballot
 
 
-def test_a_pre_vote_refused_for_its_ballot_is_asked_again_above() -> None:
+def test_refused_pre_vote_is_retried_with_higher_ballot() -> None:
     """A refused pre-vote answers Refuse(promised), and that is enough to do better at once."""
     paxos = core()
     paxos.tick(260)
@@ -175,7 +173,7 @@ def test_a_pre_vote_refused_for_its_ballot_is_asked_again_above() -> None:
     assert {vote.ballot for vote in only(settle(paxos), PreVote)} == {Ballot(7, 1)}
 
 
-def test_a_refused_candidate_learns_how_far_the_group_is() -> None:
+def test_refused_candidate_catches_up() -> None:
     """A replica that was removed, or missed much, finds out though nobody votes for it."""
     bench = Bench(3)
     bench.elect(1)
@@ -189,7 +187,7 @@ def test_a_refused_candidate_learns_how_far_the_group_is() -> None:
     assert bench.leader() == 1
 
 
-def test_a_candidate_follows_a_leader_that_turns_up() -> None:
+def test_candidate_becomes_follower_on_heartbeat() -> None:
     """A pre-vote changed nothing, so there is nothing to take back."""
     paxos = core(durable=Durable(promised=Ballot(3, 2)))
     paxos.tick(260)
@@ -200,7 +198,7 @@ def test_a_candidate_follows_a_leader_that_turns_up() -> None:
     assert only(settle(paxos), Accepted)
 
 
-def test_a_candidate_that_promised_another_stands_back() -> None:
+def test_simultaneous_candidates_elect_one_leader() -> None:
     """Two replicas that stand at the same time: the higher ballot is promised, by the other one too."""
     bench = Bench(3)
     for replica in (1, 2):
@@ -210,7 +208,7 @@ def test_a_candidate_that_promised_another_stands_back() -> None:
     assert bench.leader() in {1, 2, 3}
 
 
-def test_a_failed_candidacy_is_tried_again_by_a_new_pre_vote() -> None:
+def test_failed_candidacy_retries_with_pre_vote() -> None:
     """Nobody answered: the next attempt asks before it changes anything."""
     bench = Bench(3)
     bench.isolate(1)
@@ -222,7 +220,7 @@ def test_a_failed_candidacy_is_tried_again_by_a_new_pre_vote() -> None:
     assert bench[1].promised == Ballot(0, 0)
 
 
-def test_a_promise_of_a_transfer_that_fails_heals() -> None:
+def test_group_elects_leader_after_failed_transfer() -> None:
     """The target stood and got no quorum; the group finds a leader all the same."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -236,7 +234,7 @@ def test_a_promise_of_a_transfer_that_fails_heals() -> None:
 # --- handing over
 
 
-def test_hand_over_waits_for_a_follower_that_has_everything() -> None:
+def test_hand_over_waits_for_up_to_date_follower() -> None:
     """SIGTERM: nothing new is proposed, and the next leader starts at once, without a timeout or a pre-vote."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -249,7 +247,7 @@ def test_hand_over_waits_for_a_follower_that_has_everything() -> None:
     assert all(value == [b"a"] for value in (bench.nodes[bench.leader()].values,))
 
 
-def test_hand_over_goes_through_when_waiting_takes_too_long() -> None:
+def test_hand_over_steps_down_after_timeout() -> None:
     """A leader that has to go goes, with or without somebody to follow it."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -263,7 +261,7 @@ def test_hand_over_goes_through_when_waiting_takes_too_long() -> None:
     assert paxos.role is not Role.LEADER
 
 
-def test_hand_over_without_anybody_there() -> None:
+def test_hand_over_without_live_follower_only_steps_down() -> None:
     """No follower was heard lately: nobody can be asked, so the leader only stops leading."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -277,7 +275,7 @@ def test_hand_over_without_anybody_there() -> None:
     assert not only(paxos.take().send_now, TakeOver)
 
 
-def test_a_single_replica_hands_over_to_nobody() -> None:
+def test_hand_over_in_single_replica_group_is_noop() -> None:
     """It goes on until it is stopped."""
     bench = Bench(1)
     bench.run(100)
@@ -287,7 +285,7 @@ def test_a_single_replica_hands_over_to_nobody() -> None:
 
 
 @pytest.mark.parametrize("old", [Ballot(2, 3), Ballot(3, 1)])
-def test_a_take_over_of_an_old_leader_is_not_heard(old: Ballot) -> None:
+def test_take_over_from_old_leader_is_ignored(old: Ballot) -> None:
     """Only the leader that is followed can give its leadership away."""
     paxos = core()
     paxos.step(2, accept((3, 2), 1, beat=1))
@@ -299,7 +297,7 @@ def test_a_take_over_of_an_old_leader_is_not_heard(old: Ballot) -> None:
     assert paxos.promised == Ballot(4, 1)
 
 
-def test_a_hung_disk_hands_leadership_over() -> None:
+def test_leader_with_hung_disk_hands_over() -> None:
     """A hung disk hands leadership over: the leader still beats, so nobody else would ever take it."""
     bench = Bench(3)
     bench.elect(1)
@@ -313,7 +311,7 @@ def test_a_hung_disk_hands_leadership_over() -> None:
     assert bench[1].role is not Role.LEADER
 
 
-def test_a_replica_with_a_hung_disk_does_not_stand() -> None:
+def test_replica_with_hung_disk_does_not_become_candidate() -> None:
     """No promise of it can become durable; it leaves it to the others."""
     bench = Bench(3)
     bench[1].step(2, accept((1, 2), 1, b"a"))
@@ -328,7 +326,7 @@ def test_a_replica_with_a_hung_disk_does_not_stand() -> None:
 # --- standing still
 
 
-def test_a_stopped_process_hears_what_lies_unread_before_it_acts() -> None:
+def test_first_tick_after_pause_does_not_change_role() -> None:
     """It was late, not the others: neither does the leader step down nor the follower stand at its first tick."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -340,7 +338,7 @@ def test_a_stopped_process_hears_what_lies_unread_before_it_acts() -> None:
     assert bench[2].wake_ms > bench.now_ms
 
 
-def test_time_that_goes_back_or_stands_changes_nothing() -> None:
+def test_tick_with_same_or_earlier_time_is_noop() -> None:
     """tick() may be called at any time, any number of times."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -351,7 +349,7 @@ def test_time_that_goes_back_or_stands_changes_nothing() -> None:
     assert not settle(paxos)
 
 
-def test_every_role_says_when_it_wants_to_be_woken() -> None:
+def test_wake_ms_is_set_for_every_role() -> None:
     """An idle replica sleeps: heartbeats and timeouts only."""
     bench = Bench(3, learners=1)
     paxos = bench.elect(1)
@@ -372,7 +370,7 @@ def test_every_role_says_when_it_wants_to_be_woken() -> None:
 # --- reads
 
 
-def test_a_round_that_was_under_way_does_not_confirm() -> None:
+def test_read_is_not_confirmed_by_earlier_heartbeat_round() -> None:
     """A read is confirmed by a heartbeat round that *started after* it arrived.
 
     The round of before may have passed its voters before another leader was elected and answered a write.
@@ -393,7 +391,7 @@ def test_a_round_that_was_under_way_does_not_confirm() -> None:
     assert paxos.take().confirmed == ["read"]
 
 
-def test_an_acknowledgement_that_answers_no_round_confirms_none() -> None:
+def test_read_is_not_confirmed_by_non_heartbeat_acknowledgement() -> None:
     """It may have left before the round began, from one that has promised another leader since."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -408,7 +406,7 @@ def test_an_acknowledgement_that_answers_no_round_confirms_none() -> None:
     assert not output.confirmed
 
 
-def test_one_round_confirms_all_that_came_before_it() -> None:
+def test_one_heartbeat_round_confirms_all_pending_reads() -> None:
     """So reads cost one message a round, however many there are."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -420,7 +418,7 @@ def test_one_round_confirms_all_that_came_before_it() -> None:
     assert bench.nodes[1].confirmed == [0, 1, 2, 3, 4]
 
 
-def test_a_confirmation_needs_distinct_voters() -> None:
+def test_read_confirmation_counts_distinct_voters() -> None:
     """One follower that answers twice is one voter."""
     bench = Bench(5)
     paxos = bench.elect(1)
@@ -433,7 +431,7 @@ def test_a_confirmation_needs_distinct_voters() -> None:
     assert paxos.take().confirmed == ["read"]
 
 
-def test_a_confirmation_waits_for_no_disk() -> None:
+def test_read_confirmation_does_not_wait_for_disk() -> None:
     """Reads go on while every disk is slow."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -446,7 +444,7 @@ def test_a_confirmation_waits_for_no_disk() -> None:
     assert bench.nodes[1].confirmed == ["read"]
 
 
-def test_patience_is_drawn_anew_each_time() -> None:
+def test_election_timeout_is_randomized_for_each_attempt() -> None:
     """Two that have drawn alike would stand at the same moments for ever, and neither would be elected."""
     draws = iter([0.1, 0.2, 0.3, 0.4, 0.5])
     election = Election(TIMING, lambda: next(draws), 0)
@@ -459,7 +457,7 @@ def test_patience_is_drawn_anew_each_time() -> None:
     assert election.deadline_ms == deadlines[-1], "as long as somebody leads it is the same"
 
 
-def test_tokens_fail_when_the_leader_is_deposed() -> None:
+def test_pending_reads_fail_when_leader_is_deposed() -> None:
     """Whoever asked is told, whether its round had begun or not, and asks elsewhere."""
     bench = Bench(3)
     paxos = bench.elect(1)
@@ -471,7 +469,7 @@ def test_tokens_fail_when_the_leader_is_deposed() -> None:
     assert not paxos.confirm("late")
 
 
-def test_tokens_fail_when_the_leader_renews_its_ballot() -> None:
+def test_pending_reads_fail_when_leader_renews_ballot() -> None:
     """It may lead again at once; but its heartbeats are counted anew, so what waits for an old one would be answered
     by one that says nothing, or block all who ask later.
     """
@@ -485,7 +483,7 @@ def test_tokens_fail_when_the_leader_renews_its_ballot() -> None:
     assert sorted(paxos.take().failed) == ["begun", "waiting"]
 
 
-def test_a_deposed_leader_confirms_nothing() -> None:
+def test_deposed_leader_confirms_no_reads() -> None:
     """No leader-lease reads: a leader cut off from the group does not know that it is one no longer."""
     bench = Bench(3)
     old = bench.elect(1)
@@ -502,7 +500,7 @@ def test_a_deposed_leader_confirms_nothing() -> None:
     assert bench.nodes[1].failed == ["stale"]
 
 
-def test_a_single_replica_confirms_itself() -> None:
+def test_single_replica_confirms_reads_alone() -> None:
     """There is nobody else to ask."""
     bench = Bench(1)
     bench.run(60)
@@ -511,7 +509,7 @@ def test_a_single_replica_confirms_itself() -> None:
     assert bench.nodes[1].confirmed == ["read"]
 
 
-def test_a_single_replica_elects_itself_at_once_and_chooses_at_its_sync() -> None:
+def test_single_replica_leads_immediately_and_chooses_on_sync() -> None:
     """A group of one: each proposal is chosen when it is on disk, not before."""
     paxos = core(1, (1,))
     paxos.tick(1)
@@ -524,7 +522,7 @@ def test_a_single_replica_elects_itself_at_once_and_chooses_at_its_sync() -> Non
     assert [e.value for e in paxos.take().chosen] == [b"a"]
 
 
-def test_a_single_replica_comes_back_with_all_it_had() -> None:
+def test_single_replica_reproposes_its_log_after_restart() -> None:
     """Its tail may have been chosen, so it proposes all of it again."""
     durable = Durable(promised=Ballot(1, 1), entries=(entry(1, (1, 1), b"a"), entry(2, (1, 1), b"b")), chosen=1)
     paxos = core(1, (1,), durable)
@@ -539,7 +537,7 @@ def test_a_single_replica_comes_back_with_all_it_had() -> None:
     assert paxos.ready
 
 
-def test_a_learner_does_not_take_over() -> None:
+def test_learner_ignores_take_over() -> None:
     """A leader that mistook it for a voter asks in vain."""
     paxos = core(9, (1, 2, 3))
     paxos.step(2, accept((3, 2), 1, beat=1))
@@ -549,7 +547,7 @@ def test_a_learner_does_not_take_over() -> None:
     assert paxos.promised == Ballot(3, 2)
 
 
-def test_a_grant_of_a_stranger_is_no_grant() -> None:
+def test_pre_vote_grant_from_non_member_is_ignored() -> None:
     """The proposer checks who votes, in the pre-vote as well."""
     paxos = core()
     paxos.tick(260)
@@ -558,7 +556,7 @@ def test_a_grant_of_a_stranger_is_no_grant() -> None:
     assert not paxos.take().persist
 
 
-def test_a_pre_vote_begins_anew_when_catching_up_raised_the_promise() -> None:
+def test_pre_vote_restarts_when_catch_up_raises_promise() -> None:
     """What it asked for would not be above its own promise any more."""
     paxos = core()
     paxos.tick(260)
@@ -569,7 +567,7 @@ def test_a_pre_vote_begins_anew_when_catching_up_raised_the_promise() -> None:
     assert {vote.ballot for vote in only(settle(paxos), PreVote)} == {Ballot(7, 1)}
 
 
-def test_a_leader_that_is_refused_for_no_more_than_its_own_ballot_goes_on() -> None:
+def test_leader_ignores_refusal_at_its_own_ballot() -> None:
     """A late answer to the pre-vote that it won: phase 1 once more would stop everybody for nothing."""
     bench = Bench(3)
     leader = bench.elect(1)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replicas far from each other, with the spans that `dthreading-server` has by itself: nobody is deposed who lives, and
-who dies is replaced soon.
+"""Elections over high-latency links with the default timeouts of `dthreading-server`.
+
+A live leader is not deposed, and a dead one is replaced promptly.
 """
 
 from __future__ import annotations
@@ -95,18 +96,18 @@ def keeps_its_leader(one_way_ms: int, lose: float, span_ms: int) -> None:
 
 
 @pytest.mark.parametrize("one_way_ms", DISTANCES_MS)
-def test_an_idle_group_keeps_its_leader(one_way_ms: int) -> None:
+def test_idle_group_keeps_leader_despite_packet_loss(one_way_ms: int) -> None:
     """Though each hundredth packet is lost, and all that follows on its connection waits for it."""
     keeps_its_leader(one_way_ms, 0.01, HOUR_MS // 4)
 
 
 @pytest.mark.deep
-def test_a_day_without_work_brings_no_election() -> None:
+def test_no_election_during_idle_day() -> None:
     keeps_its_leader(10, 0.001, 24 * HOUR_MS)
 
 
 @pytest.mark.parametrize("one_way_ms", DISTANCES_MS)
-def test_a_leader_that_dies_is_replaced_within_two_seconds(one_way_ms: int) -> None:
+def test_dead_leader_is_replaced_within_two_seconds(one_way_ms: int) -> None:
     far = Far(one_way_ms, 0.0)
     for _ in range(20):
         died = far.leader()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A few replicas in one process: disks that are always in time, links that can be cut, a clock moved by hand."""
+"""Test harness: replicas in one process, with instant disks, links that can be cut, and a manual clock."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replicas compare their states: the one that is wrong is found and named, wherever it is, and no other one ever is."""
+"""Audits compare the replicas' states, identify a corrupt replica, and never blame a healthy one."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def sent(group: Group) -> int:
 
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("leads", [True, False])
-def test_the_one_whose_memory_has_gone_bad_is_found_and_the_object_is_named(size: int, leads: bool) -> None:
+def test_audit_names_corrupt_replica_and_object(size: int, leads: bool) -> None:
     """Although nobody has touched the object since, so that nothing it said was wrong yet."""
     group = Grown(size)
     victim = group.chief if leads else group.chief % size + 1
@@ -115,7 +115,7 @@ def test_the_one_whose_memory_has_gone_bad_is_found_and_the_object_is_named(size
         assert all("in Lock 'x' of namespace 'test', as it was in slot" in notice for notice in said)
 
 
-def test_an_object_that_is_in_use_is_found_before_it_does_more_harm() -> None:
+def test_audit_names_corrupt_object_that_is_in_use() -> None:
     """Its wrong answers differ as well, and it is still the object that is named first."""
     group = Grown()
     victim = group.chief % 3 + 1
@@ -126,7 +126,7 @@ def test_an_object_that_is_in_use_is_found_before_it_does_more_harm() -> None:
 
 
 @pytest.mark.usefixtures("small_pieces")
-def test_among_many_objects_it_is_found_when_the_round_comes_by() -> None:
+def test_corruption_among_many_objects_is_found_within_a_round() -> None:
     """A piece of them an audit, for each AUDIT_ENTRIES entries or AUDIT_MS."""
     group = Grown()
     for number in range(2 * PIECE):
@@ -142,7 +142,7 @@ def test_among_many_objects_it_is_found_when_the_round_comes_by() -> None:
     assert f"Lock 'l{2 * PIECE - 1}'" in group.verdicts()[victim]
 
 
-def test_a_busy_leader_compares_by_the_count_of_entries() -> None:
+def test_busy_leader_audits_by_entry_count() -> None:
     group = Grown()
     before = sent(group)
     core = group.replicas[group.chief]
@@ -153,7 +153,7 @@ def test_a_busy_leader_compares_by_the_count_of_entries() -> None:
     assert sent(group) - before == 3 * 2, "each to both others"
 
 
-def test_nothing_is_compared_while_nothing_happens() -> None:
+def test_idle_or_single_member_group_does_not_audit() -> None:
     """An idle group writes nothing to its disks; and a group of one has nobody to compare with."""
     group = Grown()
     group.later()
@@ -166,7 +166,7 @@ def test_nothing_is_compared_while_nothing_happens() -> None:
     assert sent(alone) == 0
 
 
-def test_one_against_one_nobody_can_decide() -> None:
+def test_two_differing_replicas_warn_and_continue() -> None:
     """Both go on, and both say so, once: to stop either would end the group, and may end the one that is right."""
     group = Grown(2)
     group.object(1).fence += 1  # type: ignore[attr-defined]
@@ -179,7 +179,7 @@ def test_one_against_one_nobody_can_decide() -> None:
         assert "no majority of the 2 members says which one is right" in said
 
 
-def test_with_one_of_three_down_the_two_cannot_decide_until_it_is_back() -> None:
+def test_audit_is_undecided_until_third_replica_returns() -> None:
     group = Grown()
     down, wrong = (number for number in group.replicas if number != group.chief)
     group.isolate(down)
@@ -193,7 +193,7 @@ def test_with_one_of_three_down_the_two_cannot_decide_until_it_is_back() -> None
     assert set(group.verdicts()) == {wrong}
 
 
-def test_three_that_all_differ_are_said_to() -> None:
+def test_three_differing_replicas_are_reported() -> None:
     group = Grown()
     for number in group.replicas:
         group.object(number).fence += number  # type: ignore[attr-defined]
@@ -202,7 +202,7 @@ def test_three_that_all_differ_are_said_to() -> None:
     assert "the states of replicas 1 and 2 and 3 differ in Lock 'x'" in str(group.notices(1))
 
 
-def test_two_may_be_wrong_in_different_objects_at_once() -> None:
+def test_audit_finds_two_replicas_corrupt_in_different_objects() -> None:
     """Part by part there is a majority against each of them."""
     group = Grown(5)
     first, second, *_ = (number for number in group.replicas if number != group.chief)
@@ -215,7 +215,7 @@ def test_two_may_be_wrong_in_different_objects_at_once() -> None:
     assert "Lock 'often'" in verdicts[second]
 
 
-def test_a_newcomer_is_compared_although_it_has_no_vote() -> None:
+def test_learner_is_audited() -> None:
     group = Grown(3)
     four = group.join("r4")
     group.pass_ms(200)
@@ -226,7 +226,7 @@ def test_a_newcomer_is_compared_although_it_has_no_vote() -> None:
     assert set(group.verdicts()) == {four}
 
 
-def test_one_that_writes_its_digests_differently_is_not_compared() -> None:
+def test_replica_with_other_digest_format_is_not_compared() -> None:
     """While a group is upgraded replica by replica, old and new must not take each other for wrong."""
     group = Grown()
     other = group.chief % 3 + 1
@@ -244,7 +244,7 @@ def test_one_that_writes_its_digests_differently_is_not_compared() -> None:
     assert not group.notices(group.chief)
 
 
-def test_a_replica_that_was_away_neither_errs_nor_is_wronged() -> None:
+def test_replica_that_caught_up_is_not_marked_corrupt() -> None:
     """What it missed it applies, audits included; of slots that nobody remembers there is nothing to say."""
     group = Grown()
     away = group.chief % 3 + 1
@@ -259,7 +259,7 @@ def test_a_replica_that_was_away_neither_errs_nor_is_wronged() -> None:
     assert len(group.replicas[away]._auditor._slots) <= KEPT
 
 
-def test_an_account_that_comes_before_the_own_one_is_kept_however_many_there_were() -> None:
+def test_peer_digests_arriving_before_own_are_kept() -> None:
     """A follower that applies late hears of a slot before it has looked at it itself; later nobody says it again."""
     group = Grown()
     late = group.chief % 3 + 1
@@ -273,7 +273,7 @@ def test_an_account_that_comes_before_the_own_one_is_kept_however_many_there_wer
     assert len(auditing._slots) == KEPT
 
 
-def test_a_comparison_is_made_part_by_part_and_by_members_only() -> None:
+def test_compare_works_per_part_and_counts_only_members() -> None:
     same, other, third = {HEAD: b"h", 1: b"a", 2: b"b"}, {HEAD: b"h", 1: b"a", 2: b"?"}, {HEAD: b"h", 1: b"a"}
     assert compare((1, 2, 3), {1: same, 2: same, 3: same}) == ({}, [])
     assert compare((1, 2, 3), {1: same, 2: same, 3: other}) == ({3: [2]}, [])
@@ -284,14 +284,14 @@ def test_a_comparison_is_made_part_by_part_and_by_members_only() -> None:
     assert compare((1, 2, 3), {1: same, 2: other, 3: third}) == ({}, [2])
 
 
-def test_what_is_said_is_checked_where_it_comes_in() -> None:
+def test_digest_message_is_validated_on_decode() -> None:
     account = Account(7, FORM, bytes(32))
     assert codec.decode(codec.encode(account)) == account
     with pytest.raises(Exception, match="31 bytes of parts"):
         codec.decode(codec.encode(account._replace(parts=bytes(31))))
 
 
-def test_a_mark_is_told_from_what_a_directory_says_otherwise() -> None:
+def test_corruption_mark_round_trips_and_rejects_other_records() -> None:
     mark = CorruptionMark("It is wrong.", b"\x02what it was")
     assert CorruptionMark.decode(mark.encode()) == mark
     for other in (None, b"", b"\x00", b"\x02...", b"\x80..."):
@@ -318,7 +318,7 @@ def harmed(leads: bool) -> tuple[Grown, int]:
 
 @pytest.mark.usefixtures("small_pieces")
 @pytest.mark.parametrize("leads", [True, False])
-def test_an_object_that_has_done_harm_is_looked_for(leads: bool) -> None:
+def test_diverged_replica_refuses_clients_while_locating_object(leads: bool) -> None:
     """That replica is known to be wrong long before the round comes by the object: until then it serves nobody."""
     group, victim = harmed(leads)
     group.clients[9] = (victim, group.open(victim, 9))
@@ -340,7 +340,7 @@ def test_an_object_that_has_done_harm_is_looked_for(leads: bool) -> None:
 
 
 @pytest.mark.usefixtures("small_pieces")
-def test_what_is_not_found_is_said_to_be_wrong_all_the_same() -> None:
+def test_diverged_replica_is_marked_even_if_no_object_differs() -> None:
     """The object has gone meanwhile: only the answers differ, for ever."""
     group, victim = harmed(leads=False)
     late = group.object(victim, "late")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The clauses about clients, leases and leaders, each with the interleaving that needs it."""
+"""The replica's rules for clients, leases and leaders, each tested with the interleaving that requires it."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def has_alive(group: Group, connection: int, beat: int) -> bool:
 # --- passing on
 
 
-def test_a_call_through_a_follower_is_answered_there() -> None:
+def test_call_through_follower_is_answered_by_follower() -> None:
     """Clients work through any replica, and the one that holds the connection answers from its own apply."""
     group = Group()
     follower = other_than(group.leader())
@@ -37,7 +37,7 @@ def test_a_call_through_a_follower_is_answered_there() -> None:
     assert [reply.status for reply in group.replies(7)] == [wire.Status.OK]
 
 
-def test_what_was_passed_on_to_a_dead_leader_goes_to_the_next_one() -> None:
+def test_command_forwarded_to_dead_leader_is_resent() -> None:
     """A follower keeps what it passed on until it has applied it, and passes it on again to every new leader."""
     group = Group()
     leader = group.leader()
@@ -52,7 +52,7 @@ def test_what_was_passed_on_to_a_dead_leader_goes_to_the_next_one() -> None:
     assert [reply.status for reply in group.replies(7)] == [wire.Status.OK]
 
 
-def test_a_new_leader_hears_at_once_what_is_pending() -> None:
+def test_pending_commands_go_to_new_leader_immediately() -> None:
     """Not only when the stream to it has run dry: a client behind a follower waits for the election and no longer."""
     group = Group()
     leader = group.leader()
@@ -69,7 +69,7 @@ def test_a_new_leader_hears_at_once_what_is_pending() -> None:
     assert len(group.replies(7)) == 1
 
 
-def test_a_lost_forward_is_passed_on_again_to_the_same_leader() -> None:
+def test_lost_forward_is_retried() -> None:
     """The link may lose it without anybody noticing: the follower asks again when apply has not seen it for long."""
     group = Group()
     follower = other_than(group.leader())
@@ -83,7 +83,7 @@ def test_a_lost_forward_is_passed_on_again_to_the_same_leader() -> None:
     assert len(group.replies(7)) == 1
 
 
-def test_a_command_never_overtakes_the_one_before_it() -> None:
+def test_forwarded_commands_stay_ordered_after_loss() -> None:
     """The Attach is lost on the link and the Call is not: apply would not know the handle."""
     group = Group()
     leader = group.leader()
@@ -98,7 +98,7 @@ def test_a_command_never_overtakes_the_one_before_it() -> None:
     assert [reply.status for reply in group.replies(7)] == [wire.Status.OK]
 
 
-def test_a_gap_is_closed_at_once_when_something_comes_after_it() -> None:
+def test_forwarding_gap_triggers_immediate_resend() -> None:
     """The first call of a client that has lost an earlier word does not wait until the word is said again."""
     group = Group()
     leader = group.leader()
@@ -114,7 +114,7 @@ def test_a_gap_is_closed_at_once_when_something_comes_after_it() -> None:
     assert [reply.status for reply in group.replies(7)] == [wire.Status.OK]
 
 
-def test_a_copy_is_answered_from_the_call_slot_and_happens_once() -> None:
+def test_duplicate_call_after_reconnect_is_applied_once() -> None:
     """Sent to two replicas, across a reconnect: one grant, two answers."""
     group = Group()
     leader = group.leader()
@@ -133,7 +133,7 @@ def test_a_copy_is_answered_from_the_call_slot_and_happens_once() -> None:
 # --- who may speak for a session
 
 
-def test_another_clients_session_cannot_be_spoken_for() -> None:
+def test_call_for_another_session_disconnects_client() -> None:
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -143,7 +143,7 @@ def test_another_clients_session_cannot_be_spoken_for() -> None:
     assert 7 not in group.hung_up
 
 
-def test_a_resume_with_a_guessed_nonce_gets_nothing_and_takes_nothing() -> None:
+def test_resume_with_wrong_nonce_is_rejected() -> None:
     """The session's own client goes on; whoever guessed is told, and nobody else."""
     group = Group()
     leader = group.leader()
@@ -157,7 +157,7 @@ def test_a_resume_with_a_guessed_nonce_gets_nothing_and_takes_nothing() -> None:
 
 
 @pytest.mark.parametrize("how", ["open", "resume"])
-def test_a_session_that_has_come_back_elsewhere_leaves_no_second_mouth(how: str) -> None:
+def test_session_on_new_connection_drops_old_connection(how: str) -> None:
     """A client whose Open was not answered in time says it again on a new connection, as others say their Resume."""
     group = Group()
     leader = group.leader()
@@ -171,7 +171,7 @@ def test_a_session_that_has_come_back_elsewhere_leaves_no_second_mouth(how: str)
     assert not group.replies(7)
 
 
-def test_unknown_session_is_an_answer_of_apply() -> None:
+def test_lagging_follower_does_not_reject_new_session() -> None:
     """A follower that lags must not call a session unknown that was just opened elsewhere."""
     group = Group()
     leader = group.leader()
@@ -188,7 +188,7 @@ def test_unknown_session_is_an_answer_of_apply() -> None:
 # --- leases
 
 
-def test_a_keepalive_waits_for_a_round_that_began_after_it() -> None:
+def test_keepalive_waits_for_fresh_quorum_round() -> None:
     """Else a deposed leader would extend leases that its successor has let expire."""
     group = Group()
     leader = group.leader()
@@ -201,7 +201,7 @@ def test_a_keepalive_waits_for_a_round_that_began_after_it() -> None:
     assert has_alive(group, 7, 1)
 
 
-def test_a_leader_without_a_quorum_acknowledges_no_keepalive() -> None:
+def test_leader_without_quorum_acknowledges_no_keepalive() -> None:
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -212,7 +212,7 @@ def test_a_leader_without_a_quorum_acknowledges_no_keepalive() -> None:
     assert not has_alive(group, 7, 1)
 
 
-def test_a_silent_session_ends_after_its_lease_and_its_lock_passes_on() -> None:
+def test_silent_session_expires_and_its_lock_passes_on() -> None:
     group = Group()
     leader = group.leader()
     silent = group.open(leader, 7)
@@ -230,7 +230,7 @@ def test_a_silent_session_ends_after_its_lease_and_its_lock_passes_on() -> None:
     assert any(isinstance(said, wire.Ended) for said in group.said[7])
 
 
-def test_nothing_of_a_session_is_acknowledged_once_its_expiry_is_proposed() -> None:
+def test_keepalive_is_not_acknowledged_after_expiry_is_proposed() -> None:
     """The client would believe in a lease that the log is about to end."""
     group = Group()
     leader = group.leader()
@@ -245,7 +245,7 @@ def test_nothing_of_a_session_is_acknowledged_once_its_expiry_is_proposed() -> N
 
 
 @pytest.mark.parametrize("dies", [False, True])
-def test_a_resume_that_was_chosen_first_outlives_the_expiry_and_is_acknowledged_again(dies: bool) -> None:
+def test_resume_chosen_before_expire_keeps_session(dies: bool) -> None:
     """Resume raises the epoch; the Expire that names the old one is ignored, and the session is not doomed for ever.
 
     Nor does it live for ever, if nothing more is heard of its client.
@@ -274,7 +274,7 @@ def test_a_resume_that_was_chosen_first_outlives_the_expiry_and_is_acknowledged_
     assert has_alive(group, 8, 1)
 
 
-def test_a_new_leader_gives_everyone_a_full_term() -> None:
+def test_new_leader_grants_full_lease() -> None:
     """It cannot know what its predecessor heard."""
     group = Group()
     leader = group.leader()
@@ -293,7 +293,7 @@ def test_a_new_leader_gives_everyone_a_full_term() -> None:
     assert session not in group.replicas[successor].machine.sessions
 
 
-def test_a_deposed_leaders_expiry_is_ignored() -> None:
+def test_expire_from_deposed_leader_is_ignored() -> None:
     """Its Expire names a ballot that is not in force any more when it is chosen."""
     group = Group()
     leader = group.leader()
@@ -313,7 +313,7 @@ def test_a_deposed_leaders_expiry_is_ignored() -> None:
     assert session in group.replicas[successor].machine.sessions
 
 
-def test_a_paused_leader_expires_nobody_for_its_own_silence() -> None:
+def test_leader_pause_does_not_expire_sessions() -> None:
     """It was not listening: the pause is added to every deadline, and the sockets are drained first."""
     group = Group(size=1)
     leader = group.leader()
@@ -328,7 +328,7 @@ def test_a_paused_leader_expires_nobody_for_its_own_silence() -> None:
 
 
 @pytest.mark.parametrize("heartbeat_ms", [100, 200, 500, 2_000])
-def test_a_leader_that_sleeps_between_its_heartbeats_was_not_paused(heartbeat_ms: int) -> None:
+def test_idle_time_between_heartbeats_is_not_a_pause(heartbeat_ms: int) -> None:
     """In an idle group nothing else wakes it: a lease runs on meanwhile, and ends when it has run out."""
     group = Group(size=1, timing=Timing(heartbeat_ms=heartbeat_ms, election_ms=3 * heartbeat_ms))
     leader = group.leader()
@@ -343,7 +343,7 @@ def test_a_leader_that_sleeps_between_its_heartbeats_was_not_paused(heartbeat_ms
     assert session not in replica.machine.sessions
 
 
-def test_a_paused_leader_puts_no_namespace_back_for_its_own_silence() -> None:
+def test_leader_pause_does_not_reset_namespaces() -> None:
     """Nor was anybody able to come back to it meanwhile."""
     group = Group(size=1)
     leader = group.leader()
@@ -361,7 +361,7 @@ def test_a_paused_leader_puts_no_namespace_back_for_its_own_silence() -> None:
     assert ("test", "x") not in machine.registry.objects
 
 
-def test_a_follower_vouches_through_the_leader() -> None:
+def test_keepalive_through_follower_needs_leader_confirmation() -> None:
     """A keepalive through a follower is acknowledged by the leader's round, not by the follower's opinion."""
     group = Group()
     follower = other_than(group.leader())
@@ -380,7 +380,7 @@ def test_a_follower_vouches_through_the_leader() -> None:
 # --- reads
 
 
-def test_a_read_sees_what_its_own_session_did_before_it() -> None:
+def test_read_sees_earlier_write_of_its_session() -> None:
     """Both came in one turn: the write is not applied yet when the read comes."""
     group = Group()
     leader = group.leader()
@@ -394,7 +394,7 @@ def test_a_read_sees_what_its_own_session_did_before_it() -> None:
     assert {reply.call_slot: reply.value for reply in group.replies(7)} == {1: None, 2: True}
 
 
-def test_a_leader_cut_off_from_its_quorum_answers_no_read() -> None:
+def test_leader_without_quorum_answers_no_read() -> None:
     """No leader-lease reads: a successor may have been elected, and the value changed."""
     group = Group()
     leader = group.leader()
@@ -412,7 +412,7 @@ def test_a_leader_cut_off_from_its_quorum_answers_no_read() -> None:
 
 @pytest.mark.parametrize("successor", ["known at once", "unknown"])
 @pytest.mark.parametrize("when", ["asked", "confirmed in that very turn", "confirmed too early"])
-def test_no_end_of_a_leadership_loses_a_read(when: str, successor: str) -> None:
+def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> None:
     """It goes through the log then. Its client has heard nothing of the leader's end and says it to nobody else."""
     group = Group()
     leader = group.leader()
@@ -449,7 +449,7 @@ def test_no_end_of_a_leadership_loses_a_read(when: str, successor: str) -> None:
     assert {reply.call_slot: reply.value for reply in group.replies(7)} == {1: None, 2: True}
 
 
-def test_a_read_of_a_connection_that_has_ended_brings_that_connection_not_back() -> None:
+def test_pending_read_does_not_revive_closed_connection() -> None:
     """It is given up with the leadership. Its client asks again elsewhere, and nobody would forget a link made anew."""
     group = Group()
     leader = group.leader()
@@ -463,7 +463,7 @@ def test_a_read_of_a_connection_that_has_ended_brings_that_connection_not_back()
     assert group.replicas[leader].clients.connections == ()
 
 
-def test_reads_leave_no_entry_in_the_log() -> None:
+def test_reads_add_no_log_entries() -> None:
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -478,7 +478,7 @@ def test_reads_leave_no_entry_in_the_log() -> None:
 # --- the ends of connections and of leaders
 
 
-def test_the_end_of_a_connection_ends_the_session_only_where_the_client_said_so() -> None:
+def test_disconnect_ends_session_only_after_close_at_end() -> None:
     group = Group()
     leader = group.leader()
     plain, exiting = group.open(leader, 7), group.open(leader, 8)
@@ -489,7 +489,7 @@ def test_the_end_of_a_connection_ends_the_session_only_where_the_client_said_so(
     assert list(group.replicas[leader].machine.sessions) == [plain]
 
 
-def test_clients_hear_who_leads_and_are_sent_on_when_nobody_does() -> None:
+def test_clients_are_told_leader_and_redirected_without_one() -> None:
     group = Group()
     leader = group.leader()
     follower = other_than(leader)
@@ -504,7 +504,7 @@ def test_clients_hear_who_leads_and_are_sent_on_when_nobody_does() -> None:
     assert [said for said in group.said[7] if isinstance(said, wire.Leader)][-1].address in {f"r{leader}", f"r{third}"}
 
 
-def test_deleting_an_object_is_answered_when_it_is_applied() -> None:
+def test_delete_is_answered_when_applied() -> None:
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -514,7 +514,7 @@ def test_deleting_an_object_is_answered_when_it_is_applied() -> None:
     assert group.said[9] == [wire.Answer(1, True), wire.Answer(2, False)]
 
 
-def test_two_who_delete_the_same_at_one_time_are_answered_both() -> None:
+def test_concurrent_identical_deletes_are_both_answered() -> None:
     """Their commands are one and the same."""
     group = Group()
     leader = group.leader()
@@ -525,7 +525,7 @@ def test_two_who_delete_the_same_at_one_time_are_answered_both() -> None:
     assert group.said[9] == [wire.Answer(1, False), wire.Answer(2, False)]
 
 
-def test_who_deletes_is_answered_for_the_object_of_that_namespace() -> None:
+def test_delete_reply_is_specific_to_namespace() -> None:
     """Another one of the same name is another object, and its deletion says nothing about this one."""
     group = Group()
     leader = group.leader()
@@ -546,7 +546,7 @@ def wire_bytes(message: wire.Message) -> bytes:
     return codec.encode(message)
 
 
-def test_a_client_with_more_on_its_way_than_its_call_slots_allow_is_hung_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_too_many_pending_commands_disconnect_client(monkeypatch: pytest.MonkeyPatch) -> None:
     """Up to the limit it is served as anybody; what it said before stays on its way."""
     monkeypatch.setattr("replicas.replica.core.PENDING_PER_CONNECTION_MAX", 5)
     group = Group()

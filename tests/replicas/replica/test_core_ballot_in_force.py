@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The reign that a snapshot holds: consensus must know of it, although its LEADS is in no log any more. And whose
-reign a leader serves in.
+"""The ballot in force: recovering it from a snapshot, and which ballot a leader serves under.
+
+Consensus must know a snapshot's ballot in force although its LEADS entry is no longer in any log.
 """
 
 from __future__ import annotations
@@ -38,13 +39,13 @@ def _becomes_leader(core: Replica) -> Entry:
     return core.paxos._log.get(6)
 
 
-def test_a_replica_that_starts_from_a_snapshot_proposes_nothing_older_than_its_reign() -> None:
+def test_start_from_snapshot_discards_entries_of_older_ballot() -> None:
     """An old suffix on its disk stands behind the reign's beginning, wherever that is kept."""
     durable = Durable(promised=REIGN, entries=(STALE,), snapshot_slot=5, configuration=CONFIGURATION, chosen=5)
     assert _becomes_leader(_replica(durable, _machine(5))).kind == EntryKind.NOOP
 
 
-def test_a_replica_that_has_fetched_a_snapshot_proposes_nothing_older_than_its_reign() -> None:
+def test_fetched_snapshot_discards_entries_of_older_ballot() -> None:
     """The same for one that comes while it runs."""
     old = tuple(Entry(slot, Ballot(11, 1), EntryKind.COMMAND, b"old") for slot in range(1, 6))
     core = _replica(Durable(promised=Ballot(11, 1), entries=(*old, STALE)), Machine(CONFIGURATION))
@@ -54,7 +55,7 @@ def test_a_replica_that_has_fetched_a_snapshot_proposes_nothing_older_than_its_r
     assert _becomes_leader(core).kind == EntryKind.NOOP
 
 
-def test_a_leader_that_proposes_the_reign_of_another_of_its_round_again_does_not_serve_in_that() -> None:
+def test_leader_does_not_serve_under_rival_ballot_of_same_round() -> None:
     """Both stood at one moment, and the other one came no further than its LEADS."""
     durable, other = Durable(promised=Ballot(11, 1)), Ballot(12, 1)
     paxos = Paxos(replica=3, configuration=CONFIGURATION, durable=durable, timing=Timing(), luck=lambda: 0.5, now_ms=0)

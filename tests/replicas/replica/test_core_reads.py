@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A read without an entry of its own: it sees what its client said before it, and waits for nothing else."""
+"""Reads that bypass the log see their client's earlier commands and wait for nothing else."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def successor(group: Group, former: int) -> int:
     raise AssertionError("nobody leads")
 
 
-def test_the_first_words_of_a_reign_are_seen_by_the_read_behind_them() -> None:
+def test_read_sees_first_write_under_new_leader() -> None:
     """Nothing was proposed in it yet from which their slots could be counted."""
     group = Group()
     leader = group.leader()
@@ -55,7 +55,7 @@ def test_the_first_words_of_a_reign_are_seen_by_the_read_behind_them() -> None:
     assert answers(group, number) == {0: None, 1: True}
 
 
-def test_a_read_waits_for_no_slots_that_a_former_reign_has_left_empty() -> None:
+def test_read_does_not_wait_for_slots_of_earlier_leadership() -> None:
     """What a deposed leader proposed of its own is nowhere; when it leads again nobody may ever come to those slots."""
     group = Group()
     leader = group.leader()
@@ -79,7 +79,7 @@ def test_a_read_waits_for_no_slots_that_a_former_reign_has_left_empty() -> None:
     assert answers(group, leader) == {3: False}
 
 
-def test_a_read_of_a_lock_that_has_become_kept_meanwhile_waits_for_the_keepers_word() -> None:
+def test_read_of_newly_kept_lock_waits_for_give_back() -> None:
     """To the state a kept lock is held, though nobody may be inside."""
     group = Group(version=MACHINE_VERSION)
     leader = group.leader()

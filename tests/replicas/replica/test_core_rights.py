@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A client with a grant reaches no namespace that it does not include, by whatever it says on its connection."""
+"""A client with a grant cannot reach a namespace outside that grant with any message."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def refusals(group: Group, connection: int) -> list[Any]:
     return [message for message in group.said.get(connection, []) if isinstance(message, wire.Rejected)]
 
 
-def test_a_session_in_another_namespace_is_refused_by_name() -> None:
+def test_open_in_forbidden_namespace_is_refused() -> None:
     group = Group()
     leader = group.leader()
     group.replicas[leader].set_client_rights(CONNECTION, ORDERS)
@@ -46,7 +46,7 @@ def test_a_session_in_another_namespace_is_refused_by_name() -> None:
     assert not group.replicas[leader].machine.sessions
 
 
-def test_what_follows_a_refusal_on_the_same_connection_has_no_more_rights() -> None:
+def test_rights_still_apply_after_refusal() -> None:
     """All of it may have come in one read, and be taken in before the connection is really closed."""
     group = Group()
     leader = group.leader()
@@ -58,7 +58,7 @@ def test_what_follows_a_refusal_on_the_same_connection_has_no_more_rights() -> N
     assert not replica.machine.sessions
 
 
-def test_an_object_in_another_namespace_is_an_error_of_each_call_and_of_nothing_else() -> None:
+def test_forbidden_attach_fails_only_calls_on_that_handle() -> None:
     """The program's other locks go on."""
     group, leader, session = opened()
     group.say(leader, CONNECTION, attach(session, 1, "billing"))
@@ -72,7 +72,7 @@ def test_an_object_in_another_namespace_is_an_error_of_each_call_and_of_nothing_
     assert objects(group) == {("orders-7", "x")}
 
 
-def test_a_session_that_has_used_another_namespace_does_not_come_back_with_less_rights() -> None:
+def test_resume_is_refused_if_grant_excludes_used_namespace() -> None:
     """It was opened with the group's secret, and its program has a grant by now."""
     group = Group()
     leader = group.leader()
@@ -86,7 +86,7 @@ def test_a_session_that_has_used_another_namespace_does_not_come_back_with_less_
     assert not [message for message in group.said[CONNECTION] if isinstance(message, wire.Resumed)]
 
 
-def test_asking_for_ever_more_of_them_ends_the_connection(monkeypatch: Any) -> None:
+def test_too_many_forbidden_attaches_disconnect_client(monkeypatch: Any) -> None:
     monkeypatch.setattr(core, "FORBIDDEN_MAX", 10)
     group, leader, session = opened()
     for handle in range(1, 12):
@@ -95,7 +95,7 @@ def test_asking_for_ever_more_of_them_ends_the_connection(monkeypatch: Any) -> N
     assert "FORBIDDEN_MAX" in group.hung_up[CONNECTION]
 
 
-def test_rights_end_with_their_connection() -> None:
+def test_rights_are_dropped_on_disconnect() -> None:
     group, leader, _ = opened()
     replica = group.replicas[leader]
     replica.client_gone(CONNECTION)

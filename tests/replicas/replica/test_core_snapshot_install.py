@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a replica owes its clients when its state leaps to that of a snapshot, and others when a reign begins anew."""
+"""Installing a snapshot or starting a new leadership: effects on clients, forwarded commands and membership."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def state_of(group: Group, number: int) -> tuple[int, bytes, int]:
     return replica.machine.applied, replica.machine.dump(), replica.paxos._log.chain_at(replica.machine.applied)
 
 
-def test_answers_and_ends_that_fell_into_the_gap_are_told() -> None:
+def test_install_delivers_skipped_replies_and_session_ends() -> None:
     """The entries themselves never pass by here, so nothing else would tell these clients."""
     group = Group()
     leader, behind = follower_of(group)
@@ -70,7 +70,7 @@ def test_answers_and_ends_that_fell_into_the_gap_are_told() -> None:
     assert silent not in group.replicas[behind].clients.sessions
 
 
-def test_what_waits_to_be_applied_behind_a_snapshot_is_applied_after_it() -> None:
+def test_postponed_entries_are_applied_after_install() -> None:
     """Consensus hands an entry out once: what a leap leaves out of those that were postponed, nobody brings again."""
     members = Configuration("test", 1, tuple(Member(i, f"r{i}", bytes([i])) for i in (1, 2, 3)), b"")
     ballot, noop, chain = Ballot(12, 2), int(EntryKind.NOOP), 0
@@ -92,7 +92,7 @@ def test_what_waits_to_be_applied_behind_a_snapshot_is_applied_after_it() -> Non
     assert core.machine.applied == 4
 
 
-def test_a_snapshot_that_comes_late_takes_nothing_back() -> None:
+def test_stale_snapshot_is_ignored() -> None:
     """The state has gone on beyond it while it was on its way."""
     group = Group()
     leader, other = follower_of(group)
@@ -107,7 +107,7 @@ def test_a_snapshot_that_comes_late_takes_nothing_back() -> None:
     assert replica.machine is machine
 
 
-def test_each_leap_shows_who_has_come_meanwhile() -> None:
+def test_every_install_updates_peer_links() -> None:
     """A restored roster counts its changes from the beginning, and is no less news for that."""
     group = Group()
     leader, behind = follower_of(group)
@@ -120,7 +120,7 @@ def test_each_leap_shows_who_has_come_meanwhile() -> None:
         assert links.get(number) == f"r{number}"
 
 
-def test_a_leap_to_the_very_entry_that_takes_one_out_does_not_show_that_the_change_is_over() -> None:
+def test_install_at_removal_entry_does_not_complete_change() -> None:
     """Only an entry beyond it does: the one that is to go may still have what the others lack."""
     group = Group()
     leader, behind = follower_of(group)
@@ -156,7 +156,7 @@ def test_a_leap_to_the_very_entry_that_takes_one_out_does_not_show_that_the_chan
         core.synced(core.take().batch)
 
 
-def test_a_client_that_says_goodbye_to_a_follower_is_gone_at_once() -> None:
+def test_close_at_end_on_follower_ends_session_on_disconnect() -> None:
     """Its replica says Close for it, by way of the leader."""
     group = Group()
     leader, other = follower_of(group)
@@ -167,7 +167,7 @@ def test_a_client_that_says_goodbye_to_a_follower_is_gone_at_once() -> None:
     assert session not in group.replicas[leader].machine.sessions
 
 
-def test_a_reign_that_begins_anew_takes_nothing_in_the_middle_of_a_stream() -> None:
+def test_new_leadership_rejects_forward_in_mid_stream() -> None:
     """What it had taken of that stream and not proposed is forgotten: the rest would overtake it."""
     group = Group()
     leader, other = follower_of(group)
@@ -198,7 +198,7 @@ def test_a_reign_that_begins_anew_takes_nothing_in_the_middle_of_a_stream() -> N
 
 
 @pytest.mark.parametrize("silent", [False, True])
-def test_nobody_becomes_a_member_who_was_near_and_is_silent(silent: bool) -> None:
+def test_caught_up_but_silent_learner_is_not_promoted(silent: bool) -> None:
     """It is as far as it was when it was heard last, and a group of it and one more would stand still."""
     group = Group(1)
     leader = group.leader()
@@ -210,7 +210,7 @@ def test_nobody_becomes_a_member_who_was_near_and_is_silent(silent: bool) -> Non
     assert group.members(leader) == ((1,) if silent else (1, 2))
 
 
-def test_a_newcomer_is_told_where_the_members_are_now() -> None:
+def test_admission_lists_current_member_addresses() -> None:
     """Of those that the group was formed with nobody may be left."""
     group = Group(3)
     leader = group.leader()

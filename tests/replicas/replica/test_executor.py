@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A leader brings users' classes into the log, hands their calls to hosts, and upgrades its group."""
+"""User classes on the leader: adding them to the log, running their calls in workers, and upgrading the group."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def until_done(group: Group, number: int, question: str, *arguments: Any) -> dic
     raise AssertionError(answer)
 
 
-def test_a_class_is_added_listed_and_removed_on_all_replicas(tmp_path: Path) -> None:
+def test_class_is_added_listed_and_removed_on_all_replicas(tmp_path: Path) -> None:
     program = pack(module_of(TEXT, tmp_path).Box).program
     group = Group(version=1)
     leader = group.leader()
@@ -75,7 +75,7 @@ def test_a_class_is_added_listed_and_removed_on_all_replicas(tmp_path: Path) -> 
     assert ask(group, leader, "list")["classes"] == []
 
 
-def test_another_text_of_a_version_is_refused_with_the_way_out(tmp_path: Path) -> None:
+def test_changed_source_for_same_version_is_refused_with_hint(tmp_path: Path) -> None:
     program = pack(module_of(TEXT, tmp_path).Box).program
     other = program._replace(parts=(*program.parts, *program.parts))
     group = Group(1, version=1)
@@ -84,7 +84,7 @@ def test_another_text_of_a_version_is_refused_with_the_way_out(tmp_path: Path) -
     assert "@replicated(version=2)" in until_done(group, leader, "add", "", 1, other.encode(), False)["say"]
 
 
-def test_a_group_goes_on_to_the_newest_version_when_all_have_said_that_they_know_it() -> None:
+def test_group_upgrades_once_all_members_support_new_version() -> None:
     """One that does not know it would end."""
     group = Group(version=1)
     group.held = {Ask}
@@ -98,7 +98,7 @@ def test_a_group_goes_on_to_the_newest_version_when_all_have_said_that_they_know
 
 
 @pytest.mark.parametrize("operation", ["meet", "wait"])
-def test_a_group_that_waits_for_the_demand_goes_on_ahead_of_the_first_call_that_needs_it(operation: str) -> None:
+def test_on_demand_upgrade_precedes_first_call_that_needs_it(operation: str) -> None:
     group = Group(1, version=1, on_demand=True)
     leader = group.leader()
     session = group.open(leader, 1)
@@ -110,7 +110,7 @@ def test_a_group_that_waits_for_the_demand_goes_on_ahead_of_the_first_call_that_
     assert group.replicas[leader].machine.limits.machine_version == (MACHINE_VERSION if operation == "meet" else 1)
 
 
-def test_all_take_the_leaders_state_before_they_leave_version_2() -> None:
+def test_replicas_adopt_leader_state_before_leaving_version_2() -> None:
     """What they have made of its log depends on where their snapshots end."""
     group = Group(version=CLASSES_SINCE)
     for number, replica in group.replicas.items():
@@ -168,7 +168,7 @@ def boxes(tmp_path: Path) -> Boxes:
     return Boxes(tmp_path)
 
 
-def test_calls_that_come_together_take_one_entry_and_a_read_none(boxes: Boxes) -> None:
+def test_batched_calls_take_one_entry_and_reads_none(boxes: Boxes) -> None:
     machine = boxes.replicas[boxes.at].machine
     before = machine.applied
     for call_slot in range(5):
@@ -180,7 +180,7 @@ def test_calls_that_come_together_take_one_entry_and_a_read_none(boxes: Boxes) -
     assert (boxes.answers()[9], machine.applied) == ([0, 1, 2, 3, 4], before + 1)
 
 
-def test_a_read_is_answered_when_what_it_has_seen_is_chosen(boxes: Boxes) -> None:
+def test_read_waits_until_observed_writes_are_chosen(boxes: Boxes) -> None:
     """The host is ahead of the log, and what it has may never be."""
     boxes.call(0, "call", "put", "a")
     boxes.call(1, "look", "all")
@@ -192,7 +192,7 @@ def test_a_read_is_answered_when_what_it_has_seen_is_chosen(boxes: Boxes) -> Non
     assert boxes.answers()[1] == ["a"]
 
 
-def test_a_call_that_is_withdrawn_in_the_host_has_not_happened_and_others_have(boxes: Boxes) -> None:
+def test_call_withdrawn_in_worker_is_dropped_from_its_batch(boxes: Boxes) -> None:
     for call_slot in range(3):
         boxes.call(call_slot, "call", "put", call_slot)
     boxes.say(boxes.at, 1, wire.Withdraw(boxes.session, 1, 1, False))
@@ -202,7 +202,7 @@ def test_a_call_that_is_withdrawn_in_the_host_has_not_happened_and_others_have(b
     assert boxes.answers()[9] == [0, 2]
 
 
-def test_who_has_ended_a_host_hears_of_it_and_no_host_sees_him_again(boxes: Boxes) -> None:
+def test_call_that_kills_worker_fails_and_is_not_retried(boxes: Boxes) -> None:
     for call_slot in range(3):
         boxes.call(call_slot, "call", "put", call_slot)
     for call_slot in (0, 2):
@@ -215,7 +215,7 @@ def test_who_has_ended_a_host_hears_of_it_and_no_host_sees_him_again(boxes: Boxe
     assert [boxes.answers()[call_slot] for call_slot in (0, 2, 9)] == ["limit", "limit", [1]]
 
 
-def test_where_no_host_starts_callers_hear_of_it(boxes: Boxes) -> None:
+def test_worker_start_failure_fails_callers(boxes: Boxes) -> None:
     boxes.call(0, "call", "put", 0)
     ((_, host),) = boxes.hand()
     boxes.replicas[boxes.at].on_host_message(host, Failed(0, MAKING, "internal", "has no host"))
@@ -223,7 +223,7 @@ def test_where_no_host_starts_callers_hear_of_it(boxes: Boxes) -> None:
     assert (boxes.answers(), boxes.hand()) == ({0: "internal"}, [])
 
 
-def test_a_host_ends_when_nobody_has_called_for_long_and_the_next_goes_on(boxes: Boxes) -> None:
+def test_idle_worker_stops_and_next_call_starts_another(boxes: Boxes) -> None:
     def hosts_at(wall_ms: int) -> int:
         boxes.replicas[boxes.at]._wall = lambda: wall_ms
         boxes.pass_ms(100)
@@ -240,7 +240,7 @@ def test_a_host_ends_when_nobody_has_called_for_long_and_the_next_goes_on(boxes:
     assert boxes.answers()[9] == [0, 1]
 
 
-def test_time_does_not_go_back_under_a_leader_whose_clock_is_behind(boxes: Boxes) -> None:
+def test_time_is_monotonic_under_leader_with_slow_clock(boxes: Boxes) -> None:
     boxes.replicas[boxes.at]._wall = lambda: 5_000_000
     boxes.call(0, "call", "put", 0)
     boxes.run()
@@ -254,7 +254,7 @@ def test_time_does_not_go_back_under_a_leader_whose_clock_is_behind(boxes: Boxes
     assert boxes.answers(2)[1] >= boxes.answers()[0] == 5_000
 
 
-def test_a_holder_that_was_spared_has_left_before_the_call_that_ends_it(tmp_path: Path) -> None:
+def test_session_in_grace_period_ends_before_worker_gets_call(tmp_path: Path) -> None:
     """A host would have that call before the log has the end."""
     boxes = Boxes(tmp_path, SEATS)
     boxes.say(boxes.at, 7, wire.Open(marked(bytes(16), 5, 160), TTL_MS, "test", "a holder"))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The first forming of a group: only when all are empty, durably on all before the first vote, whoever crashes when."""
+"""Initial group formation: all members must be empty and persist it before the first vote, despite crashes."""
 
 from __future__ import annotations
 
@@ -104,7 +104,7 @@ class World:
 
 
 @pytest.mark.parametrize("n", [1, 2, 3])
-def test_a_group_forms_with_ids_in_the_order_of_the_list(n: int) -> None:
+def test_group_forms_with_ids_in_list_order(n: int) -> None:
     """The configuration holds each (id, address, incarnation) and a fresh cluster id."""
     world = World(n)
     world.start()
@@ -119,7 +119,7 @@ def test_a_group_forms_with_ids_in_the_order_of_the_list(n: int) -> None:
     assert configuration.epoch == 1
 
 
-def test_a_group_is_not_formed_while_one_member_is_silent() -> None:
+def test_group_does_not_form_while_a_member_is_silent() -> None:
     """Only when *all* listed members answer that they are empty: the silent one may hold the group's past."""
     world = World()
     world.start(1, 2)
@@ -131,7 +131,7 @@ def test_a_group_is_not_formed_while_one_member_is_silent() -> None:
 
 
 @pytest.mark.parametrize("dies_at", range(24))
-def test_anybody_may_crash_at_any_point(dies_at: int) -> None:
+def test_formation_survives_one_crash_at_any_step(dies_at: int) -> None:
     """Survives the crash of any member between any two effects; nobody votes before all have it on disk."""
     world = World()
     world.steps_left = dies_at
@@ -145,7 +145,7 @@ def test_anybody_may_crash_at_any_point(dies_at: int) -> None:
 
 
 @pytest.mark.parametrize("dies_at", range(3, 24, 2))
-def test_all_may_crash_at_any_point(dies_at: int) -> None:
+def test_formation_survives_crash_of_all_at_any_step(dies_at: int) -> None:
     """Power fails in the middle of forming, for all at once."""
     world = World()
     world.steps_left = dies_at
@@ -158,7 +158,7 @@ def test_all_may_crash_at_any_point(dies_at: int) -> None:
     assert len(world.formed) == 3
 
 
-def test_lost_doubled_and_late_messages_do_no_harm() -> None:
+def test_formation_tolerates_lost_duplicate_and_late_messages() -> None:
     """Everything is said again until it is done, and saying it twice changes nothing."""
     for seed in range(30):
         luck = random.Random(seed)
@@ -172,7 +172,7 @@ def test_lost_doubled_and_late_messages_do_no_harm() -> None:
         assert len(world.formed) == 3
 
 
-def test_an_empty_replica_that_meets_a_formed_group_never_votes() -> None:
+def test_empty_replica_never_votes_in_formed_group() -> None:
     """It says in one sentence that its data is gone and that it is to be replaced under a new id."""
     world = World()
     world.start()
@@ -189,7 +189,7 @@ def test_an_empty_replica_that_meets_a_formed_group_never_votes() -> None:
     assert world.replicas[2].take().send == []
 
 
-def test_a_first_member_that_lost_its_data_forms_no_second_group() -> None:
+def test_wiped_first_member_does_not_form_second_group() -> None:
     """Not even the one that draws up configurations: the others are not empty."""
     world = World()
     world.start()
@@ -201,7 +201,7 @@ def test_a_first_member_that_lost_its_data_forms_no_second_group() -> None:
     assert world.replicas[2].configuration.cluster == "cluster-1"
 
 
-def test_a_member_that_lost_its_data_half_way_is_named() -> None:
+def test_data_loss_during_formation_is_reported() -> None:
     """The group can never form then; the operator is told what to do."""
     world = World()
     world.start()
@@ -222,7 +222,7 @@ def test_a_member_that_lost_its_data_half_way_is_named() -> None:
     assert 3 in world.refused
 
 
-def test_different_lists_are_named() -> None:
+def test_mismatched_member_lists_are_reported() -> None:
     """One member was started with another list: nobody forms anything until the operator has mended it."""
     world = World(addresses={2: ("a:1", "b:1", "x:1")})
     world.start()
@@ -236,7 +236,7 @@ def test_different_lists_are_named() -> None:
     assert len(world.formed) == 3
 
 
-def test_a_changed_list_after_the_drawing_up_is_named() -> None:
+def test_member_list_changed_during_formation_is_reported() -> None:
     """The member was restarted with another list while the group was being formed."""
     world = World()
     world.addresses[3] = ("a:1", "x:1", "c:1")
@@ -253,7 +253,7 @@ def test_a_changed_list_after_the_drawing_up_is_named() -> None:
     assert "same list" in output.notice
 
 
-def test_a_directory_of_another_group_is_named() -> None:
+def test_data_directory_of_another_group_is_reported() -> None:
     """Two groups' directories mixed up: neither side believes the other."""
     world = World()
     world.start()
@@ -268,7 +268,7 @@ def test_a_directory_of_another_group_is_named() -> None:
     assert mine.phase is Phase.PREPARED
 
 
-def test_a_formed_replica_starts_without_asking_anybody() -> None:
+def test_formed_replica_restarts_without_contacting_peers() -> None:
     """Restarting a formed group needs no status; a replica votes from the start."""
     world = World()
     world.start()
@@ -281,7 +281,7 @@ def test_a_formed_replica_starts_without_asking_anybody() -> None:
     assert world.replicas[2].wake_ms is None
 
 
-def test_the_directory_knows_better_than_the_list_who_it_is() -> None:
+def test_replica_id_comes_from_directory_not_list_order() -> None:
     """Ids go by incarnation: a list in another order must not make two replicas vote under one id."""
     world = World()
     world.start()
@@ -309,7 +309,7 @@ def test_the_directory_knows_better_than_the_list_who_it_is() -> None:
         )
 
 
-def test_a_strangers_status_is_not_counted() -> None:
+def test_status_from_non_member_or_self_is_ignored() -> None:
     """Only listed members count, and nobody counts as itself."""
     world = World(1)
     world.start()
@@ -318,7 +318,7 @@ def test_a_strangers_status_is_not_counted() -> None:
     assert world.replicas[1]._heard == {}
 
 
-def test_the_status_is_repeated_at_its_pace() -> None:
+def test_status_is_resent_at_fixed_interval() -> None:
     """Often enough to start soon, and no more often."""
     world = World()
     world.start(2)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When a replica cuts a snapshot of its own state, slice by slice, and how it puts a peer's together from parts.
+"""When a replica takes a snapshot, how it writes it in slices, and how it assembles a peer's snapshot from parts.
 
-Simulated worlds have their snapshots sooner than fifty thousand entries: when they are due is held to here.
+Simulations take snapshots sooner than every fifty thousand entries, so the real thresholds are tested here.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from tests.replicas.replica.harness import Group
 
 
 @pytest.mark.parametrize(("size", "count"), [(10, ENTRIES), (LOG_BYTES // 8, 8), (LOG_BYTES + 1, 1)])
-def test_a_snapshot_is_due_after_so_many_entries_or_so_many_bytes(size: int, count: int) -> None:
+def test_snapshot_is_due_by_entry_count_or_bytes(size: int, count: int) -> None:
     cutting = SnapshotTaker(0)
     for _ in range(count - 1):
         cutting.applied(size)
@@ -46,7 +46,7 @@ def _filled(monkeypatch: pytest.MonkeyPatch) -> tuple[Group, int]:
     return group, leader
 
 
-def test_it_is_written_in_slices_while_commands_go_on(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_is_written_in_slices_while_commands_apply(monkeypatch: pytest.MonkeyPatch) -> None:
     """And what was written is the state as it was at its beginning."""
     group, leader = _filled(monkeypatch)
     for number, outputs in group.outputs.items():
@@ -74,7 +74,7 @@ def test_it_is_written_in_slices_while_commands_go_on(monkeypatch: pytest.Monkey
     assert all(after - before >= 20 for before, after in itertools.pairwise(beginnings))
 
 
-def test_it_carries_the_promise_and_not_the_ballot_in_force(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_snapshot_records_promised_ballot(monkeypatch: pytest.MonkeyPatch) -> None:
     """What a new leader has chosen again stands below its own LEADS, chosen under a ballot that is not in force yet."""
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
@@ -87,7 +87,7 @@ def test_it_carries_the_promise_and_not_the_ballot_in_force(monkeypatch: pytest.
     assert begun.promised == promised
 
 
-def test_what_comes_while_one_is_written_counts_for_the_next(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_entries_applied_during_snapshot_count_toward_next(monkeypatch: pytest.MonkeyPatch) -> None:
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
     group.settle()
@@ -103,7 +103,7 @@ def test_what_comes_while_one_is_written_counts_for_the_next(monkeypatch: pytest
     assert kinds[finished + 1] is BeginSnapshot, "the next was due already"
 
 
-def test_the_log_is_forgotten_only_up_to_a_snapshot_that_is_on_disk(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_is_truncated_only_up_to_durable_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
     assert core.paxos._log.first == 1, "nobody has said yet that one is durable"
@@ -117,7 +117,7 @@ def test_the_log_is_forgotten_only_up_to_a_snapshot_that_is_on_disk(monkeypatch:
     assert core.status()["snapshot"] == second.slot
 
 
-def test_a_state_that_was_exchanged_has_no_snapshot_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_restart_cancels_snapshot_in_progress(monkeypatch: pytest.MonkeyPatch) -> None:
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
     cutting = SnapshotTaker(0)
@@ -139,7 +139,7 @@ def part(slot: int, offset: int, data: bytes, *, last: bool = False, total: int 
     return SnapshotPart(slot, b"header", offset, data, last, total)
 
 
-def test_parts_are_asked_for_one_after_the_other() -> None:
+def test_fetch_requests_parts_sequentially() -> None:
     fetching = SnapshotFetch()
     assert fetching.want(2, 0) == [(2, SnapshotRequest(0, 0))]
     first, second = part(50, 0, b"abc", total=5), part(50, 3, b"de", last=True, total=5)
@@ -150,7 +150,7 @@ def test_parts_are_asked_for_one_after_the_other() -> None:
     assert fetching.want(2, 2 + INSTALL_MS) == [(2, SnapshotRequest(0, 0))]
 
 
-def test_a_part_that_does_not_come_is_given_up_after_a_while() -> None:
+def test_fetch_restarts_after_part_timeout() -> None:
     """And all begins anew: its peer may have another by now."""
     fetching = SnapshotFetch()
     fetching.want(2, 0)
@@ -161,7 +161,7 @@ def test_a_part_that_does_not_come_is_given_up_after_a_while() -> None:
     assert fetching.received[0] == 0
 
 
-def test_a_newer_snapshot_begins_anew_and_pieces_of_two_are_never_put_together() -> None:
+def test_fetch_restarts_on_newer_snapshot() -> None:
     fetching = SnapshotFetch()
     fetching.want(2, 0)
     fetching.on_part(2, part(50, 0, b"abc"), 10, 1)
@@ -175,7 +175,7 @@ def test_a_newer_snapshot_begins_anew_and_pieces_of_two_are_never_put_together()
 @pytest.mark.parametrize(
     "wrong", [part(50, 4, b"x"), part(50, 2, b"x"), part(51, 3, b"x"), part(10, 0, b"x"), part(9, 0, b"x")]
 )
-def test_what_does_not_continue_or_is_behind_us_is_not_kept(wrong: SnapshotPart) -> None:
+def test_fetch_discards_noncontiguous_or_stale_part(wrong: SnapshotPart) -> None:
     fetching = SnapshotFetch()
     fetching.want(2, 0)
     fetching.on_part(2, part(50, 0, b"abc"), 10, 1)
@@ -183,7 +183,7 @@ def test_what_does_not_continue_or_is_behind_us_is_not_kept(wrong: SnapshotPart)
     assert fetching.want(2, 3) == [(2, SnapshotRequest(0, 0))]
 
 
-def test_whatever_gets_lost_doubled_or_mixed_a_whole_is_one_snapshot_without_a_gap() -> None:
+def test_fetch_assembles_one_snapshot_despite_loss_and_duplicates() -> None:
     """Two peers, each with a new snapshot now and then; parts that get lost, come twice or late."""
     luck = random.Random(3)
     peers = {2: (40, luck.randbytes(40)), 3: (45, luck.randbytes(70))}

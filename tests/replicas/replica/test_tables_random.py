@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The small tables of a replica beside plain ones, whatever is done to them: clients, streams, a snapshot's parts.
+"""The client table, forwarding streams and snapshot fetch, compared with simple models under random operations.
 
-Each keeps something twice to be quick (who is where and where who is, what is due next), and what is forgotten on one
-side shows only when a connection ends, a process begins anew, or a peer has another snapshot by now.
+Each stores some data twice for speed (mappings in both directions, the next deadline). A missed update on one
+side shows only when a connection ends, a process restarts, or a peer has moved on to another snapshot.
 """
 
 from __future__ import annotations
@@ -86,7 +86,7 @@ class Clients:
 
 @quickly
 @given(histories(st.tuples(st.sampled_from(WORDS), SMALL, SMALL), 40))
-def test_who_is_connected_where(steps: list[tuple[str, int, int]]) -> None:
+def test_client_table_matches_model(steps: list[tuple[str, int, int]]) -> None:
     """Whatever comes, goes, comes back elsewhere and is said twice."""
     clients = Clients()
     for word, which, what in steps:
@@ -96,7 +96,7 @@ def test_who_is_connected_where(steps: list[tuple[str, int, int]]) -> None:
 
 @quickly
 @given(histories(st.tuples(st.sampled_from(["say", "say", "begin", "restart", "lose", "apply"]), SMALL), 40))
-def test_a_leader_takes_no_word_before_those_that_were_said_before_it(steps: list[tuple[str, int]]) -> None:
+def test_forwarding_keeps_order_across_loss_and_restarts(steps: list[tuple[str, int]]) -> None:
     """Of each life of a follower, whatever gets lost on the way, and however the lives before it ended."""
     streams, now_ms, said = Streams(), 1_000, 0
     hosting = ClientTable()
@@ -141,7 +141,7 @@ def part(slot: int, offset: int) -> SnapshotPart:
 
 @quickly
 @given(histories(st.tuples(st.sampled_from(["want", "answer", "answer", "stray", "newer", "late"]), SMALL), 40))
-def test_what_is_kept_of_a_snapshot_is_of_one_and_without_a_gap(steps: list[tuple[str, int]]) -> None:
+def test_snapshot_fetch_keeps_contiguous_parts_of_one_snapshot(steps: list[tuple[str, int]]) -> None:
     """Parts may come late, twice, and of another snapshot than was asked for."""
     fetching, now_ms, newest = SnapshotFetch(), 0, 10
     asked: list[SnapshotRequest] = []
@@ -172,7 +172,7 @@ def test_what_is_kept_of_a_snapshot_is_of_one_and_without_a_gap(steps: list[tupl
             kept = (one.part.slot, one.part.offset + len(one.part.data))
 
 
-def test_a_new_reign_takes_nothing_in_the_middle_of_a_stream() -> None:
+def test_cleared_streams_reject_forward_in_mid_stream() -> None:
     """What came before it may have been forgotten with the reign before."""
     streams = Streams()
     assert streams.takes(2, Forward(7, 0, (b"a",)))

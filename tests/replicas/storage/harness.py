@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the storage tests share: a workload drawn from a seed, and a model of what storage must say after a crash."""
+"""Helpers for the storage tests: a seeded workload, and a model of what recovery must return after a crash."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The real directory, on whatever file system the tests run on, and the simulated one's own promises."""
+"""Storage in a real directory on the test machine's file system, and the guarantees of the simulated disk."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def open_directory(path: Path) -> Storage:
     return Storage.open(Directory(path), segment_bytes=SEGMENT_BYTES)
 
 
-def test_the_same_storage_on_a_real_directory(tmp_path: Path) -> None:
+def test_real_directory_is_private_locked_and_recovers_data(tmp_path: Path) -> None:
     """Made with its parents, for its user only; locked; everything comes back."""
     path = tmp_path / "a" / "b"
     storage = open_directory(path)
@@ -49,7 +49,7 @@ def test_the_same_storage_on_a_real_directory(tmp_path: Path) -> None:
     assert {stat.S_IMODE(file.stat().st_mode) for file in path.iterdir()} == {0o600}
 
 
-def test_a_snapshot_costs_no_descriptor_for_good(tmp_path: Path) -> None:
+def test_snapshots_do_not_leak_file_descriptors(tmp_path: Path) -> None:
     """The former one's file, kept open, would keep its space on the disk as well; and one day no file can be opened."""
     storage = open_directory(tmp_path)
     storage.format(INCARNATION)
@@ -67,7 +67,7 @@ OPEN_MAX = 6
 """The directory, its lock, the log's last file (twice) and the next one, and the snapshot."""
 
 
-def test_a_random_life_on_a_real_directory(tmp_path: Path) -> None:
+def test_random_workload_on_real_directory_recovers_and_leaks_no_files(tmp_path: Path) -> None:
     """The same workload that the crash tests run, with restarts, and with snapshots that are given up. Nothing that was
     replaced, full or given up stays open: it would keep its space on the disk as well.
     """
@@ -93,7 +93,7 @@ def test_a_random_life_on_a_real_directory(tmp_path: Path) -> None:
     assert len([*Path("/dev/fd").iterdir()]) <= before
 
 
-def test_locked_against_other_processes(tmp_path: Path) -> None:
+def test_directory_is_locked_until_owning_process_exits(tmp_path: Path) -> None:
     """And free again when that process has ended, however it did."""
     program = (
         "import sys; from replicas.storage.disk import Directory; from replicas.storage import Storage;"
@@ -111,7 +111,7 @@ def test_locked_against_other_processes(tmp_path: Path) -> None:
     open_directory(tmp_path).close()
 
 
-def test_what_was_acknowledged_survives_kill_minus_nine(tmp_path: Path) -> None:
+def test_acknowledged_records_survive_sigkill(tmp_path: Path) -> None:
     """Each number that the process printed, it had synced; it is killed wherever it happens to be."""
     program = (
         "from replicas.storage.disk import Directory; from replicas.storage import Storage;"
@@ -139,7 +139,7 @@ def test_what_was_acknowledged_survives_kill_minus_nine(tmp_path: Path) -> None:
     assert acknowledged >= 245
 
 
-def test_refusals_are_one_sentence(tmp_path: Path) -> None:
+def test_unusable_directory_is_refused_with_clear_message(tmp_path: Path) -> None:
     file = tmp_path / "file"
     file.write_text("x")
     with pytest.raises(StorageRefused, match="cannot be used as a data directory: Not a directory"):
@@ -155,7 +155,7 @@ def test_refusals_are_one_sentence(tmp_path: Path) -> None:
 
 
 @pytest.mark.skipif(os.geteuid() == 0, reason="nothing is closed to root")
-def test_a_directory_that_may_not_be_written(tmp_path: Path) -> None:
+def test_read_only_directory_is_refused(tmp_path: Path) -> None:
     tmp_path.chmod(0o500)
     with pytest.raises(StorageRefused, match="is not writable: Permission denied"):
         open_directory(tmp_path)
@@ -169,7 +169,7 @@ def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
     return str(request.param)
 
 
-def test_batches_are_read_back_however_they_were_written(tmp_path: Path, way: str) -> None:
+def test_direct_and_cached_batches_are_read_back(tmp_path: Path, way: str) -> None:
     """The cache has pages of the segment from when it was made; and large batches go through it."""
     values = [bytes([number]) * (1 if number % 3 else 100_000) for number in range(1, 20)]
     storage = open_directory(tmp_path)
@@ -182,7 +182,7 @@ def test_batches_are_read_back_however_they_were_written(tmp_path: Path, way: st
     storage.close()
 
 
-def test_what_a_direct_write_returns_from_is_durable(tmp_path: Path) -> None:
+def test_direct_write_is_opened_with_sync_flag(tmp_path: Path) -> None:
     """No test can cut the power; that the system was asked for it can be seen."""
     with (tmp_path / "file").open("wb") as file:
         writer = direct.direct_writer(file.fileno())
@@ -195,9 +195,7 @@ def test_what_a_direct_write_returns_from_is_durable(tmp_path: Path) -> None:
         writer.close()
 
 
-def test_a_device_with_larger_sectors_is_written_through_the_cache(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_direct_write_falls_back_to_cache_on_larger_sectors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It refuses ours, and is not asked again."""
     sync = real._sync_file
     synced: list[int] = []
@@ -225,7 +223,7 @@ def test_a_device_with_larger_sectors_is_written_through_the_cache(
     file.close()
 
 
-def test_what_is_durable_was_synced_by_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_durable_write_is_followed_by_explicit_file_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """There are file systems that accept a write which asks to be durable and ignore that (9p, FUSE with direct_io): so
     each batch of the log is followed by a sync of its file, where we do not know better.
     """
@@ -251,7 +249,7 @@ def test_what_is_durable_was_synced_by_name(tmp_path: Path, monkeypatch: pytest.
     storage.close()
 
 
-def test_short_writes_are_carried_on(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_short_writes_are_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The system may write less than it was asked to; that is no error and no reason to lose the rest."""
     write = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda fd, data, at: write(fd, bytes(data)[:700], at))
@@ -266,7 +264,7 @@ def test_short_writes_are_carried_on(tmp_path: Path, monkeypatch: pytest.MonkeyP
 
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC, errno.EDQUOT])
-def test_an_error_of_the_system_ends_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
+def test_os_error_fails_storage_permanently(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
     """Whatever it is, and the next call does not reach the system."""
     storage = open_directory(tmp_path)
     storage.format(INCARNATION)
@@ -297,7 +295,7 @@ def written(disk: SimulatedDisk) -> None:
     file.write(0, b"new" * 2000)
 
 
-def test_what_was_synced_survives_and_the_rest_is_torn() -> None:
+def test_simulated_crash_keeps_synced_data_and_tears_the_rest() -> None:
     """Each sector is old or new, all mixtures occur, and nothing else does."""
     outcomes = set()
     for seed in range(300):
@@ -317,7 +315,7 @@ def test_what_was_synced_survives_and_the_rest_is_torn() -> None:
     assert (b"new",) * 12 in outcomes
 
 
-def test_names_survive_only_after_the_directory_was_synced() -> None:
+def test_simulated_crash_keeps_names_only_after_directory_sync() -> None:
     """A rename happened or it did not; a file that was never in a synced directory may be gone with all it held."""
     outcomes = set()
     for seed in range(60):
@@ -337,7 +335,7 @@ def test_names_survive_only_after_the_directory_was_synced() -> None:
     }
 
 
-def test_a_kill_loses_nothing_and_a_dead_process_touches_nothing() -> None:
+def test_simulated_kill_keeps_data_and_invalidates_open_files() -> None:
     disk = SimulatedDisk(random.Random(0))
     written(disk)
     file = disk.open("file")
@@ -347,7 +345,7 @@ def test_a_kill_loses_nothing_and_a_dead_process_touches_nothing() -> None:
         file.write(0, b"x")
 
 
-def test_the_power_goes_once_and_stays_off() -> None:
+def test_simulated_power_cut_fails_all_later_operations() -> None:
     disk = SimulatedDisk(random.Random(0))
     file = disk.create("file")
     disk.cut_power_after = 1
@@ -360,7 +358,7 @@ def test_the_power_goes_once_and_stays_off() -> None:
     disk.sync()
 
 
-def test_one_seed_one_outcome() -> None:
+def test_simulated_crash_is_deterministic_for_a_seed() -> None:
     """All luck is drawn from the generator handed in."""
     contents = []
     for _ in range(2):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who a directory is, and which directories are refused, in which words."""
+"""The identity file of a data directory, and the errors for directories that are refused."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def put(disk: SimulatedDisk, name: str, data: bytes) -> None:
     disk.sync()
 
 
-def test_an_empty_directory_is_nobody(disk: SimulatedDisk) -> None:
+def test_empty_directory_has_no_identity(disk: SimulatedDisk) -> None:
     """Nothing is written and nothing drawn until somebody says which incarnation it is."""
     storage = open_storage(disk)
     assert storage.identity is None
@@ -36,7 +36,7 @@ def test_an_empty_directory_is_nobody(disk: SimulatedDisk) -> None:
         storage.sync([accepted(1)])
 
 
-def test_formatted_then_formed(disk: SimulatedDisk) -> None:
+def test_format_and_form_persist_identity(disk: SimulatedDisk) -> None:
     """The formation is opaque bytes; each version replaces the one before."""
     storage = formatted(disk)
     assert storage.identity == Identity(INCARNATION, None)
@@ -48,7 +48,7 @@ def test_formatted_then_formed(disk: SimulatedDisk) -> None:
     assert reopen(disk).identity == Identity(INCARNATION, b"second")
 
 
-def test_old_or_new_at_every_moment() -> None:
+def test_identity_update_is_atomic_under_power_cut() -> None:
     """A power cut while the identity is replaced leaves one of the two, whole."""
     found = set()
     for moment in range(6):
@@ -67,7 +67,7 @@ def test_old_or_new_at_every_moment() -> None:
     assert len(found) == 2
 
 
-def test_one_process_at_a_time(disk: SimulatedDisk) -> None:
+def test_second_open_raises_storage_locked(disk: SimulatedDisk) -> None:
     storage = formatted(disk)
     for _ in range(2):
         with pytest.raises(StorageLocked, match="is in use by another process"):
@@ -76,7 +76,7 @@ def test_one_process_at_a_time(disk: SimulatedDisk) -> None:
     open_storage(disk)
 
 
-def test_a_refused_directory_is_not_left_locked(disk: SimulatedDisk) -> None:
+def test_refused_directory_is_not_left_locked(disk: SimulatedDisk) -> None:
     put(disk, "letter.txt", b"Dear Sir")
     for _ in range(2):
         with pytest.raises(
@@ -85,7 +85,7 @@ def test_a_refused_directory_is_not_left_locked(disk: SimulatedDisk) -> None:
             open_storage(disk)
 
 
-def test_files_of_others_in_our_directory_do_no_harm(disk: SimulatedDisk) -> None:
+def test_unrelated_files_in_data_directory_are_ignored(disk: SimulatedDisk) -> None:
     """Once it is ours, a stray file is not a reason to refuse service; nor are the system's own, or hidden ones,
     before.
     """
@@ -98,7 +98,7 @@ def test_files_of_others_in_our_directory_do_no_harm(disk: SimulatedDisk) -> Non
     assert disk.contents("letter.txt") == b"Dear Sir"
 
 
-def test_another_format_is_named(disk: SimulatedDisk) -> None:
+def test_unknown_format_version_is_refused(disk: SimulatedDisk) -> None:
     formatted(disk)
     disk.open("identity").write(8, struct.pack(">I", 2))
     disk.kill()
@@ -107,7 +107,7 @@ def test_another_format_is_named(disk: SimulatedDisk) -> None:
 
 
 @pytest.mark.parametrize("damage", [b"", b"dthr", b"something else that is long enough"])
-def test_a_damaged_identity_is_refused(disk: SimulatedDisk, damage: bytes) -> None:
+def test_corrupt_identity_file_is_refused(disk: SimulatedDisk, damage: bytes) -> None:
     formatted(disk)
     put(disk, "identity", damage)
     disk.kill()
@@ -115,7 +115,7 @@ def test_a_damaged_identity_is_refused(disk: SimulatedDisk, damage: bytes) -> No
         open_storage(disk)
 
 
-def test_a_lost_identity_is_not_a_new_replica(disk: SimulatedDisk) -> None:
+def test_log_without_identity_file_is_refused(disk: SimulatedDisk) -> None:
     """Formatting again would forget what was promised."""
     storage = formatted(disk)
     storage.sync([accepted(1)])

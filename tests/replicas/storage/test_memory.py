@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""MemoryStorage has the door of Storage, and says plainly that nothing is behind it."""
+"""MemoryStorage has the interface of Storage but persists nothing."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from tests.replicas.storage.harness import accepted
 
 
 @pytest.mark.parametrize(("real", "memory"), [(Storage, MemoryStorage), (SnapshotWriter, MemorySnapshotWriter)])
-def test_the_same_door(real: type, memory: type) -> None:
+def test_memory_storage_has_same_interface_as_storage(real: type, memory: type) -> None:
     """Whoever holds one can hold the other: every public method is there, with the same parameters."""
     for name, method in inspect.getmembers(real, inspect.isfunction):
         if not name.startswith("_"):
@@ -22,7 +22,7 @@ def test_the_same_door(real: type, memory: type) -> None:
             assert list(theirs) == list(inspect.signature(method).parameters), name
 
 
-def test_it_keeps_its_identity_and_no_log() -> None:
+def test_memory_storage_keeps_identity_but_no_log() -> None:
     storage = MemoryStorage()
     assert storage.recovered == (Durable(), None)
     storage.format(b"i" * 16)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The searches bite: each bug that is planted in a copy of the storage package is caught, after not too many states.
+"""The searches detect each mutant of the storage package within a bounded number of states.
 
-As a table: `python -m tests.replicas.storage.crashes --planted`.
+For a table: `python -m tests.replicas.storage.crashes --planted`.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ STATES_MAX = 3_000
 
 
 @pytest.mark.parametrize("planted", PLANTED, ids=[planted.name for planted in PLANTED])
-def test_a_planted_bug_is_caught(planted: Planted) -> None:
+def test_searches_detect_mutant(planted: Planted) -> None:
     """And the run or the directory that it is tried on is one that the real package stands, as other tests say."""
     caught = hunt(planted)
     assert caught is not None
     assert caught.states <= STATES_MAX
 
 
-def test_a_bug_that_cannot_be_planted_is_an_error() -> None:
+def test_inapplicable_mutant_raises() -> None:
     """The package has changed: the function must be looked for anew, or the test above would try the package itself."""
     with pytest.raises(DoesNotApplyError, match="0 functions"):
         load("nothing", [Edit("WriteAheadLog.write", "skips", "no_such_name")])
 
 
-def test_a_copy_shares_nothing_with_the_package() -> None:
+def test_package_copies_are_isolated() -> None:
     """What is planted stays in its copy."""
     assert load("small") is load("small")
     assert load("small").Storage is not load("other").Storage

@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whatever moment the machine stops at, storage says what it had acknowledged, or that and all of the step under
-way.
-"""
+"""Crash recovery: storage returns what it acknowledged, plus all or none of the step in progress."""
 
 from __future__ import annotations
 
@@ -49,7 +47,7 @@ def check(world: SimulatedDisk, run: Run) -> View:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_every_moment_of_a_run(seed: int) -> None:
+def test_power_cut_at_any_operation_keeps_acknowledged_records(seed: int) -> None:
     """A power cut before or during any operation of the disk leaves what was acknowledged, or the whole step besides.
 
     Each crash is tried in several worlds, which differ in what became of the sectors and names that were not synced.
@@ -74,7 +72,7 @@ def test_every_moment_of_a_run(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_every_moment_of_a_run_with_other_threads(seed: int) -> None:
+def test_power_cut_with_concurrent_threads_keeps_acknowledged_records(seed: int) -> None:
     """A batch holds what was appended before its sync and nothing of what came while it was written; nor does a
     snapshot that ends meanwhile take away what only the batch under way would hold.
     """
@@ -95,7 +93,7 @@ def test_every_moment_of_a_run_with_other_threads(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_a_crash_while_recovering_from_a_crash(seed: int) -> None:
+def test_crash_during_recovery_loses_nothing(seed: int) -> None:
     """Mending can be cut short anywhere, any number of times, and loses nothing."""
     luck = random.Random(seed)
     disk = SimulatedDisk(luck)
@@ -118,7 +116,7 @@ def test_a_crash_while_recovering_from_a_crash(seed: int) -> None:
     assert run.before.last > 20
 
 
-def test_kill_keeps_what_was_written_and_makes_it_durable() -> None:
+def test_recovery_after_kill_makes_unsynced_batch_durable() -> None:
     """A process that ends between its write and the end of its sync leaves a batch that the next one reads.
 
     Whatever the next one says because of it must outlive a power cut, so reading is not enough.
@@ -136,7 +134,7 @@ def test_kill_keeps_what_was_written_and_makes_it_durable() -> None:
         assert [told.slot for told in view_of(open_storage(world)).entries] == [1]
 
 
-def test_a_failed_sync_ends_it_and_is_never_asked_again() -> None:
+def test_failed_sync_is_fatal_and_not_retried() -> None:
     """After EIO the system may believe that the pages are clean: a second sync would succeed and mean nothing."""
     disk = SimulatedDisk(random.Random(1))
     storage = formatted(disk)
@@ -157,7 +155,7 @@ def test_a_failed_sync_ends_it_and_is_never_asked_again() -> None:
 
 
 @pytest.mark.parametrize("seed", range(30))
-def test_after_a_failed_sync_what_the_next_process_reads_is_durable(seed: int) -> None:
+def test_recovery_after_failed_sync_returns_only_durable_data(seed: int) -> None:
     """The system's cache may show a batch that the disk does not have; what is said because of it must be true."""
     disk = SimulatedDisk(random.Random(seed))
     storage = formatted(disk)
@@ -171,7 +169,7 @@ def test_after_a_failed_sync_what_the_next_process_reads_is_durable(seed: int) -
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_torn_end_that_failed_to_be_zeroed_is_zeroed_again(seed: int) -> None:
+def test_torn_tail_is_zeroed_again_after_failed_zeroing(seed: int) -> None:
     """After that failure the cache shows zeros where the disk may still have the torn batch.
 
     Believed, its sectors would come back behind a later batch, and a healthy log would look rotten.
@@ -193,7 +191,7 @@ def test_a_torn_end_that_failed_to_be_zeroed_is_zeroed_again(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_a_segment_that_failed_to_grow_is_not_used(seed: int) -> None:
+def test_segment_is_not_used_after_failed_enlargement(seed: int) -> None:
     """Made ahead, too small for one batch, and the disk failed while it was enlarged: its size is not durable.
 
     Used as it looked, the batch would be cut off by a power cut although it was acknowledged.
@@ -214,7 +212,7 @@ def test_a_segment_that_failed_to_grow_is_not_used(seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", [*range(20), 1015, 1017, 1044])
-def test_any_failing_operation_ends_the_process_and_loses_nothing(seed: int) -> None:
+def test_failed_write_or_sync_raises_storage_failed_and_loses_nothing(seed: int) -> None:
     """Each write or sync may be the one that fails: StorageFailed comes out, and nothing is lost."""
     luck = random.Random(seed)
     disk = SimulatedDisk(luck)
@@ -236,7 +234,7 @@ def test_any_failing_operation_ends_the_process_and_loses_nothing(seed: int) -> 
         run.before = run.after if view == run.after.view() else run.before
 
 
-def test_a_full_disk_is_the_end_of_the_process_and_of_nothing_else() -> None:
+def test_full_disk_is_fatal_and_loses_nothing() -> None:
     """ENOSPC is a failure like any other; with room made, the same directory opens with all that was acknowledged."""
     disk = SimulatedDisk(random.Random(1), capacity=60_000)
     run = Run(disk, random.Random(5))
@@ -250,7 +248,7 @@ def test_a_full_disk_is_the_end_of_the_process_and_of_nothing_else() -> None:
     run.go(50)
 
 
-def test_opening_fails_as_storage_when_the_disk_does() -> None:
+def test_open_raises_storage_failed_on_disk_error() -> None:
     """An error of the disk while opening is no reason to guess."""
     disk = SimulatedDisk(random.Random(1))
     storage = formatted(disk)
@@ -262,7 +260,7 @@ def test_opening_fails_as_storage_when_the_disk_does() -> None:
     assert view_of(open_storage(disk)).entries == (accepted(1),)  # and the lock was let go of
 
 
-def test_format_is_all_or_nothing() -> None:
+def test_format_is_atomic() -> None:
     """A directory whose formatting was cut short is an empty one, and can be formatted."""
     outcomes = set()
     for moment in range(30):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Damage at rest: it is found, told apart from what a power cut leaves, and never passed over in silence."""
+"""Corruption at rest is detected, distinguished from the effects of a power cut, and never silently ignored."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def last_batch(disk: SimulatedDisk, name: str = FIRST) -> tuple[int, int]:
 
 
 @pytest.mark.parametrize("mask", [0x01, 0x80, 0xFF])
-def test_every_byte_of_a_small_log(mask: int) -> None:
+def test_corrupt_log_byte_never_loses_records_silently(mask: int) -> None:
     """Whichever byte is damaged, each acknowledged record is recovered, or is said to be doubtful, or rot is found.
 
     Damage below the last batch is always rot, since a later mark says that it was durable; damage of the last one is
@@ -70,7 +70,7 @@ def test_every_byte_of_a_small_log(mask: int) -> None:
             assert recovered.rot is not None
 
 
-def test_every_byte_of_identity_and_snapshot() -> None:
+def test_corrupt_identity_or_snapshot_byte_is_detected_on_open() -> None:
     """Damage of either is found when the directory is opened."""
     disk, _ = small_log()
     storage = reopen(disk)
@@ -90,7 +90,7 @@ def test_every_byte_of_identity_and_snapshot() -> None:
 
 
 @pytest.mark.parametrize("sectors", range(1, 4))
-def test_a_sector_that_was_never_reached_is_a_torn_tail(sectors: int) -> None:
+def test_zeroed_sector_in_last_batch_is_torn_tail(sectors: int) -> None:
     """A power cut leaves zeros; that batch was never acknowledged and is as if it had not been written."""
     disk, entries = small_log()
     start, end = last_batch(disk)
@@ -106,7 +106,7 @@ def test_a_sector_that_was_never_reached_is_a_torn_tail(sectors: int) -> None:
         assert world.contents(FIRST)[start:] == bytes(len(world.contents(FIRST)) - start)
 
 
-def test_rot_in_an_older_segment_and_a_missing_one() -> None:
+def test_corrupt_or_missing_older_segment_is_detected() -> None:
     """Each batch of each segment is followed by a mark that says it was durable; so is each segment."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -126,7 +126,7 @@ def test_rot_in_an_older_segment_and_a_missing_one() -> None:
         assert "is missing" in rot or "damaged at its beginning" in rot or "is not" in rot
 
 
-def test_zeros_over_what_was_durable_are_rot() -> None:
+def test_zeroed_sector_before_last_batch_is_corruption() -> None:
     """A sector may come back as zeros too; only over the last batch does that look like one never reached."""
     disk, _ = small_log()
     start, end = last_batch(disk)
@@ -137,7 +137,7 @@ def test_zeros_over_what_was_durable_are_rot() -> None:
         assert (rot is not None) == (at < start)
 
 
-def test_a_segment_of_another_log() -> None:
+def test_segment_from_another_log_is_detected() -> None:
     """The same place, the same numbers, every sector whole: only the chain tells that it belongs to somebody else."""
     disks = []
     for value in (b"ours" * 75, b"not!" * 75):
@@ -156,7 +156,7 @@ def test_a_segment_of_another_log() -> None:
         assert open_storage(world).recovered.rot is not None
 
 
-def test_a_log_that_is_gone() -> None:
+def test_identity_without_log_is_reported_as_loss() -> None:
     """An identity without a log is a loss, not a new replica."""
     disk, _ = small_log()
     for name in [name for name in disk.names() if name.startswith("log")]:
@@ -164,7 +164,7 @@ def test_a_log_that_is_gone() -> None:
     assert "its log is gone" in (reopen(disk).recovered.rot or "")
 
 
-def test_the_oldest_segment_is_gone_and_no_snapshot_covers_it() -> None:
+def test_missing_oldest_segment_without_snapshot_is_detected() -> None:
     """The log begins where slots are wanted that nobody has."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -174,7 +174,7 @@ def test_the_oldest_segment_is_gone_and_no_snapshot_covers_it() -> None:
     assert "slot 1 is missing" in (reopen(disk).recovered.rot or "")
 
 
-def test_a_rotten_replica_says_so_and_does_nothing() -> None:
+def test_corrupt_storage_reports_corruption_and_refuses_writes() -> None:
     """It may show who it is; it must not promise, accept, or change anything on its disk."""
     disk, _ = small_log()
     disk.flip(FIRST, 100)
@@ -209,7 +209,7 @@ def doubtful_log() -> tuple[SimulatedDisk, dict[int, Entry]]:
     return disk, entries
 
 
-def test_doubt_names_the_slots_and_keeps_the_promise() -> None:
+def test_damaged_last_batch_marks_slots_doubtful_and_keeps_promise() -> None:
     """All sectors were written, so the batch may have been acknowledged: its slots are unknown, its promise is not."""
     disk, entries = doubtful_log()
     durable = reopen(disk).recovered.durable
@@ -218,7 +218,7 @@ def test_doubt_names_the_slots_and_keeps_the_promise() -> None:
     assert durable.promised == Ballot(3, 2)
 
 
-def test_doubt_lasts_until_the_slot_is_accepted_anew() -> None:
+def test_slot_stays_doubtful_until_accepted_again() -> None:
     """It is written down, so neither a restart nor later batches turn it into rot or make it forgotten."""
     disk, entries = doubtful_log()
     for restart in range(3):
@@ -236,7 +236,7 @@ def test_doubt_lasts_until_the_slot_is_accepted_anew() -> None:
     assert not reopen(disk).recovered.durable.doubtful
 
 
-def test_a_snapshot_ends_the_doubt() -> None:
+def test_snapshot_clears_doubtful_slots_it_covers() -> None:
     """What a durable snapshot covers is known again."""
     disk, _ = doubtful_log()
     storage = reopen(disk)
@@ -249,7 +249,7 @@ def test_a_snapshot_ends_the_doubt() -> None:
     assert durable.promised == Ballot(3, 2)
 
 
-def test_writing_doubt_down_can_be_cut_short() -> None:
+def test_doubtful_batch_repair_survives_power_cut() -> None:
     """The damaged batch stays until its replacement is durable."""
     disk, entries = doubtful_log()
     disk.kill()
@@ -275,7 +275,7 @@ def test_writing_doubt_down_can_be_cut_short() -> None:
     assert cuts > 100
 
 
-def test_damage_of_the_replacement_is_found() -> None:
+def test_corrupt_replacement_batch_is_detected() -> None:
     """As the last batch it is simply made anew; with others behind it, it is rot."""
     disk, _ = doubtful_log()
     storage = reopen(disk)
@@ -289,7 +289,7 @@ def test_damage_of_the_replacement_is_found() -> None:
     assert reopen(disk).recovered.rot is not None
 
 
-def test_a_doubtful_slot_between_others_keeps_its_place() -> None:
+def test_doubtful_slot_leaves_no_gap_in_entries() -> None:
     """Consensus wants its entries without a gap: an older record, or else a no-op under no ballot, stands there."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -317,7 +317,7 @@ def test_a_doubtful_slot_between_others_keeps_its_place() -> None:
     assert durable.entries == (Entry(6, NO_BALLOT, EntryKind.NOOP, b""), accepted(7))
 
 
-def test_a_promise_alone_is_never_in_doubt() -> None:
+def test_promise_survives_damage_at_either_end_of_batch() -> None:
     """It stands at both ends of its batch, so damage at either leaves it; forgetting it could undo a choice of the
     group.
     """
@@ -333,7 +333,7 @@ def test_a_promise_alone_is_never_in_doubt() -> None:
         assert not recovered.durable.doubtful
 
 
-def test_both_ends_damaged_is_rot() -> None:
+def test_damage_at_both_ends_of_batch_is_corruption() -> None:
     """Nobody can say what was promised, so nobody may promise."""
     disk, _ = small_log()
     start, end = last_batch(disk)
@@ -343,7 +343,7 @@ def test_both_ends_damaged_is_rot() -> None:
 
 
 @pytest.mark.parametrize("byte", [b"\xa5", b"older"])
-def test_what_stands_beyond_a_damaged_batch_shows_that_it_was_durable(byte: bytes) -> None:
+def test_damaged_batch_followed_by_data_is_corruption(byte: bytes) -> None:
     """Although nothing of it can be read, or an older batch's sector stands there by now: no power cut leaves that, and
     what was acknowledged there is gone.
     """
@@ -356,7 +356,7 @@ def test_what_stands_beyond_a_damaged_batch_shows_that_it_was_durable(byte: byte
     assert "was durable" in (reopen(disk).recovered.rot or "")
 
 
-def test_a_value_that_looks_like_the_log_proves_nothing() -> None:
+def test_value_containing_log_bytes_is_not_parsed_as_batch() -> None:
     """A user may put a log file into a queue. Torn, such a batch must not be mistaken for one that was durable."""
     disk, _ = small_log()
     forged = disk.contents(FIRST)[: last_batch(disk)[1]]
@@ -375,7 +375,7 @@ def test_a_value_that_looks_like_the_log_proves_nothing() -> None:
         assert recovered.durable.entries == ()
 
 
-def test_random_damage_never_goes_unnoticed() -> None:
+def test_random_sector_damage_never_loses_records_silently() -> None:
     """Any handful of damaged sectors: an acknowledged record is there, doubtful, or covered by a report of rot.
 
     Only zeros over the end of the log cannot be told from a batch that was never written; they are not drawn here.
@@ -414,7 +414,7 @@ def full_segments(disk: SimulatedDisk, storage: Storage) -> int:
     return slot
 
 
-def test_a_drop_that_is_cut_short_may_leave_what_was_replaced_as_the_oldest() -> None:
+def test_interrupted_drop_may_leave_replaced_segment_as_oldest() -> None:
     """A doubtful batch opened its segment, so that segment has no beginning that can be read; nobody needs it."""
     cuts, oldest = 0, set()
     for moment in range(40):
@@ -440,7 +440,7 @@ def test_a_drop_that_is_cut_short_may_leave_what_was_replaced_as_the_oldest() ->
     assert opened in oldest
 
 
-def test_a_strange_sector_in_a_batch_that_was_replaced_is_no_rot_of_what_came_before() -> None:
+def test_misplaced_sector_in_replaced_batch_is_not_corruption() -> None:
     """An older batch's sector has landed in the last one of a segment. Later that segment is the oldest of all."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)

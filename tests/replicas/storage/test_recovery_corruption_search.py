@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Damage at rest, everywhere in a settled directory: each is told, or doubted, or lies where nothing is.
+"""Corruption anywhere in a synced directory is reported, makes slots doubtful, or affects only unused bytes.
 
-Deeper: STORAGE_ROT=20 damages so many directories, as `python -m tests.replicas.storage.crashes --rot --stories 20` does.
+STORAGE_ROT=20 corrupts that many directories, like `python -m tests.replicas.storage.crashes --rot --stories 20`.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ DIRECTORIES = int(os.environ.get("STORAGE_ROT") or 2)
 
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("number", range(DIRECTORIES))
-def test_no_damage_is_passed_over(number: int) -> None:
+def test_corruption_of_any_byte_sector_or_file_is_detected_or_harmless(number: int) -> None:
     """Each byte with one bit and with all bits flipped; each sector zeroed, or another's, or of an earlier life; each
     file gone, cut short, or another's. What is not told changes nothing, or is one of the few things that no disk can
     tell.
@@ -46,7 +46,7 @@ def test_no_damage_is_passed_over(number: int) -> None:
 
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("number", range(4 * DIRECTORIES))
-def test_no_damaged_sector_is_passed_over(number: int) -> None:
+def test_sector_and_file_corruption_is_detected_in_more_directories(number: int) -> None:
     """More directories, and of each only its sectors and files."""
     story, files = corruption.settled(load("small"), 77 * number)
     search = corruption.RotSearch(load("small"), files)
@@ -58,7 +58,7 @@ def test_no_damaged_sector_is_passed_over(number: int) -> None:
 # --- what was found ---------------------------------------------------------------------------------------------------
 
 
-def test_a_batch_of_another_segment_at_the_beginning_of_the_oldest() -> None:
+def test_foreign_batch_at_start_of_oldest_segment_is_detected() -> None:
     """A write that went astray: the log must not begin wherever a whole batch stands, or all before it is forgotten."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -77,7 +77,7 @@ def test_a_batch_of_another_segment_at_the_beginning_of_the_oldest() -> None:
     assert f"{segments[0]} is damaged at its beginning" in rot_found
 
 
-def test_a_segments_last_batch_at_the_beginning_of_the_oldest() -> None:
+def test_own_last_batch_at_start_of_oldest_segment_is_detected() -> None:
     """As before, but it is the segment's own; a segment may end early, so the log would go on in the next one."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -91,7 +91,7 @@ def test_a_segments_last_batch_at_the_beginning_of_the_oldest() -> None:
     assert f"{oldest} is damaged at its beginning" in (reopen(disk).recovered.rot or "")
 
 
-def test_records_of_another_batch_are_not_saved_from_a_damaged_one() -> None:
+def test_repair_does_not_salvage_records_of_another_batch() -> None:
     """A record vouches for itself, not for its place: in a sector that is another batch's, an older value of a slot may
     stand, and it must not come back.
     """
@@ -112,7 +112,7 @@ def test_records_of_another_batch_are_not_saved_from_a_damaged_one() -> None:
     assert recovered.durable.doubtful == {3, 4, 5}
 
 
-def test_a_snapshot_that_is_gone_with_what_it_covered() -> None:
+def test_missing_snapshot_is_detected_after_segments_were_dropped() -> None:
     """Segments were dropped under it, and no slot above it was accepted: nothing in the log misses it, and yet it is
     rot.
     """
@@ -130,7 +130,7 @@ def test_a_snapshot_that_is_gone_with_what_it_covered() -> None:
     assert "snapshot" in rot_found
 
 
-def test_what_does_not_tell_its_promise_names_its_file() -> None:
+def test_unreadable_promise_error_names_the_file() -> None:
     """Whoever is to replace a disk wants to know where to look."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -142,7 +142,7 @@ def test_what_does_not_tell_its_promise_names_its_file() -> None:
 # --- what one disk cannot tell ----------------------------------------------------------------------------------------
 
 
-def test_a_directory_of_an_earlier_moment_is_that_moment() -> None:
+def test_rolled_back_directory_opens_as_its_earlier_state() -> None:
     """A disk that was put back as a whole (a machine restored from its image) opens as what it was, and says nothing.
 
     Nothing on one disk can tell it. What was promised and accepted since is forgotten, so such a replica must come back
@@ -159,7 +159,7 @@ def test_a_directory_of_an_earlier_moment_is_that_moment() -> None:
     assert storage.recovered.rot is None
 
 
-def test_one_file_of_an_earlier_moment_is_told_where_the_others_know_better() -> None:
+def test_single_rolled_back_file_is_detected_if_others_contradict_it() -> None:
     """Put back alone, an older segment does not fit its followers, and an older snapshot misses what was dropped.
 
     The identity alone, and the newest segment alone, are as good as they were: nobody else on the disk knows them.
@@ -190,7 +190,7 @@ def _put_back(story: Story, files: Files) -> int:
     return told
 
 
-def test_an_empty_directory_is_nobody() -> None:
+def test_emptied_directory_opens_without_identity() -> None:
     """All files gone, the directory itself still there: it opens as new, and it is for the group to know its id."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)

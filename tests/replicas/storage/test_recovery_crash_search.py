@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every crash of recorded runs: 50,000 distinct states, or STORAGE_STATES of them, and that the model of crashes is
-one.
+"""The crash search over 50,000 distinct states (or STORAGE_STATES), and tests of the crash model itself.
 
-Deeper: `STORAGE_STATES=1000000 pytest tests/replicas/storage/test_recovery_crash_search.py`, or `python -m tests.replicas.storage.crashes --help`.
+To search deeper, set STORAGE_STATES=1000000 or see `python -m tests.replicas.storage.crashes --help`.
 """
 
 from __future__ import annotations
@@ -29,7 +28,7 @@ KNOWN: set[bytes] = set()
 
 @pytest.mark.timeout(120 + STATES // 100)
 @pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.deep) for part in range(1, PARTS))])
-def test_no_crash_loses_what_was_acknowledged(part: int) -> None:
+def test_no_crash_state_loses_acknowledged_records(part: int) -> None:
     """Each prefix of the operations, each subset of what no sync covers, torn sectors, and crashes while mending.
 
     Everything acknowledged is recovered exactly, nothing is invented, a torn tail is neither doubted nor called rot,
@@ -43,7 +42,7 @@ def test_no_crash_loses_what_was_acknowledged(part: int) -> None:
     assert len(search.counts) == 4
 
 
-def test_runs_hold_all_that_storage_does() -> None:
+def test_workloads_cover_all_storage_operations() -> None:
     """The search is worth what its runs are worth: each kind of operation, of file and of ending comes about in few."""
     stories = [Story(load("small"), seed) for seed in range(20)]
     ops = [op for story in stories for life in story.lives for op in life.ops]
@@ -72,7 +71,7 @@ def left(disk: RecordingDisk) -> set[tuple[tuple[str, bytes], ...]]:
     return {tuple(sorted(state.files.items())) for state in states.lawful(afloat, random.Random(0))}
 
 
-def test_a_file_that_was_never_synced() -> None:
+def test_crash_model_unsynced_file_may_lose_name_size_or_sectors() -> None:
     """Its name, its size and each of its sectors, each for itself."""
     disk = RecordingDisk()
     disk.create("a").write(0, b"x" * 512 + b"y" * 10)
@@ -82,7 +81,7 @@ def test_a_file_that_was_never_synced() -> None:
     assert left(disk) == {nothing, empty, zeros, first, second, (("a", b"x" * 512 + b"y" * 10),)}
 
 
-def test_a_sync_covers_its_file_and_no_name() -> None:
+def test_crash_model_file_sync_covers_contents_but_not_name() -> None:
     """After the file's sync the contents are sure, and only after the directory's the name is."""
     disk = RecordingDisk({"a": b"old"})
     file = disk.create("b")
@@ -95,7 +94,7 @@ def test_a_sync_covers_its_file_and_no_name() -> None:
     assert left(disk) == {(("a", b"new"),)}
 
 
-def test_a_durable_write_covers_its_range_alone() -> None:
+def test_crash_model_durable_write_covers_only_its_range() -> None:
     disk = RecordingDisk({"a": bytes(1024)})
     file = disk.open("a")
     file.write(0, b"x" * 512)
@@ -103,13 +102,13 @@ def test_a_durable_write_covers_its_range_alone() -> None:
     assert left(disk) == {(("a", bytes(512) + b"y" * 512),), (("a", b"x" * 512 + b"y" * 512),)}
 
 
-def test_truncating_may_be_lost_or_all_that_is_left() -> None:
+def test_crash_model_truncation_is_independent_of_later_write() -> None:
     disk = RecordingDisk({"a": b"old"})
     disk.create("a").write(0, b"n")
     assert left(disk) == {(("a", b"old"),), (("a", b""),), (("a", b"n"),), (("a", b"nld"),), (("a", b"\0"),)}
 
 
-def test_a_failed_sync_covers_nothing_for_ever() -> None:
+def test_crash_model_later_sync_does_not_cover_failed_sync() -> None:
     """A later one succeeds and means nothing for what the earlier one could not write."""
     afloat = Afloat({"a": b"old"})
     for index, op in enumerate(
@@ -124,7 +123,7 @@ def test_a_failed_sync_covers_nothing_for_ever() -> None:
     assert {state.files["a"] for state in states.lawful(afloat, random.Random(0))} >= {b"old\0kept"}
 
 
-def test_a_torn_write_is_cut_at_every_byte() -> None:
+def test_crash_model_tears_write_at_every_byte() -> None:
     """When all of them are asked for."""
     disk = RecordingDisk({"a": bytes(512)})
     disk.open("a").write(0, bytes(range(1, 101)))
@@ -140,7 +139,7 @@ def test_a_torn_write_is_cut_at_every_byte() -> None:
 # --- names of states --------------------------------------------------------------------------------------------------
 
 
-def test_a_state_is_made_again_from_its_name() -> None:
+def test_crash_state_is_replayed_from_its_name() -> None:
     """A failure of tonight is looked at tomorrow: the same files, and a listing that can be read."""
     package = load("small")
     life = Story(package, 5).lives[0]

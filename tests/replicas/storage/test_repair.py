@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is rare in random runs: promises that come during a sync, segments that are mended, dropped and removed."""
+"""Cases that random runs rarely reach: repair and removal of segments, and misdirected writes."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def until(storage: Storage, disk: SimulatedDisk, segment: int, slot: int, value:
     return slot
 
 
-def test_segments_are_removed_so_that_no_gap_is_left_whenever_the_power_goes() -> None:
+def test_power_cut_during_segment_removal_leaves_no_gap() -> None:
     """A gap between two is taken for a loss at the next start."""
     left = set()
     for moment in range(12):
@@ -48,7 +48,7 @@ def test_segments_are_removed_so_that_no_gap_is_left_whenever_the_power_goes() -
     assert left == {2, 3, 4, 5}
 
 
-def test_what_stands_for_a_doubtful_batch_stays_until_a_snapshot_covers_it() -> None:
+def test_doubtful_batch_replacement_is_kept_until_snapshot_covers_it() -> None:
     """What could be saved of it stands there alone, and so does the word that the rest is in doubt."""
     for covered in (0, 1, 2):
         disk = SimulatedDisk(random.Random(0))
@@ -71,7 +71,7 @@ def test_what_stands_for_a_doubtful_batch_stays_until_a_snapshot_covers_it() -> 
         assert durable.entries[-1].slot == slot
 
 
-def test_a_batch_that_stands_where_the_one_before_it_should_is_rot() -> None:
+def test_batch_written_over_its_predecessor_is_corruption() -> None:
     """A misdirected write has put the second of two onto the first: an entry that was in there alone must be missed."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)

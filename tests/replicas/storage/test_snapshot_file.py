@@ -30,7 +30,7 @@ def storage(request: pytest.FixtureRequest, disk: SimulatedDisk) -> Storage | Me
     return memory
 
 
-def test_written_and_read_in_parts(storage: Storage | MemoryStorage) -> None:
+def test_snapshot_is_written_and_read_in_parts(storage: Storage | MemoryStorage) -> None:
     """A peer reads it in parts of its own choosing, and knows the end by what is missing."""
     contents = random.Random(1).randbytes(10_000)
     writer = storage.begin_snapshot(header(5))
@@ -48,7 +48,7 @@ def test_written_and_read_in_parts(storage: Storage | MemoryStorage) -> None:
     assert storage.read_snapshot(20_000, 10) == b""
 
 
-def test_received_from_a_peer(storage: Storage | MemoryStorage) -> None:
+def test_snapshot_received_from_peer_matches_source(storage: Storage | MemoryStorage) -> None:
     """The header travels as bytes, the contents in parts; what is stored is what the peer has."""
     source = MemoryStorage()
     announced = take_snapshot(source, 7, b"contents" * 100)
@@ -60,7 +60,7 @@ def test_received_from_a_peer(storage: Storage | MemoryStorage) -> None:
     assert storage.read_snapshot(0, 10_000) == b"contents" * 100
 
 
-def test_an_aborted_one_changes_nothing(storage: Storage | MemoryStorage) -> None:
+def test_aborted_snapshot_keeps_previous_one(storage: Storage | MemoryStorage) -> None:
     before = take_snapshot(storage, 3, b"before")
     writer = storage.begin_snapshot(header(5))
     writer.write(b"after")
@@ -77,7 +77,7 @@ def write_all(writer: SnapshotWriter | MemorySnapshotWriter, contents: bytes) ->
 
 
 @pytest.mark.parametrize("damage", ["other bytes", "too short", "too long"])
-def test_a_damaged_transfer_is_refused_and_changes_nothing(storage: Storage | MemoryStorage, damage: str) -> None:
+def test_corrupt_transfer_is_refused_and_keeps_previous_snapshot(storage: Storage | MemoryStorage, damage: str) -> None:
     """That is the peer's fault or the network's, not the disk's: the process lives, and may fetch it again."""
     before = take_snapshot(storage, 3, b"before")
     announced = take_snapshot(MemoryStorage(), 7, b"contents")
@@ -90,7 +90,7 @@ def test_a_damaged_transfer_is_refused_and_changes_nothing(storage: Storage | Me
     assert writer.finish() == announced
 
 
-def test_an_older_one_does_not_replace_a_newer(storage: Storage | MemoryStorage) -> None:
+def test_older_snapshot_does_not_replace_newer(storage: Storage | MemoryStorage) -> None:
     """Our own was under way when a peer's newer one came in."""
     own = storage.begin_snapshot(header(5))
     own.write(b"own")
@@ -106,12 +106,12 @@ def test_an_older_one_does_not_replace_a_newer(storage: Storage | MemoryStorage)
     "damage",
     [b"", b"\xc1", b"\x90", b"\x96\x01\x02\x03\x04\x05\x06", header(5).encode(), header(5)._replace(slot=0).encode()],
 )
-def test_a_peers_header_is_checked(damage: bytes) -> None:
+def test_malformed_header_raises_snapshot_damaged(damage: bytes) -> None:
     with pytest.raises(SnapshotDamaged):
         SnapshotHeader.decode(damage)
 
 
-def test_every_damaged_header_is_refused_or_a_header() -> None:
+def test_header_decode_raises_only_snapshot_damaged() -> None:
     """Bytes from a peer never raise anything else."""
     whole = header(5)._replace(size=3, checksum=b"c" * 16).encode()
     for offset in range(len(whole)):
@@ -122,7 +122,7 @@ def test_every_damaged_header_is_refused_or_a_header() -> None:
                 SnapshotHeader.decode(bytes(damaged))
 
 
-def test_installing_keeps_the_promise_and_what_is_above(disk: SimulatedDisk) -> None:
+def test_install_keeps_promise_and_later_entries(disk: SimulatedDisk) -> None:
     """A snapshot says what was chosen up to its slot; what this replica promised and accepted beyond it binds it
     still.
     """
@@ -138,7 +138,7 @@ def test_installing_keeps_the_promise_and_what_is_above(disk: SimulatedDisk) -> 
         assert view.snapshot == (5, b"contents")
 
 
-def test_the_log_goes_on_above_an_installed_snapshot(disk: SimulatedDisk) -> None:
+def test_log_continues_after_installed_snapshot(disk: SimulatedDisk) -> None:
     """A replica that was far behind has no entries between."""
     storage = formatted(disk)
     storage.sync([accepted(1), accepted(2)])
@@ -147,7 +147,7 @@ def test_the_log_goes_on_above_an_installed_snapshot(disk: SimulatedDisk) -> Non
     assert view_of(reopen(disk)).entries == (accepted(101),)
 
 
-def test_a_transfer_cut_off_is_begun_anew(disk: SimulatedDisk) -> None:
+def test_interrupted_transfer_can_be_restarted(disk: SimulatedDisk) -> None:
     """By the peer's silence or by our own end: what is left of it is in nobody's way."""
     storage = formatted(disk)
     announced = take_snapshot(MemoryStorage(), 5, b"contents")
@@ -162,7 +162,7 @@ def test_a_transfer_cut_off_is_begun_anew(disk: SimulatedDisk) -> None:
     assert writer.finish() == announced
 
 
-def test_every_slice_is_small(disk: SimulatedDisk) -> None:
+def test_snapshot_io_is_limited_to_one_slice_per_step(disk: SimulatedDisk) -> None:
     """No write, no step of finishing moves more than a slice, whatever the snapshot's size."""
     storage = formatted(disk)
     writer = storage.begin_snapshot(header(5))
@@ -177,7 +177,7 @@ def test_every_slice_is_small(disk: SimulatedDisk) -> None:
     assert storage.snapshot.size == 5 * SYNC_SLICE_BYTES
 
 
-def test_what_the_disk_did_not_keep_is_noticed_before_it_counts(disk: SimulatedDisk) -> None:
+def test_snapshot_is_verified_before_replacing_previous_one(disk: SimulatedDisk) -> None:
     """The snapshot is read back before it replaces anything, so the one before is still there."""
     storage = formatted(disk)
     take_snapshot(storage, 3, b"before")
@@ -192,7 +192,7 @@ def test_what_the_disk_did_not_keep_is_noticed_before_it_counts(disk: SimulatedD
     assert view_of(reopen(disk)).snapshot == (3, b"before")
 
 
-def test_the_one_before_stays_until_the_new_one_is_durable() -> None:
+def test_snapshot_replacement_is_atomic_under_power_cut() -> None:
     """A power cut at every moment leaves one of the two, whole."""
     found = set()
     for moment in range(14):
@@ -210,7 +210,7 @@ def test_the_one_before_stays_until_the_new_one_is_durable() -> None:
     assert len(found) == 2
 
 
-def test_recovered_entries_are_let_go_of(disk: SimulatedDisk) -> None:
+def test_recovered_entries_are_released_from_memory(disk: SimulatedDisk) -> None:
     """What consensus has taken over is not kept twice for ever."""
     storage = formatted(disk)
     storage.sync([accepted(slot) for slot in range(1, 100)])
@@ -220,7 +220,7 @@ def test_recovered_entries_are_let_go_of(disk: SimulatedDisk) -> None:
     assert storage.recovered.durable.entries == ()
 
 
-def test_a_snapshots_promise_is_recovered_with_it_and_outlives_the_next_one() -> None:
+def test_snapshot_promise_is_recovered_and_survives_next_snapshot() -> None:
     """A replica that jumped to a snapshot must not hear a deposed leader about slots that the snapshot holds.
 
     The promise that came with it may stand nowhere else when the power goes, so it is part of what becomes durable in

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""EIO and ENOSPC at each operation of recorded runs; and a disk that does not answer at all.
+"""EIO and ENOSPC at each operation of recorded workloads, and a disk that hangs.
 
-Deeper: `python -m tests.replicas.storage.crashes --failing --stories 100`.
+To search deeper: `python -m tests.replicas.storage.crashes --failing --stories 100`.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from tests.replicas.storage.harness import formatted, take_snapshot
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_failing_operation_ends_it_and_loses_nothing(seed: int) -> None:
+def test_disk_error_at_any_operation_is_fatal_and_loses_nothing(seed: int) -> None:
     """StorageFailed comes out; nothing more is acknowledged, or asked of the disk; after any crash all is found that
     was acknowledged. A sync that failed covers nothing, whatever a later one says.
     """
@@ -31,7 +31,7 @@ def test_a_failing_operation_ends_it_and_loses_nothing(seed: int) -> None:
 
 
 @pytest.mark.parametrize("what", ["Making the first files", "Beginning a snapshot", "Writing the log"])
-def test_a_failure_names_its_folder(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_disk_error_message_names_the_directory(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """Of a machine's replicas and disks it is one that somebody has to look after."""
 
     def full(*_: object) -> None:
@@ -51,7 +51,7 @@ def test_a_failure_names_its_folder(what: str, monkeypatch: pytest.MonkeyPatch) 
 
 
 @pytest.mark.parametrize("under_way", ["the next segment", "a read of the snapshot"])
-def test_the_end_waits_for_no_disk_that_hangs(under_way: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_close_does_not_wait_for_hung_disk(under_way: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """What a thread is in the middle of belongs to it; the process goes, and lets go of the directory by that."""
     storage = formatted(SimulatedDisk(random.Random(1)))
     take_snapshot(storage, 1)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The log while it grows: one batch, one write, one sync; segments come and go; nothing grows for ever."""
+"""The write-ahead log: one write and sync per batch, creation and removal of segments, and bounded growth."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def segments(disk: SimulatedDisk) -> list[str]:
     return [name for name in disk.names() if name.startswith("log-")]
 
 
-def test_a_batch_is_one_write_and_one_sync() -> None:
+def test_batch_costs_one_write_and_one_sync() -> None:
     """However many records it has: the price of a sync is paid once."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -45,7 +45,7 @@ def test_a_batch_is_one_write_and_one_sync() -> None:
     assert view.entries == (accepted(1), accepted(2))
 
 
-def test_a_sync_without_anything_to_write_costs_nothing() -> None:
+def test_empty_sync_does_no_io() -> None:
     """An idle replica leaves its disk alone."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -54,7 +54,7 @@ def test_a_sync_without_anything_to_write_costs_nothing() -> None:
     assert disk.operations == before
 
 
-def test_what_is_chosen_rides_along() -> None:
+def test_chosen_marker_is_written_with_next_batch() -> None:
     """Nobody waits for it, so it makes no batch; the next one carries it."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -69,7 +69,7 @@ def test_what_is_chosen_rides_along() -> None:
     assert reopen(disk).recovered.durable.chosen == 2
 
 
-def test_the_latest_value_of_a_slot_wins() -> None:
+def test_latest_value_of_a_slot_wins() -> None:
     """Within a batch, and from batch to batch."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -80,7 +80,7 @@ def test_the_latest_value_of_a_slot_wins() -> None:
     assert view_of(reopen(disk)).entries == (accepted(1, b"c", Ballot(2, 2)), accepted(2, b"d", Ballot(3, 1)))
 
 
-def test_our_own_mistakes_are_asserted() -> None:
+def test_log_gap_and_lowered_promise_fail_assertions() -> None:
     """A gap in the log, a promise that goes down, two syncs at a time: each would be silent loss later."""
     storage = formatted(SimulatedDisk(random.Random(0)))
     storage.sync([Promised(Ballot(3, 1))])
@@ -94,7 +94,7 @@ def test_our_own_mistakes_are_asserted() -> None:
         storage.sync(["what is this"])  # type: ignore[list-item]
 
 
-def test_a_second_sync_at_the_same_time_is_a_mistake() -> None:
+def test_concurrent_sync_is_refused_without_side_effects() -> None:
     """It is refused, and harms neither the sync under way nor the next."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -125,7 +125,7 @@ def _copy(disk: SimulatedDisk) -> SimulatedDisk:
 # --- segments ---------------------------------------------------------------------------------------------------------
 
 
-def test_a_segment_made_ahead_leaves_nothing_to_zero() -> None:
+def test_prepared_segment_needs_no_zeroing_during_sync() -> None:
     """With `prepare` called now and then, the sync that changes segments is a write and a sync like any other."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -146,7 +146,7 @@ def test_a_segment_made_ahead_leaves_nothing_to_zero() -> None:
     assert storage.log_bytes > SEGMENT_BYTES
 
 
-def test_the_next_segment_is_due_once_half_of_the_last_is_used() -> None:
+def test_next_segment_is_due_when_current_is_half_full() -> None:
     """Once for each segment, and after a restart too: an idle group takes no second one."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -168,7 +168,7 @@ def test_the_next_segment_is_due_once_half_of_the_last_is_used() -> None:
 
 
 @pytest.mark.parametrize("first", ["prepare", "sync"])
-def test_a_segment_is_made_by_one_thread_at_a_time(first: str) -> None:
+def test_segment_is_prepared_by_one_thread_at_a_time(first: str) -> None:
     """Whoever comes in the middle of a slice waits for its end: a sync that needs the segment now, or who makes it
     ahead. (The short wait here only lets a thread come to grief that does not wait.)
     """
@@ -202,7 +202,7 @@ def test_a_segment_is_made_by_one_thread_at_a_time(first: str) -> None:
     assert moments >= 4
 
 
-def test_making_a_segment_is_sliced() -> None:
+def test_segment_is_zeroed_in_slices() -> None:
     """No step zeroes more than a slice, and a sync that comes too early makes the rest itself."""
     disk = SimulatedDisk(random.Random(0))
     storage = Storage.open(disk, segment_bytes=3 * ZEROING_SLICE_BYTES)
@@ -219,7 +219,7 @@ def test_making_a_segment_is_sliced() -> None:
     assert len(view_of(reopen(disk)).entries) == 3
 
 
-def test_a_new_directory_is_made_in_as_many_steps_whatever_a_segments_size_is() -> None:
+def test_format_operation_count_is_independent_of_segment_size() -> None:
     """Each sync may take long on a busy disk, and whoever starts a replica waits for all of them."""
     steps = []
     for slices in (1, 9):
@@ -232,7 +232,7 @@ def test_a_new_directory_is_made_in_as_many_steps_whatever_a_segments_size_is() 
 
 
 @pytest.mark.parametrize("prepared", [False, True])
-def test_a_batch_larger_than_a_segment_gets_one_of_its_own(prepared: bool) -> None:
+def test_oversized_batch_gets_its_own_segment(prepared: bool) -> None:
     """A segment's size is no limit of what can be said."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -244,7 +244,7 @@ def test_a_batch_larger_than_a_segment_gets_one_of_its_own(prepared: bool) -> No
     assert view_of(reopen(disk)).entries == (accepted(1), accepted(2, large), accepted(3))
 
 
-def test_a_segment_made_ahead_is_used_after_a_restart() -> None:
+def test_prepared_segment_is_reused_after_restart() -> None:
     """What was zeroed need not be zeroed again; what does not fit the size asked for now is made anew."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -260,7 +260,7 @@ def test_a_segment_made_ahead_is_used_after_a_restart() -> None:
     assert len(disk.contents("log-0000000002")) == 2 * SEGMENT_BYTES
 
 
-def test_segments_below_a_snapshot_go_and_the_promise_stays() -> None:
+def test_snapshot_drops_covered_segments_and_keeps_promise() -> None:
     """Whatever was dropped, the newest batch says what was promised."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -281,7 +281,7 @@ def test_segments_below_a_snapshot_go_and_the_promise_stays() -> None:
     assert view_of(reopen(disk)).entries == (accepted(101),)
 
 
-def test_dropping_goes_on_where_it_was_cut_short() -> None:
+def test_interrupted_segment_drop_resumes_after_restart() -> None:
     """A restart drops what the snapshot covers."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -319,7 +319,7 @@ def test_memory_and_disk_stay_bounded_over_a_million_records() -> None:
 # --- bytes ------------------------------------------------------------------------------------------------------------
 
 
-def test_records_survive_their_bytes() -> None:
+def test_record_encoding_round_trip() -> None:
     """Every kind, the empty value and large numbers."""
     stored = [
         Entry(1, Ballot(0, 0), 0, b""),
@@ -333,7 +333,7 @@ def test_records_survive_their_bytes() -> None:
 
 
 @pytest.mark.parametrize("length", [0, 1, 100, batches.ROOM, 2 * batches.ROOM, 5000])
-def test_a_batch_survives_its_sectors(length: int) -> None:
+def test_batch_encoding_round_trip_at_sector_boundaries(length: int) -> None:
     """Header, body and zeros at every length around a sector's end."""
     for extra in range(-2, 3):
         body = random.Random(length).randbytes(max(0, length + extra))
@@ -359,7 +359,7 @@ def test_a_batch_survives_its_sectors(length: int) -> None:
         assert all(batches.stamp_at(sectors, at) == 7 for at in range(0, len(sectors), SECTOR))
 
 
-def test_a_closed_storage_refuses() -> None:
+def test_sync_after_close_raises() -> None:
     storage = formatted(SimulatedDisk(random.Random(0)))
     storage.close()
     with pytest.raises(StorageFailed, match="not open"):

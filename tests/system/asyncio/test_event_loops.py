@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs of asyncio against real replicas: loops of all kinds and ends, and a group that has trouble."""
+"""asyncio programs against real replicas: different event loops, loop shutdown, and group failures."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ CANCELLING = f"""{HEAD}
 """
 
 
-def test_random_cancellations_leave_nothing_behind(group: Group, start: Programs) -> None:
+def test_random_cancellations_leak_nothing(group: Group, start: Programs) -> None:
     """On asyncio's loop and on uvloop, while the leader is killed."""
     programs = [start(CANCELLING, loop, **PATIENT) for loop in ("asyncio", "uvloop")]
     for program in programs:
@@ -47,7 +47,7 @@ def test_random_cancellations_leave_nothing_behind(group: Group, start: Programs
         program.ends(complains=None)
 
 
-def test_waiting_tasks_keep_no_release_out(start: Programs) -> None:
+def test_waiting_tasks_do_not_block_release(start: Programs) -> None:
     """More of them than an executor has threads, in several loops at once and one after the other."""
     lines = f"""{HEAD}
         lock = asyncio.Lock()
@@ -74,7 +74,7 @@ def test_waiting_tasks_keep_no_release_out(start: Programs) -> None:
     start(lines, **PATIENT).ends(says=("300 1",))
 
 
-def test_what_was_said_last_happens(tmp_path: Path) -> None:
+def test_last_request_is_sent_though_loop_closes(tmp_path: Path) -> None:
     """Though the loop is closed at once, and the program has to start its group first."""
     lines = f"""{HEAD}
         async def main():
@@ -91,7 +91,7 @@ def test_what_was_said_last_happens(tmp_path: Path) -> None:
         start(lines, "asks", **PATIENT).ends(says=("True",))
 
 
-def test_what_was_said_leaves_while_the_loop_is_blocked(group: Group, start: Programs) -> None:
+def test_requests_are_sent_while_loop_is_blocked(group: Group, start: Programs) -> None:
     """Also the last of many."""
     lines = f"""{HEAD}
         async def main():
@@ -109,7 +109,7 @@ def test_what_was_said_leaves_while_the_loop_is_blocked(group: Group, start: Pro
     program.ends()
 
 
-def test_why_says_where_tasks_stand(start: Programs) -> None:
+def test_why_shows_stacks_of_tasks(start: Programs) -> None:
     """Who holds, and who waits."""
     lines = f"""{HEAD}
         async def main():
@@ -135,7 +135,7 @@ def test_why_says_where_tasks_stand(start: Programs) -> None:
     until(is_told)
 
 
-def test_ctrl_c_ends_what_waits(group: Group, start: Programs) -> None:
+def test_ctrl_c_cancels_waiting_tasks(group: Group, start: Programs) -> None:
     """A party leaves its barrier whole."""
     lines = f"""{HEAD}
         async def main():
@@ -156,7 +156,7 @@ def test_ctrl_c_ends_what_waits(group: Group, start: Programs) -> None:
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
-def test_a_private_queue_goes_to_a_pool_of_processes(start: Programs, method: str) -> None:
+def test_private_queue_is_passed_to_process_pool(start: Programs, method: str) -> None:
     """While the parent waits for it, holds a lock, and has another task waiting for that."""
     lines = f"""{HEAD}
         import multiprocessing
@@ -189,7 +189,7 @@ def test_a_private_queue_goes_to_a_pool_of_processes(start: Programs, method: st
     start(lines, method, options=("-Wignore::DeprecationWarning",), **PATIENT).ends(says=("it is the parent's",))
 
 
-def test_a_forked_child_gives_no_permit_of_its_parents(start: Programs) -> None:
+def test_forked_child_does_not_release_parents_permit(start: Programs) -> None:
     """When it comes to the end of the parent's block."""
     lines = f"""{HEAD}
         async def main():
@@ -210,7 +210,7 @@ def test_a_forked_child_gives_no_permit_of_its_parents(start: Programs) -> None:
 
 
 @pytest.mark.parametrize("way", ["awaited", "in a task of its own"])
-def test_a_subprocess_of_uvloop_shares_nothing(start: Programs, way: str) -> None:
+def test_uvloop_subprocess_does_not_share_private_objects(start: Programs, way: str) -> None:
     """It runs the hooks of a fork. A fork under it shares as ever."""
     lines = f"""{HEAD}
         import uvloop
@@ -231,7 +231,7 @@ def test_a_subprocess_of_uvloop_shares_nothing(start: Programs, way: str) -> Non
     start(lines, way, options=("-Wignore",), **PATIENT).ends(says=("True", "False"), complains=None)
 
 
-def test_a_group_that_is_away_holds_no_loop_up(tmp_path: Path) -> None:
+def test_unreachable_group_does_not_block_loop(tmp_path: Path) -> None:
     """What is awaited can be cancelled, what answers gives up, and what was said happens when it is back."""
     lines = f"""{HEAD}
         async def main():
@@ -267,7 +267,7 @@ def test_a_group_that_is_away_holds_no_loop_up(tmp_path: Path) -> None:
         program.ends(says=("True False first 0",), complains=None)
 
 
-def test_what_cannot_be_said_for_a_lease_is_given_up(tmp_path: Path, nobody: str) -> None:
+def test_unsent_request_is_abandoned_after_lease(tmp_path: Path, nobody: str) -> None:
     """Who awaits it hears so; else the log does, and the process ends."""
     lines = f"""{HEAD}
         async def main():
@@ -284,7 +284,7 @@ def test_what_cannot_be_said_for_a_lease_is_given_up(tmp_path: Path, nobody: str
         program.ends(says=("unreachable",), complains="set of Event 'left'")
 
 
-def test_the_import_loads_next_to_nothing(start: Programs) -> None:
+def test_import_loads_few_modules(start: Programs) -> None:
     """And private objects nothing that a call needs."""
     lines = """if True:
         import asyncio, sys

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The examples for asyncio, as their first lines say to run them."""
+"""The asyncio examples, run as their opening lines instruct."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def status(connection: socket.socket, rest: bytes = b"") -> int:
         return int(answer.readline().split()[1])
 
 
-def test_one_worker_runs_the_job_and_a_limit_holds_over_all(group: Group, start: Programs, tmp_path: Path) -> None:
+def test_job_runs_on_one_worker_and_limit_is_global(group: Group, start: Programs, tmp_path: Path) -> None:
     """The job goes on with the other worker when its own is killed."""
     sockets, log = [tmp_path / "a.socket", tmp_path / "b.socket"], tmp_path / "nightly.log"
     command = ["-m", "uvicorn", "--app-dir", str(EXAMPLES), "web_service:app", "--uds"]
@@ -68,7 +68,7 @@ def is_answered(connection: socket.socket) -> bool:
     return bool(select.select([connection], [], [], 0)[0])
 
 
-def test_a_pool_does_what_a_killed_worker_had_begun(group: Group, start: Programs, tmp_path: Path) -> None:
+def test_pool_redoes_job_of_killed_worker(group: Group, start: Programs, tmp_path: Path) -> None:
     """The first file is a pipe, which keeps its reader until somebody writes to it."""
     script, pipe, plain = str(EXAMPLES / "worker_pool.py"), tmp_path / "pipe", tmp_path / "plain"
     os.mkfifo(pipe)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An experimenter's desk: terminals in which commands run, and Python's own prompt."""
+"""Test helpers that run shell commands in terminals and drive an interactive Python prompt."""
 
 from __future__ import annotations
 

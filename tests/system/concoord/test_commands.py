@@ -60,7 +60,7 @@ assert_type(batched.Shop("").names(), Future[list[str]])
 """
 
 
-def test_proxies_have_the_signatures_of_their_class(desk: Desk) -> None:
+def test_generated_proxies_keep_class_signatures(desk: Desk) -> None:
     (desk.home / "shop.py").write_text(SHOP)
     for kind, name in (("0", "basic"), ("2", "batched"), ("3", "pipelined")):
         said = desk.run(f"concoord object -o shop.Shop -s -v -p {kind}")
@@ -83,7 +83,7 @@ def test_proxies_have_the_signatures_of_their_class(desk: Desk) -> None:
     """)
 
 
-def test_a_token_is_checked(desk: Desk) -> None:
+def test_token_is_checked(desk: Desk) -> None:
     desk.run(f"concoord object -o {COUNTER} -t sesame")
     (replica,) = desk.group(COUNTER)
     desk.python(f"""
@@ -97,7 +97,7 @@ def test_a_token_is_checked(desk: Desk) -> None:
     """)
 
 
-def test_a_program_has_a_group_for_each_object(desk: Desk) -> None:
+def test_program_uses_separate_group_per_object(desk: Desk) -> None:
     """Also in a forked child. A replica of the one does not join the other."""
     (counter,), (queue,) = desk.group(COUNTER), desk.group("concoord.object.queue.Queue")
     python = desk.python(f"""
@@ -117,7 +117,7 @@ def test_a_program_has_a_group_for_each_object(desk: Desk) -> None:
     assert said == f"concoord: the replicas at {queue.address} keep a concoord.object.queue.Queue, not a {COUNTER}"
 
 
-def test_replicas_may_be_started_in_any_order(desk: Desk) -> None:
+def test_replicas_start_in_any_order(desk: Desk) -> None:
     """Also the very first time, when there is no secret yet."""
     place = desk.place()
     joining = f"concoord replica -o {COUNTER} -b 127.0.0.1:{place.split()[-1]}"
@@ -127,7 +127,7 @@ def test_replicas_may_be_started_in_any_order(desk: Desk) -> None:
         joiner.expect("concoord replica ready")
 
 
-def test_what_is_written_to_disk_is_read_back(desk: Desk) -> None:
+def test_durable_state_survives_restart_of_all_replicas(desk: Desk) -> None:
     """All replicas are killed, and their commands typed again."""
     first = desk.replica(founding := f"concoord replica -o {COUNTER} {desk.place()} -w")
     second = desk.replica(joining := f"concoord replica -o {COUNTER} {desk.place()} -w -b {first.address}")
@@ -141,7 +141,7 @@ def test_what_is_written_to_disk_is_read_back(desk: Desk) -> None:
     desk.python(f"{opening}>>> c.getvalue()\n1")
 
 
-def test_a_replica_that_could_not_join_founds_no_group_next_time(desk: Desk) -> None:
+def test_failed_join_does_not_create_group_on_restart(desk: Desk) -> None:
     (first,) = desk.group(COUNTER)
     command = f"concoord replica -o {COUNTER} {desk.place()} -w -b {first.address}"
     for _ in range(2):
@@ -150,7 +150,7 @@ def test_a_replica_that_could_not_join_founds_no_group_next_time(desk: Desk) -> 
         assert joiner.process.wait() == 2
 
 
-def test_the_log_goes_to_a_daemon_and_is_not_lost_without_one(desk: Desk, nobody: str) -> None:
+def test_log_goes_to_log_daemon_and_is_kept_without_one(desk: Desk, nobody: str) -> None:
     daemon = desk.start("python -m concoord.logdaemon -a 127.0.0.1 -p 0")
     daemon.expect("ready at ")
     address = daemon.expect("\n")
@@ -167,7 +167,7 @@ def test_the_log_goes_to_a_daemon_and_is_not_lost_without_one(desk: Desk, nobody
     daemon.expect("[me] State: no [2Jescape")
 
 
-def test_records_are_kept_at_amazon_with_the_credentials_that_were_given(desk: Desk) -> None:
+def test_route53_records_use_given_credentials(desk: Desk) -> None:
     """Which is moto's server on loopback here."""
     server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
     server.start()
@@ -196,7 +196,7 @@ def test_records_are_kept_at_amazon_with_the_credentials_that_were_given(desk: D
         ("", f"replica -o {COUNTER} -l nowhere", "the address of a logger is HOST:PORT"),
     ],
 )
-def test_a_mistake_gets_a_sentence(desk: Desk, text: str, command: str, sentence: str) -> None:
+def test_invalid_command_prints_error_message(desk: Desk, text: str, command: str, sentence: str) -> None:
     (desk.home / "mine.py").write_text(text)
     said = desk.run(f"concoord {command}", status=2)
     assert said.startswith("concoord: ")
@@ -204,7 +204,7 @@ def test_a_mistake_gets_a_sentence(desk: Desk, text: str, command: str, sentence
     assert {file.name for file in desk.home.iterdir()} <= {"mine.py", "__pycache__"}
 
 
-def test_what_would_not_run_is_pointed_out_and_no_file_of_the_users_is_replaced(desk: Desk) -> None:
+def test_object_command_warns_of_bad_code_and_keeps_user_files(desk: Desk) -> None:
     method = "def take(self, _concoord_command):\n  self.lock.acquire(_concoord_command)\n  self.count += 1"
     (desk.home / "mine.py").write_text(f"class Mine:\n {method}")
     assert "mine.py:3: warning: when this call has to wait" in desk.run("concoord object -o mine.Mine")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What went wrong in ConCoord 1.1 does not here: real replicas, and a class with every kind of lock inside."""
+"""Regression tests for the faults of ConCoord 1.1, with real replicas and a class that has every kind of lock."""
 
 from __future__ import annotations
 
@@ -108,7 +108,7 @@ EITHER_WAY = pytest.mark.parametrize("way", ["", ELSEWHERE], ids=["direct", "rel
 
 
 @pytest.mark.parametrize(("thing", "way"), [("lock", ""), ("bounded", ELSEWHERE)], ids=["lock", "relayed permit"])
-def test_the_dead_keep_nothing_and_get_nothing(house: House, one: Terminal, thing: str, way: str) -> None:
+def test_killed_holder_and_waiter_do_not_keep_lock(house: House, one: Terminal, thing: str, way: str) -> None:
     holder, waiter = house.visitor(way), house.visitor(way)
     acquire = f"h.do('{thing}', 'acquire')"
     assert holder.type(acquire) == "True"
@@ -121,7 +121,7 @@ def test_the_dead_keep_nothing_and_get_nothing(house: House, one: Terminal, thin
     assert one.answer() == "True"
 
 
-def test_threads_that_share_a_proxy_do_not_share_its_rlock(house: House, one: Terminal) -> None:
+def test_rlock_is_per_thread_on_shared_proxy(house: House, one: Terminal) -> None:
     one.play("""
         >>> h.do("rlock", "acquire"), h.do("rlock", "acquire")
         (True, True)
@@ -135,7 +135,7 @@ def test_threads_that_share_a_proxy_do_not_share_its_rlock(house: House, one: Te
     """)
 
 
-def test_a_barrier_releases_all(one: Terminal) -> None:
+def test_barrier_releases_all_parties(one: Terminal) -> None:
     one.play("""
         >>> from concurrent.futures import ThreadPoolExecutor
         >>> sorted(ThreadPoolExecutor(3).map(h.do, ["barrier"] * 6, ["wait"] * 6))
@@ -144,7 +144,7 @@ def test_a_barrier_releases_all(one: Terminal) -> None:
 
 
 @EITHER_WAY
-def test_a_wait_gives_up_all_levels_and_ends_when_notified(house: House, one: Terminal, way: str) -> None:
+def test_condition_wait_releases_all_levels_until_notified(house: House, one: Terminal, way: str) -> None:
     """Not when another one takes the lock; and who was interrupted takes no notification away."""
     take = "h.do('condition', 'acquire')"
     first = house.visitor(way)
@@ -161,7 +161,7 @@ def test_a_wait_gives_up_all_levels_and_ends_when_notified(house: House, one: Te
     assert one.type("h.show('condition')").endswith("count=2>, 0)>'")
 
 
-def test_an_error_is_the_callers_and_changes_nothing(one: Terminal) -> None:
+def test_method_error_raises_in_caller_and_keeps_state(one: Terminal) -> None:
     one.play("""
         >>> h.do("bounded", "release")
         ValueError: Semaphore released too many times
@@ -172,7 +172,7 @@ def test_an_error_is_the_callers_and_changes_nothing(one: Terminal) -> None:
     """)
 
 
-def test_a_method_answers_those_whom_another_has_blocked(house: House, one: Terminal) -> None:
+def test_method_unblocks_callers_blocked_by_another_method(house: House, one: Terminal) -> None:
     listener = house.visitor()
     listener.begin("h.listen()")
     house.until_waiting(1)
@@ -189,7 +189,7 @@ def test_only_public_methods_can_be_called(one: Terminal, name: str) -> None:
     one.play(f">>> h.proxy.invoke_command('{name}')\nAttributeError: these replicas keep a House, which has no method")
 
 
-def test_a_stranger_is_refused(house: House) -> None:
+def test_client_with_wrong_secret_is_refused(house: House) -> None:
     house.desk.run("dthreading secret other")
     house.desk.python(f"""
         >>> import dthreading; dthreading.configure(secret="other"); from houseproxy import House
@@ -201,9 +201,7 @@ def test_a_stranger_is_refused(house: House) -> None:
 @pytest.mark.parametrize(
     ("kind", "way"), [("batch", ""), ("async", ""), ("async", ELSEWHERE)], ids=["2", "3", "3 relayed"]
 )
-def test_batched_calls_happen_in_order_each_with_its_own_answer(
-    house: House, one: Terminal, kind: str, way: str
-) -> None:
+def test_batched_calls_run_in_order_with_own_results(house: House, one: Terminal, kind: str, way: str) -> None:
     """And all of them before their program ends."""
     visitor = house.desk.python(f"""{way}
         >>> from concoord.{kind}clientproxy import ClientProxy
@@ -217,11 +215,11 @@ def test_batched_calls_happen_in_order_each_with_its_own_answer(
     assert one.type("h.all() == [number for number in range(1500) if number != 7]") == "True"
 
 
-def test_an_idle_client_rests(one: Terminal) -> None:
+def test_idle_client_uses_little_cpu(one: Terminal) -> None:
     one.play(">>> before = time.process_time(); time.sleep(1); time.process_time() - before < 0.2\nTrue")
 
 
-def test_the_leader_dies_under_load_and_while_somebody_waits(desk: Desk) -> None:
+def test_calls_run_exactly_once_when_leader_is_killed(desk: Desk) -> None:
     """Each call has happened once, and the answer of the one that waited comes."""
     house = House(desk, 3)
     one, waiter = house.visitor(), house.visitor()
@@ -244,7 +242,7 @@ def test_the_leader_dies_under_load_and_while_somebody_waits(desk: Desk) -> None
     assert waiter.answer() == "True"
 
 
-def test_a_step_of_the_clock_removes_no_replica_and_frees_no_lock(desk: Desk) -> None:
+def test_clock_step_removes_no_replica_and_frees_no_lock(desk: Desk) -> None:
     try:
         clock = Clock(desk.home / "clock")
     except NotHere as why:
@@ -259,7 +257,7 @@ def test_a_step_of_the_clock_removes_no_replica_and_frees_no_lock(desk: Desk) ->
     assert holder.type("h.do('lock', 'release')") == ""
 
 
-def test_the_first_call_of_a_new_group_is_answered_and_one_of_none_fails(desk: Desk, nobody: str) -> None:
+def test_first_call_succeeds_on_new_group_and_fails_without_group(desk: Desk, nobody: str) -> None:
     desk.run("dthreading secret")
     python = desk.python(">>> from concoord.proxy.counter import Counter")
     place = desk.place()

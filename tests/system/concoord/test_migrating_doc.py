@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The programs of docs/migrating.md say the same before and after they are moved over."""
+"""The programs of docs/migrating.md print the same output before and after migration."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def serve(name: str, desk: Desk, port: str) -> None:
 
 
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_before(name: str, desk: Desk) -> None:
+def test_example_output_before_migration(name: str, desk: Desk) -> None:
     port = desk.enter_context(reserved()).rpartition(":")[2]
     serve(name, desk, port)
     (desk.home / "before.py").write_text(re.sub(r"\b\d{4,5}\b", port, without("+", name)))
@@ -51,7 +51,7 @@ def test_before(name: str, desk: Desk) -> None:
 
 
 @pytest.mark.parametrize("name", PROGRAMS)
-def test_after(name: str, desk: Desk) -> None:
+def test_example_output_after_migration(name: str, desk: Desk) -> None:
     address = desk.variables["DTHREADING_SERVERS"] = desk.enter_context(reserved())
     desk.start(f"python -m replicas.cli --memory --listen {address}").expect("dthreading-server ready")
     (desk.home / "after.py").write_text(without("-", name))

@@ -36,7 +36,7 @@ class Kept:
 
 
 @pytest.mark.parametrize("name", NAMES)
-def test_each_has_a_proxy_and_a_text_and_is_safe(name: str, installed: dict[str, str]) -> None:
+def test_builtin_objects_have_proxy_and_str_and_pass_safety_check(name: str, installed: dict[str, str]) -> None:
     """But for the one that opens sockets."""
     package = Path(installed["PYTHONPATH"], "concoord")
     cls = classes.load(f"concoord.object.{name.lower()}.{name}")
@@ -51,11 +51,11 @@ def test_each_has_a_proxy_and_a_text_and_is_safe(name: str, installed: dict[str,
     "text",
     ["import os.path", "from . import x", "from concoord import main", "f = [eval][0]", "().__class__.__base__"],
 )
-def test_what_reaches_outside_is_not_safe(text: str) -> None:
+def test_safety_checker_rejects_external_access(text: str) -> None:
     assert any(safetychecker.flaws(text.encode()))
 
 
-def test_the_state_does_not_grow_with_calls_or_clients() -> None:
+def test_lock_state_does_not_grow_with_calls_or_clients() -> None:
     lock, sizes = Kept("Lock"), set()
     for number in range(10, 100):
         lock.acquire(by=f"{number}")
@@ -69,7 +69,7 @@ def test_the_state_does_not_grow_with_calls_or_clients() -> None:
 
 
 @pytest.mark.parametrize(("initial", "after"), [(0, 0), (1, 1), (2, 2)])
-def test_permits_of_the_dead_come_back_and_signals_do_not(initial: int, after: int) -> None:
+def test_semaphore_restores_dead_clients_permits_but_not_signals(initial: int, after: int) -> None:
     semaphore = Kept("Semaphore", initial)
     semaphore.release(by="producer")
     assert [semaphore.acquire() for _ in range(initial + 1)] == [True] * (initial + 1)
@@ -77,7 +77,7 @@ def test_permits_of_the_dead_come_back_and_signals_do_not(initial: int, after: i
     assert semaphore.call("__repr__") == f"<DSemaphore count={after}>"
 
 
-def test_a_permit_that_another_has_released_does_not_come_back_twice() -> None:
+def test_semaphore_permit_released_by_other_is_not_restored_twice() -> None:
     semaphore = Kept("BoundedSemaphore")
     semaphore.acquire()
     semaphore.release(by="b")
@@ -85,7 +85,7 @@ def test_a_permit_that_another_has_released_does_not_come_back_twice() -> None:
     assert semaphore.call("__repr__") == "<DBoundedSemaphore count=1 init=1>"
 
 
-def test_a_barrier_does_not_count_the_dead() -> None:
+def test_barrier_ignores_dead_parties() -> None:
     barrier = Kept("Barrier", 2)
     barrier.wait()
     barrier.state.left("a")
@@ -94,7 +94,7 @@ def test_a_barrier_does_not_count_the_dead() -> None:
     assert (barrier.wait(by="c"), barrier.state.resume(ticket)) == (1, 0)
 
 
-def test_the_notified_go_on_one_at_a_time() -> None:
+def test_notify_all_resumes_waiters_one_at_a_time() -> None:
     condition = Kept("Condition")
     tickets = [condition.acquire(by=who) and condition.wait(by=who) for who in "bc"]
     condition.acquire()
@@ -108,7 +108,7 @@ def test_the_notified_go_on_one_at_a_time() -> None:
         condition.wait()
 
 
-def test_containers_give_back_what_they_were_given() -> None:
+def test_containers_return_stored_items() -> None:
     line, stack, log, members, jobs = Kept("Queue", 2), *map(Kept, ("Stack", "Log", "Membership", "JobManager"))
     for item in "ab":
         for put in (line.put, stack.append, log.append, members.add):
@@ -123,7 +123,7 @@ def test_containers_give_back_what_they_were_given() -> None:
     assert (log.read(), members.get_members(), jobs.list_jobs()) == ("a b", {"b"}, [{"name": "b", "time": 3}])
 
 
-def test_a_bank_pays_out_what_is_there() -> None:
+def test_bank_debit_is_limited_to_balance() -> None:
     bank = Kept("Bank")
     assert (bank.open(1), bank.deposit(1, 10), bank.open(1), bank.debit(1, 4)) == (True, 10, False, 6)
     assert bank.debit(1, 7) is False
@@ -132,7 +132,7 @@ def test_a_bank_pays_out_what_is_there() -> None:
     assert (bank.balance(1), bank.close(1)) == (6, True)
 
 
-def test_a_tree_is_as_good_as_a_list() -> None:
+def test_binary_tree_matches_list_model() -> None:
     tree, plain, chance = Kept("BinaryTree"), [], random.Random(1)
     for _ in range(400):
         number = chance.randrange(12)
@@ -147,7 +147,7 @@ def test_a_tree_is_as_good_as_a_list() -> None:
     assert 0 < tree.get_depth(None) <= len(plain)
 
 
-def test_a_mesh_drops_a_node_that_half_have_reported() -> None:
+def test_mesh_drops_node_reported_by_half_of_nodes() -> None:
     mesh = Kept("MeshMembership")
     mesh.add_group("g", 1)
     assert [mesh.approve_join("g", node, epoch)[0] for node, epoch in zip("xyzw", (1, 2, 3, 3), strict=True)] == [
@@ -163,7 +163,7 @@ def test_a_mesh_drops_a_node_that_half_have_reported() -> None:
     assert (mesh.state.resume(ticket), mesh.get_group_state("g")) == (True, (["x", "y"], 5))
 
 
-def test_subdomains_have_nodes_by_type() -> None:
+def test_nameserver_stores_subdomain_nodes_by_type() -> None:
     names = Kept("NameserverCoord")
     for node in "xy":
         names.addnodetosubdomain("shop", "1", node)
@@ -171,7 +171,7 @@ def test_subdomains_have_nodes_by_type() -> None:
     assert (names.getnodes("shop.openreplica.org."), names.getsubdomains()) == ({1: {"y"}}, ["shop"])
 
 
-def test_a_pinger_counts_who_does_not_answer(nobody: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pinger_counts_unanswered_pings(nobody: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("concoord.object.pinger.PING_S", 60)
     pinger = Kept("Pinger")
     with socket.create_server(("127.0.0.1", 0)) as server:

@@ -38,7 +38,7 @@ print(sorted(record.port for record in records))
 
 
 @pytest.mark.deep
-def test_a_class_of_the_users_is_served_by_nodes_that_had_nothing(installed: dict[str, str]) -> None:
+def test_user_class_is_deployed_to_empty_nodes(installed: dict[str, str]) -> None:
     with new_world() as world:
         world.add("one", "two")
         world.environment["PATH"] += f":{installed['PATH']}"
@@ -99,7 +99,7 @@ def typist(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Typist:
     return Typist(monkeypatch, tmp_path)
 
 
-def test_replicas_on_loopback_share_a_node_and_each_bootstrap_begins_a_group(typist: Typist) -> None:
+def test_loopback_replicas_share_node_and_bootstrap_starts_group(typist: Typist) -> None:
     assert typist(f"replica -o {COUNTER} -a 127.0.0.1 -p 14000") == 0
     assert typist(f"replica -o {COUNTER} -b 127.0.0.1:14000 -a 127.0.0.1 -p 14001") == 0
     assert typist.hosts == [("10.0.0.1", "127.0.0.1:14000"), ("10.0.0.1", "127.0.0.1:14001")]
@@ -108,7 +108,7 @@ def test_replicas_on_loopback_share_a_node_and_each_bootstrap_begins_a_group(typ
     assert typist.hosts == [("10.0.0.2", "10.0.0.2:14000")]
 
 
-def test_a_replica_that_was_refused_is_forgotten(typist: Typist) -> None:
+def test_refused_replica_is_not_recorded(typist: Typist) -> None:
     typist(f"replica -o {COUNTER} -n example.org")
     typist.code = 2
     assert typist(f"replica -o {COUNTER} -b example.org -p 1") == 2
@@ -117,9 +117,7 @@ def test_a_replica_that_was_refused_is_forgotten(typist: Typist) -> None:
     assert [address for _, address in typist.hosts] == ["10.0.0.1:14000", "10.0.0.2:14000"]
 
 
-def test_config_names_the_file_in_which_a_wrong_node_is_struck_out(
-    typist: Typist, capsys: pytest.CaptureFixture[str]
-) -> None:
+def test_config_prints_path_of_editable_node_file(typist: Typist, capsys: pytest.CaptureFixture[str]) -> None:
     typist("config")
     path = Path(capsys.readouterr().out.rpartition("FILE: ")[2].splitlines()[0])
     path.write_text(path.read_text().replace('"10.0.0.1" = {}, ', ""))
@@ -127,7 +125,7 @@ def test_config_names_the_file_in_which_a_wrong_node_is_struck_out(
     assert typist.hosts == [("10.0.0.2", "10.0.0.2:14000")]
 
 
-def test_credentials_reach_their_nodes_replica_and_are_not_shown(
+def test_route53_credentials_reach_replica_and_are_not_printed(
     typist: Typist, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert typist("route53 10.0.0.1 the-id the-key") == 0
@@ -151,7 +149,9 @@ def test_credentials_reach_their_nodes_replica_and_are_not_shown(
         ("replica -o concoord.object.lock.Lock -b 10.0.0.1:14000", f"keep a {COUNTER}"),
     ],
 )
-def test_a_mistake_is_named(line: str, sentence: str, typist: Typist, capsys: pytest.CaptureFixture[str]) -> None:
+def test_invalid_command_prints_error_message(
+    line: str, sentence: str, typist: Typist, capsys: pytest.CaptureFixture[str]
+) -> None:
     typist(f"replica -o {COUNTER}")
     assert typist(line) == 2
     assert sentence in capsys.readouterr().err

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""ConCoord's tutorial, typed with its own ports and names: on a network that has only loopback and is the test's."""
+"""ConCoord's tutorial, run with its original ports and names on a private, loopback-only network."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def desk(desk: Desk) -> Desk:
     return desk
 
 
-def test_a_counter_on_three_replicas_of_which_one_is_killed(desk: Desk) -> None:
+def test_counter_survives_kill_of_one_of_three_replicas(desk: Desk) -> None:
     first = desk.replica(f"{COUNTER} -a 127.0.0.1 -p 14000")
     desk.replica(f"{COUNTER} -b 127.0.0.1:14000 -a 127.0.0.1 -p 14001")
     python = desk.python("""
@@ -70,7 +70,7 @@ def test_a_counter_on_three_replicas_of_which_one_is_killed(desk: Desk) -> None:
 
 
 @pytest.mark.skipif(not shutil.which("dig"), reason="`dig` is not installed")
-def test_a_replica_is_a_name_server(desk: Desk) -> None:
+def test_replica_answers_dns_queries(desk: Desk) -> None:
     def dig(question: str) -> set[str]:
         return set(desk.run(f"dig +short {question}").splitlines())
 
@@ -90,7 +90,7 @@ def test_a_replica_is_a_name_server(desk: Desk) -> None:
     """)
 
 
-def test_a_class_of_ones_own_gets_a_proxy(desk: Desk) -> None:
+def test_proxy_is_generated_for_user_class(desk: Desk) -> None:
     """Whose user needs the proxy alone."""
     (desk.home / "foo").mkdir()
     (desk.home / "foo" / "tencounter.py").write_text(TEN)
@@ -112,7 +112,7 @@ def test_a_class_of_ones_own_gets_a_proxy(desk: Desk) -> None:
     """)
 
 
-def test_a_semaphore_shows_its_count_in_two_shells(desk: Desk) -> None:
+def test_semaphore_count_is_shared_between_two_shells(desk: Desk) -> None:
     desk.run("concoord object -o concoord.object.semaphore.Semaphore -p 1")
     desk.replica("concoord replica -o concoord.object.semaphore.Semaphore -a 127.0.0.1 -p 14000")
     opening = """

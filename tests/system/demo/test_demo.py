@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The main job, whole: the demo on three replicas under fire and on the embedded group, just as users run it."""
+"""The demo end to end, as users run it: on three replicas while processes are killed, and on the embedded group."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def home(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.timeout(RUN_S + 60)
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="the server is for Linux")
 @pytest.mark.deep
-def test_the_demo_survives_and_leaves_nothing_behind(home: Path) -> None:
+def test_demo_survives_kills_and_cleans_up(home: Path) -> None:
     """Leader and lock holder killed, results equal, every process and folder gone."""
     done = tell("group", "local", home=home)
     assert done.returncode == 0, done.stdout[-8000:]
@@ -97,7 +97,7 @@ def test_the_demo_survives_and_leaves_nothing_behind(home: Path) -> None:
     assert not list((home / "folders").iterdir())
 
 
-def test_a_part_that_fails_says_so_and_cleans_up(tmp_path: Path) -> None:
+def test_demo_reports_failed_step_and_cleans_up(tmp_path: Path) -> None:
     """A program that breaks ends the demo with code 1 and one line, not with a hang or a traceback of the driver's."""
     examples = tmp_path / "examples"
     examples.mkdir()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The demo's program by itself: it is ordinary, it counts right, and a worker may be lost anywhere at no loss."""
+"""The demo's program alone: it uses only the standard library, counts correctly and tolerates a lost worker."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def totals(program: ModuleType) -> dict[str, tuple[int, int]]:
         database.close()
 
 
-def test_nothing_of_dthreading_stands_in_it() -> None:
+def test_program_imports_only_standard_library() -> None:
     """It imports the standard library alone, and its two imports stand on lines of their own."""
     text = PROGRAM.read_text(encoding="utf-8")
     assert "dthreading" not in text
@@ -63,7 +63,7 @@ def test_nothing_of_dthreading_stands_in_it() -> None:
                 assert module.partition(".")[0] in sys.stdlib_module_names
 
 
-def test_it_counts_the_words_of_each_file(program: ModuleType) -> None:
+def test_program_counts_words_of_each_file(program: ModuleType) -> None:
     """Threads in one process: every file once, nothing that was installed beside the library, totals over all."""
     program.main()
     assert totals(program) == TOTALS
@@ -77,7 +77,7 @@ def test_it_counts_the_words_of_each_file(program: ModuleType) -> None:
     assert set(by_file) == set(TEXTS)
 
 
-def test_a_task_done_twice_changes_nothing(program: ModuleType) -> None:
+def test_repeated_task_is_idempotent(program: ModuleType) -> None:
     """Redelivery hands a task to a second worker when the first died after writing and before saying so."""
     program.prepare_counting()
     for file in [*TEXTS, *TEXTS]:
@@ -88,7 +88,7 @@ def test_a_task_done_twice_changes_nothing(program: ModuleType) -> None:
     assert totals(program) == TOTALS
 
 
-def test_a_broken_meeting_is_called_again(program: ModuleType) -> None:
+def test_broken_barrier_is_retried(program: ModuleType) -> None:
     """When a party dies at the barrier it breaks for all; they come back, and the next meeting succeeds."""
     meeting = threading.Thread(target=program.meet_the_workers)
     meeting.start()
@@ -106,7 +106,7 @@ def test_a_broken_meeting_is_called_again(program: ModuleType) -> None:
         assert not thread.is_alive()
 
 
-def test_a_meeting_that_is_redelivered_late_holds_nobody(program: ModuleType) -> None:
+def test_late_redelivered_barrier_task_blocks_no_worker(program: ModuleType) -> None:
     """A worker that died just after the barrier let it go leaves its invitation behind; whoever gets it goes on."""
     program.prepare_counting()
     program.begin_merging()
@@ -119,7 +119,7 @@ def test_a_meeting_that_is_redelivered_late_holds_nobody(program: ModuleType) ->
     assert not worker.is_alive()
 
 
-def test_it_says_how_it_is_used() -> None:
+def test_unknown_role_prints_usage() -> None:
     """An unknown role is answered with the usage, and nothing is written."""
     done = subprocess.run(
         [sys.executable, str(PROGRAM), "dance"], check=False, capture_output=True, text=True, timeout=60

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What `dthreading-server install` makes in a folder that stands for a machine's root."""
+"""Helpers to inspect what `dthreading-server install` creates under a temporary root directory."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The files of deploy/, judged by the programs that they are written for. (The StatefulSet: see tests/system/machines.)"""
+"""The files of deploy/, validated by the tools that consume them. For the StatefulSet see tests/system/machines."""
 
 from __future__ import annotations
 
@@ -35,12 +35,12 @@ def judged(program: str, *words: str) -> str:
     return done.stdout + done.stderr
 
 
-def test_the_unit_is_the_one_that_is_installed() -> None:
+def test_shipped_unit_file_matches_installed_unit() -> None:
     assert Service("/opt/dthreading/bin/dthreading-server").unit() == UNIT
 
 
 @pytest.mark.parametrize("more", [{}, {"has_low_port": True, "data": "/srv/100% ours"}])
-def test_systemd_takes_the_unit(more: dict[str, object], tmp_path: Path) -> None:
+def test_systemd_accepts_unit_file(more: dict[str, object], tmp_path: Path) -> None:
     """It only warns of a line that it does not know, and of the other units of this machine as well."""
     program = tmp_path / "a 100% place" / "dthreading-server"
     program.parent.mkdir()
@@ -49,17 +49,17 @@ def test_systemd_takes_the_unit(more: dict[str, object], tmp_path: Path) -> None
     assert "dthreading" not in judged("systemd-analyze", "verify", str(tmp_path / "dthreading.service"))
 
 
-def test_prometheus_takes_the_alerts() -> None:
+def test_promtool_accepts_alert_rules() -> None:
     assert "SUCCESS" in judged("promtool", "check", "rules", "--lint-fatal", str(ROOT / "deploy" / "alerts.yaml"))
 
 
-def test_replicas_that_are_away_are_missed() -> None:
+def test_alerts_fire_for_missing_replicas() -> None:
     assert "SUCCESS" in judged(
         "promtool", "test", "rules", str(Path(__file__).with_name("missing_replica_alerts.yaml"))
     )
 
 
-def test_a_replica_tells_systemd_what_the_unit_expects(tmp_path: Path) -> None:
+def test_replica_sends_systemd_ready_and_watchdog(tmp_path: Path) -> None:
     """That it is ready, also before the others are there, and that it is alive."""
     cluster = Cluster(3, directory=tmp_path / "cluster")
     options = ["--cluster", cluster.servers, "--data-dir", tmp_path / "data", "--secret-file", tmp_path / "secret"]
@@ -83,7 +83,7 @@ def test_a_replica_tells_systemd_what_the_unit_expects(tmp_path: Path) -> None:
             cluster.close()
 
 
-def test_what_needs_a_person_is_not_restarted() -> None:
+def test_unit_does_not_restart_on_fatal_exit_codes() -> None:
     """All codes of the table but those after which a restart may help."""
     table = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
     codes = re.findall(r"^\| (\d) \| ", table, re.MULTILINE)
@@ -91,7 +91,7 @@ def test_what_needs_a_person_is_not_restarted() -> None:
     assert service_of(UNIT)["RestartPreventExitStatus"].split() == needing
 
 
-def test_the_deployment_is_valid_and_its_server_takes_its_words(tmp_path: Path) -> None:
+def test_deployment_manifest_and_server_arguments_are_valid(tmp_path: Path) -> None:
     *_, deployment = documents = list(yaml.safe_load_all((ROOT / "deploy" / "deployment.yaml").read_text()))
     for document in documents:
         kubernetes_validate.validate(document, kubernetes_validate.latest_version(), strict=True)

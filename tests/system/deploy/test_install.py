@@ -52,7 +52,7 @@ def ids(root: Path) -> tuple[int, int]:
 
 
 @can_install
-def test_it_says_what_it_will_do_does_it_and_takes_it_back(root: Path) -> None:
+def test_dry_run_install_and_uninstall(root: Path) -> None:
     planned = typed(root, "install", "--cluster", THREE, "--dry-run")
     assert not list(root.iterdir())
     said = typed(root, "install", "--cluster", THREE)
@@ -83,7 +83,7 @@ def test_it_says_what_it_will_do_does_it_and_takes_it_back(root: Path) -> None:
 
 
 @can_install
-def test_options_are_added_and_port_53_is_had_only_when_asked_for(root: Path) -> None:
+def test_install_adds_options_and_grants_port_53_only_on_request(root: Path) -> None:
     typed(root, "install", "--domain", "locks.example.org", "--dns-listen", "127.0.0.1:5353", "--log-json")
     assert not service_in(root)["AmbientCapabilities"]
     typed(root, "install", "--dns-listen", "127.0.0.1:53", "--data-dir", "/srv/100% ours", "--zone", 'a "rack" \\ é')
@@ -95,7 +95,7 @@ def test_options_are_added_and_port_53_is_had_only_when_asked_for(root: Path) ->
 
 
 @can_install
-def test_a_secret_that_is_there_is_never_replaced(root: Path, tmp_path: Path) -> None:
+def test_install_never_overwrites_existing_secret(root: Path, tmp_path: Path) -> None:
     for name in "ab":
         (tmp_path / name).write_text(name * 64)
     joining = ("install", "--join", "127.0.0.1:7451", "--secret-file")
@@ -122,14 +122,14 @@ def test_a_secret_that_is_there_is_never_replaced(root: Path, tmp_path: Path) ->
         ("--custer a", "unrecognized arguments"),
     ],
 )
-def test_what_cannot_work_is_refused_before_anything_is_done(words: str, said: str, root: Path) -> None:
+def test_invalid_install_is_refused_before_any_change(words: str, said: str, root: Path) -> None:
     (root / "srv/www").mkdir(parents=True)
     assert said in typed(root, "install", *words.split(), code=2)
     assert list(root.iterdir()) == [root / "srv"]
 
 
 @can_install
-def test_a_service_begins_with_a_backup(root: Path, tmp_path: Path) -> None:
+def test_install_restores_from_backup(root: Path, tmp_path: Path) -> None:
     with Cluster(1) as cluster:
         backup = run(["-m", "dthreading.commands", "backup", str(tmp_path / "backup")], cluster.client_environment())
         assert backup.returncode == 0
@@ -139,7 +139,7 @@ def test_a_service_begins_with_a_backup(root: Path, tmp_path: Path) -> None:
     assert run(["-m", "replicas.cli", "--check", str(data)], {}).returncode == 0
 
 
-def test_steps_run_on_any_host_until_one_fails() -> None:
+def test_install_steps_run_on_any_host_until_first_failure() -> None:
     """All that they need is in them, so a host may be at the other end of ssh."""
     ran: list[Step] = []
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading-server` with a weak memory, for tests: SIGUSR1 spoils the lock "precious" in it, and states are compared
-all the time. Nothing of this is in the product.
+"""A test-only `dthreading-server` whose state can be corrupted.
+
+SIGUSR1 corrupts the lock "precious", and replica states are compared continuously. The product does neither.
 """
 
 from __future__ import annotations

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Clients die, each in its own way: what they held passes on, what they waited for is withdrawn, and a process that was
-stopped for longer than its lease learns of its loss and frees nobody else's hold.
+"""Client failures: a dead client's holds are released and its waits are withdrawn.
+
+A process that was stopped for longer than its lease is told of its loss and cannot release another's hold.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ UNKNOWN = """
 
 
 @pytest.mark.parametrize("at", ["the leader", "a follower"])
-def test_the_lock_of_a_killed_holder_passes_on_at_once(group: Group, start: Programs, at: str) -> None:
+def test_killed_local_holder_frees_lock_immediately(group: Group, start: Programs, at: str) -> None:
     """On its own machine; the lease is longer than anybody would wait."""
     node = group.cluster.leader() if at == "the leader" else group.followers()[0]
     holder = start(HOLD + "    told()\n", script="holder", DTHREADING_LEASE=NEVER, DTHREADING_SERVERS=node.address)
@@ -50,7 +51,7 @@ def test_the_lock_of_a_killed_holder_passes_on_at_once(group: Group, start: Prog
     waiter.ends(says=("True",))
 
 
-def test_the_lock_of_a_killed_holder_passes_on_after_its_lease(group: Group, start: Programs) -> None:
+def test_killed_remote_holder_frees_lock_after_lease(group: Group, start: Programs) -> None:
     """Where no replica sees its process."""
     holder = start(UNKNOWN + HOLD + "    told()\n", script="holder", DTHREADING_LEASE=SHORT)
     holder.hears("holds")
@@ -60,9 +61,7 @@ def test_the_lock_of_a_killed_holder_passes_on_after_its_lease(group: Group, sta
     waiter.ends(says=("True",))
 
 
-def test_a_stopped_holder_is_not_dead_and_one_that_was_executed_anew_holds_nothing(
-    group: Group, start: Programs
-) -> None:
+def test_stopped_holder_keeps_lock_and_exec_releases_it(group: Group, start: Programs) -> None:
     """The latter is the same process, with another session: it keeps what it has got since."""
     stopped = start(HOLD.replace("orders", "stopped") + "    told()\n", script="stopped", DTHREADING_LEASE=NEVER)
     stopped.hears("holds")
@@ -92,7 +91,7 @@ def test_a_stopped_holder_is_not_dead_and_one_that_was_executed_anew_holds_nothi
     anew.ends()
 
 
-def test_a_child_that_shares_the_socket_does_not_keep_the_lock(group: Group, start: Programs) -> None:
+def test_child_sharing_socket_does_not_keep_lock(group: Group, start: Programs) -> None:
     """Forked by a C library, so that no hook of Python's has run in it, and the connection does not end."""
     holder = start(
         HOLD
@@ -135,7 +134,7 @@ ENDS = {
 
 
 @pytest.mark.parametrize("way", ENDS)
-def test_the_lock_of_a_process_that_ends_passes_on_at_once(group: Group, start: Programs, way: str) -> None:
+def test_process_exit_frees_lock_immediately(group: Group, start: Programs, way: str) -> None:
     """Whichever way out it takes, with exit hooks or without; the lease is longer than anybody would wait."""
     last, status, complaint = ENDS[way]
     holder = start(HOLD + f"    told()\n    {last}\n", script="holder", DTHREADING_LEASE=NEVER)
@@ -147,7 +146,7 @@ def test_the_lock_of_a_process_that_ends_passes_on_at_once(group: Group, start: 
     waiter.ends(says=("True",))
 
 
-def test_a_killed_waiter_never_gets_the_lock(group: Group, start: Programs) -> None:
+def test_killed_waiter_never_gets_lock(group: Group, start: Programs) -> None:
     """Its place in the queue ends with its lease, before or after its turn has come."""
     holder = start(HOLD + "    told()\n    lock.release()\n", script="holder")
     holder.hears("holds")
@@ -162,7 +161,7 @@ def test_a_killed_waiter_never_gets_the_lock(group: Group, start: Programs) -> N
     holder.ends()
 
 
-def test_a_waiter_killed_just_before_its_turn_passes_it_on(group: Group, start: Programs) -> None:
+def test_lock_passes_to_next_when_waiter_is_killed_before_grant(group: Group, start: Programs) -> None:
     holder = start(HOLD + "    told()\n    lock.release()\n", script="holder")
     holder.hears("holds")
     victim = start(WAIT, script="victim", DTHREADING_LEASE=SHORT)
@@ -204,7 +203,7 @@ STOPPED = """
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
-def test_a_process_stopped_past_its_lease_learns_of_its_loss(group: Group, start: Programs, kind: str) -> None:
+def test_process_stopped_past_lease_is_told_lock_is_lost(group: Group, start: Programs, kind: str) -> None:
     """SIGSTOP, a lid, a swapped-out machine: nothing it does afterwards frees the hold of whoever came next."""
     holder = start(STOPPED, kind, script="holder", DTHREADING_LEASE=SHORT, DTHREADING_NAMING="auto")
     holder.hears("holds")
@@ -243,7 +242,7 @@ def test_a_process_stopped_past_its_lease_learns_of_its_loss(group: Group, start
     holder.ends(says=("again",))
 
 
-def test_with_tells_of_the_loss_unless_its_body_raised(group: Group, start: Programs) -> None:
+def test_with_raises_lock_lost_unless_body_raised(group: Group, start: Programs) -> None:
     holder = start(
         """
         from dthreading.errors import LockLost
@@ -280,7 +279,7 @@ def test_with_tells_of_the_loss_unless_its_body_raised(group: Group, start: Prog
     ],
     ids=["nothing", "a permit", "a task"],
 )  # fmt: skip
-def test_a_loss_is_told_only_where_something_was_held(
+def test_session_loss_is_reported_only_if_something_was_held(
     group: Group, start: Programs, before: str, *, is_lost: bool
 ) -> None:
     worker = start(
@@ -306,7 +305,7 @@ def test_a_loss_is_told_only_where_something_was_held(
     assert ("ERROR" in worker.complaints()) == is_lost
 
 
-def test_jeopardy_is_a_warning_and_safety_is_told(group: Group, start: Programs) -> None:
+def test_lease_jeopardy_and_recovery_are_logged(group: Group, start: Programs) -> None:
     """While no majority is there a lease may run out; the log says so before, and when it is over."""
     holder = start(
         """
@@ -339,7 +338,7 @@ def test_jeopardy_is_a_warning_and_safety_is_told(group: Group, start: Programs)
     holder.ends()
 
 
-def test_condition_waiters_and_barriers_of_the_dead(group: Group, start: Programs) -> None:
+def test_killed_waiter_passes_notification_on_and_breaks_barrier(group: Group, start: Programs) -> None:
     """A notified waiter that dies hands its notification on; a barrier at which somebody died breaks."""
     waiter_of = """
         condition = threading.Condition(name="ready")
@@ -390,7 +389,7 @@ def test_condition_waiters_and_barriers_of_the_dead(group: Group, start: Program
 
 
 @pytest.mark.parametrize(("word", "status", "complaint"), [("exit", 70, "this process ends"), ("interrupt", 5, "lost")])
-def test_a_process_that_must_not_go_on_is_ended(
+def test_lease_loss_terminates_process_when_configured(
     group: Group, start: Programs, word: str, status: int, complaint: str
 ) -> None:
     """In the middle of whatever it does, without a call of ours that could raise."""
@@ -414,7 +413,7 @@ def test_a_process_that_must_not_go_on_is_ended(
     program.ends(status, complains=complaint)
 
 
-def test_a_fence_is_there_while_a_lock_is_held_and_grows(group: Group, start: Programs) -> None:
+def test_fence_is_set_while_held_and_increases(group: Group, start: Programs) -> None:
     """Over all locks, also after one was deleted and made again."""
     program = start("""
         lock = threading.Lock(name="orders")
@@ -437,7 +436,7 @@ def test_a_fence_is_there_while_a_lock_is_held_and_grows(group: Group, start: Pr
     program.ends(says=("grew",))
 
 
-def test_many_processes_one_lock_first_come_first_served(group: Group, start: Programs) -> None:
+def test_lock_is_granted_in_fifo_order_across_processes(group: Group, start: Programs) -> None:
     holder = start(HOLD + "    told()\n    lock.release()\n", script="holder")
     holder.hears("holds")
     waiters = []

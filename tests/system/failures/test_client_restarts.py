@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs that start again get in at once, those that stood still go on, and a daemon holds what it takes itself."""
+"""Restarted programs reacquire locks at once, stopped ones continue, and a daemon holds only what it acquires."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def alone(tmp_path: Path) -> Iterator[Programs]:
 
 
 @pytest.mark.parametrize("group_is", ["embedded", "configured"])
-def test_a_program_that_executes_itself_anew_gets_in_at_once(group_is: str, request: pytest.FixtureRequest) -> None:
+def test_reexecuted_program_reacquires_lock_immediately(group_is: str, request: pytest.FixtureRequest) -> None:
     again = """
     if len(sys.argv) < 3:
         os.execve(sys.executable, [sys.executable, *sys.argv, "again"], dict(os.environ))
@@ -40,7 +40,7 @@ def test_a_program_that_executes_itself_anew_gets_in_at_once(group_is: str, requ
     start(TRY + again, DTHREADING_LEASE=NEVER).ends(says=("True", "True", "True"))
 
 
-def test_a_holder_that_executes_something_else_keeps_nobody_waiting(alone: Programs) -> None:
+def test_holder_that_execs_other_program_frees_lock(alone: Programs) -> None:
     alone(TRY + "    os.execvp('cat', ['cat'])\n").hears("True")
     alone("say(threading.Lock(name='only one').acquire())", script="next").ends(says=("True",))
 
@@ -59,7 +59,7 @@ def contained(start: Programs, lines: str, *, booted_anew: bool = False) -> Prog
 
 
 @pytest.mark.parametrize("booted_anew", [False, True])
-def test_the_next_container_gets_in_at_once(alone: Programs, booted_anew: bool) -> None:
+def test_restarted_container_acquires_lock_immediately(alone: Programs, booted_anew: bool) -> None:
     """The embedded group has ended with the last one."""
     first = contained(alone, TRY + "    told()\n")
     first.hears("True")
@@ -69,7 +69,7 @@ def test_the_next_container_gets_in_at_once(alone: Programs, booted_anew: bool) 
 
 
 @pytest.mark.parametrize("holder_is", ["in a container", "without descriptors"])
-def test_a_holder_that_lives_keeps_its_lock_from_a_new_replica(alone: Programs, holder_is: str) -> None:
+def test_live_holder_keeps_lock_across_replica_restart(alone: Programs, holder_is: str) -> None:
     """Though it cannot speak for itself: its main thread waits in C, and lets no other run."""
     first = contained(alone, TRY.replace("only one", "another") + "    told()\n")
     first.hears("True")
@@ -85,7 +85,7 @@ def test_a_holder_that_lives_keeps_its_lock_from_a_new_replica(alone: Programs, 
     alone(TRY).ends(says=("False",))
 
 
-def test_a_replica_outside_sees_a_container_end(group: Group, start: Programs) -> None:
+def test_replica_outside_container_detects_container_exit(group: Group, start: Programs) -> None:
     first = contained(start, TRY + "    told()\n")
     first.hears("True")
     first.kill()
@@ -93,7 +93,7 @@ def test_a_replica_outside_sees_a_container_end(group: Group, start: Programs) -
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
-def test_who_stood_still_goes_on_with_what_nobody_asked_for(group: Group, start: Programs, kind: str) -> None:
+def test_stopped_holder_keeps_uncontended_lock(group: Group, start: Programs, kind: str) -> None:
     """With the same fence, and another thread of it goes on waiting."""
     holder = start(
         f"""
@@ -140,7 +140,7 @@ DAEMONS = {
 
 
 @pytest.mark.parametrize("way", DAEMONS)
-def test_a_daemon_holds_nothing_of_its_parent_and_keeps_what_it_takes(alone: Programs, way: str) -> None:
+def test_daemon_inherits_no_holds_and_keeps_its_own(alone: Programs, way: str) -> None:
     then = """
     try:
         lock.release()
@@ -160,7 +160,7 @@ def test_a_daemon_holds_nothing_of_its_parent_and_keeps_what_it_takes(alone: Pro
     assert not daemon.complaints()
 
 
-def test_a_daemon_that_does_not_fork_keeps_its_lock(alone: Programs) -> None:
+def test_daemon_that_does_not_fork_keeps_lock(alone: Programs) -> None:
     """As under systemd: it only closes all descriptors."""
     then = """
     import daemon

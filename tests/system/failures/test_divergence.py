@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica's memory goes bad while it serves: it stops and says what differs, and another one takes its place."""
+"""A replica whose state is corrupted while it serves stops, reports the difference, and is replaced."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def members(cluster: Cluster) -> dict[int, Any]:
     return {row["replica"]: row for row in json.loads(cluster.members("list", "--json").stdout)["members"]}
 
 
-def test_a_spoilt_object_is_named_and_its_replica_is_replaced(cluster: Cluster) -> None:
+def test_corrupt_object_is_reported_and_replica_replaced(cluster: Cluster) -> None:
     leader = cluster.leader()
     victim = next(node for node in cluster.nodes if node is not leader)
     with cluster.client(leader) as client:
@@ -90,7 +90,7 @@ def test_a_spoilt_object_is_named_and_its_replica_is_replaced(cluster: Cluster) 
     assert victim.wait() == 7
 
 
-def test_a_leader_whose_memory_is_spoilt_stops_as_well(cluster: Cluster) -> None:
+def test_corrupt_leader_stops(cluster: Cluster) -> None:
     """Its followers are the majority, and one of them leads on; the client's next call goes there."""
     victim = cluster.leader()
     with cluster.client(victim) as client:
@@ -109,7 +109,7 @@ def test_a_leader_whose_memory_is_spoilt_stops_as_well(cluster: Cluster) -> None
         assert client.call(client.attach("Lock", "precious"), "acquire", False, 1) is False
 
 
-def test_programs_notice_nothing_when_a_leader_is_wrong(cluster: Cluster, tmp_path: Path) -> None:
+def test_corrupt_leader_fails_no_client_call(cluster: Cluster, tmp_path: Path) -> None:
     """It sends them away and hands over before it ends: no call fails, and none is told what could not be."""
     busy = Busy(cluster, tmp_path, count=3)
     try:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replicas die under running programs: nothing acknowledged is lost, whoever waited is answered, nobody holds twice."""
+"""Replica failures under running clients: no acknowledged write is lost, waiters are answered, locks stay exclusive."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ LONG = "600"
 """The lease of whoever must outlive the start of three replicas, however busy the machine is."""
 
 
-def test_kill_of_all_replicas_keeps_holds_items_and_waits(group: Group, start: Programs) -> None:
+def test_killing_all_replicas_keeps_holds_items_and_waiters(group: Group, start: Programs) -> None:
     """The machine room loses its power: a held lock stays held, items stay queued, a waiting call is answered later."""
     holder = start(
         """
@@ -108,7 +108,7 @@ COUNTER = """
 """
 
 
-def test_a_counter_is_exact_while_leaders_are_killed(group: Group, start: Programs) -> None:
+def test_counter_is_exact_while_leaders_are_killed(group: Group, start: Programs) -> None:
     """No lost update and no double hold, whatever the leader was doing when it died."""
     (start.folder / "counter").write_text("0")
     turns, count = 120, 4
@@ -131,7 +131,7 @@ def test_a_counter_is_exact_while_leaders_are_killed(group: Group, start: Progra
     assert (start.folder / "counter").read_text() == str(turns * count)
 
 
-def test_a_client_that_knows_one_follower_alone_is_served(group: Group, start: Programs) -> None:
+def test_client_is_served_through_follower(group: Group, start: Programs) -> None:
     """It leads nobody, and passes everything on."""
     follower = group.followers()[0]
     program = start(
@@ -153,7 +153,7 @@ def test_a_client_that_knows_one_follower_alone_is_served(group: Group, start: P
     program.ends(says=("served",))
 
 
-def test_the_replica_that_a_client_uses_is_killed(group: Group, start: Programs) -> None:
+def test_client_fails_over_when_its_replica_is_killed(group: Group, start: Programs) -> None:
     """Whichever it is: the client goes on through another that is listed, with the same session and the same hold."""
     leader, (first, second) = group.cluster.leader(), group.followers()
     lines = """
@@ -178,7 +178,7 @@ def test_the_replica_that_a_client_uses_is_killed(group: Group, start: Programs)
     assert leader.running
 
 
-def test_a_client_told_one_address_learns_the_others(group: Group, start: Programs) -> None:
+def test_client_with_one_address_learns_other_members(group: Group, start: Programs) -> None:
     """Killed is the only replica that it was told of; the group has named the others meanwhile."""
     follower = group.followers()[0]
     program = start(
@@ -244,7 +244,7 @@ MINORITY = """
 """
 
 
-def test_without_a_majority_some_calls_fail_and_others_wait(group: Group, start: Programs) -> None:
+def test_without_majority_nonblocking_calls_fail_and_others_wait(group: Group, start: Programs) -> None:
     """What waits for nothing raises after a lease; the rest goes on waiting, and is answered when the group is back."""
     # Long enough for the calls to begin within it, on a busy machine as well.
     program = start(MINORITY, DTHREADING_LEASE="5", DTHREADING_PATIENCE="0.2")
@@ -263,7 +263,7 @@ def test_without_a_majority_some_calls_fail_and_others_wait(group: Group, start:
     program.ends(complains="is lost")
 
 
-def test_replicas_restarted_one_after_the_other_disturb_nobody(group: Group, start: Programs) -> None:
+def test_rolling_restart_causes_no_client_error_or_warning(group: Group, start: Programs) -> None:
     """An upgrade: SIGTERM and start again, each when the one before is ready. Programs hear no error and no warning."""
     program = start("""
         import threading as plain
@@ -296,7 +296,7 @@ def test_replicas_restarted_one_after_the_other_disturb_nobody(group: Group, sta
     program.ends(says=("done",))
 
 
-def test_a_stopped_leader_is_replaced_under_its_clients(group: Group, start: Programs) -> None:
+def test_clients_fail_over_from_stopped_leader(group: Group, start: Programs) -> None:
     """SIGSTOP: its connections stay open and say nothing."""
     program = start(
         """
@@ -316,7 +316,7 @@ def test_a_stopped_leader_is_replaced_under_its_clients(group: Group, start: Pro
     program.ends(says=("again",), complains=None)
 
 
-def test_every_kind_of_wait_survives_the_death_of_the_leader(group: Group, start: Programs) -> None:
+def test_every_kind_of_wait_survives_leader_death(group: Group, start: Programs) -> None:
     waits = start(
         """
         waits = {
@@ -370,7 +370,7 @@ def test_every_kind_of_wait_survives_the_death_of_the_leader(group: Group, start
 
 
 @pytest.mark.parametrize("lock", ["Lock", "RLock"])
-def test_a_timed_wait_that_nobody_could_be_asked_for_is_over_on_time(group: Group, start: Programs, lock: str) -> None:
+def test_timed_condition_wait_expires_while_group_is_unreachable(group: Group, start: Programs, lock: str) -> None:
     """Its lock was never freed, so it is held afterwards as after any other wait."""
     program = start(
         """

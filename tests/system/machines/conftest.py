@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Machines as users' tests have them, but without a group: these tests start theirs on them, as operators do."""
+"""Fixtures for test machines without a running group: these tests start their own, as operators do."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who may do what on a group of several machines, and changing that while programs are at work."""
+"""Access control on a group of several machines: grants, secrets, and changing them under load."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def rewrite_secrets(group: OperatedGroup, text: str) -> None:
         until(lambda: replica.stderr.count(changed) > mark)
 
 
-def test_a_grant_is_good_for_its_namespace(group: OperatedGroup, client: Machine) -> None:
+def test_grant_is_limited_to_its_namespace(group: OperatedGroup, client: Machine) -> None:
     granted(group, client, "--role", "client", "--namespace", "orders*", "--until", "2099-01-01")
     assert result_of(client, DTHREADING_NAMESPACE="orders-1") == "locked\n"
     refused = result_of(client, DTHREADING_NAMESPACE="billing")
@@ -72,7 +72,7 @@ def test_a_grant_is_good_for_its_namespace(group: OperatedGroup, client: Machine
     until(lambda: logged(group, "is for the namespace orders*, and not for 'billing'"))
 
 
-def test_a_client_does_not_pass_for_an_operator(group: OperatedGroup, client: Machine) -> None:
+def test_client_grant_cannot_run_operator_commands(group: OperatedGroup, client: Machine) -> None:
     granted(group, client, "--role", "client")
     refused = client.run("dthreading", "members", "remove", "1", check=False)
     assert refused.returncode == 1
@@ -82,7 +82,7 @@ def test_a_client_does_not_pass_for_an_operator(group: OperatedGroup, client: Ma
     assert "leader" in client.run("dthreading", "members", "list").stdout
 
 
-def test_a_grant_that_was_widened_by_hand_opens_nothing(group: OperatedGroup, client: Machine) -> None:
+def test_tampered_grant_is_rejected(group: OperatedGroup, client: Machine) -> None:
     line = granted(group, client, "--namespace", "orders*")
     (client.folder / SECRET).write_text(line.replace("orders*", "*"))
 
@@ -94,12 +94,12 @@ def test_a_grant_that_was_widened_by_hand_opens_nothing(group: OperatedGroup, cl
     until(refused)
 
 
-def test_a_program_with_another_secret_is_told_so(group: OperatedGroup, client: Machine) -> None:
+def test_wrong_secret_raises_not_authenticated(group: OperatedGroup, client: Machine) -> None:
     (client.folder / SECRET).write_text("11" * 32)
     assert result_of(client).startswith("NotAuthenticated ")
 
 
-def test_a_relay_with_a_certificate_of_its_own_is_found_out(group: OperatedGroup, client: Machine) -> None:
+def test_tls_man_in_the_middle_is_detected(group: OperatedGroup, client: Machine) -> None:
     """It speaks TLS to both sides, and would read along."""
     client.put(group.secret, str(SECRET))
     running = client.start("python", Path(__file__).with_name("tls_relay.py"), f"{group.hosts[0].address}:7450")
@@ -139,7 +139,7 @@ print(sum(calls), *failed, flush=True)
 """
 
 
-def test_the_secret_changes_under_load_without_a_failed_call(group: OperatedGroup) -> None:
+def test_secret_rotation_under_load_fails_no_call(group: OperatedGroup) -> None:
     """One file, copied to every host three times, and nothing is started again."""
     client = group.client("busy")
     old, new = (client.folder / SECRET).read_text().strip(), "ab" * 32
@@ -158,7 +158,7 @@ def test_the_secret_changes_under_load_without_a_failed_call(group: OperatedGrou
     assert result_of(client) == "locked\n"
 
 
-def test_a_revoked_grant_ends_at_once(group: OperatedGroup, client: Machine) -> None:
+def test_revoked_grant_loses_access_immediately(group: OperatedGroup, client: Machine) -> None:
     granted(group, client, "--id", "spare")
     program = client.start("python", "-c", BUSY)
     program.wait_for("at work")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica that runs on while its machine gets another address, as after a change of the network or a new lease."""
+"""A replica keeps running while its machine's address changes, as after a network change or a new DHCP lease."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from dthreading.testing.machines import Machines
 from tests.system.machines.group import SECRET, empty
 
 
-def test_a_replica_is_found_at_the_new_address_of_its_name(machines: Machines, tmp_path: Path) -> None:
+def test_replica_is_reached_after_its_hostname_changes_address(machines: Machines, tmp_path: Path) -> None:
     """Nobody starts it again; the name means another address, and that is all. It may be the former one again."""
     server, client = (empty(machines, name) for name in ("server", "client"))
     names = tmp_path / "hosts"

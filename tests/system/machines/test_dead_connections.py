@@ -1,9 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ways that end without a word: a router forgets a connection, a program's host has another address, the leader is cut
-off in one direction or in both. Programs go on all the same.
+"""Clients recover from connections that fail silently.
 
-Their lease is as long as there are any, and longer than any test may take. So whoever finds out does so by the
-connection.
+A router drops a connection, a client's host changes its address, or the leader is cut off in one or both
+directions. The lease is the maximum, longer than any test may take, so only the connection can reveal a failure.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ for _ in sys.stdin:
 """
 
 
-def test_a_way_that_ends_without_a_word_is_found_out_long_before_the_lease(machines: Machines) -> None:
+def test_dead_connection_is_detected_long_before_lease_expires(machines: Machines) -> None:
     """Of those who call and of those who only wait; of replicas that have nothing to say to each other, too."""
     group = OperatedGroup(machines)
     group.start()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs on another machine that know the group's name, and replicas as the name servers to ask for it."""
+"""Clients on another machine find the group by its DNS name, with the replicas as name servers."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from tests.system.machines.test_group_setup import COUNTS
 
 
 @pytest.mark.deep
-def test_a_name_is_enough_whichever_machine_is_down(machines: Machines) -> None:
+def test_dns_discovery_works_with_any_machine_down(machines: Machines) -> None:
     """Asked at port 53 of all addresses of theirs, of both kinds: an answer comes from the one that was asked."""
     group = OperatedGroup(machines, "--domain", "locks.example.org", "--dns-listen", "[::]:53")
     group.start()

@@ -16,7 +16,7 @@ print(lock.fence or "done", flush=True)
 """
 
 
-def test_one_file_copied_and_one_command_a_host(machines: Machines) -> None:
+def test_group_setup_on_three_empty_hosts_over_ipv6(machines: Machines) -> None:
     """From three empty hosts to the first lock. By IPv6, since all other groups here have addresses of IPv4."""
     group = OperatedGroup(machines)
     group.servers = ",".join(f"[{machine.host.addresses[1]}]:7450" for machine in group.hosts)

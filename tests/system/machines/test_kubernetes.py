@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The StatefulSet that we ship: it fits Kubernetes' own schema, and its pods do here what they would do there.
+"""The shipped StatefulSet matches the Kubernetes schema, and its pods form a working group on test machines.
 
-A pod is a host with a name. After a restart it has its disk and its name as before, and another address.
+A pod is modelled as a named host. After a restart it keeps its disk and name and gets a new address.
 """
 
 from __future__ import annotations
@@ -50,14 +50,14 @@ print("done", flush=True)
 """
 
 
-def test_it_fits_the_schema() -> None:
+def test_statefulset_matches_kubernetes_schema() -> None:
     """Of the newest Kubernetes that the validator knows; a word that Kubernetes does not know is a mistake, too."""
     version = kubernetes_validate.latest_version()
     for document in DOCUMENTS.values():
         kubernetes_validate.validate(document, version, strict=True)
 
 
-def test_what_belongs_together_has_the_same_names() -> None:
+def test_service_and_statefulset_names_are_consistent() -> None:
     service, pod = DOCUMENTS["Service"], SET["template"]
     assert service["metadata"]["name"] == SET["serviceName"]
     assert service["spec"]["selector"].items() <= pod["metadata"]["labels"].items()
@@ -143,7 +143,7 @@ class Cluster:
 
 
 @pytest.mark.deep
-def test_pods_form_a_group_and_are_known_by_name_after_a_rolling_restart(machines: Machines, tmp_path: Path) -> None:
+def test_pods_form_group_and_survive_rolling_restart(machines: Machines, tmp_path: Path) -> None:
     """The controller's order: all at once, then one after the other from the last to the first, each when the one
     before is ready. Then one has lost its disk, and takes its own place anew. A program outside works all the time, and
     no call of it fails.

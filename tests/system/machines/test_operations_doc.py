@@ -33,7 +33,7 @@ def typed() -> list[tuple[list[str], str, list[str]]]:
     return commands
 
 
-def test_from_nothing_to_the_first_lock(machines: Machines, tmp_path: Path) -> None:
+def test_documented_setup_commands_lead_to_working_lock(machines: Machines, tmp_path: Path) -> None:
     for name in NAMES:
         machine = empty(machines, name)
         machine.environment["PATH"] = f"{tmp_path}:{machine.environment['PATH']}"

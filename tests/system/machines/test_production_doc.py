@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""docs/production.md, typed on three hosts. Each installs into a root of its own, and the test is its systemd."""
+"""The commands of docs/production.md on three hosts. Each installs into its own root; the test acts as systemd."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ PAGE = (ROOT / "docs" / "production.md").read_text(encoding="utf-8")
 
 @can_install
 @pytest.mark.deep
-def test_three_empty_hosts_become_a_group_that_survives_the_loss_of_one(machines: Machines) -> None:
+def test_documented_install_survives_loss_of_one_host(machines: Machines) -> None:
     one, two, three = (empty(machines, name) for name in ("one", "two", "three"))
     services: list[Program] = []
     page = re.sub(r"(one|two|three):7450", lambda found: f"{machines(found[1]).address}:7450", PAGE)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Somebody between a client and a replica who speaks TLS to both, with a certificate of his own, and reads along."""
+"""A TLS man-in-the-middle between a client and a replica, which uses its own certificate and reads the traffic."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs that know nothing but the group's name, of which its own replicas tell, while all replicas are replaced."""
+"""Clients that know only the group's DNS name, served by its replicas, keep working while all are replaced."""
 
 from __future__ import annotations
 
@@ -70,7 +70,7 @@ USER = """
 """
 
 
-def test_all_members_are_replaced_under_programs_that_know_the_name_alone(cluster: Cluster, start: Programs) -> None:
+def test_dns_clients_survive_replacement_of_all_members(cluster: Cluster, start: Programs) -> None:
     """One uses the group meanwhile, one stands still all the time, and one is started afterwards."""
     busy = start(USER.replace('"held"', '"busy"').replace('"other"', '"another"'), script="busy")
     away = start(USER, script="away")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group changes its members under busy clients: no call fails, nobody holds twice, whoever is killed meanwhile."""
+"""Membership changes under load: no call fails and locks stay exclusive, whichever process is killed meanwhile."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def members(cluster: Cluster) -> dict[int, str]:
 
 
 @pytest.mark.deep
-def test_from_one_to_three_to_five_each_replaced_and_back_to_three(cluster: Cluster, busy: Busy) -> None:
+def test_grow_replace_all_and_shrink_under_load(cluster: Cluster, busy: Busy) -> None:
     """The machines under a group that is in use are all others in the end, and the clients have noticed nothing."""
     first = cluster.nodes[0]
     well(cluster, "add", *(node.address for node in newcomers(cluster, 2)))
@@ -121,7 +121,7 @@ def killed(node: Node) -> None:
 
 
 @pytest.mark.deep
-def test_whoever_is_killed_in_the_middle_the_change_goes_on(cluster: Cluster, busy: Busy) -> None:
+def test_membership_change_completes_despite_kills(cluster: Cluster, busy: Busy) -> None:
     """A newcomer while it is let in, the leader while it lets others in, the leader while its place is taken; and the
     command each time.
     """
@@ -176,7 +176,7 @@ def test_whoever_is_killed_in_the_middle_the_change_goes_on(cluster: Cluster, bu
     busy.end()
 
 
-def test_an_interrupted_command_is_given_again_and_one_member_comes_out(cluster: Cluster) -> None:
+def test_retried_interrupted_command_yields_one_member(cluster: Cluster) -> None:
     """Ctrl-C ends the waiting, not the change."""
     (two,) = newcomers(cluster, 1)
     for _ in range(3):

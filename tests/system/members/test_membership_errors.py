@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What operators get wrong about members is told in one sentence that says what to do, and nothing is changed by it."""
+"""Operator errors in membership changes get a one-sentence message that says what to do, and change nothing."""
 
 from __future__ import annotations
 
@@ -88,24 +88,24 @@ def ended(node: Node, code: int) -> str:
 # --- with `dthreading members` ------------------------------------------------------------------------------------
 
 
-def test_a_member_is_added_twice(three: Cluster) -> None:
+def test_add_existing_member_succeeds_with_notice(three: Cluster) -> None:
     """That is no mistake that needs mending: it is a member, and that is said."""
     node = three.nodes[0]
     assert done(three, "add", node.address) == f"{node.address} is a member: replica 1"
     assert ids(three) == [1, 2, 4]
 
 
-def test_nobody_listens_at_the_address_to_be_added(three: Cluster, nobody: str) -> None:
+def test_add_unreachable_address_is_refused(three: Cluster, nobody: str) -> None:
     said = refused(three, "add", nobody)
     assert f"no newcomer answers at {nobody} (Connection refused)" in said
     assert "start it first" in said
 
 
-def test_what_is_added_is_no_address(three: Cluster) -> None:
+def test_add_invalid_address_is_refused(three: Cluster) -> None:
     assert "'node7' is not an address: write host:port" in refused(three, "add", "node7")
 
 
-def test_what_is_added_belongs_to_another_group(three: Cluster, tmp_path: Path) -> None:
+def test_add_replica_of_other_group_is_refused(three: Cluster, tmp_path: Path) -> None:
     """It shares the secret, but it was started without --join, and is a group of its own."""
     alone = Cluster(1, directory=tmp_path / "alone")
     alone.secret_file.write_bytes(three.secret_file.read_bytes())
@@ -115,36 +115,36 @@ def test_what_is_added_belongs_to_another_group(three: Cluster, tmp_path: Path) 
         assert "--join" in said
 
 
-def test_what_is_added_has_another_secret(three: Cluster, other: Cluster) -> None:
+def test_add_replica_with_other_secret_is_refused(three: Cluster, other: Cluster) -> None:
     said = refused(three, "add", other.nodes[0].address)
     assert "secret" in said
 
 
-def test_an_unknown_member_is_removed(three: Cluster) -> None:
+def test_remove_unknown_member_is_refused(three: Cluster) -> None:
     said = refused(three, "remove", "9")
     assert "there is no replica 9 in this group: its members are 1 at " in said
     assert "there is no replica 127.0.0.1:1 in this group" in refused(three, "remove", "127.0.0.1:1")
 
 
-def test_a_member_that_was_removed_already_is_removed(three: Cluster) -> None:
+def test_remove_is_idempotent(three: Cluster) -> None:
     """Asked again: it is so."""
     assert done(three, "remove", "3").startswith("replica 3 is no member any more: the members are 1 at ")
 
 
-def test_a_member_is_replaced_by_a_member(three: Cluster) -> None:
+def test_replace_with_existing_member_is_refused(three: Cluster) -> None:
     said = refused(three, "replace", "1", three.nodes[1].address)
     assert f"{three.nodes[1].address} is a member already, replica 2" in said
     assert "`dthreading members remove 1`" in said
     assert "cannot replace itself" in refused(three, "replace", "2", three.nodes[1].address)
 
 
-def test_leadership_goes_to_nobody(three: Cluster, other: Cluster) -> None:
+def test_transfer_leader_without_valid_target_is_refused(three: Cluster, other: Cluster) -> None:
     assert "there is no replica 3" in refused(three, "transfer-leader", "3")
     assert "the only member" in refused(other, "transfer-leader")
     assert "it is the only member" in refused(other, "remove", "1")
 
 
-def test_the_last_but_one_of_three_is_removed_with_one_down(three: Cluster) -> None:
+def test_remove_that_would_lose_majority_is_refused(three: Cluster) -> None:
     """Two members would be left of which one is down: nothing could be decided any more."""
     leader = three.leader()
     down, up = (node for node in three.nodes if node.running and node is not leader)
@@ -159,7 +159,7 @@ def test_the_last_but_one_of_three_is_removed_with_one_down(three: Cluster) -> N
     three.until(lambda: "not reached" not in done(three, "list"))
 
 
-def test_no_replica_answers(three: Cluster, nobody: str) -> None:
+def test_members_list_fails_when_no_replica_answers(three: Cluster, nobody: str) -> None:
     result = three.members("list", servers=nobody)
     assert result.returncode == 1
     assert "no replica could answer" in result.stderr
@@ -175,7 +175,7 @@ def server(*arguments: str) -> subprocess.CompletedProcess[str]:
     )  # fmt: skip
 
 
-def test_a_newcomer_joins_itself_or_forms_a_group_at_the_same_time() -> None:
+def test_join_own_address_or_with_cluster_option_is_refused() -> None:
     for arguments, sentence in (
         (("--join", "127.0.0.1:7450"), "--join names 127.0.0.1:7450, which is this replica's own address"),
         (("--join", "127.0.0.1:1", "--cluster", "127.0.0.1:7450"), "give one of the two"),
@@ -187,7 +187,7 @@ def test_a_newcomer_joins_itself_or_forms_a_group_at_the_same_time() -> None:
         assert len(result.stderr.splitlines()) == 1
 
 
-def test_a_newcomer_has_no_secret(three: Cluster, tmp_path: Path) -> None:
+def test_join_without_secret_fails(three: Cluster, tmp_path: Path) -> None:
     arguments = ("--listen", "127.0.0.1:0", "--data-dir", str(tmp_path / "d"), "--join", three.nodes[0].address)
     result = server(*arguments, "--secret-file", str(tmp_path / "none"))
     assert result.returncode == 2
@@ -195,20 +195,20 @@ def test_a_newcomer_has_no_secret(three: Cluster, tmp_path: Path) -> None:
     assert not (tmp_path / "none").exists()
 
 
-def test_a_newcomer_has_another_secret(three: Cluster, other: Cluster) -> None:
+def test_join_with_wrong_secret_fails(three: Cluster, other: Cluster) -> None:
     with gone_after(three.newcomer("", "--secret-file", str(other.secret_file))) as node:
         node.start(wait=False)
         assert "it does not share this replica's secret" in ended(node, 2)
 
 
-def test_nobody_listens_where_a_newcomer_is_sent(three: Cluster, nobody: str) -> None:
+def test_join_unreachable_address_logs_and_retries(three: Cluster, nobody: str) -> None:
     """It says so and tries again: what it was told to join may be starting."""
     with gone_after(joined(three, joins=nobody)) as node:
         three.until(lambda: f"cannot join by way of {nobody} (Connection refused)" in node.log_text())
         assert "is the address right" in node.log_text()
 
 
-def test_a_newcomer_is_sent_to_a_replica_that_is_in_no_group(three: Cluster, nobody: str) -> None:
+def test_join_via_replica_without_group_is_logged(three: Cluster, nobody: str) -> None:
     with gone_after(joined(three, joins=nobody)) as lost, gone_after(joined(three, joins=lost.address)) as node:
         three.until(lambda: f"{lost.address} is itself in no group yet" in node.log_text())
         assert "there is nothing to join" in node.log_text()
@@ -217,7 +217,7 @@ def test_a_newcomer_is_sent_to_a_replica_that_is_in_no_group(three: Cluster, nob
         assert "is in no group yet" in said.stderr
 
 
-def test_a_directory_of_another_group_is_used_for_a_newcomer(three: Cluster, other: Cluster) -> None:
+def test_join_with_data_directory_of_other_group_is_refused(three: Cluster, other: Cluster) -> None:
     with gone_after(three.newcomer()) as node:
         other.kill()
         node.data = other.nodes[0].data
@@ -228,7 +228,7 @@ def test_a_directory_of_another_group_is_used_for_a_newcomer(three: Cluster, oth
     other.nodes[0].start()
 
 
-def test_the_directory_of_a_removed_member_is_used_again(three: Cluster) -> None:
+def test_data_directory_of_removed_member_is_refused(three: Cluster) -> None:
     """As it was started before, or as a newcomer: its id is used up."""
     removed = three.nodes[2]
     assert not removed.running
@@ -240,7 +240,7 @@ def test_the_directory_of_a_removed_member_is_used_again(three: Cluster) -> None
         assert "start it on an empty data directory with --join" in ended(node, 6)
 
 
-def test_a_member_has_lost_its_disk_and_comes_back_at_its_address(three: Cluster) -> None:
+def test_member_with_lost_disk_rejoins_only_by_operator_command(three: Cluster) -> None:
     """It must not take its own old place by itself; an operator says that it shall, and it gets a new id."""
     leader = three.leader()
     victim = next(node for node in three.nodes if node.running and node is not leader)
@@ -259,7 +259,7 @@ def test_a_member_has_lost_its_disk_and_comes_back_at_its_address(three: Cluster
     assert highest + 1 in ids(three)
 
 
-def test_a_member_is_started_elsewhere(three: Cluster) -> None:
+def test_member_started_at_other_address_is_refused(three: Cluster) -> None:
     """The others would not find it."""
     last = three.nodes[-1]
     last.kill()
@@ -278,9 +278,7 @@ def test_a_member_is_started_elsewhere(three: Cluster) -> None:
 # --- what else goes wrong ------------------------------------------------------------------------------------------
 
 
-def test_a_durable_newcomer_joins_a_group_that_keeps_nothing_and_the_other_way_round(
-    three: Cluster, tmp_path: Path
-) -> None:
+def test_join_between_durable_and_in_memory_is_refused(three: Cluster, tmp_path: Path) -> None:
     with Cluster(1, memory=True) as forgetful:
         forgetful.terms.memory = False
         with gone_after(forgetful.newcomer()) as node:
@@ -300,7 +298,7 @@ def test_a_durable_newcomer_joins_a_group_that_keeps_nothing_and_the_other_way_r
         three.terms.memory = False
 
 
-def test_two_operators_replace_one_member_at_once(three: Cluster) -> None:
+def test_concurrent_replace_of_one_member_keeps_group_size(three: Cluster) -> None:
     """One of them is told who has come first; the group has as many members as before, whoever it was."""
     before = ids(three)
     victim = before[0]
@@ -336,7 +334,7 @@ def members_command(cluster: Cluster, *arguments: str) -> subprocess.Popen[str]:
     )
 
 
-def test_a_member_that_missed_a_change_is_started_with_the_new_list() -> None:
+def test_stale_member_started_with_new_list_uses_stored_members() -> None:
     """It has never heard of that list, says so, and goes by its directory."""
     with Cluster(3) as cluster:
         away = cluster.nodes[2]
@@ -354,7 +352,7 @@ def test_a_member_that_missed_a_change_is_started_with_the_new_list() -> None:
 
 
 @pytest.mark.parametrize("came", ["with a list", "by joining"])
-def test_a_member_goes_by_its_directory_whatever_its_options_say(came: str, other: Cluster, nobody: str) -> None:
+def test_stored_members_override_command_line_options(came: str, other: Cluster, nobody: str) -> None:
     """They were right once, or are somebody's try to keep them up to date."""
     with Cluster(3 if came == "with a list" else 1) as cluster:
         if came == "by joining":

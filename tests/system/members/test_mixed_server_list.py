@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A list of servers that belong to different groups: somebody forgot `--cluster`, or a stray replica listens there."""
+"""A server list that mixes different groups, because `--cluster` was forgotten or a stray replica is listening."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def group_of(node: Node) -> str:
     return str(node.ask("status")["cluster"])
 
 
-def test_a_program_refuses_both_and_names_them(group: Group, start: Programs, stray: Node) -> None:
+def test_client_refuses_servers_of_two_groups_and_names_both(group: Group, start: Programs, stray: Node) -> None:
     """Whichever it meets first: else two programs would hold one lock."""
     members = group.cluster.nodes
     for servers in ((*members, stray), (stray, *members)):
@@ -48,14 +48,14 @@ def test_a_program_refuses_both_and_names_them(group: Group, start: Programs, st
         program.ends(complains=None)
 
 
-def test_a_server_that_is_no_member_and_no_other_groups_does_no_harm(group: Group, start: Programs) -> None:
+def test_listed_server_that_is_not_a_member_is_harmless(group: Group, start: Programs) -> None:
     """It was taken out, or it is a member under another name."""
     members = [f"localhost:{node.address.rpartition(':')[2]}" for node in group.cluster.nodes]
     for others in (("127.0.0.1:1",), (group.cluster.nodes[0].address, "ip6-localhost:1")):
         start(TRY, DTHREADING_SERVERS=",".join((*members, *others))).ends(says=("True",))
 
 
-def test_status_shows_the_members_and_then_who_is_none(group: Group, stray: Node) -> None:
+def test_status_lists_members_then_non_members(group: Group, stray: Node) -> None:
     """And ends with 1. All members are shown, also those that were not configured."""
     first = group.cluster.nodes[0]
     done = run(group, "dthreading.commands", "status", DTHREADING_SERVERS=f"{stray.address},{first.address}")
@@ -72,7 +72,7 @@ def test_status_shows_the_members_and_then_who_is_none(group: Group, stray: Node
     assert f"127.0.0.1:1 is no member of the group {group_of(first)}, and did not answer" in done.stderr
 
 
-def test_a_group_that_was_given_up_is_no_second_one(tmp_path: Path) -> None:
+def test_leaderless_old_group_is_not_treated_as_second_group(tmp_path: Path) -> None:
     """A replica of it that came back without a majority leads nobody, so nobody has a lock from it."""
     with Cluster(3) as three:
         for node in three.nodes:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whoever was away while the members changed finds the group again: clients with an old list, and members, too."""
+"""Clients and members that missed a membership change find the group again from their stale member list."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ HOLDER = """
 """
 
 
-def test_clients_with_an_old_list_of_which_one_address_is_valid(cluster: Cluster, tmp_path: Path) -> None:
+def test_clients_find_group_with_one_valid_address(cluster: Cluster, tmp_path: Path) -> None:
     """One that stood still meanwhile and one that is started afterwards; and then the last old address goes, too."""
     programs = Programs(cluster.client_environment(DTHREADING_LEASE="120"), tmp_path)
     try:
@@ -70,7 +70,7 @@ def test_clients_with_an_old_list_of_which_one_address_is_valid(cluster: Cluster
         programs.close()
 
 
-def test_a_member_that_was_down_while_all_others_were_replaced(cluster: Cluster) -> None:
+def test_member_down_while_others_were_replaced_rejoins(cluster: Cluster) -> None:
     """It knows nobody of the present group, and nobody whom it knows is there; the others find it, and it votes."""
     first, second, third = cluster.nodes
     third.kill()
@@ -91,7 +91,7 @@ def test_a_member_that_was_down_while_all_others_were_replaced(cluster: Cluster)
         assert client.call(client.attach("Lock", "a"), "acquire", True, 1) is not None
 
 
-def test_a_newcomer_that_was_down_finds_its_way(cluster: Cluster) -> None:
+def test_learner_down_while_members_were_replaced_rejoins(cluster: Cluster) -> None:
     """Killed when it was just admitted, back when all whom it had been told of are gone."""
     first, second, third = cluster.nodes
     away = cluster.newcomer()

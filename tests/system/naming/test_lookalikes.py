@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private locks that look shared are told of, in one line, once two processes have them; and no others are."""
+"""Private locks that look shared cause a one-line warning once two processes have them; other locks cause none."""
 
 from __future__ import annotations
 
@@ -97,7 +97,7 @@ def _said(here: Layout, *scripts: str, **variables: str) -> list[str]:
     return said
 
 
-def test_the_second_process_says_which_and_how_to_name_it(here: Layout) -> None:
+def test_second_process_warns_and_suggests_name(here: Layout) -> None:
     first, second, third = _said(here, "first.py", "second.py", "first.py")
     assert first == third == ""
     assert re.findall(r"as in (\w+\(name=.*?\))", second) == [
@@ -113,19 +113,19 @@ def test_the_second_process_says_which_and_how_to_name_it(here: Layout) -> None:
     assert not list(here.home.iterdir()), "it takes no group"
 
 
-def test_silence_where_privacy_is_meant(here: Layout) -> None:
+def test_no_warning_for_intentionally_private_locks(here: Layout) -> None:
     assert _said(here, "meant.py", "meant.py") == ["", ""]
     assert _said(here, "first.py", "second.py", DTHREADING_NAMING="auto") == ["", ""]
 
 
-def test_with_servers_all_are_advised_the_same_name(here: Layout) -> None:
+def test_all_processes_suggest_same_name_with_servers_set(here: Layout) -> None:
     said = _said(here, "first.py", "second.py", DTHREADING_SERVERS=f"unix:{here.home}/nobody")
     first, second = (re.findall(r"as in (\w+\(name=.*?\))", text) for text in said)
     assert first == second
     assert "Lock(name=f'shop.user_locks[{key}]')" in first
 
 
-def test_forked_workers_share_the_object_and_not_what_they_add_to_a_table(here: Layout) -> None:
+def test_forked_workers_warn_only_of_locks_created_after_fork(here: Layout) -> None:
     forks = (
         "import shop\nshop.user_locks['ann']\nif not os.fork():\n    shop.user_locks['bob']\n    say('made')\ntold()"
     )

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which processes mean one object, with nothing configured: each part of the rule, on an old and a new interpreter.
+"""Which unconfigured processes share an object: each part of the rule, on an old and a new interpreter.
 
-The programs try to take a lock, say whether they did, and keep it.
+The programs try to acquire a lock, print whether they did, and keep holding it.
 """
 
 from __future__ import annotations
@@ -35,7 +35,7 @@ def here(machine: Layout) -> Iterator[Layout]:
 # --- unnamed: the file
 
 
-def test_two_scripts_share_the_module_that_both_import(here: Layout) -> None:
+def test_two_scripts_share_objects_of_common_module(here: Layout) -> None:
     here.write({
         "jobs/line.py": "work = queue.Queue()",
         "jobs/producer.py": "from line import work\nwork.put('a job')\nsay('put')\ntold()",
@@ -45,7 +45,7 @@ def test_two_scripts_share_the_module_that_both_import(here: Layout) -> None:
     here.run("jobs/consumer.py").ends(says=("a job",))
 
 
-def test_a_module_is_one_however_it_is_started(here: Layout) -> None:
+def test_module_objects_are_shared_however_module_is_started(here: Layout) -> None:
     """With -m, by its path, imported, by way of a link, from another folder, and with next to no environment."""
     here.write({
         "code/shop/__init__.py": "",
@@ -70,7 +70,7 @@ def test_two_projects_under_one_launcher_share_nothing(here: Layout) -> None:
         assert not one_lock(*(here.run("../launcher.py", within=project) for project in ("one", "two")))
 
 
-def test_what_is_typed_in_is_the_interpreters_own(here: Layout) -> None:
+def test_unnamed_objects_in_interactive_session_are_private(here: Layout) -> None:
     here.write({"beside.py": ""})
     lines = f"import dthreading as threading\n{UNNAMED}print(lock.acquire(blocking=False), flush=True)"
     assert not one_lock(*(here.run("-i", "-q", typed=lines) for _ in range(2)))
@@ -82,14 +82,14 @@ def test_what_is_typed_in_is_the_interpreters_own(here: Layout) -> None:
 
 
 @pytest.mark.parametrize("mark", ["pyproject.toml", "setup.py", ".git"])
-def test_the_scripts_of_a_project_share_by_name(here: Layout, mark: str) -> None:
+def test_scripts_of_project_share_named_objects(here: Layout, mark: str) -> None:
     here.write({f"shop/{mark}": "", "shop/tools/clean.py": NAMED + HOLD, "shop/src/shop/serve.py": NAMED + HOLD})
     here.write({"other/pyproject.toml": "", "other/clean.py": NAMED + HOLD})
     assert one_lock(here.run("shop/tools/clean.py"), here.run("serve.py", within="shop/src/shop"))
     here.run("../other/clean.py", within="shop").hears("True")
 
 
-def test_the_scripts_of_a_project_share_objects_of_their_own_classes_by_name(here: Layout) -> None:
+def test_scripts_of_project_share_named_user_objects(here: Layout) -> None:
     counting = "from dthreading.objects import named\nfrom dthreading.objects.ready import Counter\n"
     plainly = counting + "visits = named('visits', Counter)\nsay(visits.add())\ntold()"
     inside = (
@@ -102,7 +102,7 @@ def test_the_scripts_of_a_project_share_objects_of_their_own_classes_by_name(her
     here.run("other/clean.py").hears("1")
 
 
-def test_without_a_sign_of_a_project_names_are_shared_below_the_folder_above_the_packages(here: Layout) -> None:
+def test_project_root_defaults_to_folder_above_packages(here: Layout) -> None:
     """And what everybody may write to is nobody's project, as /tmp; nor are the dotfiles in a home folder."""
     here.write({
         "pyproject.toml": "",
@@ -121,7 +121,7 @@ def test_without_a_sign_of_a_project_names_are_shared_below_the_folder_above_the
     assert not one_lock(here.run("../home/one/start.py"), here.run("../home/two/start.py"))
 
 
-def test_what_is_typed_in_shares_by_name_within_the_project_of_its_folder(here: Layout) -> None:
+def test_interactive_session_uses_project_of_working_directory(here: Layout) -> None:
     here.write({"shop/pyproject.toml": "", "shop/notes/first": "", "shop/start.py": NAMED + HOLD})
     lines = f"import dthreading as threading\n{NAMED}print(lock.acquire(blocking=False), flush=True)"
     assert one_lock(
@@ -132,7 +132,7 @@ def test_what_is_typed_in_shares_by_name_within_the_project_of_its_folder(here: 
     here.run("-i", "-q", typed=lines, within="elsewhere").hears("True")
 
 
-def test_a_namespace_that_is_given_is_that_of_all_objects(here: Layout) -> None:
+def test_explicit_namespace_applies_to_all_objects(here: Layout) -> None:
     """For a project that is moved, or released into another folder each time."""
     for text in (UNNAMED, NAMED):
         here.write({"old/start.py": text + HOLD, "new/start.py": text + HOLD})
@@ -147,7 +147,7 @@ def site(here: Layout) -> str:
     return here.make_environment("venv")
 
 
-def test_a_library_belongs_to_the_project_that_uses_it(here: Layout, site: str) -> None:
+def test_library_objects_belong_to_importing_project(here: Layout, site: str) -> None:
     here.write({
         f"{site}/library.py": UNNAMED + "same = threading.Lock(name='orders')",
         "one/start.py": "from library import lock\n" + HOLD,
@@ -161,7 +161,7 @@ def test_a_library_belongs_to_the_project_that_uses_it(here: Layout, site: str) 
     assert not one_lock(*(here.run(f"{name}/named.py", environment="venv") for name in ("one", "two")))
 
 
-def test_a_library_under_an_installed_launcher_belongs_to_the_project_that_is_launched(here: Layout, site: str) -> None:
+def test_library_under_installed_launcher_uses_launched_project(here: Layout, site: str) -> None:
     here.write({
         f"{site}/library.py": UNNAMED,
         f"{site}/launcher.py": "sys.path.insert(0, '')\nimport app",
@@ -176,7 +176,7 @@ def test_a_library_under_an_installed_launcher_belongs_to_the_project_that_is_la
     here.run("../venv/bin/launch", within="two", environment="venv").hears("True")
 
 
-def test_the_programs_of_one_project_that_is_installed_itself_share(here: Layout, site: str) -> None:
+def test_programs_of_installed_project_share_objects(here: Layout, site: str) -> None:
     text = UNNAMED + "same = threading.Lock(name='orders')"
     here.write({f"{site}/shop/__init__.py": "", f"{site}/shop/common.py": text})
     here.write({f"venv/bin/shop-{name}": "from shop.common import lock\n" + HOLD for name in ("web", "work")})
@@ -225,14 +225,14 @@ CHILDREN = """
 
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
-def test_children_share_all_that_their_parent_has(here: Layout, site: str, method: str) -> None:
+def test_children_share_all_objects_of_parent(here: Layout, site: str, method: str) -> None:
     """Also those of a fork server that was started from elsewhere, and with other settings."""
     here.write({f"{site}/library.py": UNNAMED, "one/start.py": CHILDREN})
     program = here.run("one/start.py", method, environment="venv")
     program.ends(says=("[False, False, False, False]",), complains=None)
 
 
-def test_people_see_whose_an_object_is(here: Layout) -> None:
+def test_commands_show_project_of_each_object(here: Layout) -> None:
     text = (
         UNNAMED + "same = threading.Lock(name='orders')\nassert lock.acquire() and same.acquire()\nsay('holds')\ntold()"
     )
@@ -266,7 +266,7 @@ TESTS = """
 """
 
 
-def test_a_test_run_shares_with_nobody_else(here: Layout) -> None:
+def test_pytest_run_is_isolated_from_other_programs(here: Layout) -> None:
     """Neither with the program that runs beside it nor with another run, whether the tests use the locks themselves or
     start a program that does. The workers of one run share, and so does what they start.
     """
@@ -309,7 +309,7 @@ DISCOVER = "unittest.TextTestRunner().run(unittest.defaultTestLoader.discover('.
         "check.py", "manage.py test", "ci.py", "tasks.py check", "plain_test.py",
     ],
 )  # fmt: skip
-def test_tests_do_not_meet_the_server_however_they_are_run(command: str) -> None:
+def test_tests_are_isolated_from_server_however_they_are_run(command: str) -> None:
     """And share with the program that they start, also before they have used a lock themselves."""
     with Layout("3.11") as here:
         here.write({
@@ -327,14 +327,14 @@ def test_tests_do_not_meet_the_server_however_they_are_run(command: str) -> None
 
 
 @pytest.mark.parametrize("script", ["test_drive.py", "selftesting.py"])
-def test_a_program_is_no_test_for_its_name_or_for_having_some(script: str) -> None:
+def test_program_is_not_test_run_because_of_name_or_own_tests(script: str) -> None:
     with Layout("3.11") as here:
         own = "import unittest\nif '--check' in sys.argv:\n    unittest.main()\n" if "self" in script else "# a test\n"
         here.write({script: own + NAMED + HOLD})
         assert one_lock(here.run(script), here.run(script))
 
 
-def test_a_run_of_unittest_shares_with_nobody_else(here: Layout) -> None:
+def test_unittest_run_is_isolated_from_other_programs(here: Layout) -> None:
     test = "import unittest\nclass Test(unittest.TestCase):\n    def test(self):\n"
     here.write(
         {"serve.py": NAMED + HOLD, "test_shop.py": test + "        " + (NAMED + HOLD).replace("\n", "\n        ")}

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What makes two processes mean the same object: unnamed ones of a module, named ones, private ones, namespaces."""
+"""When two processes refer to the same object: unnamed module-level, named and private objects, and namespaces."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def test_unnamed_objects_of_one_script_are_shared(group: Group, start: Programs)
     first.ends(says=("item",))
 
 
-def test_a_script_whose_name_is_no_text(group: Group, start: Programs) -> None:
+def test_script_with_non_utf8_file_name_works(group: Group, start: Programs) -> None:
     """A file that was named on another system: its bytes are no UTF-8, and the group knows text only."""
     odd = os.fsdecode(b"caf\xe9")
     first = start(ONE_SCRIPT, "first", script=odd)
@@ -64,7 +64,7 @@ def test_a_script_whose_name_is_no_text(group: Group, start: Programs) -> None:
     first.ends(says=("item",))
 
 
-def test_modules_of_a_package_share_however_they_are_run(group: Group, start: Programs, tmp_path: Path) -> None:
+def test_package_module_objects_are_shared_however_it_is_run(group: Group, start: Programs, tmp_path: Path) -> None:
     """`import pkg.locks`, `python -m pkg`, `from pkg import locks`: one module text, one object."""
     package = tmp_path / "pkg"
     package.mkdir()
@@ -80,7 +80,7 @@ def test_modules_of_a_package_share_however_they_are_run(group: Group, start: Pr
     start.run(["-c", code], **run).ends(says=("pkg.locks.orders",))
 
 
-def test_private_objects_of_instances_are_not_shared(group: Group, start: Programs) -> None:
+def test_instance_attribute_objects_are_private(group: Group, start: Programs) -> None:
     """`self.lock = Lock()`: the commonest way; each is its own, and the user is told once per place."""
     lines = """
         class Worker:
@@ -104,7 +104,7 @@ def test_private_objects_of_instances_are_not_shared(group: Group, start: Progra
     group.until(lambda: not group.rows())
 
 
-def test_strict_naming_refuses_what_no_name_can_be_given(group: Group, start: Programs) -> None:
+def test_strict_naming_raises_for_unnameable_object(group: Group, start: Programs) -> None:
     program = start(
         """
         module_level = threading.Lock()
@@ -130,12 +130,12 @@ def test_strict_naming_refuses_what_no_name_can_be_given(group: Group, start: Pr
     program.ends()
 
 
-def test_a_wrong_naming_mode_is_said(start: Programs) -> None:
+def test_invalid_naming_mode_is_reported(start: Programs) -> None:
     program = start("def f(): threading.Lock()\nf()", DTHREADING_NAMING="strikt")
     program.ends(1, complains="DTHREADING_NAMING must be one of auto, warn, strict, not 'strikt'")
 
 
-def test_namespaces_keep_programs_apart(group: Group, start: Programs) -> None:
+def test_namespaces_isolate_programs(group: Group, start: Programs) -> None:
     lines = "lock = threading.Lock(name='x'); say(lock.acquire(blocking=False)); told()"
     first, second = (start(lines, script=f"{n}", DTHREADING_NAMESPACE=f"{group.namespace}-{n}") for n in (1, 2))
     first.hears("True")
@@ -157,7 +157,7 @@ SECOND_RUN = """
 """
 
 
-def test_a_second_run_starts_afresh_and_what_is_named_stays(group: Group, start: Programs) -> None:
+def test_second_run_resets_unnamed_and_keeps_named_objects(group: Group, start: Programs) -> None:
     """As with `threading`, one lease after the first run; until then it is as the first one left it."""
     stays = start("kept = queue.Queue(name='stays'); kept.put('here')", script="stays")
     stays.ends()
@@ -169,7 +169,7 @@ def test_a_second_run_starts_afresh_and_what_is_named_stays(group: Group, start:
     start("say(queue.Queue(name='stays').get_nowait())", script="stays").ends(says=("here",))
 
 
-def test_a_run_that_was_killed_leaves_nothing_automatic(group: Group, start: Programs) -> None:
+def test_killed_run_leaves_no_automatically_named_objects(group: Group, start: Programs) -> None:
     first = start(SECOND_RUN + "    told()\n", script="job")
     first.hears("0 False True")
     group.until(lambda: group.row("job.items").get("size") == 1)
@@ -178,7 +178,7 @@ def test_a_run_that_was_killed_leaves_nothing_automatic(group: Group, start: Pro
     start(SECOND_RUN, script="job").ends(says=("0 False True",))
 
 
-def test_an_automatic_object_lives_while_anybody_of_the_program_does(group: Group, start: Programs) -> None:
+def test_automatically_named_object_lives_while_any_process_runs(group: Group, start: Programs) -> None:
     """One process waits, others come and go with more than a lease between them."""
     waiter = start(
         """
@@ -193,7 +193,7 @@ def test_an_automatic_object_lives_while_anybody_of_the_program_does(group: Grou
     waiter.ends(says=("1 2",))
 
 
-def test_one_name_for_two_kinds_is_told_with_both(group: Group, start: Programs) -> None:
+def test_same_name_for_two_kinds_raises_object_mismatch(group: Group, start: Programs) -> None:
     program = start("""
         from dthreading.errors import ObjectMismatch
         kept = threading.Semaphore(3, name="x")
@@ -214,7 +214,7 @@ def test_one_name_for_two_kinds_is_told_with_both(group: Group, start: Programs)
     program.ends()
 
 
-def test_delete_ends_what_is_stuck(group: Group, start: Programs) -> None:
+def test_delete_wakes_waiters_and_frees_name(group: Group, start: Programs) -> None:
     """For operators: whoever waits is told, and the name is free."""
     waiter = start(
         """

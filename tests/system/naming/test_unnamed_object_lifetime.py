@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How long unnamed objects live on the embedded group: as long as their program, and not a moment longer."""
+"""Lifetime of unnamed objects on the embedded group: they end exactly when their program does."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def here(machine: Layout) -> Iterator[Layout]:
     machine.stop()
 
 
-def test_each_run_finds_all_as_new(here: Layout) -> None:
+def test_each_run_starts_with_fresh_objects(here: Layout) -> None:
     """As soon as the last one has ended; while one goes on, others find what it has."""
     here.write({"job.py": USE + "    say(seen)", "stay.py": "import job\ntold()"})
     for _ in range(3):
@@ -50,7 +50,7 @@ def test_each_run_finds_all_as_new(here: Layout) -> None:
     here.run("job.py").ends(says=(NEW,), complains=None)
 
 
-def test_after_a_crash_they_begin_anew_when_the_lease_ends(here: Layout) -> None:
+def test_objects_reset_after_crash_when_lease_expires(here: Layout) -> None:
     here.write({"job.py": USE + "    say(seen)\n    if sys.argv[1:]: os.kill(os.getpid(), signal.SIGKILL)"})
     here.run("-c", "import dthreading; print(dthreading.Lock(name='up').acquire(), flush=True); input()").hears("True")
     here.run("job.py", "crash", DTHREADING_LEASE="3").ends(-9, says=(NEW,))
@@ -88,7 +88,7 @@ WORKERS = """
 
 
 @pytest.mark.parametrize("method", ["os.fork", "fork", "spawn", "forkserver"])
-def test_one_worker_after_another_finds_the_same(here: Layout, method: str) -> None:
+def test_sequential_child_workers_share_objects(here: Layout, method: str) -> None:
     """Though the process that starts them uses nothing of it, and does not even import it. The next run begins anew."""
     here.write({"job.py": USE})
     (here.folder / "serve.py").write_text("import os, sys\n" + textwrap.dedent(WORKERS))
@@ -96,7 +96,7 @@ def test_one_worker_after_another_finds_the_same(here: Layout, method: str) -> N
         here.run("serve.py", method).ends(says=(NEW, USED), complains=None)
 
 
-def test_whoever_ends_last_tells_of_items_that_end_with_it(here: Layout) -> None:
+def test_last_process_warns_of_discarded_items(here: Layout) -> None:
     """Once, with the way to keep them. A parent that has used nothing itself may be the last as well."""
     here.write({
         "line.py": "work = queue.Queue()\nempty = queue.Queue()\nkept = queue.Queue(name='kept')",
@@ -114,7 +114,7 @@ def test_whoever_ends_last_tells_of_items_that_end_with_it(here: Layout) -> None
     here.run("-c", "import dthreading.queue as q; print(q.Queue(name='kept').qsize())").ends(says=("2",))
 
 
-def test_what_a_test_run_has_named_lives_as_long_as_the_run(here: Layout) -> None:
+def test_named_objects_of_test_run_live_as_long_as_the_run(here: Layout) -> None:
     """Though its programs come one after the other; so runs leave nothing behind."""
     put = "items = queue.Queue(name='items')\nsay(items.qsize())\nitems.put(1)"
     test = (

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A class comes into the group with the program that uses it, and a newer one takes its objects over."""
+"""Class versions: a program uploads the class that it uses, and a newer version upgrades the existing objects."""
 
 from __future__ import annotations
 
@@ -75,7 +75,7 @@ def project(tmp_path: Path) -> Iterator[Project]:
         yield Project(tmp_path, home)
 
 
-def test_a_newer_class_takes_its_objects_over_and_older_programs_hear_of_it(project: Project) -> None:
+def test_newer_class_upgrades_objects_and_old_clients_get_error(project: Project) -> None:
     older = project.start(f"{FIRST}box.put('a')\nprint(box.all(), flush=True)\ninput()\nbox.put('lost')\n")
     assert older.stdout is not None
     assert older.stdout.readline() == "['a']\n"
@@ -85,14 +85,14 @@ def test_a_newer_class_takes_its_objects_over_and_older_programs_hear_of_it(proj
     assert project.run(f"{SECOND}print(box.all())") == "{'a': 1, 'b': 2}"
 
 
-def test_an_edited_class_of_the_same_version_goes_on_with_its_objects(project: Project) -> None:
+def test_edited_class_with_same_version_keeps_objects(project: Project) -> None:
     """Edit, run, edit, run."""
     assert project.run(f"{FIRST}box.put('a')\nprint(box.all())") == "['a']"
     edited = FIRST.replace("append(item)", "append(item * 2)")
     assert project.run(f"{edited}box.put('b')\nprint(box.all())") == "['a', 'bb']"
 
 
-def test_an_upgrade_that_fails_loses_nothing(project: Project) -> None:
+def test_failed_class_upgrade_keeps_state(project: Project) -> None:
     assert project.run(f"{FIRST}box.put('a')\nprint(box.all())") == "['a']"
     broken = SECOND.replace("{item: old for", "{item: old / 0 for")
     said = project.run(f"{broken}print(box.all())")
@@ -100,7 +100,7 @@ def test_an_upgrade_that_fails_loses_nothing(project: Project) -> None:
     assert project.run(f"{SECOND.replace('version=2', 'version=3')}print(box.all())") == "{'a': 1}"
 
 
-def test_two_threads_may_make_the_first_call_at_once(project: Project) -> None:
+def test_concurrent_first_calls_use_same_object(project: Project) -> None:
     """Both find that the group has never heard of the class, and both mean the same object after that."""
     classes = "".join(
         f"""

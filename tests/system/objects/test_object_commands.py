@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading objects`: on a group of several replicas an operator brings the classes."""
+"""`dthreading objects`: on a group of several replicas, an operator installs the classes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ EARLY = """    import sys
 """
 
 
-def test_a_class_is_added_used_shown_and_removed(group: Group, tmp_path: Path) -> None:
+def test_class_is_added_used_shown_and_removed(group: Group, tmp_path: Path) -> None:
     file = tmp_path / "jobs.py"
 
     def start(lines: str) -> subprocess.Popen[str]:
@@ -68,7 +68,7 @@ def test_a_class_is_added_used_shown_and_removed(group: Group, tmp_path: Path) -
     assert (again.returncode, again.stderr) == (2, "dthreading: the class jobs.Jobs is not there; `list` shows all\n")
 
 
-def test_a_program_that_runs_before_its_class_is_there_goes_on(group: Group, tmp_path: Path) -> None:
+def test_running_program_continues_once_class_is_added(group: Group, tmp_path: Path) -> None:
     """It hears that the class is missing until an operator has typed what it says, and needs no start after that."""
     (tmp_path / "shop").mkdir()
     (tmp_path / "shop" / "early.py").write_text(f"{TEXT}{EARLY}", encoding="utf-8")
@@ -87,7 +87,7 @@ def test_a_program_that_runs_before_its_class_is_there_goes_on(group: Group, tmp
     assert early.communicate("b\n", timeout=PATIENCE_S)[0] == "put\n"
 
 
-def test_what_is_no_replicated_class_is_refused_in_one_sentence(group: Group, tmp_path: Path) -> None:
+def test_adding_non_replicated_class_is_refused(group: Group, tmp_path: Path) -> None:
     file = tmp_path / "plain.py"
     file.write_text("class Plain: pass\n", encoding="utf-8")
     for place, why in (

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""docs/objects.md on the group that its reader has: all of its Python runs, and its job queue in two processes."""
+"""The examples of docs/objects.md on the embedded group: all its Python runs, and its job queue in two processes."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def said(folder: Path, home: Path, name: str, text: str) -> str:
     return start(folder, home, name).communicate(timeout=PATIENCE_S)[0]
 
 
-def test_the_first_object_goes_on_with_its_second_version(home: Path, tmp_path: Path) -> None:
+def test_first_example_upgrades_to_second_version(home: Path, tmp_path: Path) -> None:
     first, second = [text for name, text in BLOCKS if not name]
     assert said(tmp_path, home, "visits.py", first) == "1\n"
     assert said(tmp_path, home, "visits.py", first) == "2\n"
@@ -46,7 +46,7 @@ def test_the_first_object_goes_on_with_its_second_version(home: Path, tmp_path: 
     assert said(tmp_path, home, "visits.py", newer) == "3\n"
 
 
-def test_two_workers_share_the_jobs(home: Path, tmp_path: Path) -> None:
+def test_job_queue_example_shares_jobs_between_two_workers(home: Path, tmp_path: Path) -> None:
     (tmp_path / "jobs.py").write_text(PROGRAMS["jobs.py"], encoding="utf-8")
     both = [start(tmp_path, home, "jobs.py") for _ in range(2)]
     lines = [line for program in both for line in program.communicate(timeout=PATIENCE_S)[0].splitlines()]
@@ -70,6 +70,6 @@ if __name__ == "__main__":
 
 
 @pytest.mark.parametrize("how", ["fork", "spawn"])
-def test_an_object_is_handed_to_a_process_before_anybody_has_used_it(how: str, home: Path, tmp_path: Path) -> None:
+def test_unused_object_can_be_passed_to_process(how: str, home: Path, tmp_path: Path) -> None:
     """The group does not know its class then."""
     assert said(tmp_path, home, "handed.py", HANDED.format(how)) == "1\n"

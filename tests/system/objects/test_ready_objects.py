@@ -109,12 +109,12 @@ def home() -> Iterator[Path]:
         yield folder
 
 
-def test_each_has_its_test() -> None:
+def test_every_ready_object_has_a_test_program() -> None:
     assert sorted(USED) == ready.__all__
 
 
 @pytest.mark.parametrize("name", USED)
-def test_several_processes_use_it(name: str, home: Path, tmp_path: Path) -> None:
+def test_ready_object_is_shared_by_several_processes(name: str, home: Path, tmp_path: Path) -> None:
     for script, text in zip(("at_once.py", "afterwards.py"), USED[name], strict=True):
         (tmp_path / script).write_text(BEGIN + text, encoding="utf-8")
 
@@ -129,7 +129,7 @@ def test_several_processes_use_it(name: str, home: Path, tmp_path: Path) -> None
     assert start("afterwards.py", 3).communicate(timeout=PATIENCE_S)[0] == ""
 
 
-def test_who_names_one_as_a_lock_is_named_is_told_what_to_write() -> None:
+def test_name_argument_raises_type_error_suggesting_named() -> None:
     with pytest.raises(TypeError, match=r"^Counter\(\) takes no name: write named\('visits', Counter\)$"):
         ready.Counter(name="visits")  # type: ignore[call-arg]
     with pytest.raises(TypeError, match=r"write named\('visits', Counter\)$"):

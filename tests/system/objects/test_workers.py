@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Users' methods in real hosts: what goes wrong in one call hurts that call alone."""
+"""User methods in real worker processes: a failure in one call affects only that call."""
 
 from __future__ import annotations
 
@@ -89,7 +89,7 @@ def logged(cluster: Cluster, *words: str) -> bool:
     return any(all(word in line for word in words) for line in lines)
 
 
-def test_a_poison_call_hurts_itself_alone(program: Program) -> None:
+def test_worker_crash_fails_only_the_causing_call(program: Program) -> None:
     for count, (method, told) in enumerate(
         {
             "exits": "RuntimeError Wild.exits() has ended its host with the status 3",
@@ -104,20 +104,20 @@ def test_a_poison_call_hurts_itself_alone(program: Program) -> None:
         assert asked(program, "wild.add(), other.add()") == f"({count}, {count})"
 
 
-def test_what_is_larger_than_a_pipe_goes_to_a_host_and_back(program: Program) -> None:
+def test_data_larger_than_pipe_buffer_reaches_worker_and_returns(program: Program) -> None:
     """As an argument, a change, the state for the next host, and an answer."""
     assert asked(program, "wild.swap(noise := os.urandom(3 << 20))") == "b''"
     assert asked(program, "wild.exits()").startswith("RuntimeError")
     assert asked(program, "wild.swap(b'') == noise") == "True"
 
 
-def test_what_methods_say_is_in_the_log_with_the_objects_name(group: Group, program: Program) -> None:
+def test_method_output_is_logged_with_object_name(group: Group, program: Program) -> None:
     assert asked(program, "wild.speaks()") == "None"
     for words in "printed", "logged", "KeyError: 'nobody has called' (wild, line ":
         group.until(lambda words=words: logged(group.cluster, "object 'wild'", words))
 
 
-def test_others_go_on_beside_a_slow_method_and_why_names_it(
+def test_slow_method_blocks_no_other_object_and_shows_in_why(
     group: Group, start: Programs, program: Program, tmp_path: Path
 ) -> None:
     beside, gate = start(WILD, script="wild"), tmp_path / "gate"

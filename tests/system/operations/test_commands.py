@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The commands and the messages of mistakes, as a person at a terminal meets them: one clear sentence each."""
+"""Command output and error messages as a user sees them in a terminal: each error is one clear sentence."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def refusal(node: Node, servers: str = "", data: Path | None = None) -> str:
     return last
 
 
-def test_who_holds_and_who_waits_is_shown_with_process_ids(group: Group, start: Programs) -> None:
+def test_holders_and_waiters_are_shown_with_pids(group: Group, start: Programs) -> None:
     """`kill` needs something to work with."""
     lines = "lock = threading.Lock(name='orders'); say('begins'); lock.acquire(); say('holds'); told()"
     holder = start(lines, script="holder")
@@ -79,7 +79,7 @@ def test_who_holds_and_who_waits_is_shown_with_process_ids(group: Group, start: 
     assert (work["kind"], work["size"], work["maxsize"]) == ("PriorityQueue", 1, 3)
 
 
-def test_status_while_a_replica_is_down(group: Group) -> None:
+def test_status_reports_unreachable_replica(group: Group) -> None:
     follower = group.followers()[0]
     follower.kill()
     group.cluster.leader()
@@ -89,7 +89,7 @@ def test_status_while_a_replica_is_down(group: Group) -> None:
     assert sum("leader" in row for row in done.stdout.splitlines()) == 1
 
 
-def test_a_client_with_another_secret_is_told_so(group: Group, start: Programs, tmp_path: Path) -> None:
+def test_client_with_wrong_secret_gets_clear_error(group: Group, start: Programs, tmp_path: Path) -> None:
     secret = tmp_path / "other-secret"
     secret.write_text(secrets.token_hex(32))
     secret.chmod(0o600)
@@ -114,7 +114,7 @@ def test_a_client_with_another_secret_is_told_so(group: Group, start: Programs, 
 
 
 @pytest.mark.parametrize("kind", ["missing", "readable by others", "nonsense"])
-def test_a_secret_that_cannot_be_used(start: Programs, tmp_path: Path, kind: str) -> None:
+def test_unusable_secret_file_gets_clear_error(start: Programs, tmp_path: Path, kind: str) -> None:
     """The sentence names the file, and what to do."""
     secret = tmp_path / "secret"
     if kind != "missing":
@@ -149,7 +149,7 @@ def web_server() -> Iterator[str]:
         thread.join()
 
 
-def test_something_else_listens_at_the_address(start: Programs, web_server: str) -> None:
+def test_other_service_at_server_address_gets_clear_error(start: Programs, web_server: str) -> None:
     program = start(
         """
         try:
@@ -177,7 +177,7 @@ def test_something_else_listens_at_the_address(start: Programs, web_server: str)
         ("DTHREADING_REDELIVER", "yes"),
     ],
 )
-def test_a_setting_that_cannot_be_used(start: Programs, variable: str, value: str) -> None:
+def test_invalid_setting_error_names_variable(start: Programs, variable: str, value: str) -> None:
     program = start(
         """
         try:
@@ -194,7 +194,7 @@ def test_a_setting_that_cannot_be_used(start: Programs, variable: str, value: st
     program.ends()
 
 
-def test_who_waits_for_a_group_that_is_not_there_hears_of_it(start: Programs) -> None:
+def test_waiting_for_unreachable_group_is_reported(start: Programs) -> None:
     """A wrong address, or replicas that were not started: a program must not hang in silence."""
     program = start(
         """
@@ -214,7 +214,7 @@ def test_who_waits_for_a_group_that_is_not_there_hears_of_it(start: Programs) ->
     program.kill()
 
 
-def test_mistakes_with_the_members_are_told(tmp_path: Path) -> None:
+def test_wrong_or_shared_data_directory_gets_clear_error(tmp_path: Path) -> None:
     """Another's data, and one directory for two."""
     with Cluster(3) as cluster:
         first, second, third = cluster.nodes
@@ -224,7 +224,7 @@ def test_mistakes_with_the_members_are_told(tmp_path: Path) -> None:
         assert "is that of replica 1" in refusal(third, cluster.servers, tmp_path / "copy")
 
 
-def test_replicas_with_different_secrets_never_form_a_group_and_say_why(tmp_path: Path) -> None:
+def test_replicas_with_different_secrets_log_why_no_group_forms(tmp_path: Path) -> None:
     """Both logs name the other one and the secret."""
     with contextlib.ExitStack() as stack:
         cluster = Cluster(3)
@@ -244,7 +244,7 @@ def test_replicas_with_different_secrets_never_form_a_group_and_say_why(tmp_path
         assert third.stop() == 0
 
 
-def test_a_server_that_is_interrupted_while_it_forms_ends_at_once() -> None:
+def test_sigint_while_group_forms_exits_immediately() -> None:
     cluster = Cluster(3)
     try:
         (first, *_) = cluster.nodes
@@ -256,7 +256,7 @@ def test_a_server_that_is_interrupted_while_it_forms_ends_at_once() -> None:
         cluster.close()
 
 
-def test_a_majority_in_one_zone_is_warned_of() -> None:
+def test_status_warns_of_majority_in_one_zone() -> None:
     """Nobody has to look for it: status says so. Where no zone was named there is nothing to say."""
     cluster = Cluster(3, memory=True)
     warning = "2 of the 3 members are in the zone 'north': when that is gone, nothing is decided"
@@ -272,7 +272,7 @@ def test_a_majority_in_one_zone_is_warned_of() -> None:
         assert [row.split()[-1] for row in done.stdout.splitlines()] == ["ZONE", "north", "north", "south"]
 
 
-def test_which_places_are_too_close() -> None:
+def test_zone_warning_for_each_member_distribution() -> None:
     def said(*zones: str) -> str:
         return zone_warning([{"member": True, "zone": zone} for zone in zones] + [{"member": False, "zone": "b"}])
 
@@ -281,7 +281,7 @@ def test_which_places_are_too_close() -> None:
     assert said("a") == said("", "", "") == said("a", "b", "c") == said("a", "a", "b", "b", "c") == ""
 
 
-def test_versions_are_shown_while_they_differ(
+def test_versions_are_shown_only_while_they_differ(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """A replica of version 0.1.0 does not say which one it is."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The embedded local group as a new user meets it: nothing configured, any kind of program, any kind of home."""
+"""The embedded group without any configuration, for all kinds of programs and home directories."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ COUNT = """
 """
 
 
-def test_programs_started_at_once_find_one_group(home: Path, start: Programs) -> None:
+def test_concurrent_programs_share_one_embedded_group(home: Path, start: Programs) -> None:
     programs = [start(COUNT, script="count") for _ in range(4)]
     for program in programs:
         program.ends(says=("done",))
@@ -62,7 +62,7 @@ def test_programs_started_at_once_find_one_group(home: Path, start: Programs) ->
     until(lambda: len(replicas(home)) == 1)
 
 
-def test_ways_to_run_python(home: Path, start: Programs) -> None:
+def test_embedded_group_starts_for_each_way_to_run_python(home: Path, start: Programs) -> None:
     """A script, -c, a module, a package, standard input line by line, an interactive session."""
     folder = start.folder
     (folder / "pkg").mkdir()
@@ -86,7 +86,7 @@ def test_ways_to_run_python(home: Path, start: Programs) -> None:
         assert "Error" not in done.stderr
 
 
-def test_modules_that_stand_beside_the_program_or_the_package_are_not_the_replicas(home: Path, start: Programs) -> None:
+def test_user_modules_do_not_shadow_replica_imports(home: Path, start: Programs) -> None:
     """A user's own `replicas` or `secrets`, a backport of argparse that pip puts beside every package: harmless to the
     program, so to its group.
     """
@@ -100,7 +100,7 @@ def test_modules_that_stand_beside_the_program_or_the_package_are_not_the_replic
     start.run(["-c", text], PYTHONPATH=str(own)).ends()
 
 
-def test_ctrl_c_in_the_terminal_is_not_for_the_group(home: Path, start: Programs) -> None:
+def test_terminal_ctrl_c_does_not_reach_embedded_group(home: Path, start: Programs) -> None:
     """It goes to the whole process group: to the program and its children, and not to the replica it started."""
     program = start("""
         lock = threading.Lock(name="x")
@@ -120,7 +120,7 @@ def test_ctrl_c_in_the_terminal_is_not_for_the_group(home: Path, start: Programs
     assert replicas(home) == [replica]
 
 
-def test_the_group_outlives_the_program_that_started_it(home: Path, start: Programs) -> None:
+def test_embedded_group_outlives_program_that_started_it(home: Path, start: Programs) -> None:
     first = start("threading.Lock(name='x').acquire(); say('holds'); told()", DTHREADING_NAMESPACE="ours")
     first.hears("holds")
     second = start(
@@ -139,7 +139,7 @@ def test_the_group_outlives_the_program_that_started_it(home: Path, start: Progr
     second.ends(says=("item",))
 
 
-def test_a_killed_group_is_started_again_with_all_that_it_knew(home: Path, start: Programs) -> None:
+def test_killed_embedded_group_restarts_with_its_state(home: Path, start: Programs) -> None:
     named = {"DTHREADING_NAMESPACE": "ours", "DTHREADING_LEASE": "120"}  # none is in jeopardy on a busy machine
     holder = start(
         """
@@ -171,7 +171,7 @@ def test_a_killed_group_is_started_again_with_all_that_it_knew(home: Path, start
     waiter.ends(says=("True",))
 
 
-def test_it_leaves_when_it_is_idle_and_comes_back_when_it_is_needed(home: Path, start: Programs) -> None:
+def test_embedded_group_exits_when_idle_and_restarts_on_demand(home: Path, start: Programs) -> None:
     """Five seconds after the last session, with nothing out of its initial state; what is kept keeps it."""
     start("with threading.Lock(name='x'): say('done')").ends(says=("done",))
     until(lambda: not replicas(home))
@@ -181,7 +181,7 @@ def test_it_leaves_when_it_is_idle_and_comes_back_when_it_is_needed(home: Path, 
     start("say(queue.Queue(name='q').get())", script="kept").ends(says=("kept",))
 
 
-def test_status_and_locks_of_the_local_group(home: Path, start: Programs) -> None:
+def test_status_and_locks_commands_show_embedded_group(home: Path, start: Programs) -> None:
     holder = start("threading.Lock(name='x').acquire(); say('holds'); told()", script="holder")
     holder.hears("holds")
     status = start.run(["-m", "dthreading.commands", "status", "--json"])
@@ -201,7 +201,7 @@ def _lines(program) -> list[str]:
     return program._rest().splitlines()
 
 
-def test_nobody_has_started_it_yet(start: Programs) -> None:
+def test_commands_do_not_start_embedded_group(start: Programs) -> None:
     """Looking does not start it, and says what that means."""
     status = start.run(["-m", "dthreading.commands", "status"])
     assert status.process.wait(60) == 1
@@ -209,7 +209,7 @@ def test_nobody_has_started_it_yet(start: Programs) -> None:
     assert "Traceback" not in status.complaints()
 
 
-def test_a_path_too_long_for_a_socket(home: Path, start: Programs) -> None:
+def test_state_path_too_long_for_unix_socket_works(home: Path, start: Programs) -> None:
     deep = home / ("deep" * 12) / ("deeper" * 10)
     deep.mkdir(parents=True)
     programs = [start(COUNT, script="count", XDG_STATE_HOME=str(deep)) for _ in range(2)]
@@ -219,14 +219,14 @@ def test_a_path_too_long_for_a_socket(home: Path, start: Programs) -> None:
 
 
 @pytest.mark.parametrize("odd", ["a home with blanks", "hömé", "%s$HOME;'\"", "-n"])
-def test_odd_homes(home: Path, start: Programs, odd: str) -> None:
+def test_unusual_home_directory_names_work(home: Path, start: Programs, odd: str) -> None:
     place = home / odd
     place.mkdir()
     start(COUNT, HOME=str(place)).ends(says=("done",))
 
 
 @pytest.mark.parametrize("value", ["", "relative/path"])
-def test_relative_and_empty_settings(home: Path, start: Programs, value: str) -> None:
+def test_relative_or_empty_xdg_state_home_is_ignored(home: Path, start: Programs, value: str) -> None:
     """By the specification of this variable: what is empty counts as not set, what is relative is ignored."""
     start(COUNT, XDG_STATE_HOME=value).ends(says=("done",))
     start(COUNT, script="other", XDG_STATE_HOME=None).ends(says=("done",))
@@ -235,7 +235,7 @@ def test_relative_and_empty_settings(home: Path, start: Programs, value: str) ->
 
 
 @pytest.mark.skipif(os.getuid() == 0, reason="root may write anywhere")
-def test_a_read_only_home(home: Path, start: Programs) -> None:
+def test_read_only_home_gets_clear_error(home: Path, start: Programs) -> None:
     home.chmod(0o500)
     try:
         start(COUNT).ends(1, complains="cannot be made")
@@ -243,7 +243,7 @@ def test_a_read_only_home(home: Path, start: Programs) -> None:
         home.chmod(0o700)
 
 
-def test_a_home_that_is_no_folder(home: Path, start: Programs) -> None:
+def test_home_that_is_not_a_directory_gets_clear_error(home: Path, start: Programs) -> None:
     """What a home that cannot be written to looks like to root as well."""
     file = home / "file"
     file.write_text("")
@@ -263,7 +263,7 @@ def test_a_home_that_is_no_folder(home: Path, start: Programs) -> None:
     program.ends()
 
 
-def test_without_a_home_private_objects_outlive_a_fork(home: Path, start: Programs) -> None:
+def test_private_objects_survive_fork_without_home(home: Path, start: Programs) -> None:
     """Nobody else can have them, so parent and child go on with what each has, as in the standard library."""
     file = home / "file"
     file.write_text("")
@@ -291,7 +291,7 @@ def test_without_a_home_private_objects_outlive_a_fork(home: Path, start: Progra
     program.ends(says=("7", "False", "True", "first"), complains="3 private objects could not be shared before a fork")
 
 
-def test_a_folder_open_to_others_is_refused(home: Path, start: Programs) -> None:
+def test_state_directory_open_to_others_is_refused(home: Path, start: Programs) -> None:
     start(COUNT).ends(says=("done",))
     end_embedded(home)
     (folder,) = (home / ".local" / "state" / "dthreading").iterdir()
@@ -300,7 +300,7 @@ def test_a_folder_open_to_others_is_refused(home: Path, start: Programs) -> None
     program.ends(1, complains=f"others may enter the folder {folder} of the embedded group: run chmod 700 on it")
 
 
-def test_no_shell_variables_and_no_standard_streams(home: Path, start: Programs) -> None:
+def test_empty_environment_and_closed_stdio_work(home: Path, start: Programs) -> None:
     """As a cron job or a daemon runs: an empty environment, closed descriptors."""
     script = start.folder / "bare.py"
     script.write_text("import dthreading\nwith dthreading.Lock(name='x'):\n    open('ran', 'w').close()\n")
@@ -312,7 +312,7 @@ def test_no_shell_variables_and_no_standard_streams(home: Path, start: Programs)
     until(lambda: len(replicas(home)) == 1)
 
 
-def test_a_damaged_directory_is_told_to_the_program(home: Path, start: Programs) -> None:
+def test_corrupt_data_directory_is_reported_to_client(home: Path, start: Programs) -> None:
     start(COUNT).ends(says=("done",))
     end_embedded(home)
     (folder,) = (home / ".local" / "state" / "dthreading").iterdir()
@@ -322,7 +322,7 @@ def test_a_damaged_directory_is_told_to_the_program(home: Path, start: Programs)
     program.ends(1, complains=f"Removing {folder} starts an empty group.")
 
 
-def test_a_replica_that_cannot_even_start_is_told_to_the_program(home: Path, start: Programs, tmp_path: Path) -> None:
+def test_replica_startup_failure_is_reported_to_client(home: Path, start: Programs, tmp_path: Path) -> None:
     """Half an installation: what its traceback ends with, and where the rest of it is."""
     broken = tmp_path / "broken"
     shutil.copytree(ROOT / "dthreading", broken / "dthreading")
@@ -341,7 +341,7 @@ TELL_WHY = """
 """
 
 
-def test_a_full_disk_is_told_to_the_program(home: Path, start: Programs) -> None:
+def test_full_disk_is_reported_to_client(home: Path, start: Programs) -> None:
     """Though the log cannot take a word of it."""
     limit = "    import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))"
     program = start(limit + TELL_WHY, DTHREADING_LEASE="5")
@@ -351,7 +351,7 @@ def test_a_full_disk_is_told_to_the_program(home: Path, start: Programs) -> None
     program.ends()
 
 
-def test_an_interpreter_that_was_removed_is_told_to_the_program(home: Path, start: Programs) -> None:
+def test_removed_interpreter_is_reported_to_client(home: Path, start: Programs) -> None:
     """The program's own: its environment was made anew, say."""
     program = start("    sys.executable = '/nowhere/bin/python'" + TELL_WHY, DTHREADING_LEASE="5")
     said = program.hears()

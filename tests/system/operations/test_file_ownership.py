@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Root and other users in one home: `sudo` may keep HOME, a server gives up root in its workers, and root looks after a
-service's directory. Nobody may be shut out of his own place by it.
+"""File ownership and access when root and other users share a home directory.
+
+`sudo` may keep HOME, a server may drop root in its workers, and root may maintain a service's directory. None of
+these may lock users out of their own files.
 """
 
 from __future__ import annotations
@@ -63,7 +65,7 @@ def owners(home: Path) -> set[int]:
     return {path.lstat().st_uid for path in home.rglob("*")}
 
 
-def test_what_root_s_replica_makes_in_a_home_is_its_owner_s(home: Path) -> None:
+def test_files_root_creates_in_home_belong_to_home_owner(home: Path) -> None:
     """The data, the secret, and all folders on the way: afterwards the user runs the same himself."""
     program = """
 from replicas import cli
@@ -84,7 +86,7 @@ sys.exit(cli.main(["--listen", "127.0.0.1:0"]))
     assert again.returncode == 0, again.stderr
 
 
-def test_root_s_embedded_group_is_in_root_s_home(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_embedded_group_of_root_is_in_roots_home(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Root unpickles what stands in his group, so it is not the user's; and the user's place stays free for his own."""
     where = "from dthreading._client.connection import embedded; print(embedded.directory())"
     for state in ({}, {"XDG_STATE_HOME": str(home / ".state")}):
@@ -99,7 +101,7 @@ def test_root_s_embedded_group_is_in_root_s_home(home: Path, monkeypatch: pytest
 
 
 @pytest.mark.parametrize("name", ["HOME", "XDG_STATE_HOME"])
-def test_a_worker_that_has_given_up_root_is_told_so(home: Path, name: str) -> None:
+def test_worker_that_dropped_root_gets_clear_error(home: Path, name: str) -> None:
     """As those of web servers do, after a fork. "Cannot be made" sounded like a broken disk."""
     os.chown(home, 0, 0)
     program = f"""
@@ -118,7 +120,7 @@ os._exit(0)
     assert "gives up root" in result.stdout
 
 
-def test_a_directory_that_root_makes_for_a_service_can_be_used_by_it(home: Path) -> None:
+def test_directory_created_by_root_is_usable_by_service_user(home: Path) -> None:
     """`dthreading-server --recover-unsafe` is run by root, and what it makes is then served by the service's user."""
     storage = Storage.open(Directory(home / "new" / "data"))
     storage.format(bytes(16))
@@ -126,7 +128,7 @@ def test_a_directory_that_root_makes_for_a_service_can_be_used_by_it(home: Path)
     assert owners(home) == {ADA}
 
 
-def test_a_file_of_root_s_that_somebody_has_linked_there_is_not_given_away(home: Path) -> None:
+def test_hard_linked_root_file_is_not_chowned(home: Path) -> None:
     precious = home.parent / "precious"
     precious.touch()
     (home / "lock").hardlink_to(precious)
@@ -170,7 +172,7 @@ cli.main(["status"])
 """
 
 
-def test_other_users_prove_the_secret_on_a_socket_that_all_may_open(home: Path) -> None:
+def test_other_users_authenticate_with_secret_on_unix_socket(home: Path) -> None:
     """Its own user needs none. The others shake hands as on TCP, and commands do as programs do."""
     right, wrong = home / "right", home / "wrong"
     for path, text in ((right, "5e" * 32), (wrong, "0f" * 32)):
@@ -194,7 +196,7 @@ def test_other_users_prove_the_secret_on_a_socket_that_all_may_open(home: Path) 
             assert "leader" not in refused
 
 
-def test_without_a_secret_only_its_own_user_is_let_in(home: Path) -> None:
+def test_unix_socket_without_secret_admits_only_owner(home: Path) -> None:
     """A service may have no home to keep one in, and has served its own user so far."""
     with handed(home) as address:
         assert "got it" in run(LOCK, home, DTHREADING_SERVERS=address).stdout

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Operators' mistakes are made, and each gets a clear message. docs/mistakes.md quotes some of them."""
+"""Each operator mistake gets a clear error message. docs/mistakes.md quotes some of them."""
 
 from __future__ import annotations
 
@@ -178,13 +178,13 @@ MADE: dict[str, Callable[[Desk], str]] = {
 """Each mistake, by the words that must answer it."""
 
 
-def test_the_page_quotes_real_messages() -> None:
+def test_doc_quotes_real_error_messages() -> None:
     assert QUOTED
     assert set(QUOTED) <= MADE.keys()
 
 
 @pytest.mark.parametrize("words", MADE)
-def test_a_mistake_is_answered_clearly(desk: Desk, words: str) -> None:
+def test_operator_mistake_gets_message_without_traceback(desk: Desk, words: str) -> None:
     said = MADE[words](desk)
     assert words in said
     assert "Traceback" not in said

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs that deadlock in each way that can be found, and others that only look so. All run side by side."""
+"""Deadlock detection, with programs for each detectable deadlock and for apparent ones. All run concurrently."""
 
 from __future__ import annotations
 
@@ -251,23 +251,23 @@ def running(group: Cluster, tmp_path_factory: pytest.TempPathFactory) -> Iterato
 
 
 @pytest.mark.parametrize("name", DEADLOCKS)
-def test_it_is_found_and_ended(running: dict[str, Program], name: str) -> None:
+def test_deadlock_is_detected_and_raised(running: dict[str, Program], name: str) -> None:
     running[name].ends(says=(f"Deadlock {DEADLOCKS[name][0]}",), complains=None)
 
 
-def test_how_a_thread_was_started_is_no_part_of_where_it_waits(running: dict[str, Program]) -> None:
+def test_deadlock_report_omits_thread_startup_frames(running: dict[str, Program]) -> None:
     until(lambda: running["join"].complaints().count("join.py:") == 2)
     assert "threading.py" not in running["join"].complaints()
 
 
 @pytest.mark.parametrize("name", NONE)
-def test_what_only_looks_like_one_waits_on(running: dict[str, Program], name: str) -> None:
+def test_apparent_deadlock_keeps_waiting(running: dict[str, Program], name: str) -> None:
     running[name].ends(says=("done",), complains=None)
     waits = [line for line in running[name].complaints().splitlines() if " waits in " in line]
     assert all("'first'" in line or "'second'" in line for line in waits), waits
 
 
-def test_both_processes_warn_once_with_both_lines_where_nothing_is_configured(tmp_path: Path) -> None:
+def test_deadlock_warns_once_in_both_processes_by_default(tmp_path: Path) -> None:
     """Nobody raises unless he wants to, and the other goes on when one is ended."""
     with home_of_a_user() as home, Programs(without_a_group(home, PYTHONPATH=str(ROOT)), tmp_path) as programs:
         both = programs(CROSSED, "stock", "orders", script="mill"), programs(CROSSED, "orders", "stock", script="mill")

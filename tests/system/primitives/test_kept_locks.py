@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Locks and semaphores that stay in their process while no other knows them, in real programs."""
+"""Kept locks and semaphores in real programs: they stay in one process while no other process uses them."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ def command(group: Group, *words: str) -> subprocess.CompletedProcess[str]:
 
 
 @pytest.mark.parametrize("make", ["Lock", "RLock", "Condition"])
-def test_four_busy_threads_get_it_and_exclude_each_other(start: Programs, make: str) -> None:
+def test_busy_threads_keep_lock_with_mutual_exclusion(start: Programs, make: str) -> None:
     """Though one of them always waits in the group's line at first. Most of their turns take no fence."""
     program = start(
         f"""
@@ -91,7 +91,7 @@ def test_four_busy_threads_get_it_and_exclude_each_other(start: Programs, make: 
     program.ends()
 
 
-def test_a_newcomer_finds_it_free_or_held_as_it_is(group: Group, start: Programs) -> None:
+def test_other_process_sees_true_state_of_kept_lock(group: Group, start: Programs) -> None:
     keeper = start(
         keeping("""
         free, held = threading.Lock(name="free"), threading.RLock(name="held")
@@ -130,7 +130,7 @@ def test_a_newcomer_finds_it_free_or_held_as_it_is(group: Group, start: Programs
     keeper.ends()
 
 
-def test_those_who_wait_go_to_the_group_in_their_order(group: Group, start: Programs) -> None:
+def test_local_waiters_move_to_group_in_order(group: Group, start: Programs) -> None:
     """A hold that lasts sends it back, so the group knows the holder's thread and who waits for it."""
     program = start(
         keeping("""
@@ -162,7 +162,7 @@ def test_those_who_wait_go_to_the_group_in_their_order(group: Group, start: Prog
     program.ends(says=("0 1 2 3 4",))
 
 
-def test_a_wait_and_its_notification_meet(start: Programs) -> None:
+def test_condition_wait_and_notify_work_on_kept_lock(start: Programs) -> None:
     program = start(
         keeping("""
         lock = threading.RLock(name="x")
@@ -181,7 +181,7 @@ def test_a_wait_and_its_notification_meet(start: Programs) -> None:
     program.ends(says=("True 2",))
 
 
-def test_tasks_and_threads_of_one_process_exclude_each_other(start: Programs) -> None:
+def test_kept_lock_excludes_tasks_and_threads(start: Programs) -> None:
     program = start(
         keeping("""
         import asyncio, dthreading.asyncio
@@ -203,7 +203,7 @@ def test_tasks_and_threads_of_one_process_exclude_each_other(start: Programs) ->
     program.ends(says=("thread task",))
 
 
-def test_a_forked_child_has_nothing_of_it(start: Programs) -> None:
+def test_forked_child_does_not_inherit_kept_lock(start: Programs) -> None:
     """Not even in a hook that runs before ours."""
     program = start.run(
         [
@@ -237,7 +237,7 @@ def test_a_forked_child_has_nothing_of_it(start: Programs) -> None:
     program.ends()
 
 
-def test_a_keeper_that_stands_still_loses_it_and_hears_so(start: Programs) -> None:
+def test_stopped_keeper_gets_lock_lost(start: Programs) -> None:
     keeper = start(
         keeping("""
         lock = threading.Lock(name="x")
@@ -258,7 +258,7 @@ def test_a_keeper_that_stands_still_loses_it_and_hears_so(start: Programs) -> No
     keeper.ends(says=("lost False",), complains=None)
 
 
-def test_operators_see_that_it_is_kept_and_a_killed_keeper_has_it_no_more(group: Group, start: Programs) -> None:
+def test_kept_lock_is_listed_and_freed_when_keeper_is_killed(group: Group, start: Programs) -> None:
     """Force does not take it: the keeper's threads would go on taking turns."""
     keeper = start(SPINNING, DTHREADING_LEASE=60)
     while True:
@@ -277,7 +277,7 @@ def test_operators_see_that_it_is_kept_and_a_killed_keeper_has_it_no_more(group:
 
 
 @pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
-def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
+def test_ctrl_c_at_any_line_leaves_kept_lock_free(start: Programs, make: str) -> None:
     program = start(
         keeping(f"""
         import itertools
@@ -307,7 +307,7 @@ def test_ctrl_c_at_any_line_leaves_it_free(start: Programs, make: str) -> None:
 
 
 @pytest.mark.parametrize("use", ["with lock: lock.fence", "repr(lock)"])
-def test_a_finalizer_in_the_service_thread_can_use_it(start: Programs, use: str) -> None:
+def test_finalizer_in_service_thread_can_use_kept_lock(start: Programs, use: str) -> None:
     """It speaks in a session of its own, and while it waits nobody would answer a recall."""
     program = start(
         keeping(f"""
@@ -330,7 +330,7 @@ def test_a_finalizer_in_the_service_thread_can_use_it(start: Programs, use: str)
 
 
 @pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
-def test_proxies_that_are_made_for_each_use_keep_it_too(start: Programs, make: str) -> None:
+def test_lock_is_kept_with_new_proxy_per_use(start: Programs, make: str) -> None:
     program = start(
         keeping(f"""
         def use():
@@ -344,7 +344,7 @@ def test_proxies_that_are_made_for_each_use_keep_it_too(start: Programs, make: s
     program.ends()
 
 
-def test_force_takes_a_hold_that_began_while_it_was_kept(group: Group, start: Programs) -> None:
+def test_forced_release_takes_hold_acquired_while_kept(group: Group, start: Programs) -> None:
     """Though the group has never heard of the proxy that took it."""
     program = start(
         keeping("""
@@ -366,7 +366,7 @@ def test_force_takes_a_hold_that_began_while_it_was_kept(group: Group, start: Pr
     program.ends()
 
 
-def test_it_can_be_switched_off(start: Programs) -> None:
+def test_keep_locks_setting_disables_keeping(start: Programs) -> None:
     program = start(
         """
         lock = threading.Lock(name="x")
@@ -382,7 +382,7 @@ def test_it_can_be_switched_off(start: Programs) -> None:
 # --- semaphores
 
 
-def test_busy_threads_get_a_semaphore_and_are_never_too_many(start: Programs) -> None:
+def test_busy_threads_keep_semaphore_within_its_limit(start: Programs) -> None:
     program = start(
         keeping("""
         permits, inside, seen = threading.BoundedSemaphore(2, name="x"), [], []
@@ -403,7 +403,7 @@ def test_busy_threads_get_a_semaphore_and_are_never_too_many(start: Programs) ->
     program.ends(says=("2 2",))
 
 
-def test_a_newcomer_finds_permits_held_and_waits_behind_the_keepers_threads(group: Group, start: Programs) -> None:
+def test_other_process_waits_behind_keepers_threads_for_permit(group: Group, start: Programs) -> None:
     """And what the keeper holds comes back when it is killed."""
     keeper = start(
         keeping("""
@@ -444,7 +444,7 @@ def test_a_newcomer_finds_permits_held_and_waits_behind_the_keepers_threads(grou
     newcomer.ends(says=("True 1",))
 
 
-def test_releases_of_what_was_not_taken_are_the_groups(start: Programs) -> None:
+def test_release_without_acquire_on_kept_semaphore_goes_to_group(start: Programs) -> None:
     """A bound holds, and what is counted outlives the process."""
     program = start(
         keeping("""
@@ -467,7 +467,7 @@ def test_releases_of_what_was_not_taken_are_the_groups(start: Programs) -> None:
     start('say(threading.Semaphore(2, name="counter")._value)').ends(says=("1",))
 
 
-def test_a_permit_that_is_held_for_long_keeps_nobody_from_the_others(start: Programs) -> None:
+def test_long_held_permit_does_not_block_other_permits(start: Programs) -> None:
     program = start(
         keeping("""
         never_idle()
@@ -486,7 +486,7 @@ def test_a_permit_that_is_held_for_long_keeps_nobody_from_the_others(start: Prog
 @pytest.mark.parametrize(
     ("first", "second"), [("Lock(", "RLock("), ("Semaphore(2,", "Semaphore(3,"), ("Semaphore(", "BoundedSemaphore(")]
 )
-def test_another_kind_of_the_same_name_is_refused(start: Programs, first: str, second: str) -> None:
+def test_acquire_as_other_kind_with_same_name_is_refused(start: Programs, first: str, second: str) -> None:
     program = start(
         keeping(f"""
         lock = threading.{first} name="x")
@@ -503,7 +503,7 @@ def test_another_kind_of_the_same_name_is_refused(start: Programs, first: str, s
     program.ends(says=("ObjectMismatch",) * 2)
 
 
-def test_a_forked_child_leaves_a_kept_permit_to_its_parent(start: Programs) -> None:
+def test_forked_child_does_not_release_kept_permit(start: Programs) -> None:
     program = start.run(
         [
             *QUIET,
@@ -529,7 +529,7 @@ def test_a_forked_child_leaves_a_kept_permit_to_its_parent(start: Programs) -> N
     program.ends(says=("True False", "0"))
 
 
-def test_a_deadlock_at_a_kept_semaphore_is_found(start: Programs) -> None:
+def test_deadlock_on_kept_semaphore_is_detected(start: Programs) -> None:
     program = start(
         keeping("""
         permits, lock, has = threading.Semaphore(name="x"), threading.Lock(name="y"), threads.Event()
@@ -559,7 +559,7 @@ def test_a_deadlock_at_a_kept_semaphore_is_found(start: Programs) -> None:
 
 
 @pytest.mark.parametrize("make", ["RLock", "Semaphore"])
-def test_a_new_proxy_releases_what_another_has_acquired(start: Programs, make: str) -> None:
+def test_new_proxy_releases_hold_of_another_proxy(start: Programs, make: str) -> None:
     """And nothing of it stays on record, which would keep this thread out of the line for ever."""
     program = start(
         keeping(f"""
@@ -577,7 +577,7 @@ def test_a_new_proxy_releases_what_another_has_acquired(start: Programs, make: s
 
 
 @pytest.mark.parametrize("make", ["Lock", "Semaphore"])
-def test_what_was_held_of_a_deleted_one_is_not_given_to_the_next(group: Group, start: Programs, make: str) -> None:
+def test_hold_on_deleted_object_does_not_apply_to_recreated_one(group: Group, start: Programs, make: str) -> None:
     program = start(
         keeping(f"""
         never_idle()
@@ -604,7 +604,7 @@ def test_what_was_held_of_a_deleted_one_is_not_given_to_the_next(group: Group, s
 
 
 @pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
-def test_a_proxy_of_a_deleted_one_takes_no_turn_in_the_next(start: Programs, make: str) -> None:
+def test_proxy_of_deleted_lock_cannot_use_recreated_kept_lock(start: Programs, make: str) -> None:
     """The next one is kept only once that proxy is gone."""
     program = start(
         keeping(f"""
@@ -629,7 +629,7 @@ def test_a_proxy_of_a_deleted_one_takes_no_turn_in_the_next(start: Programs, mak
     program.ends(says=("gone", "True"), complains=None)
 
 
-def test_it_stays_kept_when_an_older_proxy_goes(start: Programs) -> None:
+def test_lock_stays_kept_when_older_proxy_is_collected(start: Programs) -> None:
     program = start(
         keeping("""
         never_idle()
@@ -646,7 +646,7 @@ def test_it_stays_kept_when_an_older_proxy_goes(start: Programs) -> None:
     program.ends(says=("True True", "False"))
 
 
-def test_whoever_deletes_what_he_keeps_gets_a_new_one(start: Programs) -> None:
+def test_deleting_own_kept_lock_gives_new_lock(start: Programs) -> None:
     """Though the recall is late."""
     program = start(
         keeping("""
@@ -666,7 +666,7 @@ def test_whoever_deletes_what_he_keeps_gets_a_new_one(start: Programs) -> None:
 
 
 @pytest.mark.parametrize(("first", "second"), [("RLock(", "Lock("), ("Semaphore(2,", "Semaphore(3,")])
-def test_another_kind_of_the_same_name_releases_nothing(start: Programs, first: str, second: str) -> None:
+def test_release_as_other_kind_with_same_name_releases_nothing(start: Programs, first: str, second: str) -> None:
     program = start(
         keeping(f"""
         lock, other = threading.{first} name="x"), threading.{second} name="x")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What programs hear at the limits of a group."""
+"""Client behaviour at a group's limits: the number of sessions, and large queue items."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from tests.system.programs import Group, Programs, home_of_a_user, without_a_gro
 SMALL = "from dthreading.wire import limits; limits.SESSIONS_MAX = 1; from replicas.cli import main; main()"
 
 
-def test_one_session_too_many_is_told_and_gets_in_when_there_is_room(tmp_path: Path) -> None:
+def test_session_over_limit_is_refused_until_there_is_room(tmp_path: Path) -> None:
     with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
         address = f"unix:{home}/socket"
         start.run(["-c", SMALL, "--memory", "--listen", address]).hears()
@@ -41,7 +41,7 @@ LARGE = """
 """
 
 
-def test_a_large_item_keeps_its_place_among_small_ones(start: Programs) -> None:
+def test_large_item_keeps_order_among_small_items(start: Programs) -> None:
     """And outlives its putter, in a queue that was shared with the item in it, too."""
     putter = """
     import copy
@@ -66,7 +66,7 @@ def test_a_large_item_keeps_its_place_among_small_ones(start: Programs) -> None:
     start(LARGE + getter).ends(says=("before True after",))
 
 
-def test_a_large_item_is_not_left_half_way(group: Group, start: Programs) -> None:
+def test_failed_put_or_get_leaves_no_partial_large_item(group: Group, start: Programs) -> None:
     """Neither by a put that finds no room, nor by a get that is interrupted behind the last part."""
     program = """
     from dthreading._client.primitives import queue_items
@@ -90,7 +90,7 @@ def test_a_large_item_is_not_left_half_way(group: Group, start: Programs) -> Non
     assert not group.row("images")["holders"]
 
 
-def test_tasks_pass_queue_items_and_may_be_cancelled_half_way(start: Programs) -> None:
+def test_asyncio_large_item_transfer_can_be_cancelled(start: Programs) -> None:
     program = """
     import dthreading.asyncio as asyncio
     async def main():
@@ -107,7 +107,7 @@ def test_tasks_pass_queue_items_and_may_be_cancelled_half_way(start: Programs) -
     start(LARGE + program).ends(says=("True True 0",))
 
 
-def test_the_embedded_group_takes_a_large_item(tmp_path: Path) -> None:
+def test_embedded_group_accepts_large_item(tmp_path: Path) -> None:
     """It goes on to the machine version for that when the first part comes."""
     with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
         program = "    line = queue.Queue(name='images')\n    line.put(image)\n    say(line.get() == image)\n"

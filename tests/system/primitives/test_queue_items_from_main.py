@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What scripts put into queues of their own classes and sentinels, and who can take it out; none is run for it."""
+"""Queue items that use a script's own classes and sentinels: who can read them. Reading never runs the script."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ TASKS = """
 
 
 @pytest.mark.parametrize("imports", ["from common import *", "import others", "from others import jobs, HALT as STOP"])
-def test_an_imported_sentinel_is_sent_as_that_of_its_module(
+def test_imported_sentinel_is_sent_by_defining_module(
     group: Group, start: Programs, tmp_path: Path, imports: str
 ) -> None:
     """However the producer came by it. What the consumer has not imported itself, it need not have."""
@@ -56,7 +56,7 @@ def test_an_imported_sentinel_is_sent_as_that_of_its_module(
     start(CONSUMER, script="consumer").ends(says=("job", "stopped"))
 
 
-def test_a_scripts_own_sentinel_does_not_run_the_script(group: Group, start: Programs, tmp_path: Path) -> None:
+def test_receiving_script_sentinel_does_not_run_script(group: Group, start: Programs, tmp_path: Path) -> None:
     """Who has not imported it could never recognise the sentinel, and is told where it is from."""
     (tmp_path / "common.py").write_text(COMMON)
     start("from common import jobs\nOWN = object()\njobs.put(OWN)\nsay('put')", script="producer").ends(says=("put",))
@@ -71,7 +71,7 @@ def test_a_scripts_own_sentinel_does_not_run_the_script(group: Group, start: Pro
 
 
 @pytest.mark.parametrize("put", ["Task('a')", "(Task('a'), Task.Part('b'), Task.done)"])
-def test_a_scripts_class_is_that_of_the_module_made_of_its_file(group: Group, start: Programs, put: str) -> None:
+def test_main_class_matches_class_of_imported_script(group: Group, start: Programs, put: str) -> None:
     """`python tasks.py` calls it `__main__.Task`, who imports the file `tasks.Task`: the same class, in both ways."""
     putter = TASKS.format(main=f"todo.put({put})")
     worker = """
@@ -87,7 +87,7 @@ def test_a_scripts_class_is_that_of_the_module_made_of_its_file(group: Group, st
     start(TASKS.format(main=getter), script="tasks").ends(says=("True False",))
 
 
-def test_a_module_inside_a_package_may_be_the_script(group: Group, start: Programs, tmp_path: Path) -> None:
+def test_script_inside_package_matches_its_module(group: Group, start: Programs, tmp_path: Path) -> None:
     """Its file decides, not its name: `python app/tasks.py`, and `import app.tasks`."""
     script = tmp_path / "app" / "tasks.py"
     script.parent.mkdir()
@@ -96,7 +96,7 @@ def test_a_module_inside_a_package_may_be_the_script(group: Group, start: Progra
     start("from app import tasks\nsay(type(tasks.todo.get()) is tasks.Task)", script="worker").ends(says=("True",))
 
 
-def test_another_scripts_class_of_that_name_is_not_taken_for_it(group: Group, start: Programs) -> None:
+def test_same_named_class_of_other_script_is_refused(group: Group, start: Programs) -> None:
     """Its fields would be those of one class and its methods those of another. The error says which file is meant."""
     start(TASKS.format(main="todo.put(Task('a'))"), script="tasks").ends()
     getter = """
@@ -109,14 +109,14 @@ def test_another_scripts_class_of_that_name_is_not_taken_for_it(group: Group, st
     start(getter, script="getter").ends(says=("True True",))
 
 
-def test_a_program_that_is_typed_in_reads_its_own(group: Group, start: Programs) -> None:
+def test_interactive_program_reads_its_own_classes(group: Group, start: Programs) -> None:
     """It has no file. Neither has another one that is typed in, whose classes are as good as they ever were."""
     lines = "import dthreading.queue as q\nclass Task: pass\nt = q.Queue(name='t')\n"
     start.run(["-c", f"{lines}t.put(Task())\nt.put(Task())\nassert type(t.get()) is Task"]).ends()
     start.run(["-c", f"{lines}assert type(t.get()) is Task"]).ends()
 
 
-def test_children_and_their_parent_send_each_other_the_scripts_classes(group: Group, start: Programs) -> None:
+def test_parent_and_children_exchange_main_classes(group: Group, start: Programs) -> None:
     """Made by spawn they call the script `__mp_main__`."""
     program = """
         import multiprocessing

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queues between real processes: what the dead had taken, join, shutdown, what can be an item, what is first."""
+"""Queues between real processes: redelivery after a getter dies, join, shutdown, item types and ordering."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ TAKER = """
 
 
 @pytest.mark.parametrize("how", ["redeliver=True", "DTHREADING_REDELIVER"])
-def test_what_a_dead_getter_had_taken_is_redelivered_first(group: Group, start: Programs, how: str) -> None:
+def test_items_of_dead_getter_are_redelivered_first(group: Group, start: Programs, how: str) -> None:
     """Not what it had done. To the head, so nobody who waits behind it overtakes."""
     make = "queue.Queue(name='q', redeliver=True)" if "=" in how else "queue.Queue(name='q')"
     environment = {} if "=" in how else {how: "1"}
@@ -53,7 +53,7 @@ def test_what_a_dead_getter_had_taken_is_redelivered_first(group: Group, start: 
     putter.ends(says=("all done",))
 
 
-def test_join_tells_of_tasks_that_died_with_their_getter(group: Group, start: Programs) -> None:
+def test_join_reports_tasks_lost_with_dead_getter(group: Group, start: Programs) -> None:
     """Without redelivery nobody waits for the dead, and nobody is told that all was done."""
     putter = start(
         """
@@ -81,7 +81,7 @@ def test_join_tells_of_tasks_that_died_with_their_getter(group: Group, start: Pr
     putter.ends()
 
 
-def test_an_item_whose_getter_died_before_it_heard_goes_back(group: Group, start: Programs) -> None:
+def test_item_is_requeued_if_getter_dies_before_receiving_it(group: Group, start: Programs) -> None:
     """In any case: it was granted to somebody who was not there any more."""
     victim = start("queue.Queue(name='q').get()", script="victim", DTHREADING_LEASE="1")
     group.until_waiting("q", 1)
@@ -100,7 +100,7 @@ def test_an_item_whose_getter_died_before_it_heard_goes_back(group: Group, start
 
 
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
-def test_the_last_item_of_a_program_that_ends_stays_taken(group: Group, start: Programs, kind: str) -> None:
+def test_last_item_of_exiting_program_is_not_requeued(group: Group, start: Programs, kind: str) -> None:
     """Its very last call was that get, so nothing but its goodbye can tell that the item has arrived."""
     start(
         f"""
@@ -114,7 +114,7 @@ def test_the_last_item_of_a_program_that_ends_stays_taken(group: Group, start: P
     group.until(lambda: not group.rows())
 
 
-def test_an_item_whose_getter_was_interrupted_is_not_lost(group: Group, start: Programs) -> None:
+def test_interrupted_get_loses_no_item(group: Group, start: Programs) -> None:
     """Ctrl-C again and again while items come in: each is either returned or still there, once."""
     getter = start(
         """
@@ -203,7 +203,7 @@ def test_shutdown_reaches_every_process(group: Group, start: Programs) -> None:
         program.ends(says=("shut down",))
 
 
-def test_what_cannot_be_an_item_is_refused_and_was_not_put(group: Group, start: Programs) -> None:
+def test_put_of_unpicklable_item_raises_and_adds_nothing(group: Group, start: Programs) -> None:
     program = start(
         """
         import socket
@@ -238,7 +238,7 @@ def test_what_cannot_be_an_item_is_refused_and_was_not_put(group: Group, start: 
     program.ends()
 
 
-def test_a_sentinel_may_be_an_attribute(group: Group, start: Programs) -> None:
+def test_attribute_sentinel_keeps_identity(group: Group, start: Programs) -> None:
     """Of a class, of one inside it, or of a module's object; the getter runs another script, and has no alias of it."""
     (start.folder / "pipes.py").write_text(
         "import types, dthreading.queue as queue\n"
@@ -255,7 +255,7 @@ def test_a_sentinel_may_be_an_attribute(group: Group, start: Programs) -> None:
     start(f"{uses}say([line.get() is mark for mark in {marks}])", script="getter").ends(says=("[True, True, True]",))
 
 
-def test_a_sentinel_is_the_same_on_both_sides_or_an_error(group: Group, start: Programs) -> None:
+def test_sentinel_keeps_identity_or_get_raises(group: Group, start: Programs) -> None:
     """A global of a module is sent by its name; where that name means something else, nobody is fooled."""
     putter = start(
         """
@@ -286,7 +286,7 @@ def test_a_sentinel_is_the_same_on_both_sides_or_an_error(group: Group, start: P
     getter.ends()
 
 
-def test_items_arrive_as_they_were(group: Group, start: Programs, tmp_path) -> None:
+def test_items_keep_value_and_type(group: Group, start: Programs, tmp_path) -> None:
     """Equal and of the same type, for plain values and for classes that both sides can import."""
     (tmp_path / "shapes.py").write_text(
         "import dataclasses, enum\n"
@@ -321,7 +321,7 @@ def test_items_arrive_as_they_were(group: Group, start: Programs, tmp_path) -> N
     start(lines, "get", script="items").ends(says=("as they were",))
 
 
-def test_a_priority_queue_of_all_sorts(group: Group, start: Programs) -> None:
+def test_priority_queue_orders_various_item_types(group: Group, start: Programs) -> None:
     program = start(
         """
         import dataclasses
@@ -357,7 +357,7 @@ def test_a_priority_queue_of_all_sorts(group: Group, start: Programs) -> None:
     program.ends(says=("a bb ccc",))
 
 
-def test_maxsize_may_be_assigned_on_a_live_queue(group: Group, start: Programs) -> None:
+def test_maxsize_can_be_assigned_on_live_queue(group: Group, start: Programs) -> None:
     putter = start(
         """
         items = queue.Queue(1, name="q")
@@ -405,7 +405,7 @@ RINGING = """
 """
 
 
-def test_simple_queue_from_finalizers_and_signal_handlers(group: Group, start: Programs) -> None:
+def test_simple_queue_works_in_finalizers_and_signal_handlers(group: Group, start: Programs) -> None:
     program = start(
         RINGING
         + """
@@ -443,7 +443,7 @@ def test_simple_queue_from_finalizers_and_signal_handlers(group: Group, start: P
     program.ends()
 
 
-def test_any_call_may_be_made_in_a_signal_handler(group: Group, start: Programs) -> None:
+def test_calls_are_reentrant_in_signal_handlers(group: Group, start: Programs) -> None:
     """In the middle of another call of the same thread, of the same kind even."""
     program = start(
         RINGING
@@ -468,7 +468,7 @@ def test_any_call_may_be_made_in_a_signal_handler(group: Group, start: Programs)
     program.ends(says=("done",))
 
 
-def test_logging_over_a_queue_of_ours(group: Group, start: Programs) -> None:
+def test_logging_queue_handler_and_listener_work(group: Group, start: Programs) -> None:
     """QueueHandler in the workers, QueueListener in one place: the stdlib's recipe for many processes."""
     listener = start(
         """

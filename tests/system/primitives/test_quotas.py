@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a program hears that takes more than its share, and that others go on beside it."""
+"""A client that exceeds its quota gets an error, and other clients are unaffected."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def narrow(tmp_path: Path) -> Iterator[Programs]:
         yield programs
 
 
-def test_a_greedy_program_is_refused_by_name_and_keeps_what_it_holds(narrow: Programs) -> None:
+def test_client_over_quota_gets_limit_exceeded_and_keeps_holds(narrow: Programs) -> None:
     greedy = narrow(
         """
         from dthreading.errors import LimitExceeded

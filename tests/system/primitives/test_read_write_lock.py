@@ -24,7 +24,7 @@ HOLDER = """
 
 
 @pytest.mark.parametrize(("first", "second"), [("reader", "writer"), ("writer", "reader")])
-def test_what_a_killed_process_held_passes_on(group: Group, start: Programs, first: str, second: str) -> None:
+def test_killed_holder_frees_read_write_lock(group: Group, start: Programs, first: str, second: str) -> None:
     holder = start(HOLDER, "x", first)
     holder.hears("inside")
     waiter = start(HOLDER, "x", second)
@@ -33,7 +33,7 @@ def test_what_a_killed_process_held_passes_on(group: Group, start: Programs, fir
     waiter.hears("inside")
 
 
-def test_an_operator_sees_all_readers_and_takes_it_from_them(group: Group, start: Programs) -> None:
+def test_operator_lists_readers_and_forces_release(group: Group, start: Programs) -> None:
     def typed(*words: str) -> str:
         done = run(["-m", "dthreading.commands", *words], group.environment())
         assert done.returncode == 0, done.stderr
@@ -56,7 +56,7 @@ def test_an_operator_sees_all_readers_and_takes_it_from_them(group: Group, start
 
 
 @pytest.mark.parametrize("name", ["x", None])
-def test_a_forked_child_shares_it_and_holds_nothing(start: Programs, name: str | None) -> None:
+def test_forked_child_shares_lock_but_holds_nothing(start: Programs, name: str | None) -> None:
     program = start(
         f"""
         def main():
@@ -85,7 +85,7 @@ def test_a_forked_child_shares_it_and_holds_nothing(start: Programs, name: str |
     program.ends(says=("the parent's", "child"))
 
 
-def test_the_embedded_group_has_it_at_the_first_call(tmp_path: Path) -> None:
+def test_embedded_group_supports_read_write_lock_on_first_call(tmp_path: Path) -> None:
     """That one waits with its machine version until a client needs it."""
     with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
         program = start(HOLDER, "x", "writer")

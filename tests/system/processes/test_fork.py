@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Processes that fork: what the child has of its parent, and may not touch."""
+"""Behaviour across fork(): what a child inherits from its parent, and which holds it must not release."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ QUIET = ("-W", "ignore::DeprecationWarning")
 """Python 3.12 warns of a fork in a process with threads; that is the very case that is looked at here."""
 
 
-def test_a_forked_child_holds_nothing_and_disturbs_nothing(group: Group, start: Programs) -> None:
+def test_child_holds_no_lock_and_does_not_affect_parent(group: Group, start: Programs) -> None:
     program = start(
         """
         lock, rlock = threading.Lock(name="x"), threading.RLock(name="r")
@@ -45,7 +45,7 @@ def test_a_forked_child_holds_nothing_and_disturbs_nothing(group: Group, start: 
 
 
 @pytest.mark.parametrize("make", ["Lock()", "Condition(threading.Lock())"])
-def test_a_child_that_leaves_its_parents_with_releases_nothing(group: Group, start: Programs, make: str) -> None:
+def test_child_leaving_parents_with_block_releases_nothing(group: Group, start: Programs, make: str) -> None:
     """`sys.exit()` in the child of a fork under a lock: the parent is still at its work, and holds it. A wait of the
     child on a condition may not free it either.
     """
@@ -79,9 +79,7 @@ def test_a_child_that_leaves_its_parents_with_releases_nothing(group: Group, sta
 
 
 @pytest.mark.parametrize("make", ["Lock()", "Semaphore()"])
-def test_a_child_frees_nothing_private_that_was_held_beside_other_threads(
-    group: Group, start: Programs, make: str
-) -> None:
+def test_child_cannot_free_private_lock_held_in_threaded_parent(group: Group, start: Programs, make: str) -> None:
     """It is shared at the fork, and nobody knows which thread has it: it may be the one that forks."""
     program = start(
         f"""
@@ -109,7 +107,7 @@ def test_a_child_frees_nothing_private_that_was_held_beside_other_threads(
 @pytest.mark.parametrize(
     "make", ["Lock()", "RLock()", "Lock(name='x')", "RLock(name='x')", "Condition()", "Semaphore()"]
 )
-def test_hooks_may_take_a_lock_around_each_fork(group: Group, start: Programs, make: str) -> None:
+def test_fork_hooks_may_hold_lock_around_fork(group: Group, start: Programs, make: str) -> None:
     """And release it in both processes, as with `threading`. In the child that does nothing, and is no mistake: the
     parent still has it, and the child may have it next.
     """
@@ -140,7 +138,7 @@ def test_hooks_may_take_a_lock_around_each_fork(group: Group, start: Programs, m
     program.ends(says=("None", "None", "end", "end", "None", "end", "end"))
 
 
-def test_a_hook_in_the_child_may_signal_to_the_parent(group: Group, start: Programs) -> None:
+def test_child_fork_hook_may_signal_parent(group: Group, start: Programs) -> None:
     """Each time: that the parent has taken the first signal does not make the second one the parent's."""
     program = start(
         """
@@ -158,9 +156,7 @@ def test_a_hook_in_the_child_may_signal_to_the_parent(group: Group, start: Progr
 
 
 @pytest.mark.parametrize("arguments", ["", "name='of a handler'"])
-def test_a_child_that_makes_its_loggers_locks_anew_leaves_the_parents(
-    group: Group, start: Programs, arguments: str
-) -> None:
+def test_child_reinitializing_logging_locks_keeps_parents_holds(group: Group, start: Programs, arguments: str) -> None:
     """`logging` does so first of all: it was there before us, and then so are its hooks."""
     program = start(
         f"""
@@ -186,7 +182,7 @@ def test_a_child_that_makes_its_loggers_locks_anew_leaves_the_parents(
     program.ends(says=("0 True",))
 
 
-def test_a_child_whose_first_hook_uses_a_lock_speaks_for_itself(group: Group, start: Programs) -> None:
+def test_lock_in_childs_first_fork_hook_uses_own_session(group: Group, start: Programs) -> None:
     """And not on its parent's connection, which would cost the parent its session."""
     program = start(
         """
@@ -213,7 +209,7 @@ def test_a_child_whose_first_hook_uses_a_lock_speaks_for_itself(group: Group, st
 
 
 @pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
-def test_a_child_that_leaves_its_parents_with_gives_no_permit(group: Group, start: Programs, kind: str) -> None:
+def test_child_leaving_parents_with_block_releases_no_permit(group: Group, start: Programs, kind: str) -> None:
     """The permit is the parent's, who is still at its work. What the child takes for itself it gives back."""
     program = start(
         f"""
@@ -238,9 +234,7 @@ def test_a_child_that_leaves_its_parents_with_gives_no_permit(group: Group, star
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore", "BoundedSemaphore"])
 @pytest.mark.parametrize("uses", [False, True])
-def test_a_child_that_unwinds_its_parents_finally_releases_nothing(
-    group: Group, start: Programs, kind: str, uses: bool
-) -> None:
+def test_child_running_parents_finally_releases_nothing(group: Group, start: Programs, kind: str, uses: bool) -> None:
     """`acquire()`, `try`, `finally: release()`: the child of a fork in there ends, and the parent is still at its work.
     So it is when the child had it for itself in between.
     """
@@ -279,7 +273,7 @@ def test_a_child_that_unwinds_its_parents_finally_releases_nothing(
 
 
 @pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
-def test_a_job_gives_back_the_permit_that_its_starter_took_for_it(group: Group, start: Programs, kind: str) -> None:
+def test_child_may_release_permit_parent_acquired_for_it(group: Group, start: Programs, kind: str) -> None:
     """The common way to bound how many processes there are. Such a child unwinds nobody's stack."""
     program = start(
         f"""
@@ -304,7 +298,7 @@ def test_a_job_gives_back_the_permit_that_its_starter_took_for_it(group: Group, 
     program.ends(says=("2 {0}",))
 
 
-def test_a_child_gives_what_is_counted(group: Group, start: Programs) -> None:
+def test_child_may_release_semaphore_with_initial_value_zero(group: Group, start: Programs) -> None:
     """A semaphore that began with nothing counts things, which are made anywhere: by a child of who takes them, too."""
     program = start(
         """
@@ -323,7 +317,7 @@ def test_a_child_gives_what_is_counted(group: Group, start: Programs) -> None:
     program.ends(says=("1",))
 
 
-def test_a_child_is_granted_what_its_parent_releases(group: Group, start: Programs) -> None:
+def test_child_acquires_lock_released_by_parent(group: Group, start: Programs) -> None:
     program = start(
         """
         lock = threading.Lock(name="x")
@@ -344,7 +338,7 @@ def test_a_child_is_granted_what_its_parent_releases(group: Group, start: Progra
     program.ends(says=("parent releases", "child"))
 
 
-def test_the_death_of_a_child_takes_nothing_of_its_parent(group: Group, start: Programs) -> None:
+def test_child_death_does_not_end_parents_session(group: Group, start: Programs) -> None:
     """It has a copy of the connection; its end must be no end of the parent's session."""
     program = start(
         """
@@ -369,7 +363,7 @@ def test_the_death_of_a_child_takes_nothing_of_its_parent(group: Group, start: P
 
 @pytest.mark.parametrize("end", ["os._exit(0)", "os.kill(os.getpid(), signal.SIGTERM)"])
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
-def test_a_job_is_done_once_by_a_child_that_ends_suddenly(group: Group, start: Programs, kind: str, end: str) -> None:
+def test_job_is_done_once_when_child_exits_abruptly(group: Group, start: Programs, kind: str, end: str) -> None:
     """A child for each job, which takes it, does it and ends without another word to the group."""
     program = start(
         f"""
@@ -430,7 +424,7 @@ def test_fork_while_other_threads_are_in_calls(group: Group, start: Programs) ->
     program.ends(says=("done",))
 
 
-def test_a_signal_in_the_parent_while_it_waits_for_children(group: Group, start: Programs) -> None:
+def test_sigchld_handler_may_call_during_another_call(group: Group, start: Programs) -> None:
     """SIGCHLD handlers run in the middle of calls, and call themselves."""
     program = start(
         """
@@ -462,7 +456,7 @@ def test_a_signal_in_the_parent_while_it_waits_for_children(group: Group, start:
 
 @pytest.mark.parametrize("fork", ["multiprocessing", "os.fork"])
 @pytest.mark.parametrize("where", ["servers", "nothing configured"])
-def test_what_a_forked_child_alone_has_used_is_there_when_it_has_ended(
+def test_parent_sees_items_of_exited_child(
     group: Group, start: Programs, tmp_path: Path, fork: str, where: str
 ) -> None:
     """`Process(target=work, args=(results,))`, join, get: the parent touches the queue when the child is gone."""
@@ -499,9 +493,7 @@ def test_what_a_forked_child_alone_has_used_is_there_when_it_has_ended(
 
 
 @pytest.mark.parametrize("used", [True, False])
-def test_a_daemon_goes_on_with_the_objects_of_the_process_that_started_it(
-    group: Group, start: Programs, used: bool
-) -> None:
+def test_daemonized_child_keeps_objects_after_parent_exits(group: Group, start: Programs, used: bool) -> None:
     """It is forked, and its parent ends: nobody but the daemon has these objects then, and nobody else can get them."""
     program = start(
         f"""
@@ -529,7 +521,7 @@ def test_a_daemon_goes_on_with_the_objects_of_the_process_that_started_it(
     program.hears("works")
 
 
-def test_strict_naming_is_strict_after_a_fork_as_well(start: Programs) -> None:
+def test_strict_naming_applies_after_fork(start: Programs) -> None:
     program = start(
         """
         def make(lock):
@@ -548,7 +540,7 @@ def test_strict_naming_is_strict_after_a_fork_as_well(start: Programs) -> None:
     program.ends(says=("ambiguous",))
 
 
-def test_a_fork_while_the_group_is_away_is_not_held_up_for_long(group: Group, start: Programs) -> None:
+def test_fork_with_unreachable_group_has_bounded_delay(group: Group, start: Programs) -> None:
     program = start(
         """
         def main():

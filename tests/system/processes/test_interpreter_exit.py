@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The interpreter's end never hangs, whatever threads are blocked in and whether or not the group is there; and
-programs of many threads.
+"""Interpreter exit never hangs, whatever threads are blocked in and whether or not the group is reachable.
+
+Also covers programs with many threads.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ BLOCKED = """
 
 
 @pytest.mark.parametrize("lease", ["600", "2"])
-def test_daemon_threads_in_calls_do_not_hold_up_the_end(group: Group, start: Programs, lease: str) -> None:
+def test_blocked_daemon_threads_do_not_delay_exit(group: Group, start: Programs, lease: str) -> None:
     """And what the process held is free at once."""
     program = start(BLOCKED + "    told()\n", DTHREADING_LEASE=lease)
     for name, count in (("x", 2), ("q", 1), ("e", 1), ("c", 1), ("b", 1)):
@@ -36,7 +37,7 @@ def test_daemon_threads_in_calls_do_not_hold_up_the_end(group: Group, start: Pro
     group.until(lambda: not any(row["waiting"] for row in group.rows()))
 
 
-def test_daemon_threads_that_are_busy_do_not_hold_up_the_end(group: Group, start: Programs) -> None:
+def test_busy_daemon_threads_do_not_delay_exit(group: Group, start: Programs) -> None:
     program = start("""
         lock, items = threading.Lock(name="x"), queue.Queue(name="q")
         def work():
@@ -56,7 +57,7 @@ def test_daemon_threads_that_are_busy_do_not_hold_up_the_end(group: Group, start
 
 
 @pytest.mark.parametrize("when", ["killed", "stopped"])
-def test_the_end_does_not_wait_for_a_group_that_is_away(group: Group, start: Programs, when: str) -> None:
+def test_exit_does_not_wait_for_unreachable_group(group: Group, start: Programs, when: str) -> None:
     program = start(BLOCKED + "    told()\n", DTHREADING_LEASE="60")
     group.until_waiting("b", 1)
     for node in group.cluster.nodes:
@@ -67,7 +68,7 @@ def test_the_end_does_not_wait_for_a_group_that_is_away(group: Group, start: Pro
     program.ends(complains=None)
 
 
-def test_a_program_that_never_finds_its_group_ends(start: Programs, nobody: str) -> None:
+def test_program_exits_when_group_was_never_reachable(start: Programs, nobody: str) -> None:
     """The address is right, and nobody is there: what waits for nothing says so, what waits is interrupted."""
     program = start(
         """
@@ -96,7 +97,7 @@ def test_a_program_that_never_finds_its_group_ends(start: Programs, nobody: str)
     program.ends(says=("interrupted",), complains=None)
 
 
-def test_finalizers_and_atexit_functions_may_call(group: Group, start: Programs) -> None:
+def test_calls_work_in_finalizers_and_atexit(group: Group, start: Programs) -> None:
     program = start("""
         import atexit
         lock, items = threading.Lock(name="x"), queue.SimpleQueue(name="q")
@@ -118,7 +119,7 @@ def test_finalizers_and_atexit_functions_may_call(group: Group, start: Programs)
     start("say(threading.Lock(name='x').acquire(timeout=20))", script="next").ends(says=("True",))
 
 
-def test_two_hundred_threads(group: Group, start: Programs) -> None:
+def test_two_hundred_threads_share_barrier_lock_and_queue(group: Group, start: Programs) -> None:
     """In one process: all wait at a barrier, pass one lock around, and put and get through one queue."""
     program = start("""
         count = 200
@@ -156,7 +157,7 @@ def test_two_hundred_threads(group: Group, start: Programs) -> None:
     program.ends(says=("200 0 1",))
 
 
-def test_an_import_alone_costs_no_thread_and_no_connection(group: Group, start: Programs) -> None:
+def test_import_starts_no_thread_and_opens_no_connection(group: Group, start: Programs) -> None:
     program = start(
         """
         lock = threading.Lock(name="x")
@@ -172,7 +173,7 @@ def test_an_import_alone_costs_no_thread_and_no_connection(group: Group, start: 
     program.ends()
 
 
-def test_thread_pool_futures_and_timers(group: Group, start: Programs) -> None:
+def test_primitives_work_with_thread_pool_and_timers(group: Group, start: Programs) -> None:
     """The stdlib's own machinery around our primitives."""
     program = start("""
         from concurrent.futures import ThreadPoolExecutor
@@ -193,7 +194,7 @@ def test_thread_pool_futures_and_timers(group: Group, start: Programs) -> None:
     program.ends(says=("100",))
 
 
-def test_an_interpreter_that_is_told_to_end_by_a_signal(group: Group, start: Programs) -> None:
+def test_system_exit_from_signal_handler_ends_blocked_get(group: Group, start: Programs) -> None:
     """SIGTERM turned into SystemExit, as daemons do, while the main thread waits for an item."""
     program = start(
         """
@@ -224,7 +225,7 @@ LOCKED_OUTPUT = """
 
 
 @pytest.mark.parametrize("lock", ["Lock()", "RLock()", "Condition()", "Semaphore()", "Lock(name='output')"])
-def test_a_lock_around_the_output_holds_to_the_last_flush(group: Group, start: Programs, lock: str) -> None:
+def test_lock_works_during_final_stdout_flush(group: Group, start: Programs, lock: str) -> None:
     """Which comes when no other thread runs any more, the one that serves the client among them."""
     program = start(
         f"""{LOCKED_OUTPUT}
@@ -236,7 +237,7 @@ def test_a_lock_around_the_output_holds_to_the_last_flush(group: Group, start: P
     program.ends(says=("hello",))
 
 
-def test_the_last_flush_does_not_wait_for_a_group_that_is_away(group: Group, start: Programs) -> None:
+def test_final_flush_does_not_wait_for_unreachable_group(group: Group, start: Programs) -> None:
     program = start(
         f"""{LOCKED_OUTPUT}
     import atexit
@@ -264,9 +265,7 @@ def test_the_last_flush_does_not_wait_for_a_group_that_is_away(group: Group, sta
         "sys.keep = sys._getframe()",
     ],
 )
-def test_a_main_module_that_is_kept_to_the_end_leaves_without_a_word(
-    group: Group, start: Programs, keeper: str
-) -> None:
+def test_exit_is_silent_when_main_module_stays_referenced(group: Group, start: Programs, keeper: str) -> None:
     program = start(
         f"""
         {keeper}
@@ -282,7 +281,7 @@ def test_a_main_module_that_is_kept_to_the_end_leaves_without_a_word(
     program.ends()
 
 
-def test_a_first_use_in_an_atexit_function(group: Group, start: Programs) -> None:
+def test_first_use_in_atexit_function_works(group: Group, start: Programs) -> None:
     """From CPython 3.12 on no thread can be started there."""
     program = start("""
         import atexit

@@ -43,7 +43,7 @@ WAITS = {
 
 
 @pytest.mark.parametrize("call", WAITS)
-def test_ctrl_c_ends_a_wait_at_once_and_leaves_no_ghost(group: Group, start: Programs, call: str) -> None:
+def test_ctrl_c_ends_wait_immediately_and_withdraws_waiter(group: Group, start: Programs, call: str) -> None:
     kind, before, waits, name, afterwards = WAITS[call]
     holder = start(f"{before}\nsay('ready')\ntold()\n", script="holder")
     holder.hears("ready")
@@ -74,7 +74,7 @@ def test_ctrl_c_ends_a_wait_at_once_and_leaves_no_ghost(group: Group, start: Pro
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
-def test_ctrl_c_in_a_condition_is_raised_with_the_lock_held(group: Group, start: Programs, kind: str) -> None:
+def test_ctrl_c_in_condition_wait_raises_with_lock_held(group: Group, start: Programs, kind: str) -> None:
     """As in `threading`: the `with` block around the wait releases what wait() took again."""
     waiter = start(
         f"""
@@ -102,7 +102,7 @@ def test_ctrl_c_in_a_condition_is_raised_with_the_lock_held(group: Group, start:
     waiter.ends()
 
 
-def test_ctrl_c_in_a_main_thread_leaves_other_threads_waiting(group: Group, start: Programs) -> None:
+def test_ctrl_c_in_main_thread_leaves_other_threads_waiting(group: Group, start: Programs) -> None:
     holder = start(
         """
         lock = threading.Lock(name="x")
@@ -139,7 +139,7 @@ def test_ctrl_c_in_a_main_thread_leaves_other_threads_waiting(group: Group, star
     holder.ends()
 
 
-def test_ctrl_c_again_and_again_never_leaves_a_lock_held(group: Group, start: Programs) -> None:
+def test_repeated_ctrl_c_never_leaks_lock(group: Group, start: Programs) -> None:
     """Wherever in the loop it strikes: before the call, in it, between grant and return, in the body, in release(). But
     for one place: before the first instruction of __exit__ no Python code can be on its guard.
     """
@@ -182,7 +182,7 @@ def test_ctrl_c_again_and_again_never_leaves_a_lock_held(group: Group, start: Pr
     assert not group.row("x").get("holders")
 
 
-def test_ctrl_c_interrupts_while_the_group_is_away(group: Group, start: Programs) -> None:
+def test_ctrl_c_interrupts_while_group_is_unreachable(group: Group, start: Programs) -> None:
     waiter = start(
         """
         lock = threading.Lock(name="x")
@@ -209,7 +209,7 @@ def test_ctrl_c_interrupts_while_the_group_is_away(group: Group, start: Programs
     waiter.ends(complains=None)
 
 
-def test_a_recursion_that_ends_in_the_middle_of_a_call_leaves_nothing_held(group: Group, start: Programs) -> None:
+def test_recursion_error_during_call_leaks_no_lock(group: Group, start: Programs) -> None:
     """RecursionError may come at any depth of ours. Whoever got as far as to acquire gets as far as to release."""
     program = start("""
         lock, rlock, semaphore = threading.Lock(name="l"), threading.RLock(name="r"), threading.Semaphore(1, name="s")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects that travel between processes: as arguments, by pickle, to executors; and for how long they live then."""
+"""Passing objects between processes (as arguments, by pickle, to executors), and their lifetime afterwards."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ METHODS = ("fork", "spawn", "forkserver")
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_objects_as_arguments_of_a_process(group: Group, start: Programs, method: str) -> None:
+def test_private_objects_work_as_process_arguments(group: Group, start: Programs, method: str) -> None:
     """Private objects of a function, made for one child: the commonest way programs are written."""
     program = start(
         f"""
@@ -62,7 +62,7 @@ def test_objects_as_arguments_of_a_process(group: Group, start: Programs, method
 
 
 @pytest.mark.parametrize("method", METHODS)
-def test_a_private_object_outlives_its_makers_proxy(group: Group, start: Programs, method: str) -> None:
+def test_private_object_outlives_creators_proxy(group: Group, start: Programs, method: str) -> None:
     """`Process(args=(Queue(),))`: nobody holds the proxy while the child starts, and the items must be there."""
     program = start(
         f"""
@@ -88,7 +88,7 @@ def test_a_private_object_outlives_its_makers_proxy(group: Group, start: Program
     program.ends(says=("kept",))
 
 
-def test_a_forked_child_may_come_late_to_what_its_parent_lets_go_of(group: Group, start: Programs) -> None:
+def test_forked_child_can_use_object_after_parent_drops_proxy(group: Group, start: Programs) -> None:
     """The parent has no proxy left and goes on with other things; the child has not even been given the processor yet.
     What is in the queue must be there when it comes, and what the parent itself was given by pickle, too.
     """
@@ -119,7 +119,7 @@ def test_a_forked_child_may_come_late_to_what_its_parent_lets_go_of(group: Group
     program.ends(says=("kept kept as well",))
 
 
-def test_a_pickle_that_travels_by_other_ways(group: Group, start: Programs) -> None:
+def test_proxy_in_queue_item_outlives_senders_proxy(group: Group, start: Programs) -> None:
     """In a queue item, with the sender's own proxy gone by the time it is read."""
     program = start(
         """
@@ -151,7 +151,7 @@ def test_a_pickle_that_travels_by_other_ways(group: Group, start: Programs) -> N
     program.ends()
 
 
-def test_configure_under_the_guard_reaches_children(group: Group, start: Programs) -> None:
+def test_configure_under_main_guard_reaches_children(group: Group, start: Programs) -> None:
     """Also when a library has started the fork server before."""
     servers, secret = group.cluster.servers, str(group.cluster.secret_file)
     program = start(
@@ -188,7 +188,7 @@ def test_configure_under_the_guard_reaches_children(group: Group, start: Program
     program.ends(says=(*METHODS, "done"))
 
 
-def test_process_pools_share_by_argument(group: Group, start: Programs) -> None:
+def test_process_pools_share_objects_passed_as_arguments(group: Group, start: Programs) -> None:
     program = start(
         """
         from concurrent.futures import ProcessPoolExecutor
@@ -212,7 +212,7 @@ def test_process_pools_share_by_argument(group: Group, start: Programs) -> None:
     program.ends(says=("30",))
 
 
-def test_a_child_that_is_killed_or_interrupted(group: Group, start: Programs) -> None:
+def test_shared_objects_survive_killed_or_interrupted_child(group: Group, start: Programs) -> None:
     """multiprocessing's terminate(), and Ctrl-C that goes to the whole process group, parent and children."""
     program = start(
         """
@@ -250,7 +250,7 @@ def test_a_child_that_is_killed_or_interrupted(group: Group, start: Programs) ->
     program.ends(says=("passed on", "passed on", "interrupted"), complains="KeyboardInterrupt")
 
 
-def test_copies_are_the_same_object(group: Group, start: Programs) -> None:
+def test_copies_refer_to_same_object(group: Group, start: Programs) -> None:
     program = start(
         """
         import copy, pickle
@@ -277,7 +277,7 @@ def test_copies_are_the_same_object(group: Group, start: Programs) -> None:
     program.ends(says=("same",))
 
 
-def test_a_pickle_of_another_group_is_refused(group: Group, start: Programs) -> None:
+def test_pickle_from_other_group_is_refused(group: Group, start: Programs) -> None:
     with Cluster(1, memory=True) as other:
         maker = start(
             """
@@ -306,7 +306,7 @@ def test_a_pickle_of_another_group_is_refused(group: Group, start: Programs) -> 
         finder.ends()
 
 
-def test_a_private_object_whose_users_have_gone_is_gone(group: Group, start: Programs) -> None:
+def test_private_object_is_not_recreated_after_users_exit(group: Group, start: Programs) -> None:
     """It is not made anew under its name: two processes would believe that they share what they do not."""
     maker = start(
         """
@@ -339,7 +339,7 @@ def test_a_private_object_whose_users_have_gone_is_gone(group: Group, start: Pro
     finder.ends()
 
 
-def test_stdlib_synchronisation_in_a_child_of_subprocess(group: Group, start: Programs) -> None:
+def test_subprocess_child_shares_objects_with_parent(group: Group, start: Programs) -> None:
     """A child that is another program of the same environment, and one that outlives its parent."""
     program = start("""
         import subprocess

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Clients on macOS and Windows, as far as those can be played here (`played/`)."""
+"""Clients on macOS and Windows, as far as `fake_platform/` can imitate those systems on Linux."""
 
 from __future__ import annotations
 
@@ -26,9 +26,7 @@ def system(request: pytest.FixtureRequest, start: Programs, tmp_path: Path) -> s
 on_a_mac = pytest.mark.parametrize("system", ["macOS"], indirect=True)
 
 
-def test_with_nothing_configured_private_objects_work_and_the_rest_says_what_to_set(
-    system: str, start: Programs
-) -> None:
+def test_unconfigured_private_objects_work_and_shared_ones_raise(system: str, start: Programs) -> None:
     program = start(
         """
         import pickle
@@ -56,7 +54,7 @@ def test_with_nothing_configured_private_objects_work_and_the_rest_says_what_to_
 
 
 @on_a_mac
-def test_with_nothing_configured_a_fork_leaves_each_side_its_own_locks(system: str, start: Programs) -> None:
+def test_unconfigured_fork_gives_each_process_own_locks(system: str, start: Programs) -> None:
     program = start(
         """
         def main():
@@ -75,7 +73,7 @@ def test_with_nothing_configured_a_fork_leaves_each_side_its_own_locks(system: s
     program.ends(says=("False", "False"), complains=ADVICE)
 
 
-def test_a_client_waits_for_a_lock_and_shares_what_was_private(system: str, group: Group, start: Programs) -> None:
+def test_client_waits_for_lock_and_shares_private_object(system: str, group: Group, start: Programs) -> None:
     holder = start("lock = threading.Lock(name='orders')\nwith lock:\n    say(lock.fence > 0)\n    told()", script="a")
     holder.hears("True")
     program = start(
@@ -95,7 +93,7 @@ def test_a_client_waits_for_a_lock_and_shares_what_was_private(system: str, grou
     program.ends(says=("400000",))
 
 
-def test_a_client_keeps_its_lock_when_the_leader_dies(system: str, group: Group, start: Programs) -> None:
+def test_client_keeps_lock_when_leader_dies(system: str, group: Group, start: Programs) -> None:
     program = start("lock = threading.Lock(name='orders')\nwith lock:\n    say('in')\n    told()\nsay(lock.locked())")
     program.hears("in")
     group.cluster.leader().kill()
@@ -103,7 +101,7 @@ def test_a_client_keeps_its_lock_when_the_leader_dies(system: str, group: Group,
     program.ends(says=("False",), complains=None)
 
 
-def test_a_lost_lease_interrupts_the_main_thread(system: str, group: Group, start: Programs) -> None:
+def test_lost_lease_interrupts_main_thread(system: str, group: Group, start: Programs) -> None:
     """While that waits for the group."""
     program = start(
         """
@@ -122,7 +120,7 @@ def test_a_lost_lease_interrupts_the_main_thread(system: str, group: Group, star
     program.ends(says=("KeyboardInterrupt",), complains=None)
 
 
-def test_commands_ask_the_group(system: str, start: Programs, tmp_path: Path) -> None:
+def test_commands_work_on_other_platforms(system: str, start: Programs, tmp_path: Path) -> None:
     for words in (["locks"], ["secret", str(tmp_path / "new" / "secret")], ["backup", str(tmp_path / "b")]):
         command = start.run(["-m", "dthreading.commands", *words])
         assert command.process.wait() == 0, command.complaints()
@@ -130,13 +128,13 @@ def test_commands_ask_the_group(system: str, start: Programs, tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("system", ["Windows"], indirect=True)
-def test_windows_has_no_unix_sockets(system: str, start: Programs) -> None:
+def test_unix_socket_address_is_refused_on_windows(system: str, start: Programs) -> None:
     program = start("threading.Lock(name='orders').locked()", DTHREADING_SERVERS="unix:/run/x", DTHREADING_LEASE=1)
     program.ends(1, complains="this system has no Unix sockets")
 
 
 @on_a_mac
-def test_a_mac_that_slept_believes_in_no_lease_that_is_over(system: str, start: Programs) -> None:
+def test_lease_expires_across_macos_sleep(system: str, start: Programs) -> None:
     """`time.monotonic` has stood still, and the group has not been heard since."""
     program = start.run(
         [

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private objects of real processes: what a fork, or its absence, makes of them."""
+"""Private objects in real processes, with and without a fork."""
 
 from __future__ import annotations
 
 from tests.system.programs import Group, Programs
 
 
-def test_private_locks_need_no_group_for_a_fork(group: Group, start: Programs) -> None:
+def test_fork_with_private_locks_needs_no_group(group: Group, start: Programs) -> None:
     """A process of one thread has one at its fork, since CPython warns of others; then both sides share the locks."""
     program = start(
         """
@@ -34,7 +34,7 @@ def test_private_locks_need_no_group_for_a_fork(group: Group, start: Programs) -
     program.ends(says=("1 {}", "False False True", "True True"))
 
 
-def test_a_queue_that_cannot_be_sent_stays_the_parents(group: Group, start: Programs) -> None:
+def test_unpicklable_queue_stays_with_parent_after_fork(group: Group, start: Programs) -> None:
     """The fork succeeds. What can be sent is shared with all that is in it."""
     program = start(
         """
@@ -62,7 +62,7 @@ def test_a_queue_that_cannot_be_sent_stays_the_parents(group: Group, start: Prog
     program.ends(says=("kept second by the child 3",), complains="could not be shared before a fork")
 
 
-def test_a_child_may_have_a_lock_of_its_own(group: Group, start: Programs) -> None:
+def test_forked_child_can_reinitialize_lock(group: Group, start: Programs) -> None:
     """What the standard library's forked children ask of their locks, whether anybody had used them or not."""
     program = start(
         """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The released code beside today's, unpacked once for each process that runs tests."""
+"""Fixtures that unpack the released code once per test process."""
 
 from __future__ import annotations
 

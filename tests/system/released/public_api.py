@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Prints, as JSON, what programs and operators can hold on to in the code that this interpreter imports.
+"""Prints, as JSON, the public API and command options of the code that this interpreter imports.
 
-A script, so that the released code and today's are asked in the same way:
+It is a script so that the released and the current code are inspected in the same way:
 
-    python surface.py dthreading dthreading.queue ... -- dthreading=dthreading.commands.cli:main ...
+    python public_api.py dthreading dthreading.queue ... -- dthreading=dthreading.commands.cli:main ...
 
-First the modules that programs import, then the commands and the function that each calls. Of each name, and of each
-option, it says what it is and what it takes.
+The arguments are the public modules, then the commands with their entry points. For each name and option the
+output gives its kind and what it accepts.
 """
 
 from __future__ import annotations

@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Another revision of this project beside the present one, from the clone's own history: its replicas, its clients, its
-commands.
-"""
+"""Runs the replicas, clients and commands of another revision of this project, taken from the clone's history."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Today's programs of asyncio on released replicas, which can neither undo a put nor let a party leave."""
+"""Current asyncio clients on released replicas, which can neither undo a put nor let a party leave a barrier."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ PROGRAM = """
 """
 
 
-def test_all_works_and_a_cancelled_party_breaks_its_barrier(release_0_1: Path, tmp_path: Path) -> None:
+def test_asyncio_works_on_old_replicas_and_cancel_breaks_barrier(release_0_1: Path, tmp_path: Path) -> None:
     """As docs/guarantees.md says of a group below machine version 3."""
     with group(release_0_1, memory=True) as cluster:
         environment = cluster.client_environment() | revisions.environment(revisions.ROOT)

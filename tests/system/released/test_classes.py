@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects of users' classes that the previous release has kept go on, with the programs that use them."""
+"""Objects of user classes stored by the previous release, and their clients, keep working after an upgrade."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def opened(cluster: Cluster, tree: Path, programs: Programs) -> Program:
 
 
 @pytest.mark.parametrize("size", [1, 3])
-def test_objects_and_those_who_wait_at_them_outlive_an_upgrade(
+def test_user_objects_and_waiters_survive_upgrade(
     size: int, previous_release: Path, start: Callable[[Cluster, Path], Programs], tmp_path: Path
 ) -> None:
     """From a snapshot and the log behind it, which ends elsewhere on each replica."""
@@ -96,7 +96,7 @@ def test_objects_and_those_who_wait_at_them_outlive_an_upgrade(
 
 
 @pytest.mark.parametrize("replicas", ["released", "today"])
-def test_programs_of_both_versions_share_an_object(
+def test_old_and_new_clients_share_user_object(
     replicas: str, previous_release: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
     tree, other = (previous_release, ROOT) if replicas == "released" else (ROOT, previous_release)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What programs on the released version have named on the embedded group is found by today's, in their project."""
+"""Current clients find, in their project, the objects that released clients named on the embedded group."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def run_released(layout: Layout, first_release: Path, script: str) -> Program:
     return layout.run(script, within="shop", PYTHONPATH=str(first_release), PYTHONSAFEPATH="1")
 
 
-def test_a_project_finds_what_its_scripts_have_left(machine: Layout, first_release: Path) -> None:
+def test_project_finds_objects_named_by_old_scripts(machine: Layout, first_release: Path) -> None:
     """By name and by old pickles, which mean one object; and so does an old program that goes on beside today's."""
     machine.write({
         "shop/serve.py": """
@@ -81,7 +81,7 @@ def test_a_project_finds_what_its_scripts_have_left(machine: Layout, first_relea
     machine.run("count.py", within="shop").ends(1, says=items, complains="Empty")
 
 
-def test_where_two_scripts_had_one_name_both_stay(machine: Layout) -> None:
+def test_same_name_in_two_old_scripts_keeps_both_objects(machine: Layout) -> None:
     machine.write({
         "shop/serve.py": """
             import pickle
@@ -100,7 +100,7 @@ def test_where_two_scripts_had_one_name_both_stay(machine: Layout) -> None:
     machine.run("one.py", within="shop", DTHREADING_NAMESPACE=one).ends(says=("put",))
 
 
-def test_a_pickle_of_what_was_at_rest_leads_to_the_project(machine: Layout, first_release: Path) -> None:
+def test_old_pickle_of_idle_object_resolves_to_project(machine: Layout, first_release: Path) -> None:
     """Nothing of such an object was kept, and yet a program that has its pickle and one that has its name share it. So
     do copies of that pickle, whichever version makes and reads them.
     """
@@ -144,7 +144,7 @@ def test_a_pickle_of_what_was_at_rest_leads_to_the_project(machine: Layout, firs
     serves.ends(says=("woken",))
 
 
-def test_while_a_released_replica_runs_its_pickles_keep_their_rule(machine: Layout, first_release: Path) -> None:
+def test_pickles_keep_old_namespace_while_old_replica_runs(machine: Layout, first_release: Path) -> None:
     machine.write({
         "shop/rest.py": REST + "    told()\n",
         "shop/serve.py": """
@@ -163,14 +163,14 @@ def test_while_a_released_replica_runs_its_pickles_keep_their_rule(machine: Layo
     rests.ends()
 
 
-def test_another_project_finds_nothing(machine: Layout) -> None:
+def test_other_project_does_not_see_legacy_objects(machine: Layout) -> None:
     machine.write({
         "other/pyproject.toml": "", "other/serve.py": "say(queue.Queue(name='orders of fill').qsize())",
     })  # fmt: skip
     machine.run("serve.py", within="other").ends(says=("0",))
 
 
-def test_a_path_that_somebody_has_chosen_stays_apart(machine: Layout) -> None:
+def test_explicit_path_namespace_stays_separate(machine: Layout) -> None:
     """Today's programs too may have the path of a script for their namespace, before and after a restart."""
     machine.write({
         "shop/apart.py": """

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Released programs and replicas beside today's: they share objects, and a group that is upgraded keeps all it had.
+"""Released and current clients and replicas share objects, and an upgraded group keeps all its state.
 
-One program, the holder, leaves something in each kind of object and waits in some; another one finds it all and lets it
-go on. Both are written as users of the released version write them. What differs from test to test is whose code they
-run on, and whose code the replicas run on, before and after.
+One program, the holder, leaves state in each kind of object and waits on some; a second one checks that state
+and unblocks it. Both use the released API. The tests differ in which version the clients and the replicas run,
+before and after.
 """
 
 from __future__ import annotations
@@ -193,7 +193,7 @@ def taken_up(holder: Program, fence: int, programs: Programs) -> None:
 
 
 @pytest.mark.parametrize("replicas", ["released", "today"])
-def test_clients_of_both_versions_share_objects(
+def test_old_and_new_clients_share_objects(
     replicas: str, released: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
     """On replicas of either. What the commands show of a group has the same form, whichever side is the older."""
@@ -218,9 +218,7 @@ BUSY = """
 """
 
 
-def test_released_replicas_refuse_to_leave_a_lock_with_a_program(
-    released: Path, start: Callable[[Cluster, Path], Programs]
-) -> None:
+def test_old_replicas_decline_kept_locks(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
     """It goes on as ever, and says nothing of that."""
     with group(released, memory=True) as cluster:
         program = start(cluster, ROOT)(BUSY, DTHREADING_KEEP_LOCKS=None)
@@ -228,7 +226,7 @@ def test_released_replicas_refuse_to_leave_a_lock_with_a_program(
         assert not program.complaints()
 
 
-def test_a_released_program_recalls_a_kept_lock(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
+def test_old_client_recalls_kept_lock(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
     with group(ROOT, memory=True) as cluster:
         start(cluster, ROOT)(BUSY, DTHREADING_KEEP_LOCKS=None).hears("busy")
         cluster.until(lambda: objects(cluster)["busy"].get("kept"))
@@ -250,9 +248,7 @@ sys.exit(main())
 """The released server, which writes a snapshot while the holder fills the objects, and not only after 50 000 calls."""
 
 
-def test_data_that_the_released_version_wrote_is_opened_whole(
-    released: Path, start: Callable[[Cluster, Path], Programs]
-) -> None:
+def test_old_data_directory_is_fully_loaded(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
     """From a snapshot and the log behind it. The group is one replica, so nothing can come from anywhere else. Those
     who held and waited are still there and go on.
     """
@@ -272,7 +268,7 @@ def test_data_that_the_released_version_wrote_is_opened_whole(
         taken_up(holder, fence, start(cluster, ROOT))
 
 
-def test_a_group_is_upgraded_replica_by_replica(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
+def test_rolling_upgrade_keeps_objects_and_members(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
     """While programs use it. Its members had changed before, and they are the same after a restart of all."""
     with group(released, 3) as cluster:
         newcomer = cluster.newcomer().listen()
@@ -305,7 +301,7 @@ def upgraded(cluster: Cluster, node: Node) -> None:
 
 
 @pytest.mark.deep
-def test_programs_of_both_versions_are_busy_while_a_group_is_upgraded(released: Path, tmp_path: Path) -> None:
+def test_rolling_upgrade_under_mixed_client_load_fails_no_call(released: Path, tmp_path: Path) -> None:
     """No call of theirs fails, nobody holds what another one has, and one history explains all that they were told."""
     with group(released, 3) as cluster:
         versions = [revisions.environment(tree) for tree in (released, ROOT)]
@@ -320,7 +316,7 @@ def test_programs_of_both_versions_are_busy_while_a_group_is_upgraded(released: 
             busy.close()
 
 
-def test_operators_of_today_ask_and_take_in_a_group_of_both_versions(
+def test_operator_queries_and_forced_release_in_mixed_group(
     first_release: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
     """A released program is not asked what it does not know, and loses a lock on released replicas as on today's."""
@@ -367,7 +363,7 @@ EMBEDDED = """
 """
 
 
-def test_who_has_configured_nothing_upgrades_without_a_thought(released: Path, tmp_path: Path) -> None:
+def test_embedded_group_upgrades_automatically(released: Path, tmp_path: Path) -> None:
     """Today's programs find the group that a released one has started for this user, and later start it on its data."""
     with home_of_a_user() as home:
 
@@ -386,7 +382,7 @@ PAGES = ("README.md", "docs/errors.md", "docs/guarantees.md", "docs/reference.md
 """The released pages that have programs."""
 
 
-def test_programs_of_the_released_pages_run(released: Path, tmp_path: Path) -> None:
+def test_examples_from_released_docs_run(released: Path, tmp_path: Path) -> None:
     """Whoever copied them has programs like these."""
     with group(ROOT, memory=True) as cluster:
         for page in PAGES:

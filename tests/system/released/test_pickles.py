@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one version has written down the other reads: pickled locks and queues, errors, items, histories.
+"""Each version reads the other's serialized data: pickled locks and queues, errors, items and histories.
 
-The same two programs run on either code, one writes and one reads.
+The same writer and reader programs run on both versions.
 """
 
 from __future__ import annotations
@@ -98,7 +98,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 @pytest.mark.parametrize("writes", ["released", "today"])
-def test_what_one_version_writes_the_other_reads(writes: str, released: Path, cluster: Cluster, tmp_path: Path) -> None:
+def test_pickles_are_readable_across_versions(writes: str, released: Path, cluster: Cluster, tmp_path: Path) -> None:
     """A pickled lock is the same lock in the other process, be it named or private, and so on."""
     writer, reader = (released, ROOT) if writes == "released" else (ROOT, released)
     errors = re.findall(r'^    "(\w+)",$', (released / "dthreading" / "errors.py").read_text(), re.MULTILINE)

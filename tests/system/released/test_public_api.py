@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What programs, operators and files say to the released version is still understood: names, arguments, command
-options, settings, limits. Compared by what both versions say of themselves, so nothing has to be listed here.
+"""Backward compatibility with the released version: names, arguments, command options, settings and limits.
+
+Both versions describe themselves and the descriptions are compared, so nothing has to be listed here.
 """
 
 from __future__ import annotations
@@ -64,13 +65,13 @@ def before(released: Path) -> Surface:
     return surface(released)
 
 
-def test_all_names_and_options_are_there_and_take_what_they_took(before: Surface, today: Surface) -> None:
+def test_released_names_and_options_are_still_compatible(before: Surface, today: Surface) -> None:
     """Whatever a program calls, catches or reads, and whatever is typed or stands in a unit file."""
     assert {"dthreading.Lock.acquire", "dthreading-server --data-dir", "dthreading members replace"} <= set(before)
     assert not list(missed(before, today))
 
 
-def test_an_interface_that_has_grown_has_a_new_number(previous_release: Path, today: Surface) -> None:
+def test_extended_api_has_new_version_number(previous_release: Path, today: Surface) -> None:
     """Else `pip install --upgrade` does nothing, and nobody can ask for the version that has what he needs."""
     then, now = revisions.version(previous_release), revisions.version(ROOT)
     assert now >= then
@@ -78,13 +79,13 @@ def test_an_interface_that_has_grown_has_a_new_number(previous_release: Path, to
     assert now[:2] > then[:2] or not grown, "raise the minor version"
 
 
-def test_growth_is_seen(first_release: Path, today: Surface) -> None:
+def test_api_additions_are_detected(first_release: Path, today: Surface) -> None:
     """The two releases that call themselves 0.1.0 would not have passed."""
     grown = set(missed(today, surface(first_release)))
     assert {"dthreading backup is gone", "dthreading-server --domain is gone", "dthreading.NotAllowed is gone"} <= grown
 
 
-def test_each_class_is_found_where_pickles_and_filters_look_for_it(before: Surface) -> None:
+def test_classes_are_importable_at_released_paths(before: Surface) -> None:
     """Its module may have moved; the name that was written down has not."""
     places = {said["place"]: name for name, said in before.items() if "place" in said}
     ask = "import sys, pydoc; [print(pydoc.locate(sys.argv[i]) is pydoc.locate(sys.argv[i + 1]))"
@@ -100,7 +101,7 @@ def test_each_class_is_found_where_pickles_and_filters_look_for_it(before: Surfa
 @pytest.mark.parametrize(
     ("heading", "columns"), [("Settings of the client", (0, 1)), ("Options of `dthreading-server`", (0, 1))]
 )
-def test_settings_have_their_arguments_variables_and_keys(
+def test_released_settings_keep_arguments_variables_and_keys(
     released: Path, heading: str, columns: tuple[int, ...]
 ) -> None:
     """The reference says what the code does, so the two pages are compared."""
@@ -203,7 +204,7 @@ OPTION = {"is": "option", "nargs": None, "default": "None", "required": False, "
         ({"is": "value", "value": 5}, {"is": "value", "value": 6}, "was 5 and is 6"),
     ],
 )  # fmt: skip
-def test_the_comparison_tells_what_breaks_a_program_from_what_does_not(
+def test_api_comparison_reports_only_breaking_changes(
     old: dict[str, Any], new: dict[str, Any], said: str | None
 ) -> None:
     found = list(missed({"x": old}, {"x": new}))
@@ -211,7 +212,7 @@ def test_the_comparison_tells_what_breaks_a_program_from_what_does_not(
     assert all(f"x {said}" in each for each in found[:1])
 
 
-def test_more_room_is_no_loss_and_less_is() -> None:
+def test_relaxed_limit_is_compatible_and_tightened_limit_is_not() -> None:
     """A limit may rise, or fall where it is a least one."""
     five, six = {"is": "value", "value": 5}, {"is": "value", "value": 6}
     assert not list(missed({"A_MAX": five, "B_MIN": six}, {"A_MAX": six, "B_MIN": five}))

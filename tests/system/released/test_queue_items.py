@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue items of today's programs on released replicas, and in the hands of released programs."""
+"""Queue items put by current clients, stored on released replicas and read by released clients."""
 
 from __future__ import annotations
 
@@ -43,9 +43,7 @@ RELEASED = f"""{COMMON}
 """
 
 
-def test_released_replicas_order_what_todays_programs_put_and_released_ones_read_it(
-    first_release: Path, tmp_path: Path
-) -> None:
+def test_new_queue_items_are_ordered_and_read_by_old_version(first_release: Path, tmp_path: Path) -> None:
     """They are sent nothing that they do not know. What a released program has put is first among its like: it ordered
     by numbers and texts alone.
     """

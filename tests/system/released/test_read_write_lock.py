@@ -18,7 +18,7 @@ PROGRAM = """
 """
 
 
-def test_a_program_hears_what_it_takes_and_goes_on(release_0_1: Path, tmp_path: Path) -> None:
+def test_read_write_lock_on_old_replicas_raises_and_client_continues(release_0_1: Path, tmp_path: Path) -> None:
     with group(release_0_1, memory=True) as cluster:
         environment = cluster.client_environment() | revisions.environment(revisions.ROOT)
         with Programs(environment, tmp_path) as start:

@@ -52,7 +52,7 @@ MakeClient = Callable[..., Client]
 # --- plain calls ---
 
 
-def test_a_call_brings_its_answer_and_the_session_it_was_given_to(fake: Fake, client: Client) -> None:
+def test_call_returns_value_and_session(fake: Fake, client: Client) -> None:
     lock = target()
     answer = client.call(lock, "acquire", (True, 1), ACQUIRE)
     assert answer == Answer(1, 101)
@@ -63,13 +63,13 @@ def test_a_call_brings_its_answer_and_the_session_it_was_given_to(fake: Fake, cl
     assert client.cluster == "fake"
 
 
-def test_what_the_replica_refuses_is_raised(client: Client) -> None:
+def test_call_raises_replicas_error(client: Client) -> None:
     with pytest.raises(RuntimeError, match="release unlocked lock"):
         client.call(target(), "release", (None,), RELEASE)
     assert client.call(target(), "acquire", (True, 1), ACQUIRE).value == 1, "and costs nothing"
 
 
-def test_an_error_keeps_nothing_alive(client: Client) -> None:
+def test_raised_error_creates_no_reference_cycle(client: Client) -> None:
     """As in the standard library: whoever polls a queue leaves no frame behind with each `Empty`, nor what is in it."""
     seen: list[weakref.ref[set[int]]] = []
 
@@ -87,7 +87,7 @@ def test_an_error_keeps_nothing_alive(client: Client) -> None:
         gc.enable()
 
 
-def test_what_became_of_a_deleted_object_costs_no_call_slot(fake: Fake, client: Client) -> None:
+def test_call_on_deleted_object_leaks_no_call_slot(fake: Fake, client: Client) -> None:
     """However it is told: a program may ask for it again and again."""
     lock = target()
     client.call(lock, "echo", (), READ)
@@ -98,7 +98,7 @@ def test_what_became_of_a_deleted_object_costs_no_call_slot(fake: Fake, client: 
     assert not client._service.session.lent()
 
 
-def test_arguments_that_cannot_travel_are_the_callers_error(client: Client) -> None:
+def test_unencodable_arguments_raise_type_error(client: Client) -> None:
     jobs = target("jobs")
     for _ in range(2):
         with pytest.raises(TypeError):
@@ -122,7 +122,7 @@ def test_many_threads_share_one_connection(fake: Fake, client: Client) -> None:
     assert len({call.call_slot for call in said(fake, Call)}) <= 8
 
 
-def test_a_blocked_call_is_answered_when_its_turn_comes(fake: Fake, client: Client) -> None:
+def test_blocked_acquire_returns_after_release(fake: Fake, client: Client) -> None:
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     waiter = Caller(client, lock, "acquire", (True, 2), ACQUIRE)
@@ -131,7 +131,7 @@ def test_a_blocked_call_is_answered_when_its_turn_comes(fake: Fake, client: Clie
     assert waiter.result().value == 2
 
 
-def test_large_items_pass_though_the_socket_is_full(client: Client) -> None:
+def test_large_items_are_sent_intact_when_socket_buffer_is_full(client: Client) -> None:
     """What the socket does not take goes on as it drains, and no other frame comes in between."""
     jobs = target("jobs")
     item = bytes(range(256)) * 16384
@@ -141,7 +141,7 @@ def test_large_items_pass_though_the_socket_is_full(client: Client) -> None:
         assert client.call(jobs, "get", (True,), GET).value == item
 
 
-def test_importing_and_making_a_client_starts_nothing(make_client: MakeClient, fake: Fake) -> None:
+def test_new_client_starts_no_thread_or_connection(make_client: MakeClient, fake: Fake) -> None:
     before = set(threading.enumerate())  # some of which may be about to end
     made = make_client(fake)
     made.detach(target())
@@ -149,7 +149,7 @@ def test_importing_and_making_a_client_starts_nothing(make_client: MakeClient, f
     assert fake.connections == 0
 
 
-def test_ctrl_c_while_the_service_thread_starts_leaves_one(
+def test_interrupt_during_startup_leaves_one_service_thread(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The interrupt comes after the thread runs and before its start has returned: the next call must neither wait for
@@ -172,7 +172,7 @@ def test_ctrl_c_while_the_service_thread_starts_leaves_one(
 # --- timeouts ---
 
 
-def test_a_timed_wait_ends_with_the_verdict(fake: Fake, client: Client) -> None:
+def test_timed_acquire_withdraws_and_returns_false(fake: Fake, client: Client) -> None:
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     started = time.monotonic()
@@ -183,7 +183,7 @@ def test_a_timed_wait_ends_with_the_verdict(fake: Fake, client: Client) -> None:
     assert withdraw.undo is False
 
 
-def test_the_deadline_bounds_the_waiting_not_the_round_trip(fake: Fake, client: Client) -> None:
+def test_timeout_does_not_count_the_round_trip(fake: Fake, client: Client) -> None:
     """A free lock is granted over any network: the timer starts when the call is heard to be parked."""
     lock = target()
     client.call(lock, "echo", (), READ)
@@ -198,7 +198,7 @@ def test_the_deadline_bounds_the_waiting_not_the_round_trip(fake: Fake, client: 
     assert client.call(lock, "acquire", (True, 1), ACQUIRE, 0.005).value == 1
 
 
-def test_granted_after_all_is_true(fake: Fake, client: Client) -> None:
+def test_grant_that_crosses_withdrawal_is_kept(fake: Fake, client: Client) -> None:
     """The verdict decides, not the clock: a grant that crossed the withdrawal is kept."""
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
@@ -212,9 +212,7 @@ def test_granted_after_all_is_true(fake: Fake, client: Client) -> None:
     assert client.call(lock, "acquire", (True, 2), ACQUIRE, 0.01).value == 2
 
 
-def test_without_a_word_an_acquire_goes_after_its_patience_and_leaves_an_undo(
-    fake: Fake, make_client: MakeClient
-) -> None:
+def test_unanswered_timed_acquire_is_undone_after_patience(fake: Fake, make_client: MakeClient) -> None:
     client = make_client(fake, patience=0.1)
     lock = target()
     client.call(lock, "echo", (), READ)
@@ -226,7 +224,7 @@ def test_without_a_word_an_acquire_goes_after_its_patience_and_leaves_an_undo(
     assert said(fake, Withdraw)[0].undo is True
 
 
-def test_a_wait_that_gave_up_leaves_no_ghost_when_the_lock_comes_free(fake: Fake, make_client: MakeClient) -> None:
+def test_abandoned_acquire_does_not_leak_the_lock(fake: Fake, make_client: MakeClient) -> None:
     """With no patience at all the call is withdrawn and abandoned in one breath; the grant must not be left behind."""
     client = make_client(fake, patience=0.0)
     lock = target()
@@ -237,7 +235,7 @@ def test_a_wait_that_gave_up_leaves_no_ghost_when_the_lock_comes_free(fake: Fake
     assert fence >= 2
 
 
-def test_a_timed_acquire_that_could_not_be_sent_is_never_sent(make_client: MakeClient) -> None:
+def test_unsent_timed_acquire_is_dropped_after_timeout(make_client: MakeClient) -> None:
     """Or it would be granted once the group is back, and its caller has long gone on without the lock."""
     client = make_client("127.0.0.1:1")
     assert client.call(target(), "acquire", (True, 1), ACQUIRE, 0.01).value is False
@@ -246,7 +244,7 @@ def test_a_timed_acquire_that_could_not_be_sent_is_never_sent(make_client: MakeC
     until(lambda: not session.pending)
 
 
-def test_put_waits_for_the_log_whatever_the_clock_says(fake: Fake, make_client: MakeClient) -> None:
+def test_sent_put_waits_for_outcome_past_its_timeout(fake: Fake, make_client: MakeClient) -> None:
     """Nobody may say "Full" of an item that may be in the queue."""
     client = make_client(fake, patience=0.01)
     jobs = target("jobs")
@@ -268,7 +266,7 @@ def test_put_waits_for_the_log_whatever_the_clock_says(fake: Fake, make_client: 
     assert not any(withdraw.undo for withdraw in said(fake, Withdraw))
 
 
-def test_a_timed_put_to_a_group_that_was_never_there_is_full(make_client: MakeClient) -> None:
+def test_timed_calls_time_out_when_group_is_unreachable(make_client: MakeClient) -> None:
     client = make_client("127.0.0.1:1", patience=0.01)
     with pytest.raises(queue.Full):
         client.call(target("jobs"), "put", (1,), PUT, 0.01)
@@ -280,14 +278,14 @@ def test_a_timed_put_to_a_group_that_was_never_there_is_full(make_client: MakeCl
 # --- nobody answers ---
 
 
-def test_a_call_that_waits_for_nothing_raises_after_one_lease(make_client: MakeClient) -> None:
+def test_nonblocking_call_raises_unreachable_after_one_lease(make_client: MakeClient) -> None:
     client = make_client("127.0.0.1:1", lease=0.5)
     with pytest.raises(GroupUnreachable, match="one lease") as caught:
         client.call(target(), "locked", (), READ)
     assert "127.0.0.1:1" in str(caught.value), "it says what is wrong"
 
 
-def test_such_a_call_leaves_no_ghost(fake: Fake, make_client: MakeClient) -> None:
+def test_unanswered_nonblocking_acquire_is_undone(fake: Fake, make_client: MakeClient) -> None:
     """It was sent, nobody answered; should it arrive after all, it must not take the lock."""
     client = make_client(fake, lease=0.5)
     lock = target()
@@ -308,7 +306,7 @@ def test_such_a_call_leaves_no_ghost(fake: Fake, make_client: MakeClient) -> Non
 
 
 @pytest.mark.parametrize(("operation", "policy"), [("release", RELEASE), ("put", PUT_SIMPLE), ("task_done", CHANGE)])
-def test_what_gives_back_is_not_given_up(fake: Fake, make_client: MakeClient, operation: str, policy: Any) -> None:
+def test_releasing_calls_are_never_abandoned(fake: Fake, make_client: MakeClient, operation: str, policy: Any) -> None:
     """Nobody else can do it while this process lives, and the end of a `with` is not tried again."""
     client = make_client(fake, lease=0.5)
     lock = target()
@@ -328,14 +326,14 @@ def test_what_gives_back_is_not_given_up(fake: Fake, make_client: MakeClient, op
     assert [call.operation for call in fake.state.applied] == ["acquire", operation]
 
 
-def test_a_wrong_secret_is_told_to_those_who_wait(fake: Fake, secret_file: Any, make_client: MakeClient) -> None:
+def test_wrong_secret_raises_not_authenticated(fake: Fake, secret_file: Any, make_client: MakeClient) -> None:
     secret_file.write_text("11" * 32)
     client = make_client(fake)
     with pytest.raises(NotAuthenticated):
         client.call(target(), "acquire", (True, 1), ACQUIRE)
 
 
-def test_another_group_at_the_old_address_is_refused(fake: Fake, client: Client, caplog: Any) -> None:
+def test_different_group_at_same_address_is_refused(fake: Fake, client: Client, caplog: Any) -> None:
     """A server that was formatted anew knows nothing of what we hold. It is told once: the embedded group, which may
     have been removed, is dialed fifty times a second.
     """
@@ -359,7 +357,7 @@ def test_another_group_at_the_old_address_is_refused(fake: Fake, client: Client,
 # --- reconnecting ---
 
 
-def test_a_cut_connection_is_replaced_and_the_wait_goes_on(fake: Fake, client: Client) -> None:
+def test_blocked_acquire_survives_reconnect(fake: Fake, client: Client) -> None:
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     waiter = Caller(client, lock, "acquire", (True, 2), ACQUIRE)
@@ -372,7 +370,7 @@ def test_a_cut_connection_is_replaced_and_the_wait_goes_on(fake: Fake, client: C
     assert len(acquires) == 2, "sent again, done once"
 
 
-def test_an_answer_lost_with_the_connection_comes_with_the_next(fake: Fake, client: Client) -> None:
+def test_lost_reply_is_delivered_after_reconnect(fake: Fake, client: Client) -> None:
     """A wake-up that is sent just once would be lost with a reconnect at that moment."""
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
@@ -385,7 +383,7 @@ def test_an_answer_lost_with_the_connection_comes_with_the_next(fake: Fake, clie
     assert waiter.result().value == 2
 
 
-def test_any_server_will_do_and_the_leader_is_preferred(make_client: MakeClient) -> None:
+def test_client_uses_any_server_and_prefers_leader(make_client: MakeClient) -> None:
     state = State()
     follower, leader = Fake(state), Fake(state)
     try:
@@ -400,7 +398,7 @@ def test_any_server_will_do_and_the_leader_is_preferred(make_client: MakeClient)
         leader.stop()
 
 
-def test_a_session_is_opened_with_the_leader_that_a_follower_names(make_client: MakeClient) -> None:
+def test_session_opens_directly_on_leader_named_by_follower(make_client: MakeClient) -> None:
     """It would be opened and moved at once: that was a third of what the first call costs."""
     state = State()
     one, other = Fake(state), Fake(state)
@@ -415,7 +413,7 @@ def test_a_session_is_opened_with_the_leader_that_a_follower_names(make_client: 
         other.stop()
 
 
-def test_a_new_leader_is_moved_to_and_calls_go_on(make_client: MakeClient) -> None:
+def test_client_moves_to_new_leader(make_client: MakeClient) -> None:
     state = State()
     former, present = Fake(state), Fake(state)
     try:
@@ -431,7 +429,7 @@ def test_a_new_leader_is_moved_to_and_calls_go_on(make_client: MakeClient) -> No
         present.stop()
 
 
-def test_a_replica_that_cannot_serve_sends_its_clients_on(make_client: MakeClient) -> None:
+def test_move_on_switches_to_another_replica(make_client: MakeClient) -> None:
     state = State()
     first, second = Fake(state), Fake(state)
     try:
@@ -446,7 +444,7 @@ def test_a_replica_that_cannot_serve_sends_its_clients_on(make_client: MakeClien
         second.stop()
 
 
-def test_a_replica_that_does_not_answer_is_left_for_another(make_client: MakeClient) -> None:
+def test_silent_replica_is_replaced_by_another(make_client: MakeClient) -> None:
     state = State()
     hung, alive = Fake(state), Fake(state)
     try:
@@ -468,7 +466,7 @@ def lose(fake: Fake, client: Client) -> None:
     fake.cut()
 
 
-def test_what_waits_has_the_fate_that_its_manner_says(fake: Fake, client: Client) -> None:
+def test_session_loss_ends_pending_calls_by_retry_policy(fake: Fake, client: Client) -> None:
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     held = client.session
@@ -496,7 +494,7 @@ def test_what_waits_has_the_fate_that_its_manner_says(fake: Fake, client: Client
     assert client.holds_are_valid(client.session)
 
 
-def test_the_client_finds_the_loss_by_its_own_clock(fake: Fake, make_client: MakeClient, caplog: Any) -> None:
+def test_client_detects_session_loss_by_its_own_clock(fake: Fake, make_client: MakeClient, caplog: Any) -> None:
     """Nobody tells it: the keepalives are not acknowledged, and it must know before the group gives the lock away."""
     lost: queue.SimpleQueue[config.Lost] = queue.SimpleQueue()
     fake.mute_keepalives = True
@@ -511,7 +509,7 @@ def test_the_client_finds_the_loss_by_its_own_clock(fake: Fake, make_client: Mak
     until(lambda: said(fake, Close))
 
 
-def test_after_a_loss_the_next_call_opens_a_new_session(fake: Fake, client: Client) -> None:
+def test_call_after_session_loss_opens_new_session(fake: Fake, client: Client) -> None:
     lock = target()
     former = client.call(lock, "acquire", (True, 1), ACQUIRE)
     lose(fake, client)
@@ -522,7 +520,7 @@ def test_after_a_loss_the_next_call_opens_a_new_session(fake: Fake, client: Clie
     assert [message.session for message in said(fake, Attach)] == [former.session, again.session]
 
 
-def test_a_call_that_is_asked_in_the_moment_of_a_loss_opens_a_new_session(
+def test_call_racing_with_session_loss_opens_new_session(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The service thread had not looked after the connection yet, which was the former session's: nobody said Open
@@ -550,7 +548,7 @@ def test_a_call_that_is_asked_in_the_moment_of_a_loss_opens_a_new_session(
     assert caller.result().session != first.session
 
 
-def test_a_timed_get_whose_time_is_up_is_not_asked_again(fake: Fake, make_client: MakeClient) -> None:
+def test_expired_get_is_not_retried_in_new_session(fake: Fake, make_client: MakeClient) -> None:
     """Timeouts never restart: not on a wake-up, and not in a new session."""
     client = make_client(fake, patience=0.0)
     jobs = target("jobs")
@@ -567,7 +565,7 @@ def test_a_timed_get_whose_time_is_up_is_not_asked_again(fake: Fake, make_client
 
 
 @pytest.mark.skipif(threading.current_thread() is not threading.main_thread(), reason="signals reach the main thread")
-def test_a_signal_handler_may_call_while_its_thread_waits(fake: Fake, client: Client) -> None:
+def test_signal_handler_can_call_while_its_thread_waits(fake: Fake, client: Client) -> None:
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     inside: list[Any] = []
@@ -592,7 +590,7 @@ def test_a_signal_handler_may_call_while_its_thread_waits(fake: Fake, client: Cl
     assert inside == [(1,)]
 
 
-def test_a_call_inside_the_write_of_another_gets_a_new_connection(
+def test_nested_call_during_write_uses_new_connection(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The outer write holds the connection's write lock and cannot go on before the inner call returns."""
@@ -614,7 +612,7 @@ def test_a_call_inside_the_write_of_another_gets_a_new_connection(
     assert puts == [1, 2], "each once"
 
 
-def test_a_thread_that_never_comes_back_from_a_write_stops_nobody_else(
+def test_leaked_write_lock_does_not_block_other_threads(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Ctrl-C between taking the write lock and the `try` that gives it back."""
@@ -640,7 +638,7 @@ class Cycle:
         type(self).ended()
 
 
-def test_finalizers_may_call_at_any_moment(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_finalizers_can_call_at_any_time(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     jobs = target("jobs")
     ended: list[str] = []
 
@@ -666,7 +664,7 @@ def test_finalizers_may_call_at_any_moment(fake: Fake, client: Client, monkeypat
     assert sorted(fake.state.things["jobs"].items) == list(range(1, 201))
 
 
-def test_the_service_thread_itself_may_call(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_service_thread_can_make_calls(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """A finalizer that the collector runs there cannot wait for an answer that this thread would have to read."""
     jobs = target("jobs")
     client.call(jobs, "echo", (), READ)
@@ -695,7 +693,7 @@ def test_the_service_thread_itself_may_call(fake: Fake, client: Client, monkeypa
     until(lambda: not fake.state.sessions)
 
 
-def test_what_a_finalizer_holds_is_kept_alive(
+def test_lock_taken_on_service_thread_gets_keepalives(
     fake: Fake, make_client: MakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = make_client(fake, lease=0.5)
@@ -721,7 +719,7 @@ def test_what_a_finalizer_holds_is_kept_alive(
 # --- detaching ---
 
 
-def test_detaching_from_a_finalizer_only_enqueues(fake: Fake, make_client: MakeClient) -> None:
+def test_detach_from_finalizer_only_enqueues(fake: Fake, make_client: MakeClient) -> None:
     client = make_client(fake, lease=0.5)
 
     class Proxy:
@@ -738,7 +736,7 @@ def test_detaching_from_a_finalizer_only_enqueues(fake: Fake, make_client: MakeC
     assert [message.handle for message in said(fake, Attach)] == [1, 2]
 
 
-def test_a_dropped_target_is_kept_alive_by_nothing(fake: Fake, make_client: MakeClient) -> None:
+def test_detached_target_is_garbage_collected(fake: Fake, make_client: MakeClient) -> None:
     client = make_client(fake, lease=0.5)
     lock = target()
     client.call(lock, "echo", (), READ)
@@ -755,7 +753,7 @@ def test_a_dropped_target_is_kept_alive_by_nothing(fake: Fake, make_client: Make
 # --- the end ---
 
 
-def test_closing_gives_back_what_was_held_and_fails_what_waits(fake: Fake, client: Client) -> None:
+def test_close_releases_locks_and_fails_pending_calls(fake: Fake, client: Client) -> None:
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     waiting = Caller(client, lock, "acquire", (True, 2), ACQUIRE)
@@ -767,14 +765,14 @@ def test_closing_gives_back_what_was_held_and_fails_what_waits(fake: Fake, clien
     assert not [thread for thread in threading.enumerate() if thread.name == "dthreading-client"]
 
 
-def test_goodbye_lets_the_end_of_the_connection_end_the_session(fake: Fake, client: Client) -> None:
+def test_say_goodbye_ties_session_to_connection(fake: Fake, client: Client) -> None:
     client.call(target(), "acquire", (True, 1), ACQUIRE)
     client.say_goodbye()
     until(lambda: all(session.close_at_end for session in fake.state.sessions.values()))
     assert client.call(target(), "echo", (1,), READ).value == (1,), "until then all goes on"
 
 
-def test_an_idle_client_says_keepalives_only(fake: Fake, make_client: MakeClient) -> None:
+def test_idle_client_sends_only_keepalives(fake: Fake, make_client: MakeClient) -> None:
     client = make_client(fake, lease=0.5)
     client.call(target(), "echo", (), READ)
     heard = len(fake.state.heard)

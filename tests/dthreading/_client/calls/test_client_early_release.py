@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A release that the leader has answered early: its caller goes on, and the client keeps it until the log has it."""
+"""Releases that the leader answers early: the caller continues, and the client keeps them until committed."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def unconfirmed(client: Client) -> int:
     return len(client._service.session.unconfirmed)
 
 
-def test_its_call_slot_is_kept_until_the_log_has_answered(fake: Fake, client: Client) -> None:
+def test_early_release_keeps_call_slot_until_committed(fake: Fake, client: Client) -> None:
     release = early(fake, client)
     client.call(ORDERS, "echo", (), READ)
     assert said(fake, Call)[-1].call_slot != release.call_slot
@@ -45,7 +45,7 @@ def test_its_call_slot_is_kept_until_the_log_has_answered(fake: Fake, client: Cl
     until(lambda: not unconfirmed(client) and not client._service.session.lent())
 
 
-def test_the_next_leader_hears_them_again_in_their_order(fake: Fake, client: Client) -> None:
+def test_early_releases_are_resent_in_order_to_next_leader(fake: Fake, client: Client) -> None:
     """Whichever call slots they have: a notify behind its release would be refused."""
     first = early(fake, client, "first")
     notify = early(fake, client, "notify")
@@ -62,7 +62,7 @@ def test_the_next_leader_hears_them_again_in_their_order(fake: Fake, client: Cli
         fake.say(Reply(call.call_slot, call.number, Status.OK, None))
 
 
-def test_a_late_refusal_reaches_on_lost_and_the_log(
+def test_late_refusal_calls_on_lost_and_is_logged(
     fake: Fake, make_client: Callable[..., Client], caplog: pytest.LogCaptureFixture
 ) -> None:
     told: SimpleQueue[Lost] = SimpleQueue()
@@ -77,7 +77,7 @@ def test_a_late_refusal_reaches_on_lost_and_the_log(
 
 
 @pytest.mark.parametrize(("end", "word"), [(Client.close, Close), (Client.say_goodbye, CloseAtEnd)])
-def test_a_process_ends_only_when_the_log_has_it(
+def test_exit_waits_until_early_release_is_committed(
     fake: Fake, client: Client, end: Callable[[Client], None], word: type
 ) -> None:
     """Nobody else would say it again to the next leader."""
@@ -92,7 +92,7 @@ def test_a_process_ends_only_when_the_log_has_it(
     until(lambda: said(fake, word))
 
 
-def test_after_its_goodbye_a_process_waits_for_the_log(fake: Fake, client: Client) -> None:
+def test_release_after_goodbye_waits_for_commit(fake: Fake, client: Client) -> None:
     """Handlers of `atexit` that were registered before ours run after it."""
     client.call(ORDERS, "echo", (), READ)
     client.say_goodbye()

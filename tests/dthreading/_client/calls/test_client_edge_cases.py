@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Parts of the client by themselves, in states that a whole one comes to by chance only."""
+"""Unit tests of the client's components, in states that a whole client reaches only by chance."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def dialer_of(settings: Settings) -> Dialer:
     return Dialer(Finder(settings, lambda: 0.0, lambda: None), settings.lease)
 
 
-def test_a_call_slot_that_was_given_back_too_soon_is_not_lent_to_the_callers_next_call(
+def test_call_slot_of_interrupted_call_is_not_reused_before_undo(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Interrupted between the answer and the return: a new call there would acknowledge a grant that nobody has."""
@@ -83,7 +83,7 @@ def test_a_call_slot_that_was_given_back_too_soon_is_not_lent_to_the_callers_nex
     session.finish(following)
 
 
-def test_a_session_that_comes_in_jeopardy_is_given_time_for_a_keepalive(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_session_resumed_in_jeopardy_gets_time_for_keepalive(monkeypatch: pytest.MonkeyPatch) -> None:
     """Its whole attempt may have gone by until it was taken up: dropped at once, it would never be safe again."""
     dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test", lease=6.0))
     monkeypatch.setattr(dialer, "_dial", lambda *_: None)
@@ -105,7 +105,7 @@ def test_a_session_that_comes_in_jeopardy_is_given_time_for_a_keepalive(monkeypa
         assert dialer.link is used
 
 
-def test_a_server_far_away_is_given_the_time_that_its_answer_takes(secret_file: Path) -> None:
+def test_dial_timeout_adapts_to_round_trip_time(secret_file: Path) -> None:
     """A short lease allows little time for a try, and a session is taken up after six round trips. Once that is known,
     the next connection comes about at the first try.
     """
@@ -137,7 +137,7 @@ def test_a_server_far_away_is_given_the_time_that_its_answer_takes(secret_file: 
         dialer.drop(session, now, "cut", failed=False)
 
 
-def test_a_connection_whose_writer_comes_back_late_is_closed_then(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dropped_link_is_closed_once_its_writer_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     """Also while all is well with the next one: it is a descriptor less for the program."""
     dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test"))
     monkeypatch.setattr(dialer._route, "should_move", lambda *_: False)
@@ -153,7 +153,7 @@ def test_a_connection_whose_writer_comes_back_late_is_closed_then(monkeypatch: p
     assert not dialer._unclosed
 
 
-def test_a_call_that_is_withdrawn_before_there_is_a_session_is_settled() -> None:
+def test_call_withdrawn_before_session_exists_completes() -> None:
     """Ctrl-C before a wait was even asked: its caller waits for the verdict, and nobody else would give one."""
     service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic, threaded=False)
     call = PendingCall(target(), "wait", (1, None), WAIT_CONDITION, wake=threading.Lock())
@@ -162,7 +162,7 @@ def test_a_call_that_is_withdrawn_before_there_is_a_session_is_settled() -> None
     assert call.abandoned, "whoever asks it later must not begin it"
 
 
-def test_who_waits_in_a_forked_child_is_told_that_the_answer_is_the_parents() -> None:
+def test_pending_calls_fail_in_forked_child() -> None:
     """The fork was made in a handler inside its wait: it sleeps at its lock, which nobody else would open."""
     service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic, threaded=False)
     asleep, awake = (PendingCall(target(), "acquire", (True, 1), ACQUIRE, wake=threading.Lock()) for _ in range(2))
@@ -197,7 +197,7 @@ def test_who_waits_in_a_forked_child_is_told_that_the_answer_is_the_parents() ->
         (REENTER, False, LockLost, LockLost),
     ],
 )
-def test_what_is_told_of_a_call_whose_session_has_ended(
+def test_error_of_call_in_ended_session_depends_on_whether_sent(
     make_client: MakeClient, policy: CallPolicy, sent: bool, told: type, told_in_time: type | None
 ) -> None:
     """Only what may have happened is of unknown outcome; what never left is asked again, as long as there is time."""
@@ -213,7 +213,7 @@ def test_what_is_told_of_a_call_whose_session_has_ended(
     ("policy", "told"),
     [(RELEASE, LockLost), (CHANGE, OutcomeUnknown), (PUT_NOWAIT, OutcomeUnknown), (END_ACTION, BrokenBarrierError)],
 )
-def test_who_slept_through_his_lease_hears_of_the_loss(make_client: MakeClient, policy: CallPolicy, told: type) -> None:
+def test_caller_paused_past_lease_sees_session_loss(make_client: MakeClient, policy: CallPolicy, told: type) -> None:
     """The caller may look at the clock before the service thread does: its time is up, and so is the session's."""
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "operation", (), policy)
@@ -225,7 +225,7 @@ def test_who_slept_through_his_lease_hears_of_the_loss(make_client: MakeClient, 
         client._verdict(call, Deadline(-1.0, 0.0, client._clock()))
 
 
-def test_an_item_that_was_slept_over_is_asked_for_again(make_client: MakeClient) -> None:
+def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: MakeClient) -> None:
     """The process was stopped when it had the answer, and its session ended: somebody else may have the item by now."""
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "get", (True, 1), GET)
@@ -235,7 +235,7 @@ def test_an_item_that_was_slept_over_is_asked_for_again(make_client: MakeClient)
     assert client._failure(call, None) is _AGAIN
 
 
-def test_that_an_item_has_arrived_is_said_before_its_caller_goes_on(fake: Fake, client: Client) -> None:
+def test_acknowledgement_is_flushed_before_get_returns(fake: Fake, client: Client) -> None:
     """He may end the process with his next step, and another thread is just writing to the connection."""
     client.call(target(), "echo", (), READ)
     link: Any = client._service.dialer.link
@@ -257,7 +257,7 @@ def test_that_an_item_has_arrived_is_said_before_its_caller_goes_on(fake: Fake, 
     assert not link.outbox
 
 
-def test_nobody_is_silent_while_this_process_stands_still(make_client: MakeClient) -> None:
+def test_process_pause_does_not_count_as_group_silence(make_client: MakeClient) -> None:
     """Nor does one that only reads hear so after a long sleep: it is asked again, and has its time for that."""
     client = make_client("127.0.0.1:1", lease=10.0)
     read = PendingCall(target(), "locked", (), READ)
@@ -271,7 +271,7 @@ def test_nobody_is_silent_while_this_process_stands_still(make_client: MakeClien
     assert Deadline(10.0, 0.0, 1000.0).left(acquire, 1100.0) == -90.0, "a time limit of the user's is one"
 
 
-def test_a_deadline_holds_for_all_sessions_that_its_call_is_asked_in() -> None:
+def test_deadline_is_not_restarted_in_new_session() -> None:
     """It counts from when the call was first heard to be parked: one that is asked again does not wait anew."""
     deadline = Deadline(10.0, 2.0, 1000.0)
     first, again = (PendingCall(target(), "acquire", (True, 1), ACQUIRE) for _ in range(2))
@@ -283,7 +283,7 @@ def test_a_deadline_holds_for_all_sessions_that_its_call_is_asked_in() -> None:
     assert deadline.at(again) == 1011.0
 
 
-def test_patience_is_had_once() -> None:
+def test_patience_is_counted_once_per_call() -> None:
     """Half of it may be gone on the way there: the verdict has the other half, and a call heard late no time anew."""
     deadline = Deadline(1.0, 2.0, 1000.0)
     call = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
@@ -291,7 +291,7 @@ def test_patience_is_had_once() -> None:
     assert deadline.at(call) == deadline.last == 1003.0
 
 
-def test_a_thread_has_one_number_at_a_time() -> None:
+def test_thread_token_follows_rename() -> None:
     """Also one that has spoken for another process and is itself again."""
     own = thread_ids.thread_token()
     assert thread_ids.rename(0) == thread_ids.token_of(threading.get_ident()) != own

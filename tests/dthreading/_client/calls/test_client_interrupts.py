@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ctrl-C at every single line of the client that a call runs through, one after the other: no ghost is left by any."""
+"""KeyboardInterrupt at each line of the client that a call executes. None may leak a lock."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def source(place: str) -> str:
 
 
 @pytest.mark.parametrize("first", [True, False], ids=["the first call", "a later call"])
-def test_an_interrupt_at_any_line_of_an_acquire_leaves_no_ghost(
+def test_acquire_interrupted_at_any_line_does_not_leak_lock(
     fake: Fake, make_client: Callable[..., Client], first: bool
 ) -> None:
     fake.state.lock("orders")
@@ -92,7 +92,7 @@ def test_an_interrupt_at_any_line_of_an_acquire_leaves_no_ghost(
 
 
 @pytest.mark.parametrize("first", [True, False], ids=["the first call", "a later call"])
-def test_an_interrupt_at_any_line_of_a_condition_wait_keeps_the_lock_known(
+def test_condition_wait_interrupted_at_any_line_tracks_lock(
     fake: Fake, make_client: Callable[..., Client], first: bool
 ) -> None:
     """Whatever line it hits: either the wait was never asked, or its verdict was waited for and handed over."""
@@ -120,7 +120,7 @@ def test_an_interrupt_at_any_line_of_a_condition_wait_keeps_the_lock_known(
     assert step > 30
 
 
-def test_other_threads_go_on_while_one_is_interrupted(fake: Fake, client: Client) -> None:
+def test_interrupt_does_not_affect_other_threads(fake: Fake, client: Client) -> None:
     lock = target()
     client.call(lock, "echo", (), TRY_ACQUIRE)
     stop = threading.Event()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Calls that are begun and not waited for at once: in order, whatever becomes of the connection, and none is lost."""
+"""Pipelined calls (`begin`, `call_each`): they keep their order across reconnects, and none is lost."""
 
 from __future__ import annotations
 
@@ -46,9 +46,7 @@ def mix_call_slots(client: Client, fake: Fake) -> None:
         assert caller.result().value == ()
 
 
-def test_many_are_on_their_way_at_one_time_and_come_in_order(
-    fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_call_each_pipelines_calls_in_order(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dthreading._client.calls.client, "TOGETHER_MAX", 4)
     client.call(target(), "echo", (), READ)
     fake.on_call = lambda _: True
@@ -60,7 +58,7 @@ def test_many_are_on_their_way_at_one_time_and_come_in_order(
     assert [call.arguments[0] for call in fake.state.applied if call.arguments] == list(range(10))
 
 
-def test_on_the_next_connection_they_come_in_the_same_order(fake: Fake, client: Client) -> None:
+def test_call_each_keeps_order_after_reconnect(fake: Fake, client: Client) -> None:
     """Whatever their call slots: items of a queue that moves must not change places."""
     mix_call_slots(client, fake)
     fake.on_call = lambda _: True
@@ -73,7 +71,7 @@ def test_on_the_next_connection_they_come_in_the_same_order(fake: Fake, client: 
     assert arguments(fake) == list(range(6))
 
 
-def test_keepalives_do_not_wait_behind_a_megabyte(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_call_each_limits_bytes_in_flight(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dthreading._client.calls.client, "BYTES_MAX", 100)
     client.call(target(), "echo", (), READ)
     fake.on_call = lambda _: True
@@ -86,7 +84,7 @@ def test_keepalives_do_not_wait_behind_a_megabyte(fake: Fake, client: Client, mo
     assert arguments(fake)[-1] == 49
 
 
-def test_the_first_failure_is_raised(fake: Fake, client: Client) -> None:
+def test_call_each_raises_first_failure(fake: Fake, client: Client) -> None:
     client.call(target(), "echo", (), READ)
     with pytest.raises(RuntimeError, match="release unlocked lock"):
         client.call_each(target(), "release", [(n,) for n in range(3)], RELEASE)
@@ -95,7 +93,7 @@ def test_the_first_failure_is_raised(fake: Fake, client: Client) -> None:
         client.begin(target(), "echo", (), READ)
 
 
-def test_another_thread_may_go_on_with_a_call(fake: Fake, client: Client) -> None:
+def test_begun_call_can_be_ended_by_another_thread(fake: Fake, client: Client) -> None:
     """For the time that it has left; and what it has got by then is noted before anything can come between."""
     client.call(target(), "acquire", (False, 1), ACQUIRE)
     first, second = (client.begin(target(), "acquire", (True, thread), ACQUIRE) for thread in (2, 3))
@@ -110,9 +108,7 @@ def test_another_thread_may_go_on_with_a_call(fake: Fake, client: Client) -> Non
     assert noted == [answer]
 
 
-def test_a_begun_call_times_out_like_any_other_when_the_group_is_silent(
-    fake: Fake, make_client: Callable[..., Client]
-) -> None:
+def test_begun_call_times_out_when_group_is_silent(fake: Fake, make_client: Callable[..., Client]) -> None:
     """An `Event.wait(timeout)` that has moved into the group must return False after `patience`, and not raise."""
     client = make_client(fake, patience=0.05)
     client.call(target(), "acquire", (False, 1), ACQUIRE)
@@ -122,7 +118,7 @@ def test_a_begun_call_times_out_like_any_other_when_the_group_is_silent(
     assert client.end(call, 0.01) == Answer(False, 0)
 
 
-def test_an_interrupt_at_any_line_leaves_no_call_behind(fake: Fake, client: Client) -> None:
+def test_call_each_interrupted_at_any_line_leaks_no_call_slot(fake: Fake, client: Client) -> None:
     """Each call slot is free again: the fixture looks."""
     client.call(target(), "echo", (), READ)
     step, place = 0, "somewhere"

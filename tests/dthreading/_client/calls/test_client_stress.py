@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A storm in one process: threads that call with and without timeouts, signals whose handlers call or raise, cut
-connections, forks. Nobody may wait for ever, no answer be another call's, no lock be left held.
+"""Stress test in one process: timed and untimed calls, signal handlers that call or raise, disconnects, forks.
 
-`DTHREADING_STORM_S` says how long it lasts (seconds; 2 by default). The seed is in the line that the program says.
+No call may hang or get another call's reply, and no lock may stay held.
+
+`DTHREADING_STORM_S` sets the duration in seconds (default 2). The program prints its seed.
 """
 
 from __future__ import annotations
@@ -140,7 +141,9 @@ print("calm", counts, flush=True)
 
 
 @pytest.mark.parametrize("threads", [0, 1, 3])
-def test_a_storm(fake: Fake, secret_file: Path, tmp_path: Path, threads: int) -> None:
+def test_calls_survive_signals_disconnects_and_forks(
+    fake: Fake, secret_file: Path, tmp_path: Path, threads: int
+) -> None:
     seed = int(os.environ.get("DTHREADING_STORM_SEED", "1"))
     script = tmp_path / "storm.py"
     script.write_text(PROGRAM)

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is said and not waited for: it is on its way, before all that its thread says next, and costs nobody a call
-slot.
+"""`Client.tell`: calls whose reply is not awaited.
+
+They are sent before the thread's later calls and leak no call slot.
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ UNSENT = 0x894B
 """SIOCOUTQNSD: how many bytes of a TCP socket have not left."""
 
 
-def test_it_returns_before_there_is_an_answer(fake: Fake, client: Client) -> None:
+def test_tell_returns_before_the_reply(fake: Fake, client: Client) -> None:
     jobs = target("jobs")
     client.call(jobs, "echo", (), READ)
     fake.on_call = lambda call: call.operation == "done"  # and nobody ever answers
@@ -35,7 +36,9 @@ def test_it_returns_before_there_is_an_answer(fake: Fake, client: Client) -> Non
     assert [call.arguments for call in said(fake, Call)[1:]] == [(1,), (2,)]
 
 
-def test_what_cannot_be_said_now_is_to_be_asked(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_tell_returns_false_when_it_cannot_send_at_once(
+    fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
     jobs = target("jobs")
     assert not client.tell(jobs, "done", (), CHANGE, 1), "there is no session"
     client.call(jobs, "echo", (), READ)
@@ -48,7 +51,7 @@ def test_what_cannot_be_said_now_is_to_be_asked(fake: Fake, client: Client, monk
     assert len(said(fake, Call)) == 1
 
 
-def test_on_the_next_connection_it_comes_first(fake: Fake, client: Client) -> None:
+def test_tell_is_resent_before_later_calls_on_reconnect(fake: Fake, client: Client) -> None:
     """It may have a later call slot than what its thread asks for next."""
     jobs = target("jobs")
     client.call(jobs, "echo", (), READ)
@@ -64,7 +67,7 @@ def test_on_the_next_connection_it_comes_first(fake: Fake, client: Client) -> No
     assert [call.operation for call in said(fake, Call)] == ["done", "echo"]
 
 
-def test_who_was_refused_is_told_by_the_log(fake: Fake, client: Client, caplog: pytest.LogCaptureFixture) -> None:
+def test_refused_tell_is_logged(fake: Fake, client: Client, caplog: pytest.LogCaptureFixture) -> None:
     lock = target()
     client.call(lock, "echo", (), READ)
     with caplog.at_level(logging.ERROR, "dthreading"):
@@ -75,7 +78,7 @@ def test_who_was_refused_is_told_by_the_log(fake: Fake, client: Client, caplog: 
     assert "release unlocked lock" in caplog.text
 
 
-def test_a_forked_child_leaves_it_to_its_parent(fake: Fake, run: Any) -> None:
+def test_forked_child_does_not_resend_parents_tell(fake: Fake, run: Any) -> None:
     fake.on_call = lambda call: call.operation == "done"
     program = run("""
         jobs = target("jobs")
@@ -90,7 +93,7 @@ def test_a_forked_child_leaves_it_to_its_parent(fake: Fake, run: Any) -> None:
     assert [call.operation for call in said(fake, Call)].count("done") == 1
 
 
-def test_it_leaves_with_the_next_call_of_those_who_read_for_themselves() -> None:
+def test_tell_is_delayed_only_when_callers_read_the_socket() -> None:
     """So both are in one batch of the log. Where the service thread reads, nobody would look whether a call follows."""
     link: Any = SimpleNamespace(role=SimpleNamespace(ours=True))
     assert _tell_flags(link) == NO_SIGNAL
@@ -99,7 +102,7 @@ def test_it_leaves_with_the_next_call_of_those_who_read_for_themselves() -> None
 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux lets a word wait")
-def test_what_waits_for_more_leaves_when_nothing_comes(fake: Fake, client: Client) -> None:
+def test_delayed_frames_are_sent_when_no_call_follows(fake: Fake, client: Client) -> None:
     client.call(target("jobs"), "echo", (), READ)
     link = client._service.dialer.link
     assert link is not None

@@ -21,7 +21,7 @@ def sessions(fake: Fake) -> list[int]:
 # --- Ctrl-C ---
 
 
-def test_ctrl_c_ends_a_wait_at_once_and_leaves_no_ghost(fake: Fake, run: Any) -> None:
+def test_ctrl_c_ends_acquire_without_leaking_lock(fake: Fake, run: Any) -> None:
     fake.state.lock("orders").holder = (1, 1, 1)
     program = run("""
         lock = target()
@@ -54,7 +54,7 @@ def test_ctrl_c_works_while_no_server_answers(fake: Fake, run: Any) -> None:
     program.ends(-signal.SIGINT, complains="KeyboardInterrupt")
 
 
-def test_ctrl_c_in_condition_wait_is_raised_when_the_lock_is_held_again(fake: Fake, run: Any) -> None:
+def test_ctrl_c_in_condition_wait_raises_after_reacquire(fake: Fake, run: Any) -> None:
     """The caller's `with` is about to release the lock: it must hold it, and know the new fence."""
     program = run("""
         kept = []
@@ -74,7 +74,7 @@ def test_ctrl_c_in_condition_wait_is_raised_when_the_lock_is_held_again(fake: Fa
     program.ends()
 
 
-def test_interrupts_at_any_instruction_leave_the_lock_free_or_told(fake: Fake, run: Any) -> None:
+def test_repeated_interrupts_never_leak_lock(fake: Fake, run: Any) -> None:
     """A storm of signals whose handler raises: whatever step they strike, nothing is held that nobody knows of."""
     program = run("""
         import random
@@ -109,7 +109,7 @@ def test_interrupts_at_any_instruction_leave_the_lock_free_or_told(fake: Fake, r
 # --- fork ---
 
 
-def test_a_forked_child_has_a_session_of_its_own_and_holds_nothing(fake: Fake, run: Any) -> None:
+def test_forked_child_has_own_session_and_no_locks(fake: Fake, run: Any) -> None:
     program = run(
         """
         lock = target()
@@ -138,7 +138,7 @@ def test_a_forked_child_has_a_session_of_its_own_and_holds_nothing(fake: Fake, r
     assert len([one for one in fake.state.heard if isinstance(one, Open)]) == 2
 
 
-def test_an_interrupt_in_the_first_lines_of_a_child_leaves_the_connection_to_its_parent(fake: Fake, run: Any) -> None:
+def test_interrupt_in_fork_hook_leaves_connection_to_parent(fake: Fake, run: Any) -> None:
     """Ctrl-C goes to the child as well, and the interpreter drops what a hook of a fork raises. With its parent's
     client the child would make calls in its parent's session.
     """
@@ -168,7 +168,7 @@ def test_an_interrupt_in_the_first_lines_of_a_child_leaves_the_connection_to_its
     program.ends(says="parent")
 
 
-def test_a_fork_while_other_threads_call_deadlocks_nobody(fake: Fake, run: Any) -> None:
+def test_fork_during_concurrent_calls_does_not_deadlock(fake: Fake, run: Any) -> None:
     program = run(
         """
         lock = target()
@@ -196,7 +196,7 @@ def test_a_fork_while_other_threads_call_deadlocks_nobody(fake: Fake, run: Any) 
 # --- signals and descriptors ---
 
 
-def test_a_replica_that_hangs_up_ends_nobody_who_minds_broken_pipes(fake: Fake, run: Any) -> None:
+def test_replica_disconnect_does_not_raise_sigpipe(fake: Fake, run: Any) -> None:
     """A command-line tool ends by SIGPIPE when its reader is gone. The group's connection is no such pipe."""
     program = run("""
         import socket
@@ -215,7 +215,7 @@ def test_a_replica_that_hangs_up_ends_nobody_who_minds_broken_pipes(fake: Fake, 
 # --- exit ---
 
 
-def test_a_first_use_without_a_descriptor_left_goes_on_when_there_is_one(fake: Fake, run: Any) -> None:
+def test_first_call_recovers_from_descriptor_exhaustion(fake: Fake, run: Any) -> None:
     """A thread that ended there would never answer anybody: all later calls would wait for ever."""
     program = run("""
         import resource
@@ -242,7 +242,7 @@ def test_a_first_use_without_a_descriptor_left_goes_on_when_there_is_one(fake: F
     program.ends(says="1", complains="the client's thread cannot begin: Too many open files")
 
 
-def test_the_end_of_the_process_is_the_end_of_the_session(fake: Fake, run: Any) -> None:
+def test_process_exit_ends_session(fake: Fake, run: Any) -> None:
     program = run("""
         call(target(), "acquire", (True, 1), ACQUIRE)
     """)
@@ -251,7 +251,7 @@ def test_the_end_of_the_process_is_the_end_of_the_session(fake: Fake, run: Any) 
     assert fake.state.things["orders"].holder is None
 
 
-def test_locks_are_not_freed_under_daemon_threads_that_still_run(fake: Fake, run: Any) -> None:
+def test_locks_stay_held_while_daemon_threads_run(fake: Fake, run: Any) -> None:
     """The session ends with the connection, which the system closes when no thread of the process runs any more."""
     program = run("""
         lock = target()
@@ -270,7 +270,7 @@ def test_locks_are_not_freed_under_daemon_threads_that_still_run(fake: Fake, run
     assert any(isinstance(one, CloseAtEnd) for one in fake.state.heard)
 
 
-def test_exit_does_not_wait_for_a_group_that_is_silent(fake: Fake, run: Any) -> None:
+def test_exit_does_not_wait_for_silent_group(fake: Fake, run: Any) -> None:
     program = run("""
         call(target(), "echo", (), READ)
         threading.Thread(target=call, args=(target(), "acquire", (True, 1), ACQUIRE), daemon=True).start()
@@ -283,7 +283,7 @@ def test_exit_does_not_wait_for_a_group_that_is_silent(fake: Fake, run: Any) -> 
     program.ends()
 
 
-def test_finalizers_at_shutdown_hear_an_error_and_do_not_hang(fake: Fake, run: Any) -> None:
+def test_call_from_finalizer_at_shutdown_raises(fake: Fake, run: Any) -> None:
     program = run("""
         class Late:
             def __del__(self, call=call, lock=target(), error=GroupUnreachable, arguments=("echo", (), READ)):
@@ -298,7 +298,7 @@ def test_finalizers_at_shutdown_hear_an_error_and_do_not_hang(fake: Fake, run: A
     program.ends()
 
 
-def test_a_child_of_multiprocessing_says_goodbye_too(fake: Fake, run: Any) -> None:
+def test_multiprocessing_child_ends_its_session_at_exit(fake: Fake, run: Any) -> None:
     """`atexit` does not run in children that multiprocessing has forked."""
     program = run(
         """
@@ -322,7 +322,7 @@ def test_a_child_of_multiprocessing_says_goodbye_too(fake: Fake, run: Any) -> No
     assert all(thing.holder is None for thing in fake.state.things.values())
 
 
-def test_children_of_spawn_inherit_what_configure_was_told(fake: Fake, secret_file: Path, run: Any) -> None:
+def test_spawned_child_inherits_configuration(fake: Fake, secret_file: Path, run: Any) -> None:
     """Also when configure() stands under the guard, which does not run in the child."""
     program = run(f"""
         import multiprocessing
@@ -349,7 +349,7 @@ def test_children_of_spawn_inherit_what_configure_was_told(fake: Fake, secret_fi
 
 
 @pytest.mark.parametrize(("word", "status"), [("interrupt", 3), ("exit", 70)])
-def test_on_lost_ends_what_must_not_go_on(fake: Fake, run: Any, word: str, status: int) -> None:
+def test_on_lost_action_stops_the_program(fake: Fake, run: Any, word: str, status: int) -> None:
     fake.mute_keepalives = True
     program = run(f"""
         from dthreading import config
@@ -368,7 +368,7 @@ def test_on_lost_ends_what_must_not_go_on(fake: Fake, run: Any, word: str, statu
 # --- threads ---
 
 
-def test_no_dummy_thread_is_made(fake: Fake, run: Any) -> None:
+def test_call_from_foreign_thread_creates_no_dummy_thread(fake: Fake, run: Any) -> None:
     """Threads that the stdlib does not know of (of C libraries, say) must not be entered in its list by a call."""
     program = run("""
         import _thread
@@ -388,7 +388,7 @@ def test_no_dummy_thread_is_made(fake: Fake, run: Any) -> None:
     program.ends(says="done")
 
 
-def test_importing_opens_nothing_and_starts_nothing(run: Any) -> None:
+def test_import_creates_no_client_or_thread(run: Any) -> None:
     program = run("""
         assert threading.active_count() == 1
         before = set(os.listdir("/proc/self/fd")) if os.path.isdir("/proc/self/fd") else set()

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import Any
 
 
-def test_no_module_is_loaded_once_there_is_a_service_thread(run: Any) -> None:
+def test_no_imports_after_service_thread_starts(run: Any) -> None:
     """A fork in the middle of that would leave the child an import that nobody ends."""
     program = run("""
         loaded = set(sys.modules)
@@ -31,7 +31,7 @@ SAYS = """
 """
 
 
-def test_a_warning_reads_the_same_where_nobody_has_loaded_logging(run: Any) -> None:
+def test_warning_text_is_same_without_logging_imported(run: Any) -> None:
     """Most short programs have not, and it takes as long as a tenth of all that they do with us."""
     shown = []
     for loads in ("", "import logging"):
@@ -43,7 +43,7 @@ def test_a_warning_reads_the_same_where_nobody_has_loaded_logging(run: Any) -> N
     assert "no group" in shown[0]
 
 
-def test_a_fork_waits_for_what_is_being_loaded(run: Any) -> None:
+def test_fork_waits_for_lazy_import(run: Any) -> None:
     """`ssl`, say, by the service thread: the child had an import that nobody ended, and waited for ever for its own."""
     program = run(
         """
@@ -79,7 +79,7 @@ def test_a_fork_waits_for_what_is_being_loaded(run: Any) -> None:
     program.ends(says="child: 0")
 
 
-def test_a_fork_whose_other_hook_waits_for_what_is_loaded_goes_on(run: Any) -> None:
+def test_fork_hook_waiting_for_lazy_import_does_not_deadlock(run: Any) -> None:
     """That hook was registered before ours, so it runs when the fork has taken its turn."""
     program = run(
         """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Something else listens where a replica should: another program got the port first, or a machine that is half gone."""
+"""A replica's address is served by something else: another program, another group or a half-dead machine."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def stranger() -> Iterator[Callable[[str], Stranger]]:
 
 
 @pytest.mark.parametrize("sort", [*SORTS, "one that speaks first", "silent"])
-def test_the_client_goes_on_to_the_next_server(
+def test_client_skips_foreign_server(
     fake: Fake, make_client: MakeClient, stranger: Any, sort: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     other = stranger(sort)
@@ -45,13 +45,13 @@ def test_the_client_goes_on_to_the_next_server(
     assert len(caplog.records) <= 1
 
 
-def test_who_waits_is_told_when_all_the_ports_are_somebody_elses(make_client: MakeClient, stranger: Any) -> None:
+def test_only_foreign_servers_raises_protocol_error(make_client: MakeClient, stranger: Any) -> None:
     """No amount of waiting would mend that."""
     with pytest.raises(ProtocolError, match="is no replica of ours"):
         make_client(stranger("a web server"), stranger("an echo")).call(target(), "acquire", (True, 1), ACQUIRE)
 
 
-def test_a_replica_that_is_away_for_a_moment_is_waited_for_all_the_same(
+def test_call_waits_for_down_replica_despite_foreign_server(
     fake: Fake, make_client: MakeClient, stranger: Any, nobody: str, caplog: pytest.LogCaptureFixture
 ) -> None:
     """And the other program is named in the log once, however often it is met."""
@@ -70,7 +70,7 @@ def test_a_replica_that_is_away_for_a_moment_is_waited_for_all_the_same(
     assert waiter.result().value == 1
 
 
-def test_a_secret_that_is_wrong_is_said_though_one_replica_is_down(
+def test_wrong_secret_raises_although_one_replica_is_down(
     fake: Fake, make_client: MakeClient, secret_file: Any, nobody: str
 ) -> None:
     secret_file.write_text("77" * 32)
@@ -96,7 +96,7 @@ def goes_away(fake: Fake, client: Client) -> None:
 
 
 @pytest.mark.parametrize("secret", [None, bytes([7] * 32)], ids=["the same secret", "another secret"])
-def test_a_call_waits_on_when_one_address_is_another_groups(
+def test_call_keeps_waiting_if_one_address_is_another_group(
     fake: Fake, second: Fake, make_client: MakeClient, secret: bytes | None, caplog: pytest.LogCaptureFixture
 ) -> None:
     second.secret = secret or second.secret
@@ -111,7 +111,7 @@ def test_a_call_waits_on_when_one_address_is_another_groups(
         until(lambda: any(second.address in record.getMessage() for record in list(caplog.records)))
 
 
-def test_a_call_waits_on_when_a_stranger_comes_before_the_group_was_ever_reached(
+def test_call_keeps_waiting_if_first_contact_has_other_secret(
     fake: Fake, second: Fake, make_client: MakeClient
 ) -> None:
     fake.deaf = second.deaf = True
@@ -127,7 +127,7 @@ def test_a_call_waits_on_when_a_stranger_comes_before_the_group_was_ever_reached
     assert waiter.result().value == 1
 
 
-def test_nobody_waits_when_all_addresses_are_another_groups(fake: Fake, make_client: MakeClient) -> None:
+def test_call_raises_wrong_group_if_all_addresses_are_another_group(fake: Fake, make_client: MakeClient) -> None:
     client = make_client(fake, lease=1.0)
     client.call(target(), "echo", (), READ)
     goes_away(fake, client)
@@ -139,7 +139,7 @@ def test_nobody_waits_when_all_addresses_are_another_groups(fake: Fake, make_cli
 # --- a group that was made of ours is no stranger ---
 
 
-def test_no_session_and_no_id_goes_on_in_a_restored_group(fake: Fake, make_client: MakeClient) -> None:
+def test_restored_group_gets_new_session_and_old_holds_are_invalid(fake: Fake, make_client: MakeClient) -> None:
     """It may still know the session, but not all that was said in it; and it may give its id once more."""
     client = make_client(fake, lease=600.0)
     former = client.call(target(), "acquire", (True, 1), ACQUIRE).session
@@ -152,7 +152,7 @@ def test_no_session_and_no_id_goes_on_in_a_restored_group(fake: Fake, make_clien
     assert client.cluster == "fake.restored"
 
 
-def test_a_copy_draws_nobody_away_from_a_group_that_lives(fake: Fake, second: Fake, make_client: MakeClient) -> None:
+def test_client_prefers_live_group_to_restored_copy(fake: Fake, second: Fake, make_client: MakeClient) -> None:
     """It listens where a member did, and the client knows of the other members only because it was told."""
     second.state.cluster, second.members = "fake", (second.address, fake.address)
     fake.leader, fake.members = fake.address, second.members

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's end of a connection, on a socket, whose other end is a stranger who took the server's port."""
+"""The client's side of the handshake on a real socket, against an untrusted server."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def stranger() -> Iterator[Stranger]:
     stranger.link.close()
 
 
-def test_who_leaves_the_challenge_out_is_not_believed(stranger: Stranger) -> None:
+def test_welcome_without_challenge_is_refused(stranger: Stranger) -> None:
     """Whoever is welcomed without a proof would be told everything, and could hand out pickled items."""
     stranger.hear()
     stranger.say(WELCOME)
@@ -66,7 +66,7 @@ def test_who_leaves_the_challenge_out_is_not_believed(stranger: Stranger) -> Non
     assert stranger.link.welcome is None
 
 
-def test_who_fails_the_challenge_is_not_believed_afterwards(stranger: Stranger) -> None:
+def test_welcome_after_failed_challenge_is_refused(stranger: Stranger) -> None:
     stranger.hear()
     stranger.say(wire.Challenge(1, b"n" * 16, b"p" * 32), WELCOME)
     with pytest.raises(NotAuthenticated):
@@ -77,7 +77,7 @@ def test_who_fails_the_challenge_is_not_believed_afterwards(stranger: Stranger) 
     assert stranger.link.welcome is None
 
 
-def test_who_knows_the_secret_is_believed_and_asks_once(stranger: Stranger) -> None:
+def test_welcome_after_valid_challenge_is_accepted(stranger: Stranger) -> None:
     acceptor = Acceptor(Keys.of(SECRET), os.urandom(16), stranger.binding)
     challenge = acceptor.step(stranger.hear())
     stranger.say(challenge)
@@ -88,7 +88,7 @@ def test_who_knows_the_secret_is_believed_and_asks_once(stranger: Stranger) -> N
     assert stranger.link.welcome == WELCOME
 
 
-def test_a_second_challenge_is_none_of_ours(stranger: Stranger) -> None:
+def test_second_challenge_raises_protocol_error(stranger: Stranger) -> None:
     challenge = Acceptor(Keys.of(SECRET), os.urandom(16), stranger.binding).step(stranger.hear())
     stranger.say(challenge, challenge)
     with pytest.raises(ProtocolError, match="Challenge"):
@@ -98,7 +98,7 @@ def test_a_second_challenge_is_none_of_ours(stranger: Stranger) -> None:
 @pytest.mark.parametrize(
     "code", ["runtime", "value", "type", "empty", "full", "broken", "protocol", "nothing", "tasks_lost"]
 )
-def test_whatever_a_server_refuses_us_with_is_an_error_of_ours(stranger: Stranger, code: str) -> None:
+def test_any_rejection_code_raises_dthreading_error(stranger: Stranger, code: str) -> None:
     """An error of the standard library's ended the thread that serves all calls."""
     stranger.hear()
     stranger.say(wire.Rejected(code, "because"))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the log says to whoever wonders why a program stands still: who does not answer, or who has the lock."""
+"""Log messages about long waits: which server does not answer, or who holds the lock."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def said(caplog: pytest.LogCaptureFixture) -> Iterator[Callable[[int], list[str]
         yield lambda level: [record.getMessage() for record in list(caplog.records) if record.levelno == level]
 
 
-def test_a_wait_for_a_group_that_is_away_names_who_refuses(make_client: MakeClient, said: Any, nobody: str) -> None:
+def test_wait_for_unreachable_group_logs_one_warning(make_client: MakeClient, said: Any, nobody: str) -> None:
     client = make_client(nobody)
     waiting = [Caller(client, target(), "acquire", (True, number), ACQUIRE) for number in range(20)]
     until(lambda: said(logging.WARNING))
@@ -48,7 +48,7 @@ def test_a_wait_for_a_group_that_is_away_names_who_refuses(make_client: MakeClie
     assert len(said(logging.WARNING)) == 1, "however many wait"
 
 
-def test_a_wait_whose_group_goes_away_is_told_as_well(make_client: MakeClient, said: Any) -> None:
+def test_group_outage_is_logged_only_by_waiting_client(make_client: MakeClient, said: Any) -> None:
     """A client that nobody waits with says nothing: it may never be used again."""
     fake = Fake()
     busy, idle = make_client(fake), make_client(fake)
@@ -87,7 +87,7 @@ def group() -> Iterator[Group]:
             client.close()
 
 
-def test_a_wait_for_a_lock_names_its_holder_once(group: Group, said: Any) -> None:
+def test_long_lock_wait_logs_holder_once(group: Group, said: Any) -> None:
     """As `dthreading locks` would; once for all who wait for the same, and anew for those who wait later."""
     holder, waiter = group.client(), group.client()
     lock = target()
@@ -107,7 +107,7 @@ def test_a_wait_for_a_lock_names_its_holder_once(group: Group, said: Any) -> Non
     assert not said(logging.WARNING)
 
 
-def test_a_thread_that_waits_for_itself_is_told_so(group: Group, said: Any) -> None:
+def test_self_deadlock_is_logged(group: Group, said: Any) -> None:
     """The oldest mistake with a Lock. Another thread of the process is another matter."""
     client = group.client()
     lock, other = target(), target("other")
@@ -125,7 +125,7 @@ def test_a_thread_that_waits_for_itself_is_told_so(group: Group, said: Any) -> N
         caller.result()
 
 
-def test_a_thousand_locks_make_a_few_lines(group: Group, said: Any) -> None:
+def test_long_wait_log_lines_are_capped(group: Group, said: Any) -> None:
     client = group.client()
     locks = [target(f"lock {number}") for number in range(3 * long_waits.LOGGED_MAX)]
     for lock in locks:
@@ -140,7 +140,7 @@ def test_a_thousand_locks_make_a_few_lines(group: Group, said: Any) -> None:
     assert len(said(logging.INFO)) == long_waits.LOGGED_MAX
 
 
-def test_a_handler_that_waits_for_a_lock_does_not_wait_for_its_own_words(group: Group) -> None:
+def test_log_handler_waiting_for_lock_does_not_recurse(group: Group) -> None:
     """It would be called with what it waits for, wait for that again, and so on."""
     client = group.client()
     lock = target()

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who reads from the connection: a caller for itself where calls come one at a time, else the service thread. Whatever
-strikes a caller that reads, the others get their answers, and not by the look-in of a service thread that lingers: all
-its times are set far beyond the length of a test here.
+"""Who reads the socket: the caller if calls come one at a time, otherwise the service thread.
+
+Whatever happens to a reading caller, the other callers must get their replies. The service thread's periodic
+check must not be what delivers them, so its intervals are set far beyond the length of a test.
 """
 
 from __future__ import annotations
@@ -102,7 +103,7 @@ def grant(fake: Fake, name: str) -> None:
 # --- one caller ---
 
 
-def test_a_lone_caller_reads_for_itself_and_wakes_nobody(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_single_caller_reads_without_waking_service_thread(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     lock = target()
     role = leave_to_callers(client, lock)
     wakes: list[int] = []
@@ -115,9 +116,7 @@ def test_a_lone_caller_reads_for_itself_and_wakes_nobody(client: Client, monkeyp
     assert not wakes
 
 
-def test_who_was_served_by_the_service_thread_in_between_does_not_wait_at_the_socket(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_caller_already_answered_does_not_read_socket(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """The answer came just before the caller took the role: it is there, and so is a wake-up that nobody needs."""
     lock = target()
     role = leave_to_callers(client, lock)
@@ -136,7 +135,7 @@ def test_who_was_served_by_the_service_thread_in_between_does_not_wait_at_the_so
     assert client.call(lock, "echo", (2,), READ).value == (2,)
 
 
-def test_a_timed_wait_with_the_role_ends_with_the_verdict(fake: Fake, client: Client) -> None:
+def test_reading_caller_times_out_by_withdrawal(fake: Fake, client: Client) -> None:
     lock = target()
     fake.state.lock("orders").holder = (1, 1, 1)
     leave_to_callers(client, lock)
@@ -144,9 +143,7 @@ def test_a_timed_wait_with_the_role_ends_with_the_verdict(fake: Fake, client: Cl
     assert [one.undo for one in fake.state.heard if isinstance(one, Withdraw)] == [False]
 
 
-def test_who_waits_for_long_leaves_the_role_to_the_service_thread(
-    fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_long_wait_hands_reading_to_service_thread(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reader, "READ_S", 0.01)
     fake.state.lock("orders").holder = (1, 1, 1)
     role = leave_to_callers(client, target("orders"))
@@ -156,7 +153,7 @@ def test_who_waits_for_long_leaves_the_role_to_the_service_thread(
     assert caller.result().value == 1
 
 
-def test_a_caller_with_the_role_hands_everything_else_on(fake: Fake, make_client: MakeClient) -> None:
+def test_keepalives_continue_while_caller_reads(fake: Fake, make_client: MakeClient) -> None:
     """Keepalives above all: the lease goes on while a caller sits at the socket for two leases."""
     client = make_client(fake, lease=0.5)
     caller = parked_reader(fake, client, "orders")
@@ -168,7 +165,7 @@ def test_a_caller_with_the_role_hands_everything_else_on(fake: Fake, make_client
     assert caller.result().value == 1
 
 
-def test_a_cut_connection_is_replaced_under_a_caller_that_reads(fake: Fake, client: Client) -> None:
+def test_reading_caller_survives_reconnect(fake: Fake, client: Client) -> None:
     caller = parked_reader(fake, client, "orders")
     fake.cut()
     until(lambda: any(isinstance(one, Resume) for one in list(fake.state.heard)))
@@ -182,9 +179,7 @@ def test_a_cut_connection_is_replaced_under_a_caller_that_reads(fake: Fake, clie
     [b"\xff\xff\xff\xff", frame(b"\x91\xc1"), frame(encode(Reply(0, 0, 77, None))), frame(encode(Leader("x"))) * 3],
     ids=["no frame", "no message", "no status", "another's message"],
 )
-def test_whatever_comes_to_a_caller_that_reads_costs_a_connection_at_most(
-    fake: Fake, client: Client, bytes_: bytes
-) -> None:
+def test_reading_caller_survives_unexpected_bytes(fake: Fake, client: Client, bytes_: bytes) -> None:
     caller = parked_reader(fake, client, "orders")
     fake.order(lambda: [peer.socket.sendall(bytes_) for peer in fake._peers.values()])
     assert client.call(target("jobs"), "echo", (1,), READ).value == (1,)
@@ -192,7 +187,7 @@ def test_whatever_comes_to_a_caller_that_reads_costs_a_connection_at_most(
     assert caller.result().value == 1
 
 
-def test_a_status_of_ones_own_call_that_means_nothing_ends_the_connection(fake: Fake, client: Client) -> None:
+def test_invalid_reply_status_causes_reconnect(fake: Fake, client: Client) -> None:
     lock = target()
     leave_to_callers(client, lock)
     connections = fake.connections
@@ -209,7 +204,7 @@ def test_a_status_of_ones_own_call_that_means_nothing_ends_the_connection(fake: 
     assert fake.connections == connections + 1
 
 
-def test_closing_ends_the_wait_of_a_caller_that_reads(fake: Fake, client: Client) -> None:
+def test_close_wakes_reading_caller(fake: Fake, client: Client) -> None:
     caller = parked_reader(fake, client, "orders")
     client.close()
     assert isinstance(caller.result(), GroupUnreachable)
@@ -219,7 +214,7 @@ def test_closing_ends_the_wait_of_a_caller_that_reads(fake: Fake, client: Client
 # --- several callers ---
 
 
-def test_a_caller_that_reads_leaves_others_answers_to_the_service_thread(fake: Fake, client: Client) -> None:
+def test_reading_caller_passes_other_replies_to_service_thread(fake: Fake, client: Client) -> None:
     parked = parked_reader(fake, client, "orders")
     for number in range(20):
         assert Caller(client, target("jobs"), "echo", (number,), READ).result().value == (number,)
@@ -227,7 +222,7 @@ def test_a_caller_that_reads_leaves_others_answers_to_the_service_thread(fake: F
     assert parked.result().value == 1
 
 
-def test_who_leaves_while_others_wait_sees_to_it_that_somebody_reads(fake: Fake, client: Client) -> None:
+def test_reading_is_handed_over_when_other_callers_wait(fake: Fake, client: Client) -> None:
     first = parked_reader(fake, client, "orders")
     fake.state.lock("jobs").holder = (1, 1, 1)
     second = Caller(client, target("jobs"), "acquire", (True, 1), ACQUIRE)
@@ -238,7 +233,7 @@ def test_who_leaves_while_others_wait_sees_to_it_that_somebody_reads(fake: Fake,
     assert second.result().value == 1
 
 
-def test_the_service_thread_keeps_the_role_from_a_crowd(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_service_thread_keeps_reading_under_concurrent_calls(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """To hand it over costs a wake-up; so it is not tried again soon."""
     monkeypatch.setattr(reader, "CROWD_S", LONG_S)
     monkeypatch.setattr(reader, "CROWD_S_MAX", LONG_S)
@@ -253,9 +248,7 @@ def test_the_service_thread_keeps_the_role_from_a_crowd(client: Client, monkeypa
     assert role.turns == turns
 
 
-def test_a_thread_that_never_comes_back_from_its_turn_stops_nobody_else(
-    client: Client, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_leaked_reader_role_does_not_block_other_threads(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
     """Two Ctrl-C, the second one where the first is handled."""
     lock = target()
     role = leave_to_callers(client, lock)
@@ -292,7 +285,7 @@ def poke(condition: Callable[[], Any]) -> threading.Thread:
     return thread
 
 
-def test_a_handler_may_call_while_its_thread_reads(fake: Fake, client: Client, on_signal: Any) -> None:
+def test_signal_handler_can_call_while_its_thread_reads(fake: Fake, client: Client, on_signal: Any) -> None:
     """The outer call loses the role, since it cannot go on before the inner one is done."""
     lock = target()
     fake.state.lock("orders").holder = (1, 1, 1)
@@ -315,7 +308,7 @@ def test_a_handler_may_call_while_its_thread_reads(fake: Fake, client: Client, o
     assert fake.connections == connections, "and nobody is in the middle of anything"
 
 
-def test_a_handler_whose_call_meets_the_write_of_another_thread_does_not_wait_for_its_own(
+def test_signal_handler_call_during_other_threads_write_completes(
     fake: Fake, client: Client, on_signal: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The writer takes its words along. The outer call has the role of reading and cannot use it, so it loses it there,
@@ -357,7 +350,7 @@ def test_a_handler_whose_call_meets_the_write_of_another_thread_does_not_wait_fo
     assert not stuck
 
 
-def test_a_call_inside_the_taking_of_answers_gets_a_new_connection(
+def test_nested_call_during_reply_handling_uses_new_connection(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A finalizer that the collector runs there, say: what the outer call has taken nobody else can see."""
@@ -382,7 +375,7 @@ def test_a_call_inside_the_taking_of_answers_gets_a_new_connection(
     assert client.call(lock, "echo", (3,), READ).value == (3,)
 
 
-def test_ctrl_c_at_the_socket_costs_no_connection(fake: Fake, client: Client, on_signal: Any) -> None:
+def test_ctrl_c_during_read_keeps_connection(fake: Fake, client: Client, on_signal: Any) -> None:
     lock = target()
     fake.state.lock("orders").holder = (1, 1, 1)
 
@@ -401,7 +394,7 @@ def test_ctrl_c_at_the_socket_costs_no_connection(fake: Fake, client: Client, on
     assert fake.connections == connections
 
 
-def test_what_a_handler_raises_while_an_answer_is_decoded_is_raised(
+def test_signal_handler_error_during_decoding_propagates(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The decoder takes any error for a fault of the bytes; `signal.alarm` with a TimeoutError is none."""
@@ -460,7 +453,7 @@ class Pair:
 
 
 @pytest.mark.parametrize("order", list(itertools.permutations(("first", "second"))), ids="-".join)
-def test_an_interrupt_at_any_line_of_a_turn_leaves_the_other_caller_its_answer(
+def test_reader_interrupted_at_any_line_loses_no_other_reply(
     fake: Fake, make_client: MakeClient, order: tuple[str, str]
 ) -> None:
     """The first caller has the role and reads the answers to both; it is struck at each line that it runs."""
@@ -494,7 +487,7 @@ def test_an_interrupt_at_any_line_of_a_turn_leaves_the_other_caller_its_answer(
     assert in_turns > 20, "the interrupts hit nothing of a turn"
 
 
-def test_a_call_inside_any_line_of_a_turn_is_answered(fake: Fake, make_client: MakeClient) -> None:
+def test_nested_call_at_any_line_of_reading_is_answered(fake: Fake, make_client: MakeClient) -> None:
     """As a signal handler or a finalizer may make it; the outer one is answered, too."""
     client, lock = make_client(fake, lease=LONG_S), target()
     reader.READ_S = 0.5
@@ -528,7 +521,7 @@ def called_at(step: int, inner: Callable[[], Any], file: str, client: Client, lo
 
 
 @pytest.mark.parametrize("waiting", [0, 1, 2])
-def test_a_reader_that_never_comes_back_ends_its_connection(monkeypatch: pytest.MonkeyPatch, waiting: int) -> None:
+def test_stuck_reader_breaks_its_connection(monkeypatch: pytest.MonkeyPatch, waiting: int) -> None:
     """Whoever waits for its answers, too, would wait for ever; one that takes its turns is left alone."""
     monkeypatch.setattr(reader, "LINGER_S", 0.05)
     monkeypatch.setattr(reader, "STUCK_S", 1.0)

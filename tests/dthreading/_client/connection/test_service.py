@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who serves a client."""
+"""Starting the client's service thread."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Interrupted(threading.Thread):
         raise KeyboardInterrupt
 
 
-def test_a_thread_whose_starter_was_interrupted_serves(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_service_thread_runs_if_its_start_was_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "Thread", Interrupted)
     served = Turns(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic)
     with pytest.raises(KeyboardInterrupt):

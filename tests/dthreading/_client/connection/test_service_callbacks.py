@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the service thread runs of the user's, or asks of the system, and may fail: handlers of the logger, `on_lost`,
-a new thread. It is the only one: where it ends, or forgets a call, somebody waits for ever.
+"""Failures in what the service thread calls: log handlers, `on_lost` and starting a thread.
+
+There is only one service thread. If it dies or drops a call, a caller waits forever.
 """
 
 from __future__ import annotations
@@ -65,7 +66,7 @@ def call_in_a_thread(client: Client, *arguments: Any) -> Any:
     return outcome.get(timeout=20)
 
 
-def test_a_handler_of_the_logger_that_fails_stops_nobody(fake: Fake, client: Client, broken: Broken) -> None:
+def test_failing_log_handler_does_not_stop_service_thread(fake: Fake, client: Client, broken: Broken) -> None:
     lock = target()
     client.call(lock, "echo", (), READ)
     lose(fake, client)
@@ -73,7 +74,7 @@ def test_a_handler_of_the_logger_that_fails_stops_nobody(fake: Fake, client: Cli
     assert call_in_a_thread(client, lock, "acquire", (True, 1), ACQUIRE).value == 1
 
 
-def test_a_call_that_comes_with_the_bad_news_is_not_forgotten(fake: Fake, client: Client, broken: Broken) -> None:
+def test_call_that_discovers_session_loss_is_still_submitted(fake: Fake, client: Client, broken: Broken) -> None:
     """The first call after a loss may be the first to look at the lost session; its handler fails under it."""
     service = client._service
     lost = service.session = ClientSession(namespace="test", label="", ttl_ms=1000)
@@ -86,7 +87,7 @@ def test_a_call_that_comes_with_the_bad_news_is_not_forgotten(fake: Fake, client
     assert service.session.pending == [call]
 
 
-def test_on_lost_is_called_when_a_thread_can_be_started_again(
+def test_on_lost_is_retried_when_thread_start_fails(
     fake: Fake, make_client: MakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A program at its limit of threads is told that its locks are gone as soon as there is room for it."""
@@ -112,7 +113,7 @@ def test_on_lost_is_called_when_a_thread_can_be_started_again(
     assert told.empty()
 
 
-def test_a_handler_that_waits_for_the_group_keeps_nobody_from_it(fake: Fake, client: Client) -> None:
+def test_log_handler_that_calls_group_does_not_deadlock(fake: Fake, client: Client) -> None:
     """As one does that puts records into a queue of ours, and is told of a loss while another thread of the program
     waits inside of it. Whoever brings the answers must not queue up behind that.
     """

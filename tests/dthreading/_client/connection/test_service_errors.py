@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a program does to the ground that the client stands on: functions of the system replaced, descriptors closed.
+"""The client in a program that patches system functions or closes the client's descriptors.
 
-Calls that wait for nothing hear of it within a lease, the others go on waiting, the log says it once, and all is well
-when the trouble is over.
+Non-blocking calls raise within one lease and blocking calls keep waiting. The error is logged once, and the
+client recovers when its cause is gone.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ SETTINGS = """
 
 
 @pytest.mark.parametrize("effect", ["side_effect=AssertionError('none of that here')", "return_value=0"])
-def test_whatever_a_test_has_replaced_callers_hear_of_it_or_do_not_notice(run: Any, effect: str) -> None:
+def test_call_works_or_raises_when_stdlib_is_patched(run: Any, effect: str) -> None:
     program = run(f"""{SETTINGS}
         for name in (
             "socket.socket", "socket.socket.connect", "os.urandom", "threading.Thread.start", "threading.Thread",
@@ -46,7 +46,7 @@ def test_whatever_a_test_has_replaced_callers_hear_of_it_or_do_not_notice(run: A
     program.ends(says="socket.socket GroupUnreachable\nsocket.socket.connect GroupUnreachable\nos.urandom Group")
 
 
-def test_the_files_that_a_test_makes_up_are_not_ours(run: Any) -> None:
+def test_mocked_open_does_not_affect_client(run: Any) -> None:
     """`mock_open` answers whoever asks the builtin, also for /proc."""
     program = run(f"""{SETTINGS}
         from dthreading._system import processes
@@ -57,7 +57,7 @@ def test_the_files_that_a_test_makes_up_are_not_ours(run: Any) -> None:
     program.ends(says="True")
 
 
-def test_who_may_wait_for_ever_waits_for_the_end_of_the_trouble(run: Any) -> None:
+def test_blocking_call_waits_until_patch_is_removed(run: Any) -> None:
     program = run(f"""{SETTINGS}
         real = threading.Thread
         waiter = real(target=lambda: say("got", call(target(), "acquire", (True, 1), ACQUIRE).value), daemon=True)
@@ -73,7 +73,7 @@ def test_who_may_wait_for_ever_waits_for_the_end_of_the_trouble(run: Any) -> Non
     program.ends(says="got 1\nno replica has answered and whatever may wait goes on waiting: ")
 
 
-def test_an_error_that_nobody_foresaw_is_logged_once_and_ends_nothing(run: Any) -> None:
+def test_unexpected_service_error_is_logged_once_and_survived(run: Any) -> None:
     program = run(f"""{SETTINGS}
         call(target(), "echo", (), READ)
         service = runtime.client()._service
@@ -87,7 +87,7 @@ def test_an_error_that_nobody_foresaw_is_logged_once_and_ends_nothing(run: Any) 
     program.ends(says="an error in the client's service thread, which goes on trying\n")
 
 
-def test_a_library_that_freezes_the_clocks_of_all_modules_does_not_end_the_lease(run: Any) -> None:
+def test_frozen_clocks_do_not_end_the_lease(run: Any) -> None:
     """They go through the names of every module, and replace what is the very function."""
     program = run(f"""{SETTINGS}
         real = {{id(one): one for one in (time.monotonic, time.sleep, time.clock_gettime, os.fstat, os.read, os.write)}}
@@ -100,7 +100,7 @@ def test_a_library_that_freezes_the_clocks_of_all_modules_does_not_end_the_lease
     program.ends()
 
 
-def test_without_poll_the_client_sleeps_in_select(run: Any) -> None:
+def test_client_falls_back_to_select_without_poll(run: Any) -> None:
     """eventlet takes it away, and everything with it that would keep other greenlets from running."""
     program = run("""
         import subprocess
@@ -112,7 +112,7 @@ def test_without_poll_the_client_sleeps_in_select(run: Any) -> None:
     program.ends(says="[None, None, None]")
 
 
-def test_threads_that_were_replaced_too_late_are_an_error_and_no_hang(run: Any) -> None:
+def test_late_thread_monkeypatch_raises_instead_of_hanging(run: Any) -> None:
     program = run("""
         import _thread
         _thread.start_new_thread = lambda *_: 0
@@ -157,7 +157,7 @@ NEIGHBOURS = """
         "[os.close(number) for number in ours if number != 3 and os.path.exists(f'/proc/self/fd/{number}')]",
     ],
 )
-def test_a_program_that_closes_all_it_does_not_know_keeps_its_session(fake: Fake, run: Any, closing: str) -> None:
+def test_session_survives_closing_all_descriptors(fake: Fake, run: Any, closing: str) -> None:
     """As daemons do. Its next files get the lowest numbers, and none of ours is written into them."""
     program = run(f"""{NEIGHBOURS}
         fence = call(target(), "acquire", (True, 1), ACQUIRE).value
@@ -174,7 +174,7 @@ def test_a_program_that_closes_all_it_does_not_know_keeps_its_session(fake: Fake
 
 @pytest.mark.parametrize("cookie", ["link.SO_COOKIE", 9999], ids=["this kernel", "one without cookies"])
 @pytest.mark.parametrize("sort", ["file", "socket"])
-def test_a_number_that_is_another_file_by_now_is_left_alone(run: Any, sort: str, cookie: object) -> None:
+def test_reused_descriptor_number_is_not_touched(run: Any, sort: str, cookie: object) -> None:
     program = run(f"""
         from dthreading._client.connection import link
         link.SO_COOKIE = {cookie}
@@ -197,7 +197,7 @@ def test_a_number_that_is_another_file_by_now_is_left_alone(run: Any, sort: str,
     program.ends()
 
 
-def test_a_forked_child_that_closes_everything_does_not_close_its_new_files_later(run: Any) -> None:
+def test_forked_childs_reused_descriptors_are_not_closed(run: Any) -> None:
     program = run(f"""{NEIGHBOURS}
         import gc, warnings
         warnings.simplefilter("ignore")  # a fork with threads

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A person's question to a replica that has other things to say."""
+"""Admin queries to a replica that is stopping, or to a port that another program has taken."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def stopping() -> Iterator[Any]:
         thread.join(20)
 
 
-def test_a_replica_that_is_stopping_may_still_answer(stopping: Any, secret_file: Path) -> None:
+def test_ask_server_accepts_answer_after_move_on(stopping: Any, secret_file: Path) -> None:
     """It tells all its clients to move on, people too, and the answer may come after that."""
     server = stopping(MoveOn("stopping"), Answer(1, {"replica": 1}))
     assert admin_client.ask_server(Settings(servers=("one",), secret=secret_file), server, "status", ()) == {
@@ -64,7 +64,7 @@ def test_a_replica_that_is_stopping_may_still_answer(stopping: Any, secret_file:
     }
 
 
-def test_a_replica_that_stops_without_an_answer_is_one_that_did_not_answer(stopping: Any, secret_file: Path) -> None:
+def test_ask_server_raises_unreachable_if_replica_stops_unanswered(stopping: Any, secret_file: Path) -> None:
     """Not one that speaks another protocol: the next one is asked then."""
     with pytest.raises(GroupUnreachable, match="ended the connection"):
         admin_client.ask_server(
@@ -72,9 +72,7 @@ def test_a_replica_that_stops_without_an_answer_is_one_that_did_not_answer(stopp
         )
 
 
-def test_a_question_goes_on_to_the_next_server_when_another_program_has_the_port(
-    stopping: Any, secret_file: Path
-) -> None:
+def test_query_skips_foreign_server(stopping: Any, secret_file: Path) -> None:
     """As `dthreading.delete` and the commands ask."""
     other = Stranger("a web server")
     try:

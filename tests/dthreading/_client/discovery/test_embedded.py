@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The embedded local group: where it lives, who may enter, and one start by many at once, with the real server."""
+"""The embedded group, with the real server: its location, its permissions and concurrent starts."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def program(lines: str = PROGRAM) -> subprocess.Popen[str]:
     )
 
 
-def test_the_place_follows_from_the_state_directory_alone(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_address_depends_only_on_state_directory(monkeypatch: pytest.MonkeyPatch) -> None:
     """Processes that differ in XDG_RUNTIME_DIR (a desktop, a cron job) must meet all the same."""
     monkeypatch.setenv("XDG_STATE_HOME", "/home/ada/.state")
     monkeypatch.setenv("XDG_RUNTIME_DIR", "/run/user/1000")
@@ -93,7 +93,7 @@ def test_the_place_follows_from_the_state_directory_alone(monkeypatch: pytest.Mo
 
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can give a process a /tmp of its own")
-def test_a_long_path_is_met_at_from_a_private_tmp(home: Path) -> None:
+def test_long_socket_path_works_with_private_tmp(home: Path) -> None:
     """A service with `PrivateTmp=` and its user's other programs are in one home. A socket lies there however long the
     path is, and nothing of the group below /tmp.
     """
@@ -128,7 +128,7 @@ def test_a_long_path_is_met_at_from_a_private_tmp(home: Path) -> None:
                         os.kill(pid, signal.SIGKILL)
 
 
-def test_folders_that_are_made_on_the_way_are_nobody_elses(tmp_path: Path) -> None:
+def test_private_folder_creates_parents_with_mode_700(tmp_path: Path) -> None:
     """Whoever may write to one of them can put his own in place of the last."""
     former = os.umask(0)
     try:
@@ -139,7 +139,7 @@ def test_folders_that_are_made_on_the_way_are_nobody_elses(tmp_path: Path) -> No
 
 
 @pytest.mark.parametrize(("text", "taken"), [("3d1219c7c4c5404aaa1f6d2a48adfda4", True), ("uninitialized", False)])
-def test_what_images_have_in_place_of_a_machine_id_is_none(
+def test_placeholder_machine_id_is_ignored(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, text: str, taken: bool
 ) -> None:
     """systemd's word for an image that was not booted yet: all machines made of it would be one."""
@@ -148,7 +148,7 @@ def test_what_images_have_in_place_of_a_machine_id_is_none(
     assert embedded.directory().endswith(f"/{text}") is taken
 
 
-def test_a_user_without_a_home_is_told_what_to_do(
+def test_missing_home_directory_gives_helpful_error(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """As in containers that run under a number which no file names."""
@@ -162,7 +162,7 @@ def test_a_user_without_a_home_is_told_what_to_do(
     assert capsys.readouterr().err.startswith("dthreading: the embedded group needs a place")
 
 
-def test_a_folder_that_others_may_enter_is_refused(tmp_path: Path) -> None:
+def test_private_folder_rejects_open_permissions(tmp_path: Path) -> None:
     embedded.private_folder(f"{tmp_path}/mine")
     (tmp_path / "mine").chmod(0o755)
     with pytest.raises(GroupUnreachable, match="chmod 700"):
@@ -176,7 +176,7 @@ def test_a_folder_that_others_may_enter_is_refused(tmp_path: Path) -> None:
         embedded.private_folder(f"{tmp_path}/file/below")
 
 
-def test_nobody_is_spoken_to_in_a_folder_that_others_may_enter(home: Path) -> None:
+def test_folder_permissions_are_checked_before_each_dial(home: Path) -> None:
     """Whoever may put a socket there could answer in the group's place, with items that unpickling would obey. It is
     looked at before each dial, since a listener that answers is never started.
     """
@@ -200,14 +200,14 @@ def test_nobody_is_spoken_to_in_a_folder_that_others_may_enter(home: Path) -> No
     assert found[0].address == str(data / "socket")
 
 
-def test_a_frozen_program_is_told_what_to_do(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_start_from_frozen_program_raises(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sys, "frozen", True, raising=False)
     with pytest.raises(GroupUnreachable, match="frozen"):
         embedded_start.start(embedded.directory())
 
 
 @pytest.mark.parametrize(("end", "refused"), [("os.kill(os.getpid(), 9)", False), ("os._exit(127)", True)])
-def test_a_shell_that_is_killed_while_it_starts_the_group(
+def test_start_is_retried_if_its_shell_is_killed(
     home: Path, monkeypatch: pytest.MonkeyPatch, end: str, refused: bool
 ) -> None:
     """Whoever killed it (for want of memory, say) has said nothing against another try; its own failure is told."""
@@ -226,7 +226,7 @@ def test_a_shell_that_is_killed_while_it_starts_the_group(
 
 
 @pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="looks into /proc")
-def test_many_processes_at_once_start_one_group(home: Path) -> None:
+def test_concurrent_processes_start_one_group(home: Path) -> None:
     """The lock on the directory is the election: losers dial again until the winner listens."""
     programs = [program() for _ in range(4)]
     said = []
@@ -245,7 +245,7 @@ def test_many_processes_at_once_start_one_group(home: Path) -> None:
     assert group != os.getpgrp(), "Ctrl-C in the terminal is not for it"
 
 
-def test_the_group_can_be_stopped_whatever_its_starter_blocks(home: Path, tmp_path: Path) -> None:
+def test_group_does_not_inherit_signal_mask_or_supervisor(home: Path, tmp_path: Path) -> None:
     """A program that takes its signals by `sigwait` blocks them in all its threads, and hence in what these start. Nor
     does the group speak for it to its supervisor.
     """
@@ -274,7 +274,7 @@ def test_the_group_can_be_stopped_whatever_its_starter_blocks(home: Path, tmp_pa
 
 
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="looks into /proc")
-def test_the_group_has_none_of_its_starters_files(home: Path, tmp_path: Path) -> None:
+def test_group_does_not_inherit_file_descriptors(home: Path, tmp_path: Path) -> None:
     treasure = tmp_path / "treasure"
     treasure.touch()
     one = program(
@@ -296,7 +296,7 @@ def test_the_group_has_none_of_its_starters_files(home: Path, tmp_path: Path) ->
     assert str(treasure) not in files
 
 
-def test_a_killed_group_is_started_again_and_knows_all(home: Path) -> None:
+def test_killed_group_restarts_with_its_state(home: Path) -> None:
     """It is durable: the client's session and its lock outlive `kill -9` of the replica."""
     one = program("""
         import os
@@ -324,7 +324,7 @@ def test_a_killed_group_is_started_again_and_knows_all(home: Path) -> None:
     assert replicas_in(home) != [replica]
 
 
-def test_who_keeps_the_directory_is_told_to_those_who_wait_in_vain(home: Path) -> None:
+def test_unreachable_error_names_holder_of_directory_lock(home: Path) -> None:
     """Its socket is not to be found: a home that is mounted on two machines which were made of one image, say."""
     data = Path(embedded.directory(), "replica")
     embedded.private_folder(str(data.parent))
@@ -348,7 +348,7 @@ def test_who_keeps_the_directory_is_told_to_those_who_wait_in_vain(home: Path) -
         dialer.close()
 
 
-def test_a_refusal_of_the_server_reaches_the_caller(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_server_startup_error_reaches_caller(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     starter = embedded_start.Starter()
     data = Path(embedded.directory())
     embedded.private_folder(str(data))

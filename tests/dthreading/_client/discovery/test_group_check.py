@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who is asked for his group before the first session, and who need not be."""
+"""Which servers are queried for their group before the first session opens."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dthreading.wire.messages import Welcome
     ("configured", "advertised"),
     [("localhost:{}", "127.0.0.1:{}"), ("localhost:{}", "[::1]:{}"), ("127.0.0.1:{}", "localhost:{}")],
 )
-def test_members_are_known_by_any_name_of_this_machine(configured: str, advertised: str) -> None:
+def test_local_aliases_of_members_need_no_group_check(configured: str, advertised: str) -> None:
     """Nobody is asked, so no first call waits for an answer."""
     settings = Settings(servers=tuple(configured.format(port) for port in (1, 2, 3)), namespace="")
     welcome = Welcome("group", 1, "", tuple(advertised.format(port) for port in (1, 2, 3)))

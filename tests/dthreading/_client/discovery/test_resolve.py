@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""From names to addresses, and who asks for them."""
+"""Resolving server names to addresses, and the `Finder` that schedules the lookups."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def forget(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
     monkeypatch.setattr(socket, "getaddrinfo", look_up)
 
 
-def test_numeric_addresses_and_paths_need_nobody() -> None:
+def test_numeric_addresses_and_paths_need_no_lookup() -> None:
     assert resolve.numeric("10.1.2.3:7") == Endpoint("10.1.2.3:7", socket.AF_INET, ("10.1.2.3", 7), host="10.1.2.3")
     assert resolve.numeric("[::1]:7") == Endpoint("[::1]:7", socket.AF_INET6, ("::1", 7, 0, 0), host="::1")
     path = resolve.numeric("unix:/run/x")
@@ -50,7 +50,7 @@ def test_numeric_addresses_and_paths_need_nobody() -> None:
     assert resolve.numeric("localhost:7") is None, "the system says what it means"
 
 
-def test_localhost_is_what_the_system_says(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_localhost_is_resolved_by_getaddrinfo(monkeypatch: pytest.MonkeyPatch) -> None:
     """Many systems name ::1 first, and a replica listens on what its system says, too."""
     real = socket.getaddrinfo
 
@@ -63,12 +63,12 @@ def test_localhost_is_what_the_system_says(monkeypatch: pytest.MonkeyPatch) -> N
     assert [found.name for found in resolve.endpoints("localhost:7")] == ["[::1]:7", "127.0.0.1:7"]
 
 
-def test_localhost_is_this_machine_where_no_file_says_so(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_localhost_falls_back_to_loopback(monkeypatch: pytest.MonkeyPatch) -> None:
     forget(monkeypatch, "localhost")
     assert [found.name for found in resolve.endpoints("localhost:7")] == ["127.0.0.1:7", "[::1]:7"]
 
 
-def test_a_host_name_is_looked_up(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_name_resolves_to_all_its_addresses(monkeypatch: pytest.MonkeyPatch) -> None:
     def look_up(host: str, port: int, **_: Any) -> Any:
         assert host == "replica.example.org"
         return [
@@ -119,7 +119,7 @@ def names(server: str = "locks.example.org") -> list[str]:
     return [found.name for found in resolve.endpoints(server)]
 
 
-def test_srv_records_are_taken_by_priority_and_weight(serve: Callable[..., None]) -> None:
+def test_srv_records_are_ordered_by_priority_and_weight(serve: Callable[..., None]) -> None:
     serve(
         "_dthreading._tcp 30 SRV 10 0 7452 three",
         "_dthreading._tcp 30 SRV 0 1 7451 two",
@@ -135,13 +135,13 @@ def test_srv_records_are_taken_by_priority_and_weight(serve: Callable[..., None]
     assert (first.host, first.lives_s) == ("one.locks.example.org", 30)
 
 
-def test_without_srv_records_a_name_is_that_of_all_replicas(serve: Callable[..., None]) -> None:
+def test_name_without_srv_uses_addresses_and_default_port(serve: Callable[..., None]) -> None:
     """Some zones take no others. The port is the usual one then."""
     serve("@ 60 A 192.0.2.1", "@ 60 A 192.0.2.2", "@ 60 AAAA 2001:db8::3")
     assert set(names()) == {"192.0.2.1:7450", "192.0.2.2:7450", "[2001:db8::3]:7450"}
 
 
-def test_a_name_server_that_refuses_is_said(serve: Callable[..., None]) -> None:
+def test_refused_dns_query_raises_unreachable(serve: Callable[..., None]) -> None:
     with pytest.raises(GroupUnreachable, match=r"for example\.com\. failed: REFUSED"):
         resolve.endpoints("example.com")
 
@@ -156,7 +156,7 @@ def test_a_name_server_that_refuses_is_said(serve: Callable[..., None]) -> None:
         ("locks.example.org.", "search example.com", {}),
     ],
 )
-def test_the_search_list_is_gone_through_past_names_that_fail(
+def test_search_list_continues_after_failed_name(
     name: str,
     written: str,
     environment: dict[str, str],
@@ -174,7 +174,7 @@ def test_the_search_list_is_gone_through_past_names_that_fail(
     assert (names(name), names(f"{name}:7")) == (["192.0.2.2:7450"], ["192.0.2.2:7"])
 
 
-def test_dots_say_which_name_is_meant_and_a_target_is_whole(
+def test_search_list_respects_dots_and_skips_srv_targets(
     serve: Callable[..., None], etc: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     (etc / "resolv.conf").write_text("search locks.example.org")
@@ -190,15 +190,13 @@ def test_dots_say_which_name_is_meant_and_a_target_is_whole(
     assert [names(server) for server in resolve.each(["locks.example.org"])] == [["192.0.2.1:2"]]
 
 
-def test_the_systems_files_come_first(serve: Callable[..., None], etc: Path) -> None:
+def test_hosts_file_overrides_dns(serve: Callable[..., None], etc: Path) -> None:
     serve("_dthreading._tcp 30 SRV 0 0 7 one", "one 60 A 192.0.2.1")
     (etc / "hosts").write_text("192.0.2.8 other one.locks.example.org # locks.example.org\n")
     assert names() == names("one.locks.example.org:7") == ["192.0.2.8:7"]
 
 
-def test_the_systems_name_servers_are_asked_in_turn_and_may_all_be_gone(
-    etc: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_system_name_servers_are_tried_in_order(etc: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Where the file names none, that of this machine is meant."""
     (etc / "hosts").write_text("192.0.2.8 locks.example.org\n")
     with name_server(records("locks.example.org", "_dthreading._tcp 30 SRV 0 0 7 192.0.2.1.")) as address:
@@ -213,7 +211,7 @@ def test_the_systems_name_servers_are_asked_in_turn_and_may_all_be_gone(
             names("other")
 
 
-def test_a_name_server_that_fails_is_not_waited_for_at_each_question(
+def test_failed_name_server_is_skipped_for_later_queries(
     serve: Callable[..., None], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     serve(*(f"_dthreading._tcp 30 SRV 0 0 7 h{n}" for n in (1, 2, 3)), *(f"h{n} 60 A 192.0.2.{n}" for n in (1, 2, 3)))
@@ -224,7 +222,7 @@ def test_a_name_server_that_fails_is_not_waited_for_at_each_question(
     assert len(asked) == 1
 
 
-def test_a_replica_with_two_addresses_is_one_and_has_both(serve: Callable[..., None]) -> None:
+def test_dual_stack_replica_is_one_server_with_two_endpoints(serve: Callable[..., None]) -> None:
     """Commands ask it by its name, which is in its certificate."""
     serve("_dthreading._tcp 30 SRV 0 0 7 one", "one 60 A 192.0.2.1", "one 60 AAAA 2001:db8::1")
     (server,) = resolve.each(["locks.example.org"])
@@ -236,22 +234,20 @@ def test_a_replica_with_two_addresses_is_one_and_has_both(serve: Callable[..., N
     ("server", "said"),
     [("a..b", "empty or too long"), ("x" * 64 + ":7", "empty or too long"), ("locks.example.org", "no group is there")],
 )
-def test_what_leads_nowhere_is_said(server: str, said: str, serve: Callable[..., None]) -> None:
+def test_name_without_address_raises_unreachable(server: str, said: str, serve: Callable[..., None]) -> None:
     serve("_dthreading._tcp 30 SRV 0 0 0 .")
     with pytest.raises(GroupUnreachable, match=said):
         names(server)
 
 
-def test_without_dnspython_a_dns_name_says_what_to_install(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_dnspython_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, name_servers.__name__)
     monkeypatch.setitem(sys.modules, "dns.exception", None)  # type: ignore[arg-type]
     with pytest.raises(GroupUnreachable, match=r"pip install .dthreading\[dns\]."):
         resolve.endpoints("locks.example.org")
 
 
-def test_the_finder_looks_names_up_elsewhere_and_anew_each_time(
-    monkeypatch: pytest.MonkeyPatch, secret_file: Path
-) -> None:
+def test_finder_resolves_in_background_on_each_attempt(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
     """The caller keeps the lease alive: a name server that hangs must not stop it. And addresses move."""
     asked: list[str] = []
     woken = threading.Semaphore(0)
@@ -275,7 +271,7 @@ def test_the_finder_looks_names_up_elsewhere_and_anew_each_time(
     assert set(asked) == {"dthreading-resolver"}
 
 
-def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+def test_finder_tries_all_addresses_of_a_name(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
     """The first may be a machine that is down, and the name server gives it first each time."""
     woken = threading.Semaphore(0)
     found = [Endpoint(f"192.0.2.{n}:7", socket.AF_INET, (f"192.0.2.{n}", 7)) for n in (1, 2, 3)]
@@ -292,7 +288,7 @@ def test_all_addresses_of_a_name_are_tried(monkeypatch: pytest.MonkeyPatch, secr
     assert tried == found
 
 
-def test_a_name_that_means_nothing_is_said(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+def test_finder_reports_failed_lookup(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
     woken = threading.Semaphore(0)
 
     def endpoints(name: str) -> list[Endpoint]:
@@ -306,9 +302,7 @@ def test_a_name_that_means_nothing_is_said(monkeypatch: pytest.MonkeyPatch, secr
         finder.next(0.0)
 
 
-def test_a_name_server_that_hangs_keeps_no_other_server_waiting(
-    monkeypatch: pytest.MonkeyPatch, secret_file: Path
-) -> None:
+def test_hanging_lookup_does_not_delay_other_servers(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
     """The system asks it for half a minute, and a lease is shorter. What is found in the end is used all the same."""
     answered, woken = threading.Event(), threading.Semaphore(0)
     asked: list[str] = []
@@ -342,9 +336,7 @@ def test_a_name_server_that_hangs_keeps_no_other_server_waiting(
     assert finder.next(now) == (found, Key.of(bytes(32)))
 
 
-def test_a_look_up_that_no_thread_can_be_started_for_is_tried_again(
-    monkeypatch: pytest.MonkeyPatch, secret_file: Path
-) -> None:
+def test_lookup_is_retried_when_thread_start_fails(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
     """A program at its limit of threads: a look-up that never began would be waited for until the process ends."""
     woken = threading.Semaphore(0)
     found = Endpoint("192.0.2.1:7", socket.AF_INET, ("192.0.2.1", 7))
@@ -372,7 +364,7 @@ def services(*servers: str) -> list[Service]:
     return [Service(host, int(port), 60.0) for host, _, port in (server.partition(":") for server in servers)]
 
 
-def test_a_replica_without_an_address_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch, serve: object) -> None:
+def test_srv_target_without_address_is_skipped(monkeypatch: pytest.MonkeyPatch, serve: object) -> None:
     """A machine that was given up has still its SRV record, and no address any more."""
     monkeypatch.setattr(NameServers, "services", lambda *_: services("gone:7", "127.0.0.2:7", "127.0.0.3:7"))
     assert [found.name for found in resolve.endpoints("a.example.org")] == ["127.0.0.2:7", "127.0.0.3:7"]
@@ -381,9 +373,7 @@ def test_a_replica_without_an_address_does_not_hide_the_others(monkeypatch: pyte
         resolve.endpoints("a.example.org")
 
 
-def test_a_secret_that_no_descriptor_is_left_for_is_no_wrong_secret(
-    monkeypatch: pytest.MonkeyPatch, secret_file: Path
-) -> None:
+def test_secret_read_is_retried_after_descriptor_exhaustion(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
     """What waits must not be refused for good because the process has too many files open for a moment."""
     finder = Finder(Settings(servers=("127.0.0.1:7",), namespace="", secret=secret_file), lambda: 0.0, print)
 
@@ -398,7 +388,7 @@ def test_a_secret_that_no_descriptor_is_left_for_is_no_wrong_secret(
     assert finder.next(1.0) is not None
 
 
-def test_a_user_without_a_home_is_told_how_to_name_the_secret(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_home_error_names_secret_file_variable(monkeypatch: pytest.MonkeyPatch) -> None:
     """A container may run under a number that no user has."""
 
     def nobody(_: int) -> None:
@@ -412,13 +402,13 @@ def test_a_user_without_a_home_is_told_how_to_name_the_secret(monkeypatch: pytes
         finder.next(0.0)
 
 
-def test_a_missing_secret_is_said_before_anybody_is_dialed(tmp_path: Path) -> None:
+def test_missing_secret_raises_before_dialing(tmp_path: Path) -> None:
     finder = Finder(Settings(servers=("127.0.0.1:7",), namespace="", secret=tmp_path / "none"), lambda: 0.0, print)
     with pytest.raises(NotAuthenticated, match="DTHREADING_SECRET_FILE"):
         finder.next(0.0)
 
 
-def test_a_name_stands_for_replicas_that_are_asked_one_by_one(monkeypatch: pytest.MonkeyPatch, serve: object) -> None:
+def test_each_expands_group_name_to_replicas(monkeypatch: pytest.MonkeyPatch, serve: object) -> None:
     """`dthreading status` shows all of them, and a question to any goes on to the next when the first is down."""
     monkeypatch.setattr(NameServers, "services", lambda *_: services("127.0.0.1:7", "127.0.0.2:7"))
     assert list(resolve.each(("a.example.org", "10.1.2.3:7"))) == ["127.0.0.1:7", "127.0.0.2:7", "10.1.2.3:7"]
@@ -455,7 +445,7 @@ class Clock:
         return "" if found is None else found[0].name
 
 
-def test_a_groups_name_is_looked_up_when_its_time_is_over(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+def test_group_name_is_resolved_again_after_ttl(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
     """So a program knows where to go when no name server answers any more, because they went with the members."""
     at = Clock(monkeypatch, secret_file)
     assert at.dialed(0.0) == ""
@@ -473,7 +463,7 @@ def test_a_groups_name_is_looked_up_when_its_time_is_over(monkeypatch: pytest.Mo
     assert at.dialed(40.0) == "192.0.2.3:7"
 
 
-def test_whoever_was_away_while_all_members_were_replaced_finds_the_new_ones(
+def test_finder_resolves_again_when_all_members_were_replaced(
     monkeypatch: pytest.MonkeyPatch, secret_file: Path
 ) -> None:
     """He dials those whom he knew, and meanwhile the name is looked up, whatever time its records had."""

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which replica is dialed next: the leader first, any other in turn, none in a hurry when all have failed."""
+"""Which replica is dialed next: the leader first, then the others in order, with backoff once all have failed."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ def route(*servers: str) -> Route:
     return Route(servers or ("a:1", "b:1", "c:1"), lambda: 0.0)
 
 
-def test_servers_are_tried_in_order_and_at_once_in_the_first_round() -> None:
+def test_first_round_tries_servers_in_order_without_delay() -> None:
     way = route()
     tried = []
     for _ in range(3):
@@ -21,7 +21,7 @@ def test_servers_are_tried_in_order_and_at_once_in_the_first_round() -> None:
     assert tried == ["a:1", "b:1", "c:1"]
 
 
-def test_after_a_round_without_success_there_are_pauses_that_grow_to_a_limit() -> None:
+def test_backoff_grows_to_limit_after_failed_rounds() -> None:
     way = route()
     pauses = []
     for _ in range(60):
@@ -31,7 +31,7 @@ def test_after_a_round_without_success_there_are_pauses_that_grow_to_a_limit() -
     assert 0.0 < pauses[2] <= pauses[5] <= pauses[-1] <= DELAY_MAX_S
 
 
-def test_success_forgets_the_pauses() -> None:
+def test_success_resets_backoff() -> None:
     way = route("a:1")
     for _ in range(10):
         way.failed(way.next(0.0), 0.0)
@@ -41,7 +41,7 @@ def test_success_forgets_the_pauses() -> None:
     assert way.dial_at == 5.0
 
 
-def test_the_leader_is_preferred_and_may_be_one_that_was_not_configured() -> None:
+def test_leader_is_preferred_even_if_not_configured() -> None:
     way = route()
     way.leads("z:9")
     assert way.should_move("a:1", "a:1", 0.0)
@@ -50,7 +50,7 @@ def test_the_leader_is_preferred_and_may_be_one_that_was_not_configured() -> Non
     assert not way.should_move("localhost:9", "z:9", 0.0), "one server by two names"
 
 
-def test_a_leader_that_cannot_be_reached_is_left_alone_for_a_while() -> None:
+def test_unreachable_leader_is_avoided_temporarily() -> None:
     """Every follower goes on naming it; without this a client would dial nobody else."""
     way = route()
     way.leads("b:1")
@@ -62,7 +62,7 @@ def test_a_leader_that_cannot_be_reached_is_left_alone_for_a_while() -> None:
     assert way.should_move("a:1", "a:1", AVOID_S + 0.1)
 
 
-def test_one_that_has_just_failed_is_not_dialed_again_before_the_others() -> None:
+def test_failed_server_is_retried_after_the_others() -> None:
     """A client of a leader that is cut off waits for nobody's answer twice."""
     way = route()
     way.leads("b:1")
@@ -72,7 +72,7 @@ def test_one_that_has_just_failed_is_not_dialed_again_before_the_others() -> Non
     assert way.next(0.0) == "a:1", "all have failed, so there is no better one"
 
 
-def test_an_unknown_leader_is_nobody() -> None:
+def test_empty_leader_address_clears_leader() -> None:
     way = route()
     way.leads("b:1")
     way.leads("")
@@ -80,7 +80,7 @@ def test_an_unknown_leader_is_nobody() -> None:
     assert way.next(0.0) == "a:1"
 
 
-def test_members_that_a_replica_names_are_tried_after_the_configured_ones_and_replaced() -> None:
+def test_announced_members_follow_configured_and_get_replaced() -> None:
     way = route("a:1")
     way.told(["b:1", "a:1"])
     assert [way.next(0.0) for _ in range(3)] == ["a:1", "b:1", "a:1"]
@@ -88,7 +88,7 @@ def test_members_that_a_replica_names_are_tried_after_the_configured_ones_and_re
     assert {way.next(0.0) for _ in range(4)} == {"a:1", "c:1"}
 
 
-def test_who_is_new_to_a_name_server_is_tried_before_members_of_before() -> None:
+def test_new_dns_addresses_are_tried_before_old_members() -> None:
     """Each of these may be a machine that is gone, and takes seconds to find out."""
     way = Route(("locks.example.org",), lambda: 0.0)
     way.found(("a:1", "b:1"))

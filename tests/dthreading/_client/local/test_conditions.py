@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private conditions: no notification is lost or comes twice, whatever comes as they and their lock move."""
+"""Private conditions: no notification is lost or duplicated while they and their lock migrate to the group."""
 
 import copy
 import pickle
@@ -69,7 +69,7 @@ class Waiting:
         return self.told
 
 
-def test_no_call_leaves_the_process_before_it_is_shared(condition, late_group, background):
+def test_private_condition_sends_no_requests(condition, late_group, background):
     waiting = Waiting(background, condition, 3)
     with condition:
         condition.notify()
@@ -84,7 +84,7 @@ def test_no_call_leaves_the_process_before_it_is_shared(condition, late_group, b
     assert not late_group.own.session
 
 
-def test_a_notification_is_not_spent_on_whose_time_has_run_out(condition, background):
+def test_notify_skips_timed_out_waiter(condition, background):
     """He waits for the lock by then, and would say that there was none."""
     waiting = Waiting(background, condition, 2, WAIT_S)
     with condition:
@@ -96,7 +96,7 @@ def test_a_notification_is_not_spent_on_whose_time_has_run_out(condition, backgr
     assert sorted(waiting.end()) == [(0, False), (1, True)]
 
 
-def test_a_signal_handler_that_outlasts_a_wait_does_not_make_it_endless(condition, background):
+def test_wait_times_out_after_slow_signal_handler(condition, background):
     """As it does with `queue.SimpleQueue` before Python 3.13."""
 
     def helper():
@@ -114,7 +114,7 @@ def test_a_signal_handler_that_outlasts_a_wait_does_not_make_it_endless(conditio
 
 
 @pytest.mark.parametrize("inside", ["nobody", "the sharer", "another"])
-def test_whoever_waits_local_is_notified_in_the_group(condition, inside, late_group, background):
+def test_waiters_are_notified_after_migration(condition, inside, late_group, background):
     """In order, through a copy; and each holds the lock then as deep as before."""
     waiting = Waiting(background, condition, 3)
     go, came = threading.Event(), threading.Event()
@@ -148,7 +148,7 @@ def test_whoever_waits_local_is_notified_in_the_group(condition, inside, late_gr
     assert waiting.end() == [(0, True), (1, True), (2, True)]
 
 
-def test_a_wait_goes_on_with_the_time_and_the_depth_that_it_had(late_group, background):
+def test_wait_keeps_timeout_and_depth_across_migration(late_group, background):
     condition, depths = dthreading.Condition(), []
 
     def wait():
@@ -165,7 +165,7 @@ def test_a_wait_goes_on_with_the_time_and_the_depth_that_it_had(late_group, back
     assert not copied.locked()
 
 
-def test_all_conditions_over_one_lock_move_together(late_group, background):
+def test_conditions_of_one_lock_migrate_together(late_group, background):
     lock = dthreading.Lock()
     full, empty = dthreading.Condition(lock), dthreading.Condition(lock)
     for_full, for_empty = Waiting(background, full, 1), Waiting(background, empty, 1)
@@ -181,7 +181,7 @@ def test_all_conditions_over_one_lock_move_together(late_group, background):
     assert not is_local(dthreading.Condition(lock))
 
 
-def test_a_fork_shares_it_only_if_somebody_waits(late_group, background):
+def test_fork_shares_condition_only_with_waiters(late_group, background):
     """Else parent and child agree on its name."""
     idle, busy = dthreading.Condition(), dthreading.Condition()
     waiting = Waiting(background, busy, 1)
@@ -198,7 +198,7 @@ def test_a_fork_shares_it_only_if_somebody_waits(late_group, background):
     assert copy.copy(idle).name == idle.name
 
 
-def test_a_signal_handler_may_share_what_its_thread_waits_for(condition, late_group, background):
+def test_signal_handler_can_share_condition_during_wait(condition, late_group, background):
     """The wait goes on in the group. Before it has begun, the handler is refused, and a signal that comes as the
     thread falls asleep is handled when it wakes: so it is sent until it was of use.
     """
@@ -232,7 +232,7 @@ def test_a_signal_handler_may_share_what_its_thread_waits_for(condition, late_gr
         signal.signal(signal.SIGUSR1, before)
 
 
-def test_what_a_notify_is_in_the_middle_of_is_not_shared_by_its_own_signal_handler(condition, late_group):
+def test_sharing_from_signal_handler_during_notify_raises(condition, late_group):
     """Whoever shared it would wait for itself."""
     with condition._lock._local.mutex, pytest.raises(RuntimeError, match="in the middle of one of its own calls"):
         copy.copy(condition)
@@ -240,7 +240,7 @@ def test_what_a_notify_is_in_the_middle_of_is_not_shared_by_its_own_signal_handl
     assert not is_local(copy.copy(condition))
 
 
-def test_a_lock_over_which_somebody_waits_gets_no_name(late_group, background):
+def test_naming_lock_with_condition_waiters_raises(late_group, background):
     """Others may have the one of that name, and he would wait for them before he waits here."""
     lock = dthreading.Lock()
     condition = dthreading.Condition(lock)
@@ -255,7 +255,7 @@ def test_a_lock_over_which_somebody_waits_gets_no_name(late_group, background):
 
 
 @pytest.mark.parametrize("held", [False, True])
-def test_an_interrupt_at_any_line_of_the_move_loses_nobody(condition, held, late_group, background):
+def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_group, background):
     """Those who wait are notified, once each, wherever they wait by then."""
     lock = type(condition._lock)
     step, place = 0, "somewhere"
@@ -280,9 +280,7 @@ def test_an_interrupt_at_any_line_of_the_move_loses_nobody(condition, held, late
 
 
 @pytest.mark.parametrize("moves", [False, True])
-def test_an_interrupt_at_any_line_of_a_wait_leaves_the_lock_and_the_notification_to_others(
-    condition, moves, late_group, background
-):
+def test_wait_interrupted_at_any_line_keeps_lock_and_notification(condition, moves, late_group, background):
     """The lock is held when it is raised, so that the end of `with` has something to release."""
     lock = type(condition._lock)
     step, place = 0, "somewhere"
@@ -314,7 +312,7 @@ def test_an_interrupt_at_any_line_of_a_wait_leaves_the_lock_and_the_notification
     assert step > 10
 
 
-def test_an_interrupt_at_any_line_of_a_notify_leaves_the_next_one_a_way(condition, late_group, background):
+def test_notify_interrupted_at_any_line_allows_next_notify(condition, late_group, background):
     """It has woken whom it was to wake, or nobody."""
     lock = type(condition._lock)
     step, place = 0, "somewhere"
@@ -334,7 +332,7 @@ def test_an_interrupt_at_any_line_of_a_notify_leaves_the_next_one_a_way(conditio
 
 @pytest.mark.usefixtures("late_group", "_hasty")
 @pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
-def test_a_buffer_in_use_moves_with_each_item_once(kind, background):
+def test_bounded_buffer_delivers_each_item_once_across_migration(kind, background):
     """The textbook's: two conditions over a lock, `notify` alone, and nobody looks again by himself."""
     each = 10
     for _ in range(40):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private locks: the interpreter's own until they are shared, and one lock always, whatever comes as they move."""
+"""Private locks: native locks until they are shared, with mutual exclusion throughout migration to the group."""
 
 import contextlib
 import copy
@@ -42,7 +42,7 @@ def is_free(lock, background):
     return True
 
 
-def test_no_call_leaves_the_process_before_it_is_shared(kind, late_group, background):
+def test_private_lock_sends_no_requests(kind, late_group, background):
     lock = kind()
     assert lock.acquire(timeout=1)
     assert background(lock.acquire, False).result() is False
@@ -67,7 +67,7 @@ def test_no_call_leaves_the_process_before_it_is_shared(kind, late_group, backgr
     assert not other.locked()
 
 
-def test_the_first_fence_shares_it_while_it_is_held(kind, late_group):
+def test_reading_fence_shares_held_lock(kind, late_group):
     """What comes after counts on from there; a free lock has none."""
     lock = kind()
     with lock:
@@ -80,7 +80,7 @@ def test_the_first_fence_shares_it_while_it_is_held(kind, late_group):
         assert lock.fence > first
 
 
-def test_a_dropped_lock_is_gone_at_once(kind):
+def test_dropped_lock_is_freed_without_gc(kind):
     """Nothing while local keeps it, and no collection is needed."""
     known = len(local.local_objects)
     lock = kind()
@@ -93,7 +93,7 @@ def test_a_dropped_lock_is_gone_at_once(kind):
     assert len(local.local_objects) == known
 
 
-def test_an_rlock_moves_with_its_owner_and_depth(late_group, background):
+def test_rlock_migrates_with_owner_and_depth(late_group, background):
     """Shared by another thread than the one that is three levels deep in it."""
     lock = dthreading.RLock()
     deep, shared = threading.Event(), threading.Event()
@@ -119,7 +119,7 @@ def test_an_rlock_moves_with_its_owner_and_depth(late_group, background):
     assert copied.acquire(blocking=False)
 
 
-def test_who_leaves_an_rlock_as_it_moves_has_it_no_more(late_group, background, monkeypatch):
+def test_rlock_released_during_migration_leaves_no_hold_record(late_group, background, monkeypatch):
     """The group's was taken for him, and given back. No record of that may let him in when somebody else has it."""
     lock, ask = dthreading.RLock(), dthreading.RLock._proxy_call
     entered, leaving, left, moved = (threading.Event() for _ in range(4))
@@ -149,7 +149,7 @@ def test_who_leaves_an_rlock_as_it_moves_has_it_no_more(late_group, background, 
         assert thread.result() is False
 
 
-def test_who_waits_local_goes_on_when_another_process_releases_the_lock(late_group, background, monkeypatch):
+def test_local_waiter_wakes_on_release_by_other_process(late_group, background, monkeypatch):
     """It is used as a signal: whoever is inside will never come to release it."""
     monkeypatch.setattr(local_locks, "POLL_S", 0.01)
     lock = dthreading.Lock()
@@ -163,7 +163,7 @@ def test_who_waits_local_goes_on_when_another_process_releases_the_lock(late_gro
             time.sleep(0.001)
 
 
-def test_it_moves_though_it_changes_hands_at_every_attempt(kind, late_group, background, monkeypatch):
+def test_migration_completes_under_constant_contention(kind, late_group, background, monkeypatch):
     lock, attempts = kind(), []
     monkeypatch.setattr(local_locks, "_close_free", lambda _: False)
     monkeypatch.setattr(local_locks, "_close_held", attempts.append)
@@ -188,7 +188,7 @@ def everywhere(chance, pauses=(0, 0, 1e-5, 1e-4)):
 
 @pytest.mark.usefixtures("late_group", "_hasty")
 @pytest.mark.parametrize("held", [False, True])
-def test_one_holder_at_a_time_while_it_moves(kind, held, background):
+def test_mutual_exclusion_during_migration(kind, held, background):
     """Threads use the lock, one of them shares it and goes on with the copy, at any moment and from any line."""
     for _ in range(60):
         lock, inside, turns = kind(), [], []
@@ -221,7 +221,7 @@ def test_one_holder_at_a_time_while_it_moves(kind, held, background):
         assert not lock.locked()
 
 
-def test_who_is_leaving_when_it_moves_leaves_it_in_the_group(kind, late_group, background, monkeypatch):
+def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, background, monkeypatch):
     """It closes while he is at any line of the way out, which he has begun while local."""
     step, places = 0, ["somewhere"]
     while places:
@@ -258,7 +258,7 @@ def test_who_is_leaving_when_it_moves_leaves_it_in_the_group(kind, late_group, b
 
 
 @pytest.mark.parametrize("held", ["free", "by this thread", "by another"])
-def test_an_interrupt_at_any_line_of_the_move_leaves_one_lock(kind, held, late_group, background):
+def test_migration_interrupted_at_any_line_keeps_lock_consistent(kind, held, late_group, background):
     """Whether it has moved by then or not: who was inside still is, and can leave; then it is free, here and there."""
     step, place = 0, "somewhere"
     while place:
@@ -288,7 +288,7 @@ def test_an_interrupt_at_any_line_of_the_move_leaves_one_lock(kind, held, late_g
     assert step > 10
 
 
-def test_signals_that_raise_never_leave_it_held(kind):
+def test_raising_signal_handler_never_leaves_lock_held(kind):
     """While local, wherever they strike: the way in is one step, and so is the way out."""
 
     class Strike(Exception):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The rules by which private objects move, each with what comes about where it is broken."""
+"""The rules for migrating private objects to the group, each tested by the failure that it prevents."""
 
 import copy
 import types
@@ -37,7 +37,7 @@ def check_free(lock, background, place):
     assert not lock.locked(), place
 
 
-def test_whoever_enters_as_it_moves_is_alone_inside(kind, late_group, background):
+def test_migration_at_any_line_of_acquire_keeps_mutual_exclusion(kind, late_group, background):
     """It moves at any line of the way in, when it is used for the first time and later: by a signal handler, say."""
     for used in (False, True):
         step, places = 0, ["somewhere"]
@@ -61,7 +61,7 @@ def test_whoever_enters_as_it_moves_is_alone_inside(kind, late_group, background
         assert step > 3
 
 
-def test_whoever_leaves_as_it_moves_leaves_it_free(kind, late_group, background):
+def test_release_at_any_line_of_migration_frees_lock(kind, late_group, background):
     """At any line of the move: a signal handler, which comes in between, releases what its thread holds."""
     step, places = 0, ["somewhere"]
     while places:
@@ -82,7 +82,7 @@ def test_whoever_leaves_as_it_moves_leaves_it_free(kind, late_group, background)
     assert step > 20
 
 
-def test_of_a_queue_that_cannot_be_sent_nothing_is(late_group, monkeypatch):
+def test_unpicklable_queue_sends_no_items(late_group, monkeypatch):
     """Neither what comes before the item that cannot be."""
     line, said, submit = dthreading.queue.Queue(), [], late_group.submit
     line.put("first")
@@ -94,7 +94,7 @@ def test_of_a_queue_that_cannot_be_sent_nothing_is(late_group, monkeypatch):
     assert not any(b"first" in command for command in said)
 
 
-def test_what_others_find_by_name_is_the_groups_from_the_start(late_group):
+def test_named_and_redelivering_objects_start_shared(late_group):
     """And a queue that is to give items out again when whoever took them has died."""
     module = types.ModuleType("shop.orders")
     exec("import dthreading\nopen_now = dthreading.Event()\nturn = dthreading.Lock()", vars(module))
@@ -109,7 +109,7 @@ def test_what_others_find_by_name_is_the_groups_from_the_start(late_group):
         assert not is_local(shared)
 
 
-def test_a_fork_finds_all_but_free_locks_in_the_group(late_group):
+def test_fork_shares_all_objects_except_free_locks(late_group):
     """With what is in them. Free locks are made anew by whoever comes first."""
     free, held, line, permits = dthreading.Lock(), dthreading.Lock(), dthreading.queue.Queue(), dthreading.Semaphore(2)
     held.acquire()

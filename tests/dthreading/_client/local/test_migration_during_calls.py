@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private objects that another thread shares while this one is at any line of a call: the call goes on in the group."""
+"""A private object is shared by another thread at any line of a call: the call continues in the group."""
 
 import ast
 import copy
@@ -73,7 +73,7 @@ def waits_for_us(thread):
 
 
 @pytest.mark.parametrize(("make", "call"), CALLS.values(), ids=CALLS)
-def test_it_may_move_at_any_line_of_a_call(make, call, late_group, background):
+def test_migration_at_any_line_of_call_keeps_result_and_state(make, call, late_group, background):
     """With the same result, and the same in it after that."""
     other = make()
     expected = use(other, call), state(other)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Several threads use a private object, and it is shared while one of them stands at any line: all eleven classes.
+"""Migration of a private object while one of its threads is paused at any line, for all eleven classes.
 
-A scene gives the object and what its threads do. Each of those asserts what must hold under any schedule.
+A scene provides the object and its threads' functions. Each function asserts what must hold under any schedule.
 """
 
 import copy
@@ -169,7 +169,7 @@ def _nothing_else_at_home():
 @pytest.mark.deep
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 @pytest.mark.parametrize("scene", SCENES.values(), ids=SCENES)
-def test_it_may_move_while_a_thread_stands_at_any_line(scene, way, late_group, background):
+def test_migration_with_thread_paused_at_any_line(scene, way, late_group, background):
     for stopped in range(2):
         for step in itertools.count(1):
             thing, parts, check = scene()
@@ -193,7 +193,7 @@ def test_it_may_move_while_a_thread_stands_at_any_line(scene, way, late_group, b
 
 
 @pytest.mark.parametrize("scene", SCENES.values(), ids=SCENES)
-def test_threads_may_use_it_while_its_move_stands_at_any_line(scene, late_group, background):
+def test_calls_with_migration_paused_at_any_line(scene, late_group, background):
     """One of them has begun before."""
     for step in itertools.count(1):
         thing, (first, second), check = scene()
@@ -217,7 +217,7 @@ def test_threads_may_use_it_while_its_move_stands_at_any_line(scene, late_group,
 
 @pytest.mark.deep
 @pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
-def test_a_lock_and_its_move_may_both_stand_at_any_line(kind, late_group, background):
+def test_lock_holder_and_migration_both_paused_at_any_line(kind, late_group, background):
     """As they do without the GIL. The move has begun; the holder leaves and comes again up to one line, the move goes
     on up to another, and then the holder first.
     """
@@ -270,7 +270,7 @@ def test_a_lock_and_its_move_may_both_stand_at_any_line(kind, late_group, backgr
     assert user_step > 10
 
 
-def test_who_waited_for_a_barrier_to_drain_does_not_pass_it_alone(late_group, background, monkeypatch):
+def test_barrier_drain_waiter_does_not_pass_alone_after_migration(late_group, background, monkeypatch):
     """It is shared after the last phase has drained, and before he has the barrier's lock again."""
     barrier, come_back = dthreading.Barrier(2), local_monitor.Monitor._reacquire
     room, drains, shared = barrier._local._cond, threading.Event(), threading.Event()
@@ -294,7 +294,7 @@ def test_who_waited_for_a_barrier_to_drain_does_not_pass_it_alone(late_group, ba
 
 
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
-def test_who_is_on_his_way_to_the_group_misses_nothing(way, late_group, background, monkeypatch):
+def test_migrating_waiter_misses_no_set_or_reset(way, late_group, background, monkeypatch):
     """Neither a flag that is up for a moment, nor a reset; and he counts as waiting."""
     event, barrier, done = dthreading.Event(), dthreading.Barrier(2), threading.Event()
     come_back = local_monitor.Monitor._reacquire
@@ -319,7 +319,7 @@ def test_who_is_on_his_way_to_the_group_misses_nothing(way, late_group, backgrou
 
 
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
-def test_an_action_may_share_other_things_while_its_barrier_is_to_be_shared(way, late_group, background):
+def test_barrier_action_can_share_objects_during_migration(way, late_group, background):
     acts, comes = threading.Event(), threading.Event()
 
     def action():
@@ -337,7 +337,7 @@ def test_an_action_may_share_other_things_while_its_barrier_is_to_be_shared(way,
     mover.result()
 
 
-def test_what_is_put_late_is_not_got_before_what_is_on_its_way(late_group, background):
+def test_simple_queue_keeps_order_of_put_during_migration(late_group, background):
     """The first item is being made bytes of when the second is put, and somebody comes for one."""
     line, threads = dthreading.queue.SimpleQueue(), []
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private signals and queues: the standard library's own until they are shared, and nothing is lost as they move."""
+"""Private semaphores, events, barriers and queues: standard library objects until shared; migration loses nothing."""
 
 import copy
 import random
@@ -53,14 +53,14 @@ def moved(thing):
     return copied
 
 
-def test_a_bounded_semaphore_knows_its_initial_value_while_it_is_local():
+def test_private_bounded_semaphore_has_initial_value():
     """Programs read it, though `threading` calls it private."""
     semaphore = dthreading.BoundedSemaphore(2)
     assert semaphore._initial_value == 2
     assert is_local(semaphore)
 
 
-def test_a_failed_release_of_a_local_semaphore_does_not_hide_the_error_of_the_body(caplog):
+def test_failed_semaphore_release_does_not_mask_body_error(caplog):
     """It is logged, though the semaphore has no target in the group yet."""
     semaphore = dthreading.BoundedSemaphore()
 
@@ -76,7 +76,7 @@ def test_a_failed_release_of_a_local_semaphore_does_not_hide_the_error_of_the_bo
 
 
 @pytest.mark.parametrize("make", MAKES.values(), ids=MAKES)
-def test_what_was_in_it_is_in_the_group_when_it_is_shared(make, late_group):
+def test_migration_preserves_state(make, late_group):
     """It reads the same before and after, and the same through its copy."""
 
     def reads(thing):
@@ -99,7 +99,7 @@ def set_up(thing):
             getattr(thing, method)(*arguments)
 
 
-def test_a_private_queue_gives_the_very_object_back():
+def test_private_queue_preserves_item_identity():
     item, line = object(), dthreading.queue.Queue()
     line.put(item)
     assert line.get() is item
@@ -121,7 +121,7 @@ FAILS = {
 
 
 @pytest.mark.parametrize("fails", FAILS.values(), ids=FAILS)
-def test_an_error_of_the_first_call_comes_alone(fails, monkeypatch):
+def test_first_call_error_has_no_exception_context(fails, monkeypatch):
     """That a warning came first, and how, is nothing that a traceback should tell."""
     monkeypatch.setenv("DTHREADING_NAMING", "warn")
     with pytest.warns(PrivateNameWarning), pytest.raises(WRONG) as caught:
@@ -129,7 +129,7 @@ def test_an_error_of_the_first_call_comes_alone(fails, monkeypatch):
     assert caught.value.__context__ is None
 
 
-def test_what_cannot_be_sent_stays_local_with_all_that_is_in_the_queue(late_group, background):
+def test_unpicklable_item_keeps_queue_private_and_intact(late_group, background):
     line = dthreading.queue.Queue(2)
     line.put("first")
     line.put(lambda: "second")
@@ -143,7 +143,7 @@ def test_what_cannot_be_sent_stays_local_with_all_that_is_in_the_queue(late_grou
     assert copy.copy(line).get() == "third"
 
 
-def test_what_nobody_counts_does_not_hold_up_the_move(late_group):
+def test_queue_migration_with_many_unfinished_tasks(late_group):
     """Most programs never call `task_done`. In those that do, each task counts."""
     counted, uncounted = dthreading.queue.Queue(), dthreading.queue.Queue()
     for line, passed in ((counted, local_queues.TAKEN_MAX + 20), (uncounted, 100_000)):
@@ -159,7 +159,7 @@ def test_what_nobody_counts_does_not_hold_up_the_move(late_group):
     copied.join()
 
 
-def test_a_queue_may_have_itself_among_its_items(late_group):
+def test_queue_containing_itself_migrates(late_group):
     line = dthreading.queue.Queue()
     line.put(line)
     copied = copy.copy(line)
@@ -169,7 +169,7 @@ def test_a_queue_may_have_itself_among_its_items(late_group):
 
 @pytest.mark.usefixtures("late_group", "_hasty")
 @pytest.mark.parametrize("maxsize", [0, 2])
-def test_a_queue_in_use_moves_with_each_item_once(maxsize, background):
+def test_queue_delivers_each_item_once_across_migration(maxsize, background):
     """Threads put and get, and one of them shares the queue and goes on with a copy."""
     each = 12
     for _ in range(25):
@@ -202,7 +202,7 @@ def test_a_queue_in_use_moves_with_each_item_once(maxsize, background):
 
 @pytest.mark.usefixtures("late_group", "_hasty")
 @pytest.mark.parametrize("kind", [dthreading.Semaphore, dthreading.BoundedSemaphore])
-def test_a_semaphore_in_use_moves_with_its_permits(kind, background):
+def test_semaphore_in_use_migrates_with_permits(kind, background):
     for _ in range(25):
         permits, inside = kind(2), []
 
@@ -223,7 +223,7 @@ def test_a_semaphore_in_use_moves_with_its_permits(kind, background):
 
 
 @pytest.mark.usefixtures("late_group", "_hasty")
-def test_whoever_waits_for_an_event_or_at_a_barrier_goes_on_in_the_group(background):
+def test_event_and_barrier_waiters_survive_migration(background):
     """A flag that was up for a moment has let them go, whatever came then."""
     for turn in range(25):
         event, barrier = dthreading.Event(), dthreading.Barrier(3)
@@ -245,7 +245,7 @@ def test_whoever_waits_for_an_event_or_at_a_barrier_goes_on_in_the_group(backgro
 
 
 @pytest.mark.parametrize("make", MAKES.values(), ids=MAKES)
-def test_an_interrupt_at_any_line_of_the_move_loses_nothing(make, late_group, background):
+def test_migration_interrupted_at_any_line_preserves_state(make, late_group, background):
     """It is local or in the group then, and the same is in it."""
     step, place = 0, "somewhere"
     while place:
@@ -259,7 +259,7 @@ def test_an_interrupt_at_any_line_of_the_move_loses_nothing(make, late_group, ba
     assert step > 20
 
 
-def test_what_is_made_in_the_place_of_one_that_moved_is_not_taken_for_it(late_group):
+def test_new_object_reusing_id_is_not_treated_as_migrated(late_group):
     """Python gives the memory of what is gone, and so its id, to the next object."""
     step, place = 0, "somewhere"
     while place:
@@ -276,14 +276,14 @@ def test_what_is_made_in_the_place_of_one_that_moved_is_not_taken_for_it(late_gr
                 break
 
 
-def test_a_barrier_is_not_shared_by_its_own_action(late_group):
+def test_sharing_barrier_from_its_action_raises(late_group):
     barrier = dthreading.Barrier(1, lambda: copy.copy(barrier))
     with pytest.raises(RuntimeError, match="by its own action"):
         barrier.wait()
     assert barrier.broken
 
 
-def test_what_a_call_is_in_the_middle_of_is_not_shared_by_its_own_signal_handler(late_group, monkeypatch):
+def test_sharing_from_signal_handler_during_call_raises(late_group, monkeypatch):
     """A handler that forks, or pickles, would wait for the call that it has interrupted."""
     monkeypatch.setattr(local_monitor, "BUSY_S", 0.01)
     line = dthreading.queue.Queue()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private SimpleQueues and PriorityQueues: what finalizers put in between, and one order here and in the group."""
+"""Private SimpleQueue and PriorityQueue: reentrant puts from finalizers, and the same order private and shared."""
 
 import copy
 import linecache
@@ -36,7 +36,7 @@ def emptied(line):
 
 
 @pytest.mark.parametrize("operation", ["put", "get", "move"])
-def test_a_put_may_come_at_any_line_of_another_call(operation, late_group):
+def test_simple_queue_reentrant_put_at_any_line(operation, late_group):
     """By a finalizer or signal handler: all items come out, once each."""
     files = local_files("monitor", "simple_queue")
     step, places = 0, ["somewhere"]
@@ -66,7 +66,7 @@ def test_a_put_may_come_at_any_line_of_another_call(operation, late_group):
     assert step > 3
 
 
-def test_a_signal_handler_puts_what_its_own_thread_waits_for():
+def test_simple_queue_put_from_signal_handler_wakes_get():
     line = dthreading.queue.SimpleQueue()
     before = signal.signal(signal.SIGALRM, lambda *_: line.put("at last"))
     try:
@@ -76,7 +76,7 @@ def test_a_signal_handler_puts_what_its_own_thread_waits_for():
         signal.signal(signal.SIGALRM, before)
 
 
-def test_each_item_comes_out_once_while_it_moves(late_group, background):
+def test_simple_queue_delivers_each_item_once_across_migration(late_group, background):
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-5)
     each = 30
@@ -105,7 +105,7 @@ def test_each_item_comes_out_once_while_it_moves(late_group, background):
     sys.setswitchinterval(before)
 
 
-def test_who_is_interrupted_leaves_the_next_item_to_others(background):
+def test_simple_queue_interrupted_get_leaves_item_to_others(background):
     """He may have been woken for it."""
     step, place = 0, "somewhere"
     while place:
@@ -137,7 +137,7 @@ def test_who_is_interrupted_leaves_the_next_item_to_others(background):
 ROWS = [(2, {}), (1, [3]), Fraction(1, 3), 0.5, (1, "b"), True, (1,), 0, -1, ((1, 2), None), 2**70, 1.0]
 
 
-def test_it_orders_the_same_local_and_in_the_group(late_group):
+def test_priority_queue_order_is_same_private_and_shared(late_group):
     """Equal ones as they came. What of an item has no order does not count."""
     for key in (None, str, lambda item: 0):
         rows = ROWS if key else [row for row in ROWS if type(row) is not tuple]
@@ -155,7 +155,7 @@ def test_it_orders_the_same_local_and_in_the_group(late_group):
         assert all(order == orders[0] for order in orders)
 
 
-def test_a_long_one_is_in_order(monkeypatch):
+def test_priority_queue_order_across_blocks(monkeypatch):
     """In several blocks, and with what comes and goes in between."""
     monkeypatch.setattr(local_queues, "BLOCK_MAX", 8)
     line, expected = dthreading.queue.PriorityQueue(), []
@@ -170,7 +170,7 @@ def test_a_long_one_is_in_order(monkeypatch):
     assert [(priority, first) for priority, (first,) in emptied(line)] == sorted(expected)
 
 
-def test_what_compares_with_nothing_in_it_is_not_put(late_group):
+def test_priority_queue_rejects_incomparable_item(late_group):
     line = dthreading.queue.PriorityQueue()
     line.put("a string")
     for item in (1, {"no": "order"}, float("nan")):
@@ -179,7 +179,7 @@ def test_what_compares_with_nothing_in_it_is_not_put(late_group):
     assert line.unfinished_tasks == line.qsize() == 1
 
 
-def test_an_item_that_cannot_be_sent_keeps_it_local(late_group):
+def test_unpicklable_item_keeps_queue_private(late_group):
     first, second = (1, lambda: "first"), (2, threading.Lock())
     for line in (dthreading.queue.PriorityQueue(), dthreading.queue.SimpleQueue()):
         line.put(first)

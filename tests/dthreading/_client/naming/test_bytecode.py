@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which calls of a module are made again: programs at random, judged by their text and by what they do."""
+"""Loop detection in module bytecode, checked on random programs against their source and their execution."""
 
 import ast
 import contextlib
@@ -67,7 +67,7 @@ class Quiet:
 
 @pytest.mark.parametrize("seed", range(100))
 @pytest.mark.filterwarnings("ignore:.* in a 'finally' block:SyntaxWarning")
-def test_a_call_is_in_a_loop_if_a_way_leads_back_to_it(seed):
+def test_loop_detection_on_random_programs(seed):
     """Never outside of every loop of the text; always, where it is seen to be made twice."""
     chance = random.Random(seed)
     text = program(chance, 3, in_loop=False)

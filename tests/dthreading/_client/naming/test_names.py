@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Names: which place in a program means the same object everywhere, and which makes a new one each time."""
+"""Object names: which call sites name the same object in every process, and which create a private one each time."""
 
 import _thread
 import enum
@@ -49,7 +49,7 @@ def _nothing_taken(monkeypatch):
     monkeypatch.delenv("DTHREADING_NAMING", raising=False)
 
 
-def test_a_place_is_read_once_however_many_objects_it_makes(monkeypatch):
+def test_call_site_bytecode_is_read_once(monkeypatch):
     from dthreading._client.naming import automatic_names
 
     read = []
@@ -70,27 +70,27 @@ def is_private(thing):
     return thing.lifetime is Lifetime.PRIVATE
 
 
-def test_a_given_name_is_the_name():
+def test_explicit_name_overrides_automatic_name():
     """`name=` wins over any place."""
     thing = run_module("thing = Thing(name='orders')")["thing"]
     assert (thing.name, thing.lifetime) == ("orders", Lifetime.NAMED)
 
 
 @pytest.mark.parametrize("bad", ["", "x" * (NAME_BYTES_MAX + 1), "\ud800"])
-def test_a_name_that_cannot_be_sent_is_refused(bad):
+def test_invalid_name_raises_value_error(bad):
     """Refused where it is written, not by a replica later."""
     with pytest.raises(ValueError):
         Thing(name=bad)
 
 
-def test_a_member_of_an_enum_is_its_value():
+def test_enum_member_name_uses_its_value():
     """It equals that string, and so does the name that it gives. (`str()` of the first is "Name.ORDERS".)"""
     mixed = enum.Enum("Mixed", {"ORDERS": "orders"}, type=str)
     for given in (mixed.ORDERS, enum.StrEnum("Plain", {"ORDERS": "orders"}).ORDERS):
         assert (Thing(name=given).name, type(Thing(name=given).name)) == ("orders", str)
 
 
-def test_a_name_is_text():
+def test_non_string_name_raises_type_error():
     """A number would be another name on the other side of a format."""
     with pytest.raises(TypeError):
         Thing(name=7)
@@ -130,19 +130,19 @@ def test_a_name_is_text():
         ),
     ],
 )
-def test_a_module_global_is_named_after_its_place(text, target, name):
+def test_module_global_gets_automatic_name(text, target, name):
     """A module's text runs once in each process, so the place is the same everywhere, as in pickle."""
     thing = run_module(text)[target]
     assert (thing.name, thing.lifetime) == (name, Lifetime.AUTOMATIC)
 
 
-def test_many_names_before_it():
+def test_automatic_name_with_extended_arg():
     """The target's index may need an EXTENDED_ARG."""
     text = "\n".join(f"name_{i} = {i}" for i in range(700)) + "\nlock = Thing()"
     assert run_module(text)["lock"].name == "app.locks.lock"
 
 
-def test_class_bodies():
+def test_automatic_name_in_class_body():
     """A class body at module level runs once too; so does one inside another."""
     namespace = run_module(
         """
@@ -160,7 +160,7 @@ def test_class_bodies():
 
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="type parameters came with 3.12")
-def test_generic_class_body():
+def test_automatic_name_in_generic_class_body():
     """The frame that holds a class's type parameters stands between, and runs once as well."""
     assert run_module("class Box[T]:\n    lock = Thing()")["Box"].lock.name == "app.locks.Box.lock"
 
@@ -192,19 +192,19 @@ def test_generic_class_body():
         "exec('class X:\\n    lock = Thing()', {'Thing': Thing, '__name__': 'y'}, box := {})\nlock = box['X'].lock",
     ],
 )
-def test_everywhere_else_it_is_private(text):
+def test_other_call_sites_make_private_objects(text):
     """Each evaluation of these places makes a new object with `threading`, so it does with us."""
     assert is_private(run_module(text)["lock"])
 
 
-def test_a_place_that_is_evaluated_again_is_private():
+def test_reevaluated_call_site_makes_private_object():
     """A module that is reloaded gets new locks, as with `threading`; the first keeps the name."""
     first, second = run_module("lock = Thing()")["lock"], run_module("lock = Thing()")["lock"]
     assert first.lifetime is Lifetime.AUTOMATIC
     assert is_private(second)
 
 
-def test_private_names_are_unique_and_say_where():
+def test_private_names_are_unique_and_include_call_site():
     """Unique without asking anybody; the place in front is for people."""
     made = run_module("def f(): return Thing()\nboth = f(), f()")["both"]
     assert made[0].name != made[1].name
@@ -212,14 +212,14 @@ def test_private_names_are_unique_and_say_where():
 
 
 @pytest.mark.parametrize("run_name", ["__main__", "__mp_main__"])
-def test_main_is_the_script(tmp_path, run_name):
+def test_main_script_is_named_after_file_stem(tmp_path, run_name):
     """The script's stem, in the program itself and in the children that multiprocessing spawns."""
     script = tmp_path / "orders.py"
     script.write_text("lock = Thing()")
     assert runpy.run_path(str(script), {"Thing": Thing}, run_name)["lock"].name == "orders.lock"
 
 
-def test_main_of_a_package_is_its_module(tmp_path, monkeypatch):
+def test_main_run_with_dash_m_is_named_after_module(tmp_path, monkeypatch):
     """`python -m package.module` knows its own name."""
     (tmp_path / "shop_of_tests").mkdir()
     (tmp_path / "shop_of_tests" / "till.py").write_text("lock = Thing()")
@@ -228,7 +228,7 @@ def test_main_of_a_package_is_its_module(tmp_path, monkeypatch):
     assert namespace["lock"].name == "shop_of_tests.till.lock"
 
 
-def test_a_folder_that_is_run_is_named_after_itself(tmp_path):
+def test_main_folder_is_named_after_folder(tmp_path):
     """`python folder` runs `folder/__main__.py`, whose own stem says nothing."""
     folder = tmp_path / "till"
     folder.mkdir()
@@ -248,7 +248,7 @@ def test_a_folder_that_is_run_is_named_after_itself(tmp_path):
     assert done.stdout.strip() == "till.lock"
 
 
-def test_warns_once_per_call_site(monkeypatch):
+def test_private_name_warns_once_per_call_site(monkeypatch):
     """With a group configured, `self.lock = Lock()` is worth a word, once, and the word says what to write."""
     monkeypatch.setattr(config, "is_configured", lambda: True)
     text = """
@@ -267,7 +267,7 @@ def test_warns_once_per_call_site(monkeypatch):
 
 
 @pytest.mark.parametrize(("mode", "configured"), [("auto", True), (None, False)])
-def test_silent(monkeypatch, mode, configured):
+def test_no_warning_when_unconfigured_or_disabled(monkeypatch, mode, configured):
     """Without a configured group private objects are as good as any."""
     monkeypatch.setattr(config, "is_configured", lambda: configured)
     if mode:
@@ -275,7 +275,7 @@ def test_silent(monkeypatch, mode, configured):
     assert is_private(run_module("def f(): return Thing()\nlock = f()")["lock"])
 
 
-def test_strict_refuses(monkeypatch):
+def test_strict_mode_raises_ambiguous_name(monkeypatch):
     """Strict names the line and what to write; names given and places at module level are fine."""
     monkeypatch.setenv("DTHREADING_NAMING", "strict")
     with pytest.raises(AmbiguousName, match=r"app\.locks\.py:2: .*Thing\(name="):
@@ -283,14 +283,14 @@ def test_strict_refuses(monkeypatch):
     assert run_module("lock = Thing()\nother = Thing(name='x')")["lock"].name == "app.locks.lock"
 
 
-def test_an_unknown_mode_is_refused(monkeypatch):
+def test_unknown_naming_mode_raises(monkeypatch):
     """A misspelt mode must not silently mean another one."""
     monkeypatch.setenv("DTHREADING_NAMING", "stricct")
     with pytest.raises(ValueError, match="DTHREADING_NAMING"):
         run_module("def f(): return Thing()\nf()")
 
 
-def test_what_goes_on_into_an_expression_is_not_judged_yet(monkeypatch):
+def test_strict_mode_defers_check_inside_expression(monkeypatch):
     """`Condition(Lock(), name="orders")` names its lock; who uses an object that nobody named hears of it then."""
     monkeypatch.setenv("DTHREADING_NAMING", "strict")
     lock = run_module("def f(): return [Thing()][0]\nlock = f()")["lock"]
@@ -314,7 +314,7 @@ def test_what_goes_on_into_an_expression_is_not_judged_yet(monkeypatch):
         (dthreading.queue.SimpleQueue, "to name it, write SimpleQueue(name='orders')"),
     ],
 )
-def test_a_name_without_its_keyword_is_told_what_to_write(kind, instead):
+def test_positional_name_error_suggests_keyword(kind, instead):
     """`Lock("orders")` is what everybody tries first. What it says is right: written so, the object has that name."""
     with pytest.raises(TypeError) as refused:
         kind("orders")
@@ -324,7 +324,7 @@ def test_a_name_without_its_keyword_is_told_what_to_write(kind, instead):
     assert eval(written, {kind.__name__: kind, "parties": 2}).name == "orders"
 
 
-def test_a_wrong_argument_is_said_of_a_class_that_users_know():
+def test_bad_argument_error_names_public_class():
     for module in (dthreading, dthreading.queue):
         for name in {"Lock", "RLock", "Semaphore", "Event", "Barrier", "Queue", "SimpleQueue"} & {*module.__all__}:
             with pytest.raises(TypeError) as refused:
@@ -332,7 +332,7 @@ def test_a_wrong_argument_is_said_of_a_class_that_users_know():
             assert str(refused.value).partition(".")[0] in module.__all__
 
 
-def test_the_place_of_a_named_one_is_its_callers(tmp_path):
+def test_named_object_uses_callers_project(tmp_path):
     """Whoever makes it, and however many constructors stand between: its project follows from there."""
     text = """
         class Named(Lock):
@@ -354,7 +354,7 @@ def test_the_place_of_a_named_one_is_its_callers(tmp_path):
 
 
 @pytest.mark.parametrize("named", [{}, {"name": "orders"}])
-def test_one_that_no_line_has_made_is_private_or_has_its_name(named):
+def test_object_created_without_python_frame(named):
     """The interpreter itself calls what a new thread runs, and what is registered for its end."""
     made = []
     kinds = [functools.partial(kind, **named) for kind in (dthreading.Lock, dthreading.Event)]
@@ -364,7 +364,7 @@ def test_one_that_no_line_has_made_is_private_or_has_its_name(named):
     assert all(thing.name == named.get("name", thing.name) for thing in made)
 
 
-def test_a_signal_handler_makes_an_object_while_what_names_it_is_loaded(monkeypatch):
+def test_object_created_during_naming_import_is_private(monkeypatch):
     """In the middle of an import nobody can wait for its end: the object is private, and nothing is said of it."""
     begun = types.ModuleType("dthreading._client.naming.automatic_names")
     monkeypatch.setitem(sys.modules, begun.__name__, begun)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Condition above the wire: its lock, its fence after a wait, interrupts, predicates."""
+"""Shared Condition on an in-process group: its lock, the fence after a wait, interrupts and predicates."""
 
 import pickle
 import threading
@@ -19,7 +19,7 @@ OVER = pytest.mark.parametrize("over", [dthreading.Lock, dthreading.RLock])
 
 
 @OVER
-def test_a_wait_ends_with_a_new_fence(over, background, until_waiting):
+def test_wait_returns_with_new_fence(over, background, until_waiting):
     """Whoever held the lock meanwhile had a smaller one than we have now; the old one must not be used."""
     condition = dthreading.Condition(over())
     fences = []
@@ -39,7 +39,7 @@ def test_a_wait_ends_with_a_new_fence(over, background, until_waiting):
     assert fences == sorted(set(fences))
 
 
-def test_a_wait_restores_the_depth_of_an_rlock(background, until_waiting):
+def test_wait_restores_rlock_depth(background, until_waiting):
     """However deep it was taken, waiting frees it wholly and takes it again as deep."""
     condition = dthreading.Condition()
 
@@ -56,7 +56,7 @@ def test_a_wait_restores_the_depth_of_an_rlock(background, until_waiting):
     assert not condition.locked()
 
 
-def test_an_interrupted_wait_holds_the_lock_when_it_is_raised(background, until_waiting, interruptible):
+def test_interrupted_wait_reacquires_lock(background, until_waiting, interruptible):
     """So that the `with` around it has something to release, by its new fence; and no notify is lost to it."""
     condition = dthreading.Condition()
 
@@ -76,7 +76,7 @@ def test_an_interrupted_wait_holds_the_lock_when_it_is_raised(background, until_
 
 
 @OVER
-def test_an_interrupt_at_any_line_of_a_wait_leaves_the_lock_to_be_released(over):
+def test_wait_interrupted_at_any_line_leaves_lock_releasable(over):
     """Also just before it is said, and just after the answer: else the group's lock would be held for ever."""
     files = {conditions.__file__, holds.__file__, locks.__file__}
     condition = dthreading.Condition(over(name="held"), name="struck")
@@ -92,7 +92,7 @@ def test_an_interrupt_at_any_line_of_a_wait_leaves_the_lock_to_be_released(over)
 
 
 @OVER
-def test_a_wait_whose_session_ends_is_lost(group, over, background, until_waiting):
+def test_wait_raises_lock_lost_on_session_loss(group, over, background, until_waiting):
     """It returns only with the lock held, or with LockLost, and a release after that is LockLost too."""
     condition = dthreading.Condition(over(name="guard"), name="ready")
 
@@ -109,7 +109,7 @@ def test_a_wait_whose_session_ends_is_lost(group, over, background, until_waitin
     waiter.result()
 
 
-def test_wait_for_returns_what_its_predicate_said():
+def test_wait_for_returns_predicate_value():
     """As in the standard library: the value, not True; and the last one when time is up."""
     condition = dthreading.Condition()
     with condition:
@@ -117,7 +117,7 @@ def test_wait_for_returns_what_its_predicate_said():
         assert condition.wait_for(list, timeout=0.01) == []
 
 
-def test_wait_for_waits_once_however_little_time_is_given():
+def test_wait_for_zero_timeout_waits_once():
     """As in the standard library: or whoever polls with no timeout at all would never let others have the lock."""
     condition, asked = dthreading.Condition(), []
     with condition:
@@ -127,7 +127,7 @@ def test_wait_for_waits_once_however_little_time_is_given():
         condition.wait_for(lambda: False, timeout=-1)
 
 
-def test_the_time_of_wait_for_counts_from_the_first_wait(monkeypatch):
+def test_wait_for_timeout_starts_at_first_wait(monkeypatch):
     """As in the standard library: a slow predicate takes nothing of it before that."""
     clock, waits = [0.0], []
 
@@ -146,7 +146,7 @@ def test_the_time_of_wait_for_counts_from_the_first_wait(monkeypatch):
 
 @pytest.mark.parametrize("use", ["wait", "notify", "notify_all"])
 @OVER
-def test_the_lock_must_be_held(over, use):
+def test_wait_and_notify_without_lock_raise(over, use):
     """The standard library's error, for its reason."""
     with pytest.raises(RuntimeError, match=f"cannot {use.partition('_')[0]} on un-acquired lock"):
         getattr(dthreading.Condition(over()), use)()
@@ -166,7 +166,7 @@ def one_waits(background, until_waiting):
 
 
 @pytest.mark.parametrize("n", [-1, 0])
-def test_notify_of_nobody(n, background, until_waiting):
+def test_notify_nonpositive_count_wakes_nobody(n, background, until_waiting):
     """`notify(-1)` wakes nobody, as in the standard library; on the wire -1 means all."""
     condition, waiter = one_waits(background, until_waiting)
     with condition:
@@ -176,7 +176,7 @@ def test_notify_of_nobody(n, background, until_waiting):
     assert waiter.result() is True
 
 
-def test_notify_takes_what_is_an_index(background, until_waiting):
+def test_notify_accepts_index_types_only(background, until_waiting):
     """`notify(True)` wakes one, as in the standard library: what goes on the wire is an int, whatever was given."""
     condition, waiter = one_waits(background, until_waiting)
     with condition:
@@ -187,13 +187,13 @@ def test_notify_takes_what_is_an_index(background, until_waiting):
 
 
 @pytest.mark.parametrize("lock", [threading.Lock(), threading.RLock(), dthreading.Event(name="no lock"), 1])
-def test_a_lock_of_another_sort_is_refused(lock):
+def test_foreign_lock_type_raises(lock):
     """The servers know nothing of a lock of one process."""
     with pytest.raises(TypeError, match="distributed Condition"):
         dthreading.Condition(lock)
 
 
-def test_several_conditions_share_a_lock(background, until_waiting):
+def test_conditions_share_one_lock(background, until_waiting):
     """As in the textbook's bounded buffer."""
     lock = dthreading.Lock(name="buffer")
     not_empty, not_full = dthreading.Condition(lock), dthreading.Condition(lock)
@@ -211,13 +211,13 @@ def test_several_conditions_share_a_lock(background, until_waiting):
     assert waiter.result() is True
 
 
-def test_the_default_lock_is_named_after_the_condition():
+def test_default_lock_is_named_after_condition():
     condition = dthreading.Condition(name="ready")
     assert condition._lock.name == "ready.lock"
     assert condition._lock._proxy_target.lifetime == Lifetime.NAMED
 
 
-def test_an_unnamed_lock_is_named_after_its_condition(monkeypatch):
+def test_unnamed_lock_is_named_after_condition(monkeypatch):
     """Else two processes would have one condition over two locks. Nobody complains that the lock had no name."""
     monkeypatch.setenv("DTHREADING_NAMING", "strict")
     condition = dthreading.Condition(dthreading.Lock(), name="ready")
@@ -225,7 +225,7 @@ def test_an_unnamed_lock_is_named_after_its_condition(monkeypatch):
         assert condition._lock.name == "ready.lock"
 
 
-def test_a_lock_that_was_used_keeps_its_name(monkeypatch):
+def test_used_lock_keeps_its_name(monkeypatch):
     """It is too late to mean another object by it."""
     lock = dthreading.Lock()
     name = lock.name
@@ -236,7 +236,7 @@ def test_a_lock_that_was_used_keeps_its_name(monkeypatch):
         [dthreading.Lock()][0].locked()
 
 
-def test_two_conditions_of_one_name_over_different_locks_are_refused():
+def test_same_name_with_different_lock_raises():
     """The error names both."""
     first = dthreading.Condition(dthreading.Lock(name="one"), name="ready")
     first._proxy_peek("waiters")
@@ -245,7 +245,7 @@ def test_two_conditions_of_one_name_over_different_locks_are_refused():
         condition.notify()
 
 
-def test_a_pickled_condition_has_the_same_lock():
+def test_pickled_condition_keeps_its_lock():
     """It carries its lock's name, as it carries its own."""
     condition = dthreading.Condition(dthreading.Lock(name="guard"), name="ready")
     copied = pickle.loads(pickle.dumps(condition))
@@ -255,7 +255,7 @@ def test_a_pickled_condition_has_the_same_lock():
     assert repr(copied).startswith("<Condition(<unlocked dthreading.Lock object at ")
 
 
-def test_the_names_of_the_past():
+def test_notify_all_camel_case_alias_is_deprecated():
     """notifyAll() is there and says that it is deprecated."""
     condition = dthreading.Condition()
     with condition, pytest.warns(DeprecationWarning, match="notify_all"):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A kept lock by itself, on the test's clock: its end at each line of a thread, and a service thread that is late."""
+"""A kept lock in isolation, on a fake clock: recall at each line of a thread, and a late service thread."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def kept(now: list[float]) -> tuple[KeptLock, Holds]:
     return local, holds
 
 
-def test_a_thread_sees_the_end_of_the_lease_by_itself() -> None:
+def test_thread_detects_lease_expiry_without_service_thread() -> None:
     """As when a stopped process goes on. Its hold is on record then, so that the release hears LockLost."""
     now = [0.0]
     local, holds = kept(now)
@@ -51,7 +51,7 @@ def test_a_thread_sees_the_end_of_the_lease_by_itself() -> None:
     assert holds.of(THREAD) == Hold(FENCE, SESSION, 1)
 
 
-def test_who_leaves_during_a_recall_hears_whether_the_hold_is_the_groups() -> None:
+def test_leave_during_recall_reports_whether_group_has_hold() -> None:
     """Also where the closer has seen him inside, and is stopped before he takes him out of the line."""
     for step in itertools.count(1):
         local, holds = kept([0.0])

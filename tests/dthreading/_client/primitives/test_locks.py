@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lock and RLock above the wire: errors, fences, lost leases, interrupts, copies. (Who gets it when: tests/replicas/machine.)"""
+"""Shared Lock and RLock on an in-process group: errors, fences, lost leases, interrupts and copies.
+
+The order of grants is tested with the replicas' state machine.
+"""
 
 import copy
 import functools
@@ -55,7 +58,7 @@ def outcome(function, *arguments, **options):
         (([],), {}),
     ],
 )
-def test_acquire_judges_its_arguments_as_this_python_does(kind, arguments, options):
+def test_acquire_validates_arguments_like_stdlib(kind, arguments, options):
     """The running version's own lock is the judge: same error, same answer, and the same words."""
     ours = outcome(getattr(dthreading, kind)().acquire, *arguments, **options)
     theirs = outcome(getattr(threading, kind)().acquire, *arguments, **options)
@@ -66,7 +69,7 @@ def test_acquire_judges_its_arguments_as_this_python_does(kind, arguments, optio
 
 
 @BOTH
-def test_constructor_takes_a_name_by_keyword_alone(kind):
+def test_constructor_name_is_keyword_only(kind):
     """`Lock(1)` is as much of an error as in `threading`."""
     with pytest.raises(TypeError):
         getattr(dthreading, kind)(1)
@@ -74,7 +77,7 @@ def test_constructor_takes_a_name_by_keyword_alone(kind):
 
 
 @BOTH
-def test_they_are_classes(kind):
+def test_lock_and_rlock_are_classes(kind):
     """`isinstance`, annotations and `Lock | None` work, on every version."""
     cls = getattr(dthreading, kind)
     assert isinstance(cls(), cls)
@@ -82,12 +85,12 @@ def test_they_are_classes(kind):
 
 
 @BOTH
-def test_a_short_timeout_on_a_free_lock_succeeds(kind):
+def test_acquire_free_lock_with_short_timeout_succeeds(kind):
     """The timeout bounds the waiting, not the round trip."""
     assert getattr(dthreading, kind)().acquire(timeout=1e-9) is True
 
 
-def test_release_of_an_unlocked_lock_has_the_words_of_the_standard_library(lock):
+def test_release_unlocked_raises_stdlib_message(lock):
     assert outcome(lock.release) == outcome(threading.Lock().release)
     assert outcome(dthreading.RLock().release) == outcome(threading.RLock().release)
 
@@ -96,7 +99,7 @@ def test_release_of_an_unlocked_lock_has_the_words_of_the_standard_library(lock)
 
 
 @BOTH
-def test_fence_is_there_while_it_is_held(kind):
+def test_fence_is_set_only_while_held(kind):
     """None where nothing is held; greater at each grant; one for all levels of an RLock."""
     lock = getattr(dthreading, kind)()
     assert lock.fence is None
@@ -112,7 +115,7 @@ def test_fence_is_there_while_it_is_held(kind):
     assert fences[0] < fences[1]
 
 
-def test_a_release_names_the_hold_of_its_own_thread(lock, other, background):
+def test_late_release_does_not_free_other_threads_hold(lock, other, background):
     """A sibling's grant must not fall to this thread's late release of a hold that another process ended."""
     lock.acquire()
     other.call(_target(lock), "release", (None,), RELEASE)  # a lock used as a signal
@@ -122,7 +125,7 @@ def test_a_release_names_the_hold_of_its_own_thread(lock, other, background):
     assert lock.locked()
 
 
-def test_any_thread_may_release(lock, background):
+def test_release_from_other_thread(lock, background):
     """And the record of the thread that acquired it goes, so its own next release is of nothing."""
     lock.acquire()
     background(lock.release).result()
@@ -131,14 +134,14 @@ def test_any_thread_may_release(lock, background):
         lock.release()
 
 
-def test_who_has_no_record_releases_whatever_is_held(lock, other):
+def test_release_of_lock_acquired_by_other_process(lock, other):
     """A lock that one process acquires and another releases is a signal, as between threads."""
     other.call(_target(lock), "acquire", (True, 1), ACQUIRE)
     lock.release()
     assert not lock.locked()
 
 
-def test_two_proxies_of_one_name_share_the_record(lock):
+def test_proxies_with_same_name_share_hold_record(lock):
     """The record is the process's: whoever releases names the hold, whichever proxy acquired it."""
     lock.acquire()
     second = dthreading.Lock(name="orders")
@@ -148,7 +151,7 @@ def test_two_proxies_of_one_name_share_the_record(lock):
     assert lock.fence is None
 
 
-def test_the_record_of_a_held_named_lock_outlives_its_proxy(group, lock):
+def test_hold_record_outlives_named_proxy(group, lock):
     """Else a new proxy's release would name no fence, and could free another's hold after a lost lease."""
     lock.acquire()
     target = _target(lock)
@@ -164,7 +167,7 @@ def test_the_record_of_a_held_named_lock_outlives_its_proxy(group, lock):
     assert again.locked()
 
 
-def test_a_lock_passed_to_and_fro_says_what_to_use_instead(group, lock, other):
+def test_lock_used_as_two_way_signal_suggests_semaphore(group, lock, other):
     """Our hold was released by another process, which has the lock now: to release that would be to take it away from
     whoever relies on it. A signal in both directions is a semaphore, which works.
     """
@@ -189,7 +192,7 @@ def test_a_lock_passed_to_and_fro_says_what_to_use_instead(group, lock, other):
 
 
 @BOTH
-def test_every_use_of_a_lost_hold_says_so(group, kind):
+def test_every_use_of_lost_hold_raises_lock_lost(group, kind):
     """Loss is never silent: fence, release, and going deeper into an RLock."""
     lock = getattr(dthreading, kind)(name="orders")
     lock.acquire()
@@ -205,7 +208,7 @@ def test_every_use_of_a_lost_hold_says_so(group, kind):
         lock.release()
 
 
-def test_a_late_release_never_frees_anybody_elses_hold(group, lock):
+def test_release_after_loss_does_not_free_new_holder(group, lock):
     """Neither the first late release nor the second: a forgotten loss would look like a lock used as a signal."""
     lock.acquire()
     group.lose(group.own)
@@ -217,7 +220,7 @@ def test_a_late_release_never_frees_anybody_elses_hold(group, lock):
     assert lock.locked()
 
 
-def test_after_a_loss_it_can_be_acquired_again(group, lock):
+def test_acquire_after_loss_gets_greater_fence(group, lock):
     """In a new session, under a greater fence; the old hold stays lost."""
     lock.acquire()
     first = lock.fence
@@ -228,7 +231,7 @@ def test_after_a_loss_it_can_be_acquired_again(group, lock):
     assert not lock.locked()
 
 
-def test_a_lost_rlock_is_given_up_level_by_level(group):
+def test_lost_rlock_raises_at_each_release_level(group):
     """Each `with` that ends hears of it; after the last the thread may acquire anew."""
     lock = dthreading.RLock(name="orders")
     lock.acquire()
@@ -242,14 +245,14 @@ def test_a_lost_rlock_is_given_up_level_by_level(group):
     lock.release()
 
 
-def test_with_says_that_it_was_lost(group, lock):
+def test_with_exit_raises_lock_lost(group, lock):
     """When the body raised nothing, the end of `with` raises."""
     with pytest.raises(LockLost), lock:
         group.lose(group.own)
 
 
 @BOTH
-def test_with_never_masks_what_its_body_raised(group, kind, caplog):
+def test_with_exit_does_not_mask_body_error(group, kind, caplog):
     """The body's error is what the user must see; ours goes to the log."""
     with pytest.raises(ZeroDivisionError), getattr(dthreading, kind)():  # noqa: PT012
         group.lose(group.own)
@@ -261,7 +264,7 @@ def test_with_never_masks_what_its_body_raised(group, kind, caplog):
 
 
 @BOTH
-def test_an_interrupted_acquire_leaves_no_ghost(group, until_waiting, background, interruptible, kind):
+def test_interrupted_acquire_leaves_no_waiter(group, until_waiting, background, interruptible, kind):
     """Ctrl-C while waiting works at once, and nobody stands in line for a thread that has gone."""
     lock = getattr(dthreading, kind)(name="orders")
     background(lock.acquire).result()
@@ -279,7 +282,7 @@ def test_an_interrupted_acquire_leaves_no_ghost(group, until_waiting, background
 
 
 @BOTH
-def test_an_interrupt_anywhere_in_enter_leaves_nothing_held(kind):
+def test_enter_interrupted_at_any_line_leaves_lock_free(kind):
     """Whatever line of ours it hits between the call and the body: before, between grant and record, or after."""
     lock = getattr(dthreading, kind)()
     lock.acquire()
@@ -310,7 +313,7 @@ def test_an_interrupt_anywhere_in_enter_leaves_nothing_held(kind):
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
-def test_a_first_use_that_was_interrupted_is_made_up_for(kind, group, monkeypatch):
+def test_lock_works_after_interrupted_first_use(kind, group, monkeypatch):
     """Ctrl-C strikes while the process looks up what it knows of the object."""
     made = getattr(dthreading, kind)(name="new")
     with monkeypatch.context() as patch:
@@ -321,7 +324,7 @@ def test_a_first_use_that_was_interrupted_is_made_up_for(kind, group, monkeypatc
         pass
 
 
-def test_an_interrupt_at_the_end_of_with_leaves_nothing_held(monkeypatch):
+def test_interrupted_exit_releases_lock(monkeypatch):
     """It strikes before the release has begun."""
     lock = dthreading.Lock()
 
@@ -336,7 +339,7 @@ def test_an_interrupt_at_the_end_of_with_leaves_nothing_held(monkeypatch):
 
 
 @pytest.mark.parametrize("depth", [1, 2, 3])
-def test_an_interrupt_at_any_line_of_the_end_of_with_leaves_one_level_of_an_rlock(depth):
+def test_rlock_exit_interrupted_at_any_line_releases_one_level(depth):
     files = {with_statement.__file__, holds.__file__, locks.__file__}
     step = place = 2  # before the first line there is nobody yet who could see to it
     while place:
@@ -351,7 +354,7 @@ def test_an_interrupt_at_any_line_of_the_end_of_with_leaves_one_level_of_an_rloc
 
 
 @BOTH
-def test_an_interrupted_release_is_finished(kind):
+def test_interrupted_release_completes(kind):
     """Ctrl-C on the way of a release is raised, and the lock is free all the same."""
     lock = getattr(dthreading, kind)()
     ask = proxy.Proxy._proxy_call
@@ -379,7 +382,7 @@ def test_an_interrupted_release_is_finished(kind):
 
 @BOTH
 @pytest.mark.parametrize("struck", [KeyboardInterrupt, TimeoutError], ids=["Ctrl-C", "an alarm's error"])
-def test_a_release_that_is_interrupted_again_and_again_is_finished(kind, struck, monkeypatch):
+def test_repeatedly_interrupted_release_completes(kind, struck, monkeypatch):
     """Whoever wants a program to end presses Ctrl-C more than once, and the second comes while the first is seen to."""
     lock = getattr(dthreading, kind)()
     ask = proxy.Proxy._proxy_call
@@ -407,7 +410,7 @@ def test_a_release_that_is_interrupted_again_and_again_is_finished(kind, struck,
         assert lock.fence is None, script
 
 
-def test_a_release_that_met_the_recursion_limit_is_still_on_record(lock):
+def test_release_at_recursion_limit_keeps_hold_record(lock):
     """It was perhaps never said. Forgotten, a later release would name no hold, and free anybody's."""
 
     def deep(levels, function):
@@ -425,7 +428,7 @@ def test_a_release_that_met_the_recursion_limit_is_still_on_record(lock):
     assert met > 5, "the limit was not met"
 
 
-def test_an_interrupt_of_a_release_arrives_even_if_the_group_does_not_answer(lock, monkeypatch, caplog):
+def test_interrupted_release_raises_when_group_is_unreachable(lock, monkeypatch, caplog):
     """The lock cannot be freed then, so the user hears of that; and is not kept for longer than a lease."""
     lock.acquire()
 
@@ -447,7 +450,7 @@ def test_an_interrupt_of_a_release_arrives_even_if_the_group_does_not_answer(loc
 
 
 @BOTH
-def test_a_pickled_lock_is_the_same_lock(kind):
+def test_pickle_and_copy_refer_to_same_lock(kind):
     """It goes by its name, and carries the group, so the other side knows whether it means the same."""
     lock = getattr(dthreading, kind)()
     for other in (pickle.loads(pickle.dumps(lock)), copy.copy(lock), copy.deepcopy([lock])[0]):
@@ -458,7 +461,7 @@ def test_a_pickled_lock_is_the_same_lock(kind):
         lock.release()
 
 
-def test_a_pickled_lock_of_another_group_is_refused(group, lock):
+def test_unpickle_in_other_group_raises_wrong_group(group, lock):
     """It would be another lock of the same name."""
     pickled = pickle.dumps(lock)
     group.own.cluster = "another"
@@ -466,7 +469,7 @@ def test_a_pickled_lock_of_another_group_is_refused(group, lock):
         pickle.loads(pickled)
 
 
-def test_a_private_lock_lives_while_anybody_uses_it(monkeypatch):
+def test_private_lock_lives_until_last_proxy_is_dropped(monkeypatch):
     """And is gone for good after that: who finds it gone must not get another of the same name."""
     lock = dthreading.Lock()
     pickled = pickle.dumps(lock)
@@ -481,7 +484,7 @@ def test_a_private_lock_lives_while_anybody_uses_it(monkeypatch):
 
 
 @BOTH
-def test_nothing_keeps_a_dropped_lock(group, kind):
+def test_dropped_lock_is_freed_in_client_and_replicas(group, kind):
     """Neither here nor on the replicas."""
     lock = getattr(dthreading, kind)()
     lock.acquire()
@@ -496,7 +499,7 @@ def test_nothing_keeps_a_dropped_lock(group, kind):
     assert not [place for place in list(process_records._known) if place[2] == name]
 
 
-def test_no_thread_object_is_made_for_a_foreign_thread(lock):
+def test_foreign_thread_gets_no_dummy_thread_object(lock):
     """A thread started below `threading` must not get a dummy Thread by taking a lock."""
     import _thread
 
@@ -514,7 +517,7 @@ def test_no_thread_object_is_made_for_a_foreign_thread(lock):
     assert set(threading._active) == before
 
 
-def test_repr_says_what_the_standard_library_says_and_the_name(lock):
+def test_repr_matches_stdlib_and_adds_name(lock):
     assert repr(lock) == f"<unlocked dthreading.Lock object at {id(lock):#x} name='orders'>"
     lock.acquire()
     assert repr(lock).startswith("<locked dthreading.Lock object at ")
@@ -524,7 +527,7 @@ def test_repr_says_what_the_standard_library_says_and_the_name(lock):
         assert " count=2 at " in repr(reentrant)
 
 
-def test_repr_never_fails(group, lock, monkeypatch):
+def test_repr_with_unreachable_group(group, lock, monkeypatch):
     """It is what error messages and debuggers call."""
 
     def refuse(*_, **__):
@@ -534,7 +537,7 @@ def test_repr_never_fails(group, lock, monkeypatch):
     assert repr(lock).startswith("<unknown dthreading.Lock object at ")
 
 
-def test_a_standard_condition_works_over_our_rlock(background, until_waiting):
+def test_stdlib_condition_works_with_rlock(background, until_waiting):
     """It asks for the private methods that RLock has there."""
     lock = dthreading.RLock()
     condition = threading.Condition(lock)
@@ -544,7 +547,7 @@ def test_a_standard_condition_works_over_our_rlock(background, until_waiting):
     assert not lock.locked()
 
 
-def test_a_release_by_another_thread_means_the_latest_hold(group, lock, background):
+def test_release_from_other_thread_targets_latest_hold(group, lock, background):
     """Not one that was lost and is on record still: that thread will never come to release it."""
     background(lock.acquire).result()
     group.lose(group.own)
@@ -553,7 +556,7 @@ def test_a_release_by_another_thread_means_the_latest_hold(group, lock, backgrou
     assert not lock.locked()
 
 
-def test_a_childs_child_leaves_the_hold_to_the_first_of_them(lock):
+def test_exit_after_nested_forks_leaves_hold_to_parent(lock):
     """It comes to the end of the `with` around both forks, as the child does."""
     lock.acquire()
     for _ in range(3):
@@ -563,7 +566,7 @@ def test_a_childs_child_leaves_the_hold_to_the_first_of_them(lock):
     assert lock.locked()
 
 
-def test_at_fork_reinit_frees_what_this_thread_holds(lock):
+def test_at_fork_reinit_releases_own_hold(lock):
     """In a child nothing is held; called anywhere else it must still leave a usable lock."""
     lock.acquire()
     if isinstance(lock, dthreading.RLock):
@@ -580,7 +583,7 @@ def _target(lock):
     return Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
 
 
-def test_at_fork_reinit_in_a_child_makes_a_private_lock_its_own(lock, monkeypatch):
+def test_at_fork_reinit_in_child_replaces_only_private_lock(lock, monkeypatch):
     """What the standard library's forked children ask for: a lock that no thread of the parent holds. One with a name
     means the same everywhere, in the child too.
     """
@@ -595,7 +598,7 @@ def test_at_fork_reinit_in_a_child_makes_a_private_lock_its_own(lock, monkeypatc
     assert private.acquire(False)
 
 
-def test_only_the_outermost_level_of_an_rlock_is_the_groups(group, monkeypatch):
+def test_nested_rlock_acquire_sends_no_request(group, monkeypatch):
     """Nobody else can tell how deep its thread is in it, so that costs no round trip, and stays right in a wait."""
     lock = dthreading.RLock(name="deep")
     changed = dthreading.Condition(lock, name="changed")
@@ -620,7 +623,7 @@ def test_only_the_outermost_level_of_an_rlock_is_the_groups(group, monkeypatch):
         lock.release()
 
 
-def test_an_interrupt_at_any_line_of_an_inner_acquire_leaves_the_outer_level():
+def test_nested_acquire_interrupted_at_any_line_keeps_outer_level():
     lock = dthreading.RLock(name="struck")
     files = {locks.__file__, holds.__file__}
     with lock:
@@ -637,7 +640,7 @@ def test_an_interrupt_at_any_line_of_an_inner_acquire_leaves_the_outer_level():
     ("kind", "use"),
     [("Lock", "release"), ("RLock", "release"), ("RLock", "_release_save"), ("RLock", "_acquire_restore")],
 )
-def test_an_interrupt_at_any_line_leaves_no_record_without_its_hold_nor_a_hold_without_its_record(kind, use):
+def test_interrupt_at_any_line_keeps_hold_record_consistent(kind, use):
     files = {locks.__file__, holds.__file__}
     step = place = 1
     while place:
@@ -650,7 +653,7 @@ def test_an_interrupt_at_any_line_leaves_no_record_without_its_hold_nor_a_hold_w
     assert step > 5
 
 
-def test_a_lost_rlock_is_not_taken_anew_inside(group, monkeypatch):
+def test_nested_acquire_does_not_retake_lost_rlock(group, monkeypatch):
     """Where only the group knows whether a release has reached it, and the lease ends just after an acquire has looked.
     The outer block must not run on as if it held the lock.
     """
@@ -678,7 +681,7 @@ def unheard(*_):
     raise dthreading.errors.GroupUnreachable("no replica answered")
 
 
-def test_an_rlock_whose_release_got_no_answer_can_be_taken_after_its_loss(group, monkeypatch):
+def test_rlock_acquire_after_unanswered_release_and_loss(group, monkeypatch):
     """Its thread has left the block, and will never release again: the hold would stand in its way for ever."""
     lock = dthreading.RLock(name="left")
     with monkeypatch.context() as away, pytest.raises(dthreading.errors.GroupUnreachable), lock:
@@ -690,7 +693,7 @@ def test_an_rlock_whose_release_got_no_answer_can_be_taken_after_its_loss(group,
 
 
 @pytest.mark.parametrize("leave", ["release", "_release_save"])
-def test_who_comes_in_the_middle_of_an_rlocks_release_has_it_by_the_groups_word_alone(other, monkeypatch, leave):
+def test_rlock_acquire_in_signal_handler_during_release_asks_group(other, monkeypatch, leave):
     """A signal handler runs in the thread that says it or waits for the answer. Then somebody else may have the lock,
     whether or not another handler has come before it was said.
     """
@@ -722,7 +725,7 @@ def test_who_comes_in_the_middle_of_an_rlocks_release_has_it_by_the_groups_word_
     assert lock.fence is None
 
 
-def test_what_a_handler_saw_of_an_acquire_that_is_undone_is_no_hold(other, monkeypatch):
+def test_undone_rlock_acquire_leaves_no_hold_from_signal_handler(other, monkeypatch):
     """It was granted, a signal handler took the RLock once more, and the next one raised: the grant is given back."""
     lock = dthreading.RLock(name="undone")
     ask = proxy.Proxy._proxy_call
@@ -745,7 +748,7 @@ def test_what_a_handler_saw_of_an_acquire_that_is_undone_is_no_hold(other, monke
     assert lock.acquire(False) is False
 
 
-def test_an_rlock_that_was_taken_away_by_force_can_be_taken_again(group):
+def test_rlock_acquire_after_forced_release(group):
     """Its thread hears that it has it no more, once. Then it has it when the group says so."""
     lock = dthreading.RLock(name="forced")
     lock.acquire()
@@ -762,7 +765,7 @@ def test_an_rlock_that_was_taken_away_by_force_can_be_taken_again(group):
     assert not lock.locked()
 
 
-def test_only_hooks_of_the_fork_that_this_thread_is_in_are_taken_for_such(background):
+def test_is_in_fork_only_during_own_threads_fork(background):
     """A frame that has ended leaves its address to the next one, which may well be as far in its own function."""
 
     def forks(*hooks):

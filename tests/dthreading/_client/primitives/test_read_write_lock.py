@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""ReadWriteLock as its users see it, private and shared, and on its way from the one to the other."""
+"""The public API of ReadWriteLock: private, shared, and during migration to the group."""
 
 import copy
 import pickle
@@ -56,14 +56,14 @@ def until_in_line(late_group):
 
 @pytest.mark.parametrize("held", ["reader", "writer"])
 @SIDES
-def test_only_readers_are_inside_together(lock, background, held, side):
+def test_only_readers_hold_concurrently(lock, background, held, side):
     with getattr(lock, held):
         assert (lock.reader.locked(), lock.writer.locked()) == (held == "reader", held == "writer")
         for options in {"blocking": False}, {"timeout": 0.01}:
             assert background(partial(getattr(lock, side).acquire, **options)).result() is (held == side == "reader")
 
 
-def test_all_are_served_in_the_order_of_their_coming(lock, thread, until_in_line):
+def test_grants_are_fifo(lock, thread, until_in_line):
     """A waiting writer keeps later readers out; those behind it enter together, and before the next writer."""
     sides = lock.writer, lock.reader, lock.reader, lock.writer
     threads, granted = [thread() for _ in sides], []
@@ -78,7 +78,7 @@ def test_all_are_served_in_the_order_of_their_coming(lock, thread, until_in_line
             threads[one](sides[one].release).result(WAIT_S)
 
 
-def test_readers_go_on_when_the_writer_ahead_of_them_gives_up(lock, thread, background, until_in_line, interruptible):
+def test_readers_proceed_when_waiting_writer_gives_up(lock, thread, background, until_in_line, interruptible):
     def read_behind_it():
         until_in_line(lock, 1)
         reader = background(lock.reader.acquire)
@@ -94,7 +94,7 @@ def test_readers_go_on_when_the_writer_ahead_of_them_gives_up(lock, thread, back
 
 
 @SIDES
-def test_a_thread_takes_again_what_it_holds_though_a_writer_waits(lock, thread, until_in_line, side):
+def test_reentrant_acquire_with_waiting_writer(lock, thread, until_in_line, side):
     own, other = getattr(lock, side), thread()
     with own:
         writer = other(lock.writer.acquire)
@@ -105,7 +105,7 @@ def test_a_thread_takes_again_what_it_holds_though_a_writer_waits(lock, thread, 
     assert writer.result(WAIT_S)
 
 
-def test_a_writer_goes_on_as_a_reader_and_no_writer_comes_between(lock, thread, until_in_line):
+def test_downgrade_admits_no_other_writer(lock, thread, until_in_line):
     lock.writer.acquire()
     reader = thread()
     reading = reader(lock.reader.acquire)
@@ -121,21 +121,21 @@ def test_a_writer_goes_on_as_a_reader_and_no_writer_comes_between(lock, thread, 
     assert writing.result(WAIT_S)
 
 
-def test_a_reader_is_refused_the_writer(lock):
+def test_upgrade_from_reader_raises(lock):
     with lock.reader, pytest.raises(RuntimeError, match="release the reader first"):
         lock.writer.acquire(timeout=WAIT_S)
     assert lock.writer.acquire(blocking=False)
 
 
 @SIDES
-def test_only_its_thread_releases_a_side(lock, background, side):
+def test_release_from_other_thread_raises(lock, background, side):
     with getattr(lock, side), pytest.raises(RuntimeError, match="cannot release un-acquired lock"):
         background(getattr(lock, side).release).result()
     with lock.writer, pytest.raises(RuntimeError, match="cannot release un-acquired lock"):
         lock.reader.release()
 
 
-def test_wrong_arguments_are_refused_as_by_a_lock(lock):
+def test_invalid_arguments_raise_like_lock(lock):
     with pytest.raises(ValueError, match="non-blocking"):
         lock.reader.acquire(blocking=False, timeout=1)
     with pytest.raises(TypeError, match=r"write ReadWriteLock\(name='x'\)"):
@@ -143,7 +143,7 @@ def test_wrong_arguments_are_refused_as_by_a_lock(lock):
     assert repr(lock).endswith("readers=0 writers=0>")
 
 
-def test_each_grant_has_a_greater_fence_and_a_writer_reads_under_its_own(lock):
+def test_fences_increase_and_nested_read_uses_writer_fence(lock):
     with lock.reader:
         first = lock.reader.fence
         assert lock.writer.fence is None
@@ -153,7 +153,7 @@ def test_each_grant_has_a_greater_fence_and_a_writer_reads_under_its_own(lock):
 
 
 @SIDES
-def test_what_a_lease_took_is_never_used_in_silence(late_group, side):
+def test_every_use_of_lost_hold_raises_lock_lost(late_group, side):
     lock = dthreading.ReadWriteLock(name="catalogue")
     own = getattr(lock, side)
     own.acquire()
@@ -165,21 +165,21 @@ def test_what_a_lease_took_is_never_used_in_silence(late_group, side):
     assert lock.writer.acquire(blocking=False)
 
 
-def test_its_place_names_it_as_it_does_other_locks():
+def test_module_global_gets_automatic_name():
     names = {"dthreading": dthreading, "__name__": "shop"}
     exec("prices = dthreading.ReadWriteLock()", names)
     assert names["prices"].name == "shop.prices"
     assert not isinstance(names["prices"], Local)
 
 
-def test_a_private_one_needs_no_group(late_group):
+def test_private_lock_needs_no_group(late_group):
     lock = dthreading.ReadWriteLock()
     with lock.writer, lock.reader:
         assert not late_group.machine.registry.objects
 
 
 @pytest.mark.parametrize("sides", [("reader", "reader"), ("writer", "reader", "writer")])
-def test_it_is_shared_with_its_holders_and_who_waits(thread, until_in_line, sides):
+def test_migration_keeps_holders_and_waiters(thread, until_in_line, sides):
     lock, holder = dthreading.ReadWriteLock(), thread()
     for side in sides:
         holder(getattr(lock, side).acquire).result(WAIT_S)
@@ -195,7 +195,7 @@ def test_it_is_shared_with_its_holders_and_who_waits(thread, until_in_line, side
 
 
 @pytest.mark.usefixtures("_hasty")
-def test_a_writer_is_alone_while_it_moves(background):
+def test_writer_is_exclusive_during_migration(background):
     def use(lock, inside, side):
         for _ in range(20):
             with getattr(lock, side):
@@ -214,7 +214,7 @@ def test_a_writer_is_alone_while_it_moves(background):
 
 @SIDES
 @pytest.mark.parametrize("depth", [0, 1])
-def test_an_interrupt_at_any_line_of_with_leaves_its_level(lock, background, side, depth):
+def test_with_interrupted_at_any_line_releases_one_level(lock, background, side, depth):
     """On the way in and on the way out; an outer level stays."""
     files = {module.__file__ for module in (with_statement, read_write_lock, local_read_write_lock)}
     own = getattr(lock, side)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Semaphore, Event and Barrier above the wire."""
+"""Shared Semaphore, Event and Barrier on an in-process group."""
 
 import pickle
 import sys
@@ -42,23 +42,23 @@ def outcome(function, *arguments, **options):
         lambda s: (s.acquire(), outcome(s.release, 2), s._value),
     ],
 )
-def test_semaphores_judge_as_this_python_does(kind, use):
+def test_semaphore_validates_arguments_like_stdlib(kind, use):
     """Same answer or same error: a failed release(2) of a bounded one changes nothing."""
     assert outcome(use, getattr(dthreading, kind)()) == outcome(use, getattr(threading, kind)())
 
 
-def test_a_barrier_without_parties_is_judged_as_the_running_python_judges_it():
+def test_barrier_with_zero_parties_matches_stdlib():
     assert outcome(lambda: dthreading.Barrier(0).parties) == outcome(lambda: threading.Barrier(0).parties)
 
 
-def test_initial_value():
+def test_semaphore_invalid_initial_value():
     assert outcome(dthreading.Semaphore, -1) == outcome(threading.Semaphore, -1)
     with pytest.raises(TypeError):
         dthreading.Semaphore(1.5)
 
 
 @pytest.mark.parametrize("two", [4 / 2, Decimal(2), Fraction(4, 2)], ids=repr)
-def test_computed_sizes_count(two):
+def test_semaphore_accepts_integral_float(two):
     """`4 / 2` is a float, and 2 all the same."""
     semaphore = dthreading.Semaphore(two, name="slots")
     assert dthreading.Semaphore(2, name="slots")._value == 2
@@ -70,14 +70,14 @@ def test_computed_sizes_count(two):
         semaphore.release(two + 1 / two.__class__(2))
 
 
-def test_infinity_is_more_than_anybody_takes():
+def test_semaphore_accepts_infinity():
     for kind in dthreading.Semaphore, dthreading.BoundedSemaphore:
         semaphore = kind(float("inf"))
         with semaphore, semaphore:
             assert semaphore.acquire(blocking=False)
 
 
-def test_permits_of_a_dead_process_return(group, other):
+def test_semaphore_permits_return_on_session_loss(group, other):
     """What it took and did not give."""
     semaphore = dthreading.Semaphore(2, name="slots")
     semaphore.acquire()
@@ -86,7 +86,7 @@ def test_permits_of_a_dead_process_return(group, other):
     assert semaphore._value == 1
 
 
-def test_an_interrupted_semaphore_acquire_gives_its_permit_back(until_waiting, background, interruptible):
+def test_semaphore_interrupted_acquire_returns_permit(until_waiting, background, interruptible):
     """Ctrl-C while waiting: the permit that comes later is not lost to a thread that has gone."""
     semaphore = dthreading.Semaphore(0, name="slots")
 
@@ -102,7 +102,7 @@ def test_an_interrupted_semaphore_acquire_gives_its_permit_back(until_waiting, b
     assert semaphore._value == 1
 
 
-def test_an_interrupt_arrives_even_if_the_permit_cannot_be_given_back(monkeypatch, caplog):
+def test_semaphore_interrupt_is_raised_when_group_is_unreachable(monkeypatch, caplog):
     """Ctrl-C just after the grant, and the group is away: the program asked to end must hear that, not the group."""
     semaphore = dthreading.Semaphore(2, name="slots")
     semaphore.acquire()
@@ -130,7 +130,7 @@ def test_an_interrupt_arrives_even_if_the_permit_cannot_be_given_back(monkeypatc
 
 
 @pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
-def test_the_end_of_with_tells_that_the_permit_was_lost(group, kind):
+def test_semaphore_exit_raises_lock_lost(group, kind):
     """It went back with the session: given again, one more than there are could be inside, for ever."""
     semaphore = getattr(dthreading, kind)(1, name="slots")
     with pytest.raises(LockLost), semaphore:  # noqa: PT012
@@ -142,7 +142,7 @@ def test_the_end_of_with_tells_that_the_permit_was_lost(group, kind):
     assert semaphore._value == 1
 
 
-def test_a_lost_permit_masks_nothing(group, caplog):
+def test_semaphore_lost_permit_does_not_mask_body_error(group, caplog):
     semaphore = dthreading.Semaphore(name="slots")
     with pytest.raises(ZeroDivisionError), semaphore:  # noqa: PT012
         group.lose(group.own)
@@ -151,7 +151,7 @@ def test_a_lost_permit_masks_nothing(group, caplog):
     assert semaphore._value == 1
 
 
-def test_what_is_counted_is_never_lost(group):
+def test_semaphore_used_as_signal_survives_session_loss(group):
     """Whoever waits for a signal gives nothing back, so the end of its session takes none away."""
     signal = dthreading.Semaphore(0, name="signals")
     signal.release()
@@ -161,7 +161,7 @@ def test_what_is_counted_is_never_lost(group):
     assert signal._value == 2
 
 
-def test_each_thread_hears_of_its_own_permit(group, background):
+def test_semaphore_permit_loss_is_reported_per_thread(group, background):
     """One was taken before the session was lost, and one after it, which is given back first."""
     semaphore = dthreading.Semaphore(2, name="slots")
     lost, may_go = threading.Event(), threading.Event()
@@ -183,7 +183,7 @@ def test_each_thread_hears_of_its_own_permit(group, background):
     assert semaphore._value == 2
 
 
-def test_of_several_permits_those_are_given_that_were_not_lost(group):
+def test_semaphore_release_returns_only_permits_not_lost(group):
     """By any thread, and through any proxy: the record is the object's."""
     semaphore = dthreading.Semaphore(3, name="slots")
     semaphore.acquire()
@@ -198,7 +198,7 @@ def test_of_several_permits_those_are_given_that_were_not_lost(group):
     assert again._value == 4, "of that one nothing is known here: it is given, as in `threading`"
 
 
-def test_a_release_that_could_not_be_said_is_the_same_when_it_is_said_again(group, monkeypatch):
+def test_semaphore_release_can_be_retried_after_unreachable(group, monkeypatch):
     semaphore = dthreading.Semaphore(1, name="slots")
     semaphore.acquire()
     with monkeypatch.context() as away:
@@ -211,7 +211,7 @@ def test_a_release_that_could_not_be_said_is_the_same_when_it_is_said_again(grou
     assert semaphore._value == 1
 
 
-def test_semaphore_with_never_masks(group, caplog):
+def test_semaphore_exit_does_not_mask_body_error(group, caplog):
     """As for locks."""
     semaphore = dthreading.BoundedSemaphore(name="slots")
     with pytest.raises(ZeroDivisionError), semaphore:  # noqa: PT012
@@ -220,14 +220,14 @@ def test_semaphore_with_never_masks(group, caplog):
     assert "was not released" in caplog.text
 
 
-def test_bounded_repr():
+def test_bounded_semaphore_repr():
     assert repr(dthreading.BoundedSemaphore(3, name="x")).endswith(" name='x': value=3/3>")
 
 
 # --- Event ----------------------------------------------------------------------------------------------------------
 
 
-def test_event_answers_true_or_false(background, until_waiting):
+def test_event_wait_returns_bool(background, until_waiting):
     """Always True, but for a timeout."""
     event = dthreading.Event()
     assert event.wait(0) is False
@@ -241,7 +241,7 @@ def test_event_answers_true_or_false(background, until_waiting):
         assert event.isSet()
 
 
-def test_a_wait_for_an_event_goes_on_in_a_new_session(group, background, until_waiting):
+def test_event_wait_retries_in_new_session(group, background, until_waiting):
     """Nothing was held, so nothing is lost: it is asked again."""
     event = dthreading.Event(name="stop")
     waiter = background(event.wait)
@@ -253,7 +253,7 @@ def test_a_wait_for_an_event_goes_on_in_a_new_session(group, background, until_w
 
 
 @pytest.mark.parametrize("timeout", [1e100, float("inf"), threading.TIMEOUT_MAX * 2])
-def test_a_timeout_beyond_all_clocks_overflows(timeout):
+def test_huge_timeout_raises_overflow_error(timeout):
     """As the standard library's does when it has to wait."""
     with pytest.raises(OverflowError):
         dthreading.Event().wait(timeout)
@@ -263,13 +263,13 @@ def test_a_timeout_beyond_all_clocks_overflows(timeout):
 
 
 @pytest.mark.parametrize("parties", [0, -1, 1])
-def test_parties_are_judged_as_this_python_does(parties):
+def test_barrier_validates_parties_like_stdlib(parties):
     """Later ones refuse what earlier ones take."""
     ours, theirs = outcome(dthreading.Barrier, parties), outcome(threading.Barrier, parties)
     assert isinstance(theirs, tuple) == isinstance(ours, tuple)
 
 
-def test_indexes_and_action(background):
+def test_barrier_indexes_and_action(background):
     """Each index once; the action ran once, before anybody went on."""
     ran = []
     barrier = dthreading.Barrier(3, lambda: ran.append(True), name="meet")
@@ -282,7 +282,7 @@ def test_indexes_and_action(background):
     assert sorted(one.result() for one in [background(meet) for _ in range(3)]) == [0, 1, 2]
 
 
-def test_a_failed_action_breaks_it(background):
+def test_barrier_breaks_when_action_raises(background):
     """Its party gets its error, the others BrokenBarrierError."""
     barrier = dthreading.Barrier(2, lambda: 1 / 0)
     errors = []
@@ -302,9 +302,7 @@ def test_a_failed_action_breaks_it(background):
 
 
 @pytest.mark.parametrize("again", [False, True], ids=["once", "and again"])
-def test_an_interrupt_anywhere_in_the_last_partys_wait_leaves_nobody_waiting_for_its_action(
-    background, until_waiting, monkeypatch, again
-):
+def test_barrier_last_wait_interrupted_at_any_line_does_not_hang(background, until_waiting, monkeypatch, again):
     """Whatever line of ours it hits: the barrier is as it was, or passed, or broken, and nobody acts for ever."""
     barrier = dthreading.Barrier(2, lambda: None, name="meet")
     files = {
@@ -335,7 +333,7 @@ def test_an_interrupt_anywhere_in_the_last_partys_wait_leaves_nobody_waiting_for
     assert step > 10, "the interrupts hit nothing"
 
 
-def test_a_session_that_ends_breaks_it(group, other, background, until_waiting):
+def test_barrier_breaks_on_session_loss(group, other, background, until_waiting):
     """The others hear of it; so does the caller itself."""
     barrier = dthreading.Barrier(3, name="meet")
     waiter = background(barrier.wait)
@@ -346,7 +344,7 @@ def test_a_session_that_ends_breaks_it(group, other, background, until_waiting):
     assert barrier.broken
 
 
-def test_default_timeout_and_pickling():
+def test_barrier_pickle_keeps_timeout_and_action():
     """The timeout and the action are the proxy's own, and go with it."""
     barrier = pickle.loads(pickle.dumps(dthreading.Barrier(2, print, 0.01, name="meet")))
     assert barrier._action is print
@@ -359,7 +357,7 @@ def test_default_timeout_and_pickling():
 # --- outcomes -------------------------------------------------------------------------------------------------------
 
 
-def test_what_may_have_happened_once_is_not_repeated(group, monkeypatch):
+def test_update_during_session_loss_raises_outcome_unknown(group, monkeypatch):
     """A release, set or clear on its way when the session ended: nobody can say, so it says so."""
     event = dthreading.Event(name="stop")
     event.set()
@@ -383,7 +381,7 @@ def _target(proxy):
     return Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
 
 
-def test_a_barrier_whose_action_outlived_its_session_is_broken(group):
+def test_barrier_breaks_on_session_loss_during_action(group):
     """The others have heard so; whoever ran the action hears the same, not that its outcome is unknown."""
     barrier = dthreading.Barrier(1, lambda: group.lose(group.own), name="acting")
     with pytest.raises(dthreading.BrokenBarrierError):

@@ -28,7 +28,7 @@ from dthreading._client.process.interpreter import (
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
 
-def test_an_rlock_tells_other_threads_who_has_it(background):
+def test_rlock_owner_is_visible_to_other_threads(background):
     lock = _thread.RLock()
     assert holder_of(lock) is NOBODY
     with lock, lock:
@@ -36,7 +36,7 @@ def test_an_rlock_tells_other_threads_who_has_it(background):
     assert holder_of(lock) is NOBODY
 
 
-def test_an_exit_runs_no_python_and_can_be_pointed_elsewhere():
+def test_exit_is_retargetable_and_runs_no_python_frame():
     lock, leave, frames = _thread.allocate_lock(), Exit(), []
     leave.__call__ = lock.__exit__
     lock.acquire()
@@ -51,7 +51,7 @@ def test_an_exit_runs_no_python_and_can_be_pointed_elsewhere():
 
 
 @pytest.mark.usefixtures("_hasty")
-def test_no_exit_goes_the_old_way_once_it_was_waited_for(background):
+def test_retargeted_exit_never_calls_old_target_after_wait(background):
     leave, stop = Exit(), []
     leave.__call__ = id
 
@@ -86,26 +86,26 @@ def interrupt():
     signal.signal(signal.SIGINT, before)
 
 
-def test_no_interrupt_comes_between_steps_of_c(interrupt):
+def test_run_uninterrupted_defers_interrupt(interrupt):
     results = []
     with pytest.raises(KeyboardInterrupt):
         run_uninterrupted((interrupt, int), results)
     assert results == [None, 0]
 
 
-def test_no_interrupt_comes_before_an_iterator_is_exhausted(interrupt):
+def test_exhaust_defers_interrupt(interrupt):
     left = [1]
     with pytest.raises(KeyboardInterrupt):
         exhaust(map(operator.call, (interrupt, left.clear)))
     assert not left
 
 
-def test_the_environment_is_a_dictionary_of_bytes(monkeypatch):
+def test_environ_data_has_bytes_keys(monkeypatch):
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     assert b"DTHREADING_NAMING" in os.environ._data
 
 
-def test_no_interrupt_comes_between_a_grant_and_the_variable_of_a_loop(interrupt):
+def test_for_loop_binds_variable_before_interrupt(interrupt):
     def take():
         nonlocal taken
         for taken in map(operator.call, [interrupt]):
@@ -118,7 +118,7 @@ def test_no_interrupt_comes_between_a_grant_and_the_variable_of_a_loop(interrupt
     assert taken is None
 
 
-def test_no_interrupt_comes_before_a_way_out(interrupt):
+def test_forwarded_exit_runs_before_interrupt(interrupt):
     class Guarded:
         __exit__ = Forwarded(operator.attrgetter("lock.__exit__"))
         lock = _thread.allocate_lock()
@@ -141,7 +141,7 @@ def test_no_interrupt_comes_before_a_way_out(interrupt):
 
 
 @pytest.mark.usefixtures("_hasty")
-def test_all_threads_hear_of_one_decision(background):
+def test_decide_gives_all_threads_same_value(background):
     values = [Decisions() for _ in range(5000)]
     threads = [background(lambda own: [value.decide("whose", own) for value in values], number) for number in range(3)]
     first, *others = [thread.result() for thread in threads]
@@ -149,25 +149,25 @@ def test_all_threads_hear_of_one_decision(background):
 
 
 @pytest.mark.usefixtures("_hasty")
-def test_threads_that_extend_a_deque_from_one_iterator_add_each_item_once(background):
+def test_concurrent_deque_extend_adds_each_item_once(background):
     pairs = [(collections.deque(), iter(list(range(20)))) for _ in range(5000)]
     for thread in [background(lambda: [into.extend(items) for into, items in pairs]) for _ in range(3)]:
         thread.result()
     assert all(list(into) == list(range(20)) for into, _ in pairs)
 
 
-def test_no_interrupt_comes_while_a_dictionary_is_updated(interrupt):
+def test_dict_update_defers_interrupt(interrupt):
     made = {}
     with pytest.raises(KeyboardInterrupt):
         made.update(enumerate(map(operator.call, (interrupt, int))))
     assert made == {0: None, 1: 0}
 
 
-def test_the_flag_of_functions_is_the_interpreters():
+def test_co_optimized_matches_inspect():
     assert CO_OPTIMIZED == inspect.CO_OPTIMIZED
 
 
-def test_an_rlock_has_what_threading_uses_of_it(background):
+def test_rlock_has_private_methods_used_by_threading(background):
     lock = _thread.RLock()
     lock.acquire()
     lock.acquire()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What private objects are to programs that ask for classes, derive from them, or replace their methods."""
+"""The classes of private objects: type checks, subclassing and patched methods."""
 
 import copy
 import pickle
@@ -29,7 +29,7 @@ MAKES = {
 
 
 @pytest.mark.parametrize("made", MAKES.values(), ids=MAKES)
-def test_its_class_passes_for_the_one_that_users_know(made, late_group):
+def test_private_object_passes_for_public_class(made, late_group):
     """Before and after it is shared, and so for each two of which one has been."""
     known, *arguments = made
     private, shared = known(*arguments), known(*arguments)
@@ -55,7 +55,7 @@ def test_its_class_passes_for_the_one_that_users_know(made, late_group):
     assert isinstance(Derived(*arguments), Derived)
 
 
-def test_a_method_of_the_known_class_can_be_called_on_it(late_group):
+def test_unbound_public_method_accepts_private_object(late_group):
     """As by `map`."""
     line, event, permits = dthreading.queue.Queue(), dthreading.Event(), dthreading.Semaphore(2)
     line.put("first")
@@ -71,7 +71,7 @@ def test_a_method_of_the_known_class_can_be_called_on_it(late_group):
     assert not lock.locked()
 
 
-def test_methods_that_a_test_replaces_are_those_of_new_objects():
+def test_patched_methods_apply_to_new_objects():
     with mock.patch.object(dthreading.Event, "wait", return_value="replaced"):
         assert dthreading.Event().wait() == "replaced"
     assert isinstance(dthreading.Event(), local.Local)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A user's subclass may have private names of its own, as it may below the standard library's classes."""
+"""Subclasses can define their own private attributes, as subclasses of the standard library's classes can."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FOR_SUBCLASSES = {"_get", "_init", "_put", "_qsize", "_value", "_local"}
 
 
 @pytest.mark.parametrize("module", [dthreading, dthreading.queue, async_proxies])
-def test_our_classes_take_no_private_name_of_one_word(module: object) -> None:
+def test_classes_use_no_single_word_private_names(module: object) -> None:
     """Those are the names that a subclass would choose."""
     public = [cls for _, cls in inspect.getmembers(module, inspect.isclass) if issubclass(cls, Proxy | Shared)]
     names = {name for cls in public for base in cls.__mro__ if "dthreading" in base.__module__ for name in vars(base)}
@@ -30,7 +30,7 @@ def test_our_classes_take_no_private_name_of_one_word(module: object) -> None:
     assert {name for name in names if re.fullmatch(r"_[a-z]+", name)} <= FOR_SUBCLASSES
 
 
-def test_a_queue_has_a_state_of_its_own() -> None:
+def test_queue_subclass_can_define_private_attributes() -> None:
     class Jobs(dthreading.queue.Queue):
         _state, _priority = "open", 3
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A session without I/O, and the other end of its connection, as a script."""
+"""Test harness: a sans-IO session whose server side is scripted by the test."""
 
 from __future__ import annotations
 

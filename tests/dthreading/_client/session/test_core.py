@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The session without I/O: each clause of "at most once", of withdrawal and of the lease, word by word."""
+"""The sans-IO session, message by message: at-most-once calls, withdrawal and the lease."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ from tests.dthreading._client.session.harness import LEASE_S, TTL_S, Script, ope
 # --- opening ---
 
 
-def test_a_session_is_opened_with_a_nonce_and_kept_alive_at_once() -> None:
+def test_open_sends_nonce_then_immediate_keepalive() -> None:
     """The first keepalive leaves with the first call: until one is acknowledged the lease counts from the Open."""
     script = Script()
     script.connect(b"x" * 16)
@@ -56,7 +56,7 @@ def test_a_session_is_opened_with_a_nonce_and_kept_alive_at_once() -> None:
     assert script.session.state is State.CONNECTED
 
 
-def test_an_open_that_was_lost_is_said_again_with_the_same_nonce() -> None:
+def test_lost_open_is_resent_with_same_nonce() -> None:
     """The same nonce is the same session, so a lost answer costs no second session."""
     script = Script()
     script.connect(b"x" * 16)
@@ -66,7 +66,7 @@ def test_an_open_that_was_lost_is_said_again_with_the_same_nonce() -> None:
     assert script.said()[-1] == Open(b"x" * 16, 10_000, "test", "a test")
 
 
-def test_an_old_open_is_given_up_for_a_new_session() -> None:
+def test_stale_open_is_replaced_with_new_nonce() -> None:
     """The lease counts from the first Open with that nonce: after half a lease a session would be born in jeopardy."""
     script = Script()
     script.connect(b"x" * 16)
@@ -80,7 +80,7 @@ def test_an_old_open_is_given_up_for_a_new_session() -> None:
     assert script.session.id == 7
 
 
-def test_calls_before_the_session_is_open_wait_for_it() -> None:
+def test_calls_are_queued_until_session_opens() -> None:
     script = Script()
     script.connect()
     call = script.call(target())
@@ -94,7 +94,7 @@ def test_calls_before_the_session_is_open_wait_for_it() -> None:
     assert call.sent
 
 
-def test_a_group_that_refuses_us_is_heard_by_those_who_wait_for_a_session() -> None:
+def test_refusal_fails_calls_only_before_session_opens() -> None:
     script = Script()
     call = script.call(target())
     script.session.refuse(NotAuthenticated("no"))
@@ -109,7 +109,7 @@ def test_a_group_that_refuses_us_is_heard_by_those_who_wait_for_a_session() -> N
 # --- call slots and numbers ---
 
 
-def test_a_call_slot_is_reused_and_its_numbers_grow() -> None:
+def test_call_slot_is_reused_with_increasing_numbers() -> None:
     """At-most-once memory is one answer for each call at a time, not for each call."""
     script = opened()
     orders = target()
@@ -119,7 +119,7 @@ def test_a_call_slot_is_reused_and_its_numbers_grow() -> None:
     assert [message.number for message in script.said() if isinstance(message, Call)] == [1, 2, 3]
 
 
-def test_calls_at_one_time_take_a_call_slot_each_and_the_last_returned_is_lent_first() -> None:
+def test_concurrent_calls_get_own_call_slots_reused_lifo() -> None:
     script = opened()
     orders = target()
     first, second = script.call(orders), script.call(orders)
@@ -132,7 +132,7 @@ def test_calls_at_one_time_take_a_call_slot_each_and_the_last_returned_is_lent_f
     settled(script, orders, 1, 2)
 
 
-def test_there_is_a_limit_to_call_slots(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_call_slot_limit_raises(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("dthreading._client.session.call_slots.LANES_PER_SESSION_MAX", 2)
     script = opened()
     orders = target()
@@ -142,7 +142,7 @@ def test_there_is_a_limit_to_call_slots(monkeypatch: pytest.MonkeyPatch) -> None
         script.session.begin(PendingCall(orders, "acquire", (), ACQUIRE))
 
 
-def test_what_cannot_be_sent_is_the_callers_error_and_costs_no_call_slot() -> None:
+def test_unencodable_call_raises_and_leaks_no_call_slot() -> None:
     script = opened()
     orders = target()
     script.session.finish(settled(script, orders, 0, 1))
@@ -158,7 +158,7 @@ def test_what_cannot_be_sent_is_the_callers_error_and_costs_no_call_slot() -> No
 
 
 @pytest.mark.parametrize("struck", [TimeoutError, KeyboardInterrupt])
-def test_an_error_from_outside_while_a_large_call_is_looked_at_is_no_limit(
+def test_signal_error_during_size_check_propagates(
     monkeypatch: pytest.MonkeyPatch, struck: type[BaseException]
 ) -> None:
     """A signal handler may raise anything anywhere: an alarm's TimeoutError in the middle of the look at a large call
@@ -182,7 +182,7 @@ def test_an_error_from_outside_while_a_large_call_is_looked_at_is_no_limit(
     assert script.session._call_slots.get(1) is None, "the call slot that was borrowed for the first is free again"
 
 
-def test_late_and_repeated_answers_do_nothing() -> None:
+def test_late_and_duplicate_replies_are_ignored() -> None:
     """A copy of an answer, or the answer of a former call on the call slot, must not pass for the present call's."""
     script = opened()
     orders = target()
@@ -200,7 +200,7 @@ def test_late_and_repeated_answers_do_nothing() -> None:
 # --- attachments ---
 
 
-def test_an_object_is_attached_once_and_before_its_first_call() -> None:
+def test_object_is_attached_once_before_first_call() -> None:
     script = opened()
     orders = target()
     script.call(orders)
@@ -208,7 +208,7 @@ def test_an_object_is_attached_once_and_before_its_first_call() -> None:
     assert [type(message) for message in script.said()] == [Attach, Call, Call]
 
 
-def test_the_handle_of_another_object_stands_where_its_target_stood() -> None:
+def test_target_argument_is_replaced_by_its_handle() -> None:
     script = opened()
     lock, condition = target("lock"), target("condition")
     script.call(condition, "wait", lock, 5, None, policy=WAIT_CONDITION, others=(lock,))
@@ -217,7 +217,7 @@ def test_the_handle_of_another_object_stands_where_its_target_stood() -> None:
     assert call.arguments == (attached_lock.handle, 5, None)
 
 
-def test_attachments_not_known_to_be_applied_are_said_again_in_order() -> None:
+def test_unconfirmed_attachments_are_resent_in_order() -> None:
     script = opened()
     first, second, third = target("first"), target("second"), target("third")
     for name in (first, second, third):
@@ -228,7 +228,7 @@ def test_attachments_not_known_to_be_applied_are_said_again_in_order() -> None:
     assert [(message.handle, message.name) for message in again] == [(1, "first"), (3, "third")]
 
 
-def test_detaching_names_the_attachment_and_a_new_target_gets_a_new_handle() -> None:
+def test_detach_sends_handle_and_new_target_gets_new_handle() -> None:
     script = opened()
     former = target()
     script.session.finish(settled(script, former, 0, 1))
@@ -240,7 +240,7 @@ def test_detaching_names_the_attachment_and_a_new_target_gets_a_new_handle() -> 
     assert script.said()[0].handle == 2
 
 
-def test_a_detach_that_may_be_lost_is_said_again_until_a_keepalive_after_it_is_acknowledged() -> None:
+def test_detach_is_resent_until_later_keepalive_is_acknowledged() -> None:
     script = opened()
     former = target()
     script.session.finish(settled(script, former, 0, 1))
@@ -252,7 +252,7 @@ def test_a_detach_that_may_be_lost_is_said_again_until_a_keepalive_after_it_is_a
     assert Detach(7, 1) not in script.reconnect(), "beat 2 was sent after it"
 
 
-def test_a_private_object_is_made_anew_only_until_it_was_once_known() -> None:
+def test_private_object_is_not_recreated_once_known() -> None:
     """Its name is never made anew: whoever used it would find another object, unlocked and empty."""
     private = target(lifetime=Lifetime.PRIVATE)
     script = opened()
@@ -270,7 +270,7 @@ def test_a_private_object_is_made_anew_only_until_it_was_once_known() -> None:
 # --- sending again ---
 
 
-def test_after_a_reconnect_all_that_is_outstanding_is_said_again_as_it_was() -> None:
+def test_reconnect_resends_pending_calls_unchanged() -> None:
     """The same call slot and number: the replicas answer a copy, they do not do it again."""
     script = opened()
     orders = target()
@@ -282,7 +282,7 @@ def test_after_a_reconnect_all_that_is_outstanding_is_said_again_as_it_was() -> 
     assert not any(call.settled for call in waiting)
 
 
-def test_a_call_begun_while_disconnected_is_sent_with_the_reconnect() -> None:
+def test_call_begun_while_disconnected_is_sent_on_reconnect() -> None:
     script = opened()
     orders = target()
     script.session.finish(settled(script, orders, 0, 1))
@@ -297,7 +297,7 @@ def test_a_call_begun_while_disconnected_is_sent_with_the_reconnect() -> None:
     assert call.sent
 
 
-def test_words_for_a_former_connection_do_not_reach_the_next() -> None:
+def test_outbox_of_old_connection_gets_no_new_calls() -> None:
     script = opened()
     former = script.outbox
     script.session.disconnected()
@@ -310,7 +310,7 @@ def test_words_for_a_former_connection_do_not_reach_the_next() -> None:
 # --- withdrawing ---
 
 
-def test_withdrawing_waits_for_the_verdict() -> None:
+def test_withdraw_waits_for_outcome() -> None:
     script = opened()
     call = script.call(target(), tell=True)
     script.hear(Reply(0, 1, Status.PARKED, None))
@@ -324,7 +324,7 @@ def test_withdrawing_waits_for_the_verdict() -> None:
     assert call.value == 12, "granted after all"
 
 
-def test_a_call_that_is_withdrawn_while_a_host_has_it_has_waited_in_vain() -> None:
+def test_guarded_call_withdrawn_from_worker_returns_false() -> None:
     script = opened()
     call = script.call(target(), policy=CALL_GUARDED, tell=True)
     script.said()
@@ -333,7 +333,7 @@ def test_a_call_that_is_withdrawn_while_a_host_has_it_has_waited_in_vain() -> No
     assert (call.status, call.value) == (Status.OK, False)
 
 
-def test_a_withdrawn_call_is_said_again_before_its_withdrawal() -> None:
+def test_withdrawn_call_is_resent_before_its_withdraw() -> None:
     """A Condition.wait that was never seen must be seen first, or the verdict would speak of a lock that it never gave
     up.
     """
@@ -344,7 +344,7 @@ def test_a_withdrawn_call_is_said_again_before_its_withdrawal() -> None:
     assert [type(message) for message in again] == [Call, Withdraw]
 
 
-def test_a_call_that_was_never_sent_is_its_own_verdict() -> None:
+def test_withdrawing_unsent_call_completes_it_locally() -> None:
     script = Script()
     waiting, queued = script.call(target()), script.call(target("jobs"), "put", 1, policy=PUT)
     script.session.withdraw(waiting)
@@ -354,7 +354,7 @@ def test_a_call_that_was_never_sent_is_its_own_verdict() -> None:
     assert not any(isinstance(message, Call) for message in script.open())
 
 
-def test_abandoning_leaves_an_undo_behind_and_nothing_of_the_call() -> None:
+def test_abandon_sends_undo_and_forgets_call() -> None:
     script = opened()
     call = script.call(target())
     script.said()
@@ -363,7 +363,7 @@ def test_abandoning_leaves_an_undo_behind_and_nothing_of_the_call() -> None:
     assert script.session.pending == []
 
 
-def test_an_undone_call_slot_is_not_lent_out_before_the_group_has_said_so() -> None:
+def test_call_slot_is_not_reused_until_undo_is_confirmed() -> None:
     """A new call on a call slot acknowledges what was granted there: an undo that comes after it would find nothing."""
     script = opened()
     orders = target()
@@ -379,7 +379,7 @@ def test_an_undone_call_slot_is_not_lent_out_before_the_group_has_said_so() -> N
     settled(script, orders, 0, 2)
 
 
-def test_a_call_that_is_abandoned_twice_gives_its_call_slot_back_once() -> None:
+def test_double_abandon_frees_call_slot_once() -> None:
     """Ctrl-C strikes a caller that is just leaving because its time is up: it leaves twice."""
     script = opened()
     orders = target()
@@ -394,7 +394,7 @@ def test_a_call_that_is_abandoned_twice_gives_its_call_slot_back_once() -> None:
     assert {script.call(orders).number, script.call(orders).number} == {1, 2}
 
 
-def test_an_undo_is_said_again_until_it_is_answered() -> None:
+def test_undo_is_resent_until_answered() -> None:
     script = opened()
     script.session.abandon(script.call(target()))
     assert Withdraw(7, 0, 1, True) in script.reconnect()
@@ -402,7 +402,7 @@ def test_an_undo_is_said_again_until_it_is_answered() -> None:
     assert Withdraw(7, 0, 1, True) not in script.reconnect()
 
 
-def test_an_undo_is_said_again_before_what_the_same_thread_asked_for_next() -> None:
+def test_undo_is_resent_before_threads_next_call() -> None:
     """The release after an interrupted inner acquire may have an earlier call slot: said first, it would return while
     the lock is still held.
     """
@@ -419,7 +419,7 @@ def test_an_undo_is_said_again_before_what_the_same_thread_asked_for_next() -> N
     assert said.index(Withdraw(7, 1, 1, True)) < said.index(Call(7, 0, 2, 1, "release", (5,), False))
 
 
-def test_what_nobody_waits_for_is_said_again_first_and_its_answer_is_anybodys() -> None:
+def test_unawaited_call_is_resent_first_and_any_reader_completes_it() -> None:
     """Its thread goes on at once, and what it asks for next may build on it."""
     script, orders = opened(), target()
     proved(script, orders)
@@ -434,7 +434,7 @@ def test_what_nobody_waits_for_is_said_again_first_and_its_answer_is_anybodys() 
     assert ahead not in script.session.news
 
 
-def test_a_grant_that_was_on_its_way_does_not_pass_for_the_end_of_its_undo() -> None:
+def test_in_flight_grant_does_not_confirm_undo() -> None:
     """The undo may have been lost with the connection while the grant came through: then somebody would hold the lock
     of whom nobody knows.
     """
@@ -449,7 +449,7 @@ def test_a_grant_that_was_on_its_way_does_not_pass_for_the_end_of_its_undo() -> 
 
 
 @pytest.mark.parametrize(("policy", "value"), [(ACQUIRE, False), (READ, True), (CHANGE, None)])
-def test_what_handed_nothing_out_is_undone_by_any_answer(policy: CallPolicy, value: Any) -> None:
+def test_any_reply_confirms_undo_if_nothing_was_granted(policy: CallPolicy, value: Any) -> None:
     """The group has nothing to take back then, and answers with the answer that stands."""
     script = opened()
     orders = target()
@@ -458,7 +458,7 @@ def test_what_handed_nothing_out_is_undone_by_any_answer(policy: CallPolicy, val
     settled(script, orders, 0, 2)
 
 
-def test_a_call_finished_and_abandoned_in_one_breath_is_undone() -> None:
+def test_call_abandoned_after_finish_is_undone() -> None:
     """Ctrl-C between the answer and the return: the caller never learns that it holds the lock."""
     script = opened()
     call = settled(script, target(), 0, 1)
@@ -469,7 +469,7 @@ def test_a_call_finished_and_abandoned_in_one_breath_is_undone() -> None:
     assert script.said() == [Withdraw(7, 0, 1, True)]
 
 
-def test_a_call_slot_that_others_have_taken_by_then_is_left_to_them() -> None:
+def test_abandon_ignores_call_slot_already_reused() -> None:
     script = opened()
     orders = target()
     former = settled(script, orders, 0, 1)
@@ -483,7 +483,7 @@ def test_a_call_slot_that_others_have_taken_by_then_is_left_to_them() -> None:
     assert present.settled
 
 
-def test_abandoned_before_it_was_begun_it_never_begins() -> None:
+def test_call_abandoned_before_begin_is_never_sent() -> None:
     script = Script()
     call = script.call(target())
     script.session.abandon(call)
@@ -498,7 +498,7 @@ def test_abandoned_before_it_was_begun_it_never_begins() -> None:
 # --- the lease ---
 
 
-def test_the_lease_counts_from_when_the_acknowledged_keepalive_was_sent() -> None:
+def test_lease_counts_from_keepalive_send_time() -> None:
     """From when the answer came it would outlive what the leader grants by one round trip."""
     script = opened()
     script.now += 3
@@ -507,7 +507,7 @@ def test_the_lease_counts_from_when_the_acknowledged_keepalive_was_sent() -> Non
     assert not script.session.holds(1000.0 + LEASE_S)
 
 
-def test_a_later_keepalive_extends_it_and_a_copy_of_an_earlier_one_does_not() -> None:
+def test_lease_is_extended_by_new_ack_and_ignores_duplicate() -> None:
     script = opened()
     script.hear(Alive(7, 1))
     script.now += TTL_S / 3
@@ -517,7 +517,7 @@ def test_a_later_keepalive_extends_it_and_a_copy_of_an_earlier_one_does_not() ->
     assert script.session.holds(script.now + LEASE_S - 0.001)
 
 
-def test_half_a_lease_without_an_acknowledgement_is_jeopardy_and_ends_with_one() -> None:
+def test_jeopardy_starts_at_half_lease_and_ends_on_ack() -> None:
     script = opened()
     script.hear(Alive(7, 1))
     script.now += TTL_S / 2 - 0.001
@@ -530,7 +530,7 @@ def test_half_a_lease_without_an_acknowledgement_is_jeopardy_and_ends_with_one()
     assert script.session.state is State.CONNECTED
 
 
-def test_lost_is_final_and_a_late_acknowledgement_revives_nothing() -> None:
+def test_late_ack_does_not_revive_lost_session() -> None:
     script = opened()
     call = script.call(target())
     script.now += LEASE_S
@@ -546,7 +546,7 @@ def test_lost_is_final_and_a_late_acknowledgement_revives_nothing() -> None:
     assert call.value is None
 
 
-def test_whoever_reads_the_clock_first_decides() -> None:
+def test_expiry_seen_by_holds_is_final() -> None:
     """A thread that was told "no longer yours" must not hear "yours" a moment later, from a word in flight."""
     script = opened()
     sent = script.now
@@ -555,7 +555,7 @@ def test_whoever_reads_the_clock_first_decides() -> None:
     assert script.session.state is State.LOST
 
 
-def test_an_answer_read_after_the_lease_is_no_answer() -> None:
+def test_reply_after_lease_expiry_is_ignored() -> None:
     """A process that was stopped for an hour finds grants in its socket that are another's by now."""
     script = opened()
     call = script.call(target())
@@ -564,7 +564,7 @@ def test_an_answer_read_after_the_lease_is_no_answer() -> None:
     assert call.lost
 
 
-def test_the_end_that_the_group_tells_is_the_end() -> None:
+def test_ended_message_loses_session() -> None:
     script = opened()
     call = script.call(target())
     script.hear(Ended(99))
@@ -574,7 +574,7 @@ def test_the_end_that_the_group_tells_is_the_end() -> None:
     assert call.lost
 
 
-def test_the_group_is_told_of_a_loss_that_our_clock_found() -> None:
+def test_local_lease_expiry_sends_close() -> None:
     """So that the next in line need not wait for the group's own, later deadline."""
     script = opened()
     script.said()
@@ -583,7 +583,7 @@ def test_the_group_is_told_of_a_loss_that_our_clock_found() -> None:
     assert script.said() == [Close(7)]
 
 
-def test_after_the_end_nothing_begins() -> None:
+def test_call_after_session_end_is_lost_unsent() -> None:
     script = opened()
     orders = target()
     script.session.finish(settled(script, orders, 0, 1))
@@ -595,7 +595,7 @@ def test_after_the_end_nothing_begins() -> None:
     assert script.said() == []
 
 
-def test_a_call_published_just_after_the_end_is_not_taken_for_begun() -> None:
+def test_begin_racing_with_session_end_returns_false() -> None:
     """The end sets its flag and then settles what it finds; a call it could not find must not wait for ever."""
     script = opened()
     orders = target()
@@ -613,7 +613,7 @@ def test_a_call_published_just_after_the_end_is_not_taken_for_begun() -> None:
     assert not call.sent
 
 
-def test_keepalives_go_on_at_a_third_of_the_lease_and_only_where_they_can_be_sent() -> None:
+def test_keepalives_are_due_every_third_of_lease_while_connected() -> None:
     script = opened()
     assert script.session.next_at(script.now) == pytest.approx(script.now + TTL_S / 3)
     script.session.disconnected()
@@ -623,7 +623,7 @@ def test_keepalives_go_on_at_a_third_of_the_lease_and_only_where_they_can_be_sen
     assert script.session.next_at(script.now) == pytest.approx(1000.0 + LEASE_S)
 
 
-def test_a_reconnect_alone_extends_nothing() -> None:
+def test_reconnect_does_not_extend_lease() -> None:
     """A replica that lags may apply an old Resume now: only an acknowledged keepalive speaks for the leader."""
     script = opened()
     script.now += TTL_S / 2
@@ -634,7 +634,7 @@ def test_a_reconnect_alone_extends_nothing() -> None:
 # --- the end ---
 
 
-def test_closing_says_so_and_loses_what_waits() -> None:
+def test_close_sends_close_and_loses_pending_calls() -> None:
     script = opened()
     call = script.call(target(), policy=CHANGE)
     script.session.finish(settled(script, target("jobs"), 1, 1, GET))
@@ -660,7 +660,7 @@ def proved(script: Script, name: Target) -> None:
     script.session.finish(settled(script, name, 0, 1))
 
 
-def test_a_caller_takes_the_answer_to_its_own_call_only() -> None:
+def test_reading_caller_takes_only_its_own_reply() -> None:
     script, orders = opened(), target()
     proved(script, orders)
     call, other = script.call(orders), script.call(orders)
@@ -675,7 +675,7 @@ def test_a_caller_takes_the_answer_to_its_own_call_only() -> None:
     assert call not in script.session.news, "it knows"
 
 
-def test_a_caller_hears_itself_that_it_is_parked_and_what_is_refused() -> None:
+def test_reading_caller_takes_parked_and_error_replies() -> None:
     script, orders = opened(), target()
     proved(script, orders)
     call = script.call(orders, tell=True)
@@ -687,7 +687,7 @@ def test_a_caller_hears_itself_that_it_is_parked_and_what_is_refused() -> None:
     assert call.status is Status.ERROR
 
 
-def test_the_answer_that_proves_an_attachment_is_for_the_serving_thread() -> None:
+def test_reply_confirming_attachment_is_left_to_service_thread() -> None:
     """It alone keeps account of what to say again."""
     script, orders = opened(), target()
     call = script.call(orders)
@@ -698,7 +698,7 @@ def test_the_answer_that_proves_an_attachment_is_for_the_serving_thread() -> Non
     assert not any(isinstance(word, Attach) for word in script.reconnect())
 
 
-def test_an_answer_after_the_lease_revives_nothing_for_the_caller_either() -> None:
+def test_reading_caller_ignores_reply_after_lease_expiry() -> None:
     script, orders = opened(), target()
     proved(script, orders)
     call = script.call(orders)
@@ -708,7 +708,7 @@ def test_an_answer_after_the_lease_revives_nothing_for_the_caller_either() -> No
     assert call.lost
 
 
-def test_the_end_of_an_undo_is_an_answer_that_somebody_has_to_read() -> None:
+def test_pending_undo_counts_as_in_flight() -> None:
     script, orders = opened(), target()
     proved(script, orders)
     script.session.abandon(script.call(orders))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When a session says that an item has arrived: at once, and once more where the call slot stays quiet."""
+"""When a session acknowledges an item: at once, and again if the call slot stays idle."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from dthreading.wire.messages import Acknowledge, Alive, Keepalive, Reply, Statu
 from tests.dthreading._client.session.test_core import TTL_S, opened, settled, target
 
 
-def test_an_item_is_acknowledged_with_the_next_keepalive_when_its_call_slot_is_quiet() -> None:
+def test_item_on_idle_call_slot_is_acknowledged_with_keepalive() -> None:
     script = opened()
     jobs = target("jobs")
     script.session.finish(settled(script, jobs, 0, 1, GET))
@@ -21,7 +21,7 @@ def test_an_item_is_acknowledged_with_the_next_keepalive_when_its_call_slot_is_q
     assert script.said() == [Keepalive(7, 3)], "once is enough"
 
 
-def test_an_item_that_its_caller_leaves_with_is_acknowledged_at_once() -> None:
+def test_received_item_is_acknowledged_at_once() -> None:
     """And once more with the next keepalive, since the connection may have ended meanwhile."""
     script = opened()
     call = settled(script, target("jobs"), 0, 1, GET)
@@ -35,7 +35,7 @@ def test_an_item_that_its_caller_leaves_with_is_acknowledged_at_once() -> None:
     assert Acknowledge(7, ((0, 1),)) in script.reconnect()
 
 
-def test_a_call_slot_that_was_used_again_has_acknowledged_by_itself() -> None:
+def test_reused_call_slot_needs_no_acknowledgement() -> None:
     script = opened()
     jobs = target("jobs")
     script.session.finish(settled(script, jobs, 0, 1, GET))
@@ -46,7 +46,7 @@ def test_a_call_slot_that_was_used_again_has_acknowledged_by_itself() -> None:
     assert script.said() == [Keepalive(7, 2)]
 
 
-def test_an_item_whose_getter_has_gone_is_not_acknowledged() -> None:
+def test_item_of_abandoned_get_is_not_acknowledged() -> None:
     script = opened()
     call = settled(script, target("jobs"), 0, 1, GET)
     script.session.finish(call)
@@ -58,7 +58,7 @@ def test_an_item_whose_getter_has_gone_is_not_acknowledged() -> None:
     assert script.said() == [Keepalive(7, 2)]
 
 
-def test_an_answer_may_come_twice_on_a_connection_that_began_with_a_call_said_again() -> None:
+def test_received_reports_possible_duplicate_reply_after_resend() -> None:
     """Where none is to come, the word that an item has arrived may wait for company: the kernel throws that away if the
     process ends with an answer unread.
     """

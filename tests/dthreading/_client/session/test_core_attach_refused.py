@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a session does with an object that the group had no room for."""
+"""Attaching an object again after the group refused it for lack of capacity."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dthreading.wire.messages import Reply, Status
 from tests.dthreading._client.session.test_core import opened, target
 
 
-def test_an_object_refused_for_lack_of_room_is_asked_for_again() -> None:
+def test_attach_refused_for_capacity_is_retried_with_new_handle() -> None:
     """By another handle: the group has forgotten the first. Else its proxy would be of no use for ever."""
     script = opened()
     orders = target()

@@ -24,7 +24,7 @@ def released(script: Script) -> PendingCall:
 
 
 @pytest.mark.parametrize("leaves", ["finish", "abandon"])
-def test_however_its_caller_leaves_it_is_said_again(leaves: str) -> None:
+def test_early_release_is_resent_however_its_caller_leaves(leaves: str) -> None:
     """An interrupt does not take back what has its place in the order."""
     script = opened()
     getattr(script.session, leaves)(released(script))
@@ -38,7 +38,7 @@ def test_however_its_caller_leaves_it_is_said_again(leaves: str) -> None:
         assert (script.session.lent(), script.session.unconfirmed) == (0, [])
 
 
-def test_it_ends_with_its_session() -> None:
+def test_unconfirmed_release_is_dropped_when_session_ends() -> None:
     script = opened()
     script.session.finish(released(script))
     script.session.news.clear()
@@ -47,7 +47,7 @@ def test_it_ends_with_its_session() -> None:
     assert script.session.cut_short, "the log of the process tells of it"
 
 
-def test_nothing_else_goes_on_before_the_log() -> None:
+def test_early_reply_completes_no_other_kind_of_call() -> None:
     script = opened()
     acquire, release = script.call(target(), policy=ACQUIRE), script.call(target(), "release", policy=RELEASE)
     script.hear(Reply(0, 1, Status.PARKED, (1,)))
@@ -60,7 +60,7 @@ def test_nothing_else_goes_on_before_the_log() -> None:
 
 @pytest.mark.parametrize("step", ["copy", "record"])
 @pytest.mark.parametrize("meanwhile", [[DONE], [EARLY, DONE]])
-def test_the_log_may_answer_while_its_caller_takes_in_the_early_answer(
+def test_final_reply_racing_with_early_reply_frees_call_slot(
     monkeypatch: pytest.MonkeyPatch, step: str, meanwhile: list[Reply]
 ) -> None:
     """On the next connection, as when a signal handler makes a call there. The process would wait a lease at exit."""

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two threads in one session: what the one does comes between any two lines of what the other does.
+"""Two threads in one session: one thread's operation runs between any two lines of the other's.
 
-The session's threads share no lock, so the order of its lines is all there is (`dthreading/_client/session/core.py`): a call is
-published before the way out is looked up, the way out is opened before the call slots are read, and a handle is there
-for others only when its attachment is on the way. No thread is started here: a tracer does the other's part at each
-line.
+The threads share no lock, so correctness depends on statement order (`dthreading/_client/session/core.py`). A
+call is published before the outbox is looked up, the outbox is opened before the call slots are read, and a
+handle becomes visible only once its Attach is queued. No thread is started: a tracer runs the other operation
+at each line.
 """
 
 from __future__ import annotations
@@ -117,17 +117,17 @@ def at_every_line(does: Callable[[Party], Any], other: Callable[[Party], Any], *
 
 
 @pytest.mark.parametrize("away", [False, True])
-def test_a_call_that_begins_while_the_connection_comes_back_is_sent(away: bool) -> None:
+def test_reconnect_at_any_line_of_call_still_sends_it(away: bool) -> None:
     """By its own thread or by the one that says all again, perhaps by both, and never by nobody."""
     assert at_every_line(lambda party: party.ask(party.known), Party.reconnect, away=away) > 10
 
 
-def test_a_call_that_begins_while_the_session_ends_is_lost() -> None:
+def test_close_at_any_line_of_call_loses_it() -> None:
     """It waits for ever if neither its own thread nor the one that ends the session settles it."""
     assert at_every_line(lambda party: party.ask(party.known), lambda party: party.session.close()) > 10
 
 
-def test_two_calls_that_begin_at_one_time_have_a_call_slot_each() -> None:
+def test_interleaved_calls_get_distinct_call_slots() -> None:
     for call_slot_to_spare in (False, True):
 
         def asks(party: Party, spare: bool = call_slot_to_spare) -> PendingCall:
@@ -138,12 +138,12 @@ def test_two_calls_that_begin_at_one_time_have_a_call_slot_each() -> None:
         assert at_every_line(asks, lambda party: party.asks_at_once(party.known)) > 10
 
 
-def test_nobody_calls_an_object_before_its_attachment_is_on_the_way() -> None:
+def test_interleaved_call_never_precedes_attach() -> None:
     """The serving thread attaches it; from then on all others call it at once."""
     assert at_every_line(lambda party: party.ask(party.new), lambda party: party.asks_at_once(party.new)) > 20
 
 
-def test_what_is_said_again_leaves_no_call_out_that_begins_meanwhile() -> None:
+def test_call_at_any_line_of_reconnect_is_sent() -> None:
     """The other way round: the connection comes back, and between two of its lines a call begins."""
 
     def comes_back(party: Party) -> None:
@@ -152,6 +152,6 @@ def test_what_is_said_again_leaves_no_call_out_that_begins_meanwhile() -> None:
     assert at_every_line(comes_back, lambda party: party.asks_at_once(party.known)) > 20
 
 
-def test_the_end_of_a_session_leaves_no_call_out_that_begins_meanwhile() -> None:
+def test_call_at_any_line_of_close_is_refused_or_lost() -> None:
     """Between any two lines of its end a call begins: it is refused at once, or lost with all others."""
     assert at_every_line(lambda party: party.session.close(), lambda party: party.asks_at_once(party.known)) > 10

@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Two client sessions and the real replicated state between them, over connections that break at any word.
+"""Randomized test of two client sessions and the real state machine, over connections that break at any message.
 
-No replicas, network or clock: what a client has said is applied when chance says so, also late from a connection that
-is half open, or never. In the end everything arrives; and then the state holds just what the clients believe, every
-call slot is free, and each item is with whoever took it or in its queue. `SESSION_RUNS` in the environment for more.
+There are no replicas, network or clock. A client's message is applied at a random time, possibly late from a
+half-open connection, or never. At the end everything is delivered. The state must then match what the clients
+believe, every call slot must be free, and each item must be with its consumer or in its queue.
+Set `SESSION_RUNS` in the environment for more runs.
 """
 
 from __future__ import annotations
@@ -373,6 +374,6 @@ class World:
 
 
 @pytest.mark.parametrize("seed", range(RUNS))
-def test_a_session_keeps_its_words(seed: int) -> None:
+def test_sessions_match_replicated_state_under_message_faults(seed: int) -> None:
     """Whatever is lost, late or said twice."""
     World(seed).run()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The table of what becomes of an operation when its session ends is the one that users read."""
+"""The documented outcome of each operation on session loss matches the table in the code."""
 
 from __future__ import annotations
 
@@ -41,6 +41,6 @@ ERRORS: Final = {
 }
 
 
-def test_the_guarantees_say_what_the_table_says() -> None:
+def test_documented_session_loss_errors_match_retry_policies() -> None:
     """Row by row: whoever writes an `except` goes by the page."""
     assert promises() == {call: ERRORS[policy.on_lost.during] for call, policy in MANNERS.items()}

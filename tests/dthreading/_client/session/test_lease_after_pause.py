@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process that has stood still over its lease relies on nothing until the group has said that it may."""
+"""A process that was paused past its lease relies on no hold until the group confirms its session."""
 
 from __future__ import annotations
 
@@ -25,9 +25,7 @@ def session() -> ClientSession:
 
 
 @pytest.mark.parametrize("word", [wire.Alive(5, 2), wire.Ended(5)])
-def test_a_grant_that_it_slept_over_counts_once_a_new_keepalive_is_acknowledged(
-    session: ClientSession, word: wire.Message
-) -> None:
+def test_grant_read_after_pause_needs_fresh_keepalive_ack(session: ClientSession, word: wire.Message) -> None:
     call = PendingCall(Target("", "x", "Lock", (), 0), "acquire", (True, 1), ACQUIRE)
     session.submit(call)
     for old in (wire.Reply(0, 1, 0, 77), wire.Alive(5, 1)):
@@ -38,21 +36,21 @@ def test_a_grant_that_it_slept_over_counts_once_a_new_keepalive_is_acknowledged(
     assert (call.settled, call.lost, session.holds(60.1)) == (True, not is_spared, is_spared)
 
 
-def test_the_doubt_has_an_end(session: ClientSession) -> None:
+def test_unconfirmed_session_ends_soon_after_pause(session: ClientSession) -> None:
     session.tick(60.0)
     assert session.next_at(60.0) == 62.0
     session.step(wire.Alive(5, 2), 62.0)
     assert session.over
 
 
-def test_who_has_seen_the_danger_has_no_doubt(session: ClientSession) -> None:
+def test_session_in_jeopardy_gets_no_extra_time(session: ClientSession) -> None:
     """It is cut off, and has to know of its loss before the group gives anything away."""
     session.tick(5.0)
     session.tick(9.9)
     assert session.over
 
 
-def test_who_was_told_of_a_loss_is_not_told_otherwise_later(session: ClientSession) -> None:
+def test_hold_reported_lost_stays_lost(session: ClientSession) -> None:
     session.tick(60.0)
     assert not session.holds(60.0)
     session.step(wire.Alive(5, 2), 60.1)

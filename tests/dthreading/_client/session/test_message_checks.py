@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A whole client whose server says what means nothing: it goes to the next connection, and its callers never notice."""
+"""A client that gets an invalid message from its server reconnects without failing any call."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ NONSENSE = [
 
 
 @pytest.mark.parametrize("word", NONSENSE, ids=repr)
-def test_a_call_is_answered_though_its_server_was_confused(word: Any, tmp_path: Path) -> None:
+def test_call_succeeds_after_invalid_server_message(word: Any, tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text(SECRET.hex())
     secret.chmod(0o600)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How one session of a client follows another, and what may not pass from the former to the next."""
+"""How a client's new session replaces its predecessor, and what must not carry over."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def follows(script: Script) -> Script:
     return following
 
 
-def test_a_session_ends_its_predecessor_before_it_is_opened() -> None:
+def test_new_session_closes_predecessor_before_opening() -> None:
     """The group may believe in it still, having been away for as long; then what it asked for would count twice."""
     script = follows(opened())
     assert script.said() == [Resume(7, b"n" * 16)], "a replica takes a Close from nobody else"
@@ -42,7 +42,7 @@ def test_a_session_ends_its_predecessor_before_it_is_opened() -> None:
     assert script.said() == [Keepalive(8, 1)]
 
 
-def test_what_was_taken_out_of_a_queue_does_not_come_back_with_the_end_of_its_session() -> None:
+def test_predecessors_items_are_acknowledged_before_close() -> None:
     """Its caller has it. Neither the word for that nor what was asked next on its call slot may have arrived."""
     script = opened()
     jobs = target("jobs")
@@ -56,14 +56,14 @@ def test_what_was_taken_out_of_a_queue_does_not_come_back_with_the_end_of_its_se
     assert following.said() == [Acknowledge(7, ((0, 1),)), Close(7)]
 
 
-def test_a_predecessor_that_is_no_more_need_not_be_ended() -> None:
+def test_ended_predecessor_is_not_closed() -> None:
     script = follows(opened())
     script.said()
     script.hear(Ended(7))
     assert script.said() == [Open(b"x" * 16, 10_000, "test", "a test")]
 
 
-def test_the_end_of_a_predecessor_that_may_be_lost_is_said_again() -> None:
+def test_predecessor_close_is_retried_after_reconnect() -> None:
     """Its Close went with a connection: until the group has said that it is no more, it may live."""
     script = follows(opened())
     script.hear(Resumed(7))
@@ -77,7 +77,7 @@ def test_the_end_of_a_predecessor_that_may_be_lost_is_said_again() -> None:
     assert script.said() == [Open(b"y" * 16, 10_000, "test", "a test")]
 
 
-def test_a_predecessor_that_is_somebody_elses_by_now_is_left_alone() -> None:
+def test_predecessor_whose_id_was_reused_is_not_closed() -> None:
     """A group that keeps nothing was made anew, and has given that id again: it refuses who speaks for it."""
     script = follows(opened())
     assert script.session.opening.refused()
@@ -87,7 +87,7 @@ def test_a_predecessor_that_is_somebody_elses_by_now_is_left_alone() -> None:
     assert not script.session.opening.refused(), "this one is about the session itself"
 
 
-def test_what_builds_on_a_session_is_asked_in_no_other() -> None:
+def test_session_bound_call_is_not_sent_in_another_session() -> None:
     """An RLock that was lost would be taken anew by a nested acquire, and the outer block run on without it."""
     script = opened()
     name = target()

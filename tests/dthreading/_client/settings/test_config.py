@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Settings: where they come from, who wins, and the one sentence for each bad value."""
+"""Settings: their sources, their precedence, and the error message for each invalid value."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def unbound(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     config.unbind()
 
 
-def test_without_anything_the_group_is_the_embedded_one_and_objects_live_where_they_are_made() -> None:
+def test_defaults_are_embedded_group_and_project_namespace() -> None:
     settings = config.current()
     assert settings.embedded
     assert settings.by_project
@@ -38,12 +38,12 @@ def test_without_anything_the_group_is_the_embedded_one_and_objects_live_where_t
 
 
 @pytest.mark.parametrize("given", [{"servers": "a:1"}, {"namespace": "tests"}])
-def test_what_is_configured_says_where_objects_live(given: dict[str, str]) -> None:
+def test_configuration_disables_project_namespace(given: dict[str, str]) -> None:
     config.configure(**given)  # type: ignore[arg-type]
     assert not config.current().by_project
 
 
-def test_the_argument_wins_over_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_argument_overrides_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DTHREADING_SERVERS", "a:1,b:2")
     monkeypatch.setenv("DTHREADING_LEASE", "5")
     assert config.current().servers == ("a:1", "b:2")
@@ -55,13 +55,13 @@ def test_the_argument_wins_over_the_environment(monkeypatch: pytest.MonkeyPatch)
 
 
 @pytest.mark.parametrize("servers", ["", []])
-def test_no_servers_are_not_the_embedded_group(servers: str | list[str]) -> None:
+def test_empty_servers_raises(servers: str | list[str]) -> None:
     """They come from a variable or list that is empty by mistake, and the program would be alone."""
     with pytest.raises(ValueError, match="servers is set and empty"):
         config.configure(servers=servers)
 
 
-def test_members_of_an_enum_are_their_values() -> None:
+def test_enum_members_are_converted_to_their_values() -> None:
     here = enum.Enum("Here", {"SERVERS": "a:1", "NAMESPACE": "tests"}, type=str)
     config.configure(servers=here.SERVERS, namespace=here.NAMESPACE)
     settings = config.current()
@@ -69,21 +69,21 @@ def test_members_of_an_enum_are_their_values() -> None:
     assert (os.environ["DTHREADING_SERVERS"], os.environ["DTHREADING_NAMESPACE"]) == ("a:1", "tests")
 
 
-def test_what_is_left_out_stays_as_it_is() -> None:
+def test_configure_keeps_omitted_settings() -> None:
     config.configure(servers="a:1", namespace="tests")
     config.configure(lease=3)
     settings = config.current()
     assert (settings.servers, settings.namespace, settings.lease) == (("a:1",), "tests", 3.0)
 
 
-def test_children_find_it_in_their_environment() -> None:
+def test_child_processes_inherit_settings() -> None:
     config.configure(servers=["c:3", "d:4"], namespace="shared", lease=7, patience=0.5, secret="/some/file")
     code = "from dthreading import config; s = config.current(); print(s.servers, s.namespace, s.lease, s.secret)"
     done = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True)
     assert done.stdout.strip() == "('c:3', 'd:4') shared 7.0 /some/file"
 
 
-def test_another_group_after_the_first_use_is_an_error_and_changes_nothing() -> None:
+def test_changing_group_after_first_use_raises() -> None:
     config.configure(servers="a:1")
     config.bind()
     config.configure(servers="a:1", lease=4)
@@ -94,7 +94,7 @@ def test_another_group_after_the_first_use_is_an_error_and_changes_nothing() -> 
     assert config.current().lease == 4.0
 
 
-def test_a_dns_name_without_dnspython_is_refused_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dns_name_without_dnspython_raises(monkeypatch: pytest.MonkeyPatch) -> None:
     """A call would wait for ever: nothing that anybody could start would help it."""
     monkeypatch.setitem(sys.modules, "dns", None)  # type: ignore[arg-type]
     with pytest.raises(ValueError, match=r"needs dnspython: pip install 'dthreading\[dns\]', or give"):
@@ -123,7 +123,7 @@ def test_a_dns_name_without_dnspython_is_refused_at_once(monkeypatch: pytest.Mon
         ("DTHREADING_NAMESPACE", "x" * 2000, "NAME_BYTES_MAX"),
     ],
 )
-def test_a_bad_value_is_named_in_one_sentence(
+def test_invalid_value_error_names_the_variable(
     monkeypatch: pytest.MonkeyPatch, variable: str, value: str, sentence: str
 ) -> None:
     monkeypatch.setenv(variable, value)
@@ -132,7 +132,7 @@ def test_a_bad_value_is_named_in_one_sentence(
     assert variable in str(error.value)
 
 
-def test_name_servers_are_addresses_with_or_without_a_port() -> None:
+def test_nameservers_accept_optional_port() -> None:
     config.configure(nameservers=["10.0.0.1", "10.0.0.2:5353", "2001:db8::1", "[2001:db8::2]:5353"])
     found = (("10.0.0.1", 53), ("10.0.0.2", 5353), ("2001:db8::1", 53), ("2001:db8::2", 5353))
     assert config.current().nameservers == found
@@ -141,14 +141,14 @@ def test_name_servers_are_addresses_with_or_without_a_port() -> None:
 
 
 @pytest.mark.parametrize("namespace", [3, b"tests"])
-def test_a_namespace_is_text(namespace: object) -> None:
+def test_non_str_namespace_raises_type_error(namespace: object) -> None:
     """Else what names it would be met much later, in the middle of a call."""
     with pytest.raises(TypeError, match=f"namespace must be a str, not {type(namespace).__name__}"):
         config.configure(namespace=namespace)  # type: ignore[arg-type]
     assert "DTHREADING_NAMESPACE" not in os.environ
 
 
-def test_a_bad_on_lost_is_refused() -> None:
+def test_invalid_on_lost_raises() -> None:
     with pytest.raises(ValueError, match="neither a callable"):
         config.configure(on_lost="panic")
     config.configure(on_lost="interrupt")
@@ -156,6 +156,6 @@ def test_a_bad_on_lost_is_refused() -> None:
 
 
 @pytest.mark.parametrize("servers", ["unix:/run/x", "[::1]:7450", "localhost:7450", "locks.example.org", "10.0.0.1:1"])
-def test_all_forms_of_servers_are_understood(servers: str) -> None:
+def test_servers_accepts_all_address_forms(servers: str) -> None:
     config.configure(servers=servers)
     assert config.current().servers == (servers,)

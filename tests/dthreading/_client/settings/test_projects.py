@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which project a file belongs to, where paths are odd. (Who shares what by it is asked of programs: tests/system.)"""
+"""Finding a file's project when paths are unusual. The resulting sharing between programs is in tests/system."""
 
 import os
 import subprocess
@@ -24,20 +24,20 @@ def folder(tmp_path, monkeypatch):
     return tmp_path.resolve()
 
 
-def test_a_folder_whose_name_is_no_text(folder):
+def test_non_utf8_folder_name(folder):
     place = Place(str(folder / os.fsdecode(b"caf\xe9") / "till.py"))
     assert place.namespace(named=False) == rf"{folder}/caf\udce9/till.py"
     assert place.module == "till"
 
 
-def test_paths_that_are_too_long_for_names_stay_apart(folder):
+def test_overlong_paths_get_distinct_namespaces(folder):
     deep = "/".join(["deep" * 20] * 20)
     spaces = {Place(str(folder / start / deep / "till.py")).namespace(named=False) for start in ("one", "two")}
     assert len(spaces) == 2
     assert all(len(space.encode()) == NAME_BYTES_MAX and space.endswith("deep/till.py") for space in spaces)
 
 
-def test_a_module_in_an_archive(folder):
+def test_module_in_zip_archive(folder):
     """It is named below the archive, and belongs to the project that the archive lies in."""
     archive = folder / "tools" / "till.pyz"
     archive.parent.mkdir()
@@ -50,14 +50,14 @@ def test_a_module_in_an_archive(folder):
     ("file", "module"),
     [("shop/__init__.py", "shop"), ("shop/till/count.py", "shop.till.count"), ("shop/__main__.py", "shop.__main__")],
 )
-def test_a_module_is_named_below_its_packages(folder, file, module):
+def test_module_name_includes_packages(folder, file, module):
     for package in ("shop", "shop/till"):
         (folder / package).mkdir()
         (folder / package / "__init__.py").touch()
     assert Place(str(folder / file)).module == module
 
 
-def test_where_all_may_write_to_all_a_project_is_one_all_the_same(folder):
+def test_project_in_world_writable_folder(folder):
     """As on the file systems of Windows, which know no owners."""
     file = folder / "tools" / "clean.py"
     file.parent.mkdir()
@@ -68,7 +68,7 @@ def test_where_all_may_write_to_all_a_project_is_one_all_the_same(folder):
     assert project_of(str(file)) == str(folder)
 
 
-def test_a_folder_that_was_removed(tmp_path):
+def test_removed_working_directory(tmp_path):
     """The program goes on, and what is typed in has a project."""
     code = f"import os, sys; os.rmdir({str(tmp_path)!r}); sys.path[:] = {sys.path!r}; from dthreading import projects"
     command = [sys.executable, "-c", f"{code}; print(projects.program())"]
@@ -76,14 +76,14 @@ def test_a_folder_that_was_removed(tmp_path):
     assert (done.returncode, done.stdout) == (0, "/\n"), done.stderr
 
 
-def test_modules_that_say_nothing_sound_of_their_file():
+def test_module_with_invalid_file_attribute():
     """Whatever stands in `__file__`: such text counts as typed in, each module for itself."""
     spaces = {place_of({"__name__": name, "__file__": file}, "").namespace(named=False)
               for name, file in (("one", None), ("two", 7), ("three", "<frozen three>"))}  # fmt: skip
     assert len(spaces) == 3
 
 
-def test_an_environment_in_the_projects_own_folder_makes_no_program_of_it_installed(tmp_path):
+def test_venv_in_project_root_does_not_mark_scripts_installed(tmp_path):
     """`python -m venv .`: what pip puts into its bin is installed, and a tool of the project's is not."""
     (tmp_path / "pyvenv.cfg").touch()
     assert is_installed(f"{tmp_path}/bin/gunicorn")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Under which name the program that another process runs is loaded here."""
+"""Finding the name under which another process's main module is loaded in this process."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
     return path
 
 
-def test_a_file_of_this_machine_is_that_file(file: Path, tmp_path: Path) -> None:
+def test_find_loaded_matches_local_file_by_identity(file: Path, tmp_path: Path) -> None:
     """By whatever path; and no other of its name."""
     assert find_loaded(MainModule("chores", str(file))) == "shop.chores"
     (tmp_path / "link").symlink_to(file.parent)
@@ -35,12 +35,12 @@ def test_a_file_of_this_machine_is_that_file(file: Path, tmp_path: Path) -> None
 
 
 @pytest.mark.usefixtures("file")
-def test_a_file_of_another_machine_is_known_by_its_name() -> None:
+def test_find_loaded_matches_remote_file_by_name() -> None:
     """There the project may lie in another folder."""
     assert find_loaded(MainModule("chores", "/nowhere/here/shop/chores.py")) == "shop.chores"
     assert find_loaded(MainModule("shop.chores", "/nowhere/here/shop/chores.py")) == "shop.chores"
     assert find_loaded(MainModule("chores", "/nowhere/here/chores.py")) is None
 
 
-def test_this_program_finds_itself() -> None:
+def test_find_loaded_returns_main_for_this_program() -> None:
     assert find_loaded(MainModule.here()) == "__main__"

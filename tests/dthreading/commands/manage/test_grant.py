@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading grant` as the page types it: its output sent to a file, with the mask that most users have."""
+"""`dthreading grant` as documented: output redirected to a file, under the usual umask."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from dthreading.commands.cli import main
 from dthreading.wire.auth.keys import load_keys, make_keys
 
 
-def test_a_grant_sent_to_a_file_can_be_used_there(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_grant_redirected_to_file_gets_mode_600(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Others could read it else, so programs would refuse it."""
     secret, target = tmp_path / "secret", tmp_path / "orders.secret"
     make_keys(secret)

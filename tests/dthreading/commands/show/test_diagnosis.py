@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When `dthreading status` asks for somebody's attention, and what it says then; and that it is silent otherwise."""
+"""Which problems `dthreading status` reports, with which messages, and that it raises no false alarms."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def told(*answers: dict[str, Any], configured: tuple[str, ...] = ("a:1", "b:1", 
     return list(worries(list(answers), configured, NOW_S))
 
 
-def test_no_alarm_that_is_none() -> None:
+def test_learners_and_older_replicas_are_not_problems() -> None:
     """A newcomer hears no leader yet, and a replica of an older version says less."""
     learning = member("c:1", member=False, role="newcomer", leader=None)
     joining = member("d:1", member=False, role="joining", leader=None, cluster="")
@@ -34,7 +34,7 @@ def test_no_alarm_that_is_none() -> None:
     assert told(member("a:1"), former, learning, joining) == []
 
 
-def test_who_took_the_place_of_a_former_member() -> None:
+def test_replaced_member_in_server_list_is_reported() -> None:
     gone = {"address": "c:1", "error": "Connection refused", "member": False}
     (line,) = told(member("a:1"), member("b:1"), member("d:1"), gone)
     assert line.endswith("d:1 is: name that in its place")
@@ -43,13 +43,13 @@ def test_who_took_the_place_of_a_former_member() -> None:
     assert "Take it out of the list" in line
 
 
-def test_room_on_the_disk_is_judged_by_what_the_replica_needs() -> None:
+def test_low_disk_threshold_depends_on_snapshot_size() -> None:
     assert told(member("a:1", disk_free=200_000_000)) == []
     (line,) = told(member("a:1", disk_free=200_000_000, snapshot_bytes=80_000_000))
     assert line == "a:1 has 200 MB left on its disk, and ends when that is full: make room where /data is"
 
 
-def test_one_that_hears_no_leader_is_not_the_majority_that_is_lost() -> None:
+def test_one_leaderless_replica_is_not_reported_as_lost_majority() -> None:
     """It has just started, or is cut off: nobody should be woken for the whole group."""
     (line,) = told(member("a:1", role="leader"), member("b:1"), member("c:1", leader=None))
     assert line.startswith("c:1 does not hear the leader, a:1: ")
@@ -58,13 +58,13 @@ def test_one_that_hears_no_leader_is_not_the_majority_that_is_lost() -> None:
     assert line == "a:1 hears no leader: without a majority of the members nothing is decided"
 
 
-def test_what_is_wrong_with_all_of_them_is_said_once() -> None:
+def test_error_common_to_all_replicas_is_reported_once() -> None:
     """With the file of whoever asks, say."""
     asked = [{"address": f"{name}:1", "error": f"10.0.0.{name}:1: the grant 7 has ended"} for name in "123"]
     assert told(*asked) == ["1:1, 2:1 and 3:1 did not answer: the grant 7 has ended"]
 
 
-def test_a_silence_is_told_once() -> None:
+def test_silent_member_is_reported_once() -> None:
     """By why that member does not answer, if it does not; else it is the way between two that is cut."""
     missing = member("a:1", silent=[(3, "c:1")])
     (line,) = told(missing, member("b:1"), {"address": "c:1", "error": "timed out", "member": True})
@@ -73,7 +73,7 @@ def test_a_silence_is_told_once() -> None:
     assert line.startswith("a:1 does not hear replica 3 at c:1: ")
 
 
-def test_a_lost_disk_is_seen_though_its_replica_does_not_say_so() -> None:
+def test_lost_disk_is_inferred_from_other_replicas() -> None:
     """It is of a former version, or cut off from the others. The first one was started alone, and is alone again."""
     (line,) = told(member("a:1"), member("b:1"), member("c:1", role="joining", leader=None, cluster=""))
     assert line.startswith("c:1 has lost its disk: ")
@@ -81,7 +81,7 @@ def test_a_lost_disk_is_seen_though_its_replica_does_not_say_so() -> None:
     assert line.startswith("a:1 is of the group g2, and the group g1 has its replica ")
 
 
-def test_a_replacement_at_the_address_of_a_member_that_is_none_yet() -> None:
+def test_non_member_at_members_address_is_reported() -> None:
     """All three answer, and two of them vote."""
     others = [member(address, epoch=1, ids=[1, 2, 3]) for address in ("a:1", "b:1")]
     (line,) = told(*others, member("c:1", epoch=1, ids=[1, 2, 3], role="newcomer", replica=4))
@@ -90,7 +90,7 @@ def test_a_replacement_at_the_address_of_a_member_that_is_none_yet() -> None:
     assert told(*others, member("c:1", epoch=1, ids=[1, 2, 3], role="newcomer", replica=4)) == [], "it will hear so"
 
 
-def test_an_object_that_is_broken() -> None:
+def test_broken_object_is_reported() -> None:
     (line,) = told(member("a:1", broken=1), member("b:1", broken=1))
     assert line.startswith("1 object is broken, by an error of ours: `dthreading locks` shows")
 
@@ -100,7 +100,7 @@ def status(cluster: Cluster, *addresses: str) -> subprocess.CompletedProcess[str
     return run(["-m", "dthreading.commands", "status"], cluster.client_environment(**servers))
 
 
-def test_a_data_directory_that_is_gone_under_a_running_replica() -> None:
+def test_status_reports_deleted_data_directory() -> None:
     with Cluster(1) as cluster:
         (node,) = cluster.nodes
         assert status(cluster).returncode == 0
@@ -110,7 +110,7 @@ def test_a_data_directory_that_is_gone_under_a_running_replica() -> None:
         assert f"{node.address} runs without its data directory, {node.data}" in done.stderr
 
 
-def test_replicas_with_different_lists() -> None:
+def test_status_reports_mismatched_member_lists() -> None:
     """They run, each is well, and they wait for ever."""
     cluster = Cluster(3)
     try:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading why` and `dthreading sessions`: who has it, since when, where he stands, and what for he waits."""
+"""`dthreading why`, `sessions` and `release`: holders, their stacks, what they wait for, and forced release."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def told(environment: dict[str, str], name: str) -> str:
     return said[0]
 
 
-def test_why_goes_from_program_to_program(group: Cluster, programs: Programs) -> None:
+def test_why_follows_wait_chain_across_programs(group: Cluster, programs: Programs) -> None:
     """Each has what the other waits for. They stand at lines of their own text, whichever replica they use."""
     (first, second, _), folder = group.servers.split(","), programs.folder
     mill = programs(HOLDER, "stock", "orders", script="mill", DTHREADING_SERVERS=first)
@@ -92,7 +92,7 @@ def test_why_goes_from_program_to_program(group: Cluster, programs: Programs) ->
     assert f" waits in Lock.acquire of 'stock' for (b)\n      {waits}\n    (b) mill.py " in said
 
 
-def test_why_tells_as_much_where_nothing_is_configured(tmp_path: Path) -> None:
+def test_why_shows_stack_in_embedded_group(tmp_path: Path) -> None:
     """No secret is asked for there, and the programs are no older for that."""
     with home_of_a_user() as home:
         nothing = without_a_group(home, PYTHONPATH=str(ROOT))
@@ -101,7 +101,7 @@ def test_why_tells_as_much_where_nothing_is_configured(tmp_path: Path) -> None:
             assert f", called from {tmp_path}/mill.py:" in told(nothing, "stock")
 
 
-def test_a_program_that_is_stopped_is_told_of_all_the_same(group: Cluster, programs: Programs) -> None:
+def test_why_reports_stopped_holder(group: Cluster, programs: Programs) -> None:
     program = programs(HOLDER, "stuck", "another")
     program.hears("holds")
     program.stop()
@@ -109,7 +109,7 @@ def test_a_program_that_is_stopped_is_told_of_all_the_same(group: Cluster, progr
     assert place == SILENT
 
 
-def test_sessions_says_who_is_there(group: Cluster, programs: Programs) -> None:
+def test_sessions_lists_sessions_and_their_holds(group: Cluster, programs: Programs) -> None:
     programs(HOLDER, "held", "another", script="holder").hears("holds")
     done = run(["-m", "dthreading.commands", "sessions"], group.client_environment())
     assert done.returncode == 0, done.stderr
@@ -130,7 +130,7 @@ def release(group: Cluster, *words: str) -> str:
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
-def test_a_lock_is_taken_from_who_does_not_give_it_back(group: Cluster, programs: Programs, kind: str) -> None:
+def test_forced_release_takes_only_the_named_lock(group: Cluster, programs: Programs, kind: str) -> None:
     """Only that one, and by its fence: its holder's next word is refused, and everything else of his is his."""
     name = f"taken {kind}"
     holder = programs(
@@ -172,7 +172,7 @@ def test_a_lock_is_taken_from_who_does_not_give_it_back(group: Cluster, programs
     follower.ends(says=("has both",))
 
 
-def test_a_program_loses_all_that_it_has(group: Cluster, programs: Programs) -> None:
+def test_ending_session_releases_all_its_holds(group: Cluster, programs: Programs) -> None:
     """Permits have no fence, so they are taken together with the session, which its program hears at once."""
     holder = programs(
         """

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Groups that tests start and harm: replicas come and go, links are cut, and nothing is left in the end."""
+"""Test groups: killing, restarting and replacing replicas, cutting links, and cleaning up."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def group(request: pytest.FixtureRequest) -> Iterator[Any]:
         yield made
 
 
-def test_who_leads_is_harmed_and_another_one_follows(group: Any) -> None:
+def test_new_leader_is_elected_after_leader_fault(group: Any) -> None:
     first = group.wait_until_ready()
     group.kill(first)
     assert not first.alive
@@ -49,7 +49,7 @@ def test_who_leads_is_harmed_and_another_one_follows(group: Any) -> None:
     group.until(lambda: [len(status["servers"]) for _, status in group.ask("status")] == [5] * 5)
 
 
-def test_members_are_replaced_and_who_knew_the_first_ones_finds_the_group(group: Any) -> None:
+def test_original_address_finds_group_after_members_are_replaced(group: Any) -> None:
     """The leader leaves in order, then another one is lost with its disk, and then each that is still there."""
     first = group.wait_until_ready()
     known, others = group.address, [replica for replica in group.replicas if replica is not first]
@@ -67,7 +67,7 @@ def test_members_are_replaced_and_who_knew_the_first_ones_finds_the_group(group:
     group.wait_until_ready()
 
 
-def test_who_ends_before_the_newcomer_is_ready_leaves_his_address_all_the_same(
+def test_replace_keeps_address_if_old_member_exits_before_learner_is_ready(
     group: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     first = group.wait_until_ready()
@@ -83,12 +83,12 @@ def test_who_ends_before_the_newcomer_is_ready_leaves_his_address_all_the_same(
     assert group.replace(newcomer).address == first.address
 
 
-def test_the_only_replica_is_not_replaced() -> None:
+def test_replacing_only_replica_raises() -> None:
     with Group(1) as group, pytest.raises(NotHere, match="start a group of 3"):
         group.replace("r1")
 
 
-def test_links_are_cut_in_one_direction_or_both(group: Any) -> None:
+def test_links_are_cut_in_one_or_both_directions(group: Any) -> None:
     leader = group.wait_until_ready()
     others = [replica for replica in group.replicas if replica is not leader]
     if isinstance(group, Group) and not isinstance(group, MachineGroup):
@@ -121,7 +121,7 @@ with {name}(3) as group:
     ("module", "name"),
     [("groups", "Group"), pytest.param("machines", "MachineGroup", marks=pytest.mark.deep)],
 )
-def test_nothing_is_left_of_a_test_that_was_killed(module: str, name: str) -> None:
+def test_group_is_cleaned_up_when_test_process_is_killed(module: str, name: str) -> None:
     if name == "MachineGroup":
         try:
             MachineGroup(1).close()
@@ -151,7 +151,7 @@ sys.exit(main())
 """
 
 
-def test_a_leader_is_named_only_once_it_has_applied_the_log(tmp_path: Path) -> None:
+def test_leader_is_reported_only_after_applying_log(tmp_path: Path) -> None:
     """After a restart it is elected one write earlier, and whoever asks it then is shown an older state."""
     (tmp_path / "slow_disk.py").write_text(SLOW_DISK)
     with Cluster(1) as group, group.client() as raw:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All orders of a small history, one after the other: slow, and too simple to be wrong. For comparison."""
+"""A brute-force linearizability checker that tries all orders of a small history, as a reference for the search."""
 
 from __future__ import annotations
 

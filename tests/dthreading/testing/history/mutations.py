@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Ways to spoil a history: what a broken group would make callers see."""
+"""Mutations of a history that imitate what callers of a faulty group would see."""
 
 from __future__ import annotations
 

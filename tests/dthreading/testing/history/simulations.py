@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Random histories that are right, made without the models: the standard library's own objects answer, one at a time.
+"""Generates random linearizable histories from the standard library's objects, independently of the models.
 
-Each process begins a call, has it take effect some time later (a call that would block is tried again until it can),
-and comes back some time after that. So the intervals overlap in every way, and a right order is known to exist.
+Each process invokes a call, which takes effect later (a call that would block is retried until it succeeds) and
+returns later still. So calls overlap in every way, and a valid order is known to exist.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Who was told that it waits before another asked is served first; each sign of the contrary is seen, and no other."""
+"""The fairness check: a call known to be waiting before another began must be served first."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ def is_fair(story):
 
 @pytest.mark.parametrize("told", [True, False])
 @pytest.mark.parametrize("fences", [(2, 3), (3, 2)])
-def test_fences_tell_who_was_first(tell, told, fences):
+def test_fairness_check_orders_grants_by_fence(tell, told, fences):
     """Only of those who had been told that they wait is the order known."""
     story = tell("Lock")
     story.one("C", "acquire", gives=1)
@@ -34,7 +34,7 @@ def test_fences_tell_who_was_first(tell, told, fences):
 
 
 @pytest.mark.parametrize("later_comes_back", ["before", "after"])
-def test_nobody_gives_up_empty_handed_while_a_later_one_is_served(tell, later_comes_back):
+def test_timeout_while_later_waiter_is_served_is_unfair(tell, later_comes_back):
     story = tell("Semaphore", 0)
     earlier = story("A", "acquire", True, 0.1)
     story.history.parked(earlier)
@@ -50,7 +50,7 @@ def test_nobody_gives_up_empty_handed_while_a_later_one_is_served(tell, later_co
     assert is_fair(story) is (later_comes_back == "after")
 
 
-def test_nobody_is_left_waiting_while_a_later_one_is_served(tell):
+def test_still_waiting_while_later_waiter_is_served_is_unfair(tell):
     story = tell("Queue", 1)
     story.one("P", "put", 0)
     story.history.parked(story("A", "put", 1))
@@ -62,7 +62,7 @@ def test_nobody_is_left_waiting_while_a_later_one_is_served(tell):
 
 
 @pytest.mark.parametrize("items", [(1, 2), (2, 1)])
-def test_getters_get_items_in_the_order_they_came(tell, items):
+def test_getters_must_be_served_in_arrival_order(tell, items):
     story = tell("Queue")
     waits = [story("A", "get"), None]
     story.history.parked(waits[0])
@@ -75,7 +75,7 @@ def test_getters_get_items_in_the_order_they_came(tell, items):
     assert is_fair(story) is (items == (1, 2))
 
 
-def test_a_lost_caller_accuses_nobody(tell):
+def test_fairness_check_ignores_lost_caller(tell):
     story = tell("Lock")
     story.one("C", "acquire", gives=1)
     earlier = story("A", "acquire")

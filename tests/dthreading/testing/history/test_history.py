@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Recording: of the real proxies by many threads, of the standard library's own, across lost sessions; and keeping."""
+"""Recording and saving histories: of real proxies and standard library objects, across threads and lost sessions."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def group(monkeypatch):
 
 
 @pytest.mark.parametrize("module", ["ours", "stdlib"])
-def test_what_many_threads_do_is_recorded_and_right(group, module):
+def test_concurrent_calls_are_recorded_and_linearizable(group, module):
     """The same program over our primitives and over the standard library's: both are what the models describe."""
     source = dthreading if module == "ours" else threading
     queues = dthreading.queue if module == "ours" else __import__("queue")
@@ -94,7 +94,7 @@ def test_what_many_threads_do_is_recorded_and_right(group, module):
     History.from_json(kept).check(settled=True)
 
 
-def test_grants_carry_their_fences(group):
+def test_recorded_grants_include_fences(group):
     """So two grants that could not be told apart otherwise can."""
     history = History()
     lock = history.watch(dthreading.Lock(name="orders"))
@@ -107,7 +107,7 @@ def test_grants_carry_their_fences(group):
     history.check()
 
 
-def test_a_lock_that_is_broken_is_found(group, monkeypatch):
+def test_check_detects_lock_granted_twice(group, monkeypatch):
     """The whole way: a replicated Lock that grants twice, real proxies, and the calls by name in the report."""
     from replicas.objects.kinds.lock import Lock
 
@@ -132,7 +132,7 @@ def GREEDY(self, call, blocking, thread):
     return self._take(call.session, thread, 1)
 
 
-def test_errors_of_the_object_are_answers_and_errors_of_the_caller_are_not(group):
+def test_object_errors_are_recorded_as_results_but_caller_errors_are_not(group):
     history = History()
     lock = history.watch(dthreading.Lock(name="orders"))
     tasks = history.watch(dthreading.queue.Queue(1, name="tasks"))
@@ -151,7 +151,7 @@ def test_errors_of_the_object_are_answers_and_errors_of_the_caller_are_not(group
     history.check()
 
 
-def test_a_lost_session_is_noticed_by_what_it_raises(group):
+def test_session_loss_is_recorded_from_exception(group):
     history = History()
     lock = history.watch(dthreading.Lock(name="orders"))
     lock.acquire()
@@ -166,7 +166,7 @@ def test_a_lost_session_is_noticed_by_what_it_raises(group):
     assert [call.outcome for call in history.calls if call.operation == "release"] == [Outcome.UNKNOWN]
 
 
-def test_a_session_lost_between_two_calls_is_noticed_by_its_successor(group):
+def test_session_loss_between_calls_is_recorded_from_new_session(group):
     history = History()
     semaphore = history.watch(dthreading.Semaphore(1, name="permits"))
     semaphore.acquire()
@@ -178,7 +178,7 @@ def test_a_session_lost_between_two_calls_is_noticed_by_its_successor(group):
 
 
 @pytest.mark.parametrize("redelivers", [True, False])
-def test_sessions_lost_under_many_threads_raise_no_false_alarm(group, redelivers):
+def test_session_loss_under_concurrency_causes_no_false_positive(group, redelivers):
     """Whatever the threads were in the middle of: what they saw has an order, with the ends of the sessions in it."""
     history = History()
     lock = history.watch(dthreading.Lock(name="orders"))
@@ -205,7 +205,7 @@ def test_sessions_lost_under_many_threads_raise_no_false_alarm(group, redelivers
     history.check()
 
 
-def test_who_is_forgotten_is_named():
+def test_check_reports_waiter_stuck_on_free_lock():
     """A lock that is free, and somebody who still waits for it."""
     history = History()
     history.declare("orders", "Lock")
@@ -221,7 +221,7 @@ def test_who_is_forgotten_is_named():
     history.check(settled=True)
 
 
-def test_an_answer_that_never_came_is_a_forgotten_call():
+def test_check_reports_get_that_consumed_item_but_never_returned():
     """The item is gone, so it was handed to the getter that has not come back."""
     history = History()
     history.declare("tasks", "Queue")
@@ -233,7 +233,7 @@ def test_an_answer_that_never_came_is_a_forgotten_call():
         history.check(settled=True)
 
 
-def test_histories_of_several_processes_are_one():
+def test_histories_of_several_processes_merge_by_time():
     """By their clock; at equal times both orders are thought of."""
     parts = []
     for process, (start, end) in {"A": (1.0, 2.0), "B": (2.0, 3.0)}.items():
@@ -248,7 +248,7 @@ def test_histories_of_several_processes_are_one():
         History.merged(parts).check()
 
 
-def test_any_plain_item_survives_being_kept():
+def test_plain_items_survive_serialization():
     history = History()
     history.declare("tasks", "Queue")
     items = [None, "", 0, False, 1.5, "ä", b"\x00", (1, (2,)), [1, {"a": [b""]}], {}]
@@ -263,7 +263,7 @@ def test_any_plain_item_survives_being_kept():
         history.to_json()
 
 
-def test_what_is_no_history_is_refused():
+def test_invalid_history_raises_value_error():
     for text in ("[]", '{"version": 2}'):
         with pytest.raises(ValueError, match="not a history of version 1"):
             History.from_json(text)
@@ -278,7 +278,7 @@ def test_what_is_no_history_is_refused():
         history.check()
 
 
-def test_a_journal_has_all_that_a_killed_process_was_told(tmp_path):
+def test_journal_keeps_results_of_killed_process(tmp_path):
     """It has taken the lock, and another one gets it: only the end of the first one's session explains that."""
     program = f"""
 import os, signal
@@ -317,7 +317,7 @@ with local.group():
         History.from_journal(os.devnull)
 
 
-def test_an_answer_that_lay_for_long_in_a_stopped_process_says_nothing_of_its_session(group):
+def test_late_result_in_stopped_process_does_not_prove_session_alive(group):
     """The first one was granted the lock, and slept before it could read that; its lease ended meanwhile."""
     first, second = History("first"), History("second")
     for history in (first, second):
@@ -329,7 +329,7 @@ def test_an_answer_that_lay_for_long_in_a_stopped_process_says_nothing_of_its_se
     History.merged([first, second]).check()
 
 
-def test_an_object_of_ones_own_class_is_judged_by_the_class(group):
+def test_user_object_is_checked_against_its_class(group):
     history = History()
     stack, election = history.watch(named("stack", Stack)), history.watch(named("election", Election))
     bank = history.watch(named("bank", Bank))
@@ -361,7 +361,7 @@ def test_an_object_of_ones_own_class_is_judged_by_the_class(group):
         history.watch(named("jobs", JobManager))
 
 
-def test_what_nobody_could_be_asked_is_no_answer_of_the_object():
+def test_timeout_during_outage_is_not_recorded_as_object_result():
     """Permits are free all the time, and the group stands still: a timed acquire says False, as promised."""
     program = """
 import os
@@ -390,7 +390,7 @@ with Group(1, memory=True) as group:
     subprocess.run([sys.executable, "-c", program], env=environment, check=True)
 
 
-def test_a_late_release_says_nothing_of_the_present_session(group):
+def test_late_release_does_not_mark_current_session_lost(group):
     """What is lost is what the former one had. The present one goes on with all that it holds."""
     history = History()
     early, late = history.watch(dthreading.Lock(name="early")), history.watch(dthreading.RLock(name="late"))
@@ -406,7 +406,7 @@ def test_a_late_release_says_nothing_of_the_present_session(group):
     assert sum(call.operation == "session ended" for call in history.calls) == 1
 
 
-def test_what_another_thread_hears_while_the_loss_is_noted_is_no_answer_of_the_object(group, monkeypatch):
+def test_result_during_session_loss_is_not_recorded_as_object_result(group, monkeypatch):
     """It cannot know whether the others at the barrier have gone on."""
     noting, heard = threading.Event(), threading.Event()
 
@@ -445,7 +445,7 @@ def test_what_another_thread_hears_while_the_loss_is_noted_is_no_answer_of_the_o
 
 
 @pytest.mark.parametrize("name", ["prices", None])
-def test_both_sides_of_a_read_write_lock_are_recorded(group, name):
+def test_read_write_lock_reader_and_writer_are_recorded(group, name):
     history = History()
     lock = history.watch(dthreading.ReadWriteLock(name=name), "prices")
 
@@ -465,7 +465,7 @@ def test_both_sides_of_a_read_write_lock_are_recorded(group, name):
     history.check()
 
 
-def test_a_barrier_may_break_by_the_timeout_that_it_was_made_with() -> None:
+def test_barrier_may_break_by_its_default_timeout() -> None:
     """`wait()` is recorded with a timeout of None, which stands for the barrier's own."""
     history = History()
     barrier = history.watch(threading.Barrier(2, timeout=0.01))

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The search finds an order where there is one, none where there is none, and says when it does not know.
+"""The linearizability search finds an order exactly when one exists, or reports that it is undecided.
 
-CHECKER_SEEDS=n in the environment runs n seeds of each world instead of the default.
+CHECKER_SEEDS=n in the environment runs n seeds of each simulation instead of the default.
 """
 
 from __future__ import annotations
@@ -24,14 +24,14 @@ SEEDS = int(os.environ.get("CHECKER_SEEDS") or 60)
 
 
 @pytest.mark.parametrize("world", WORLDS)
-def test_what_the_standard_library_did_is_right(world: type[World]) -> None:
+def test_standard_library_histories_are_linearizable(world: type[World]) -> None:
     """Histories in which its own objects answered one call at a time: an order exists, and is found."""
     for seed in range(SEEDS):
         world(seed, 3 + seed % 4, 40).run().check()
 
 
 @pytest.mark.parametrize("world", WORLDS)
-def test_the_search_agrees_with_trying_all_orders(world: type[World]) -> None:
+def test_search_agrees_with_brute_force(world: type[World]) -> None:
     """On small histories, right ones and spoilt ones; so what a mutation leaves unrefuted is still right."""
     refuted = right = 0
     for seed in range(4 * SEEDS):
@@ -52,7 +52,7 @@ def test_the_search_agrees_with_trying_all_orders(world: type[World]) -> None:
 
 
 @pytest.mark.parametrize("mutation", MUTATIONS)
-def test_most_of_what_is_spoilt_is_refuted(mutation) -> None:
+def test_most_mutated_histories_are_rejected(mutation) -> None:
     """The rest is still right, as the comparison with all orders shows on smaller ones."""
     spoilt = refuted = 0
     for world in WORLDS:
@@ -67,7 +67,7 @@ def test_most_of_what_is_spoilt_is_refuted(mutation) -> None:
 
 
 @pytest.mark.parametrize("world", WORLDS)
-def test_the_beginning_that_is_shown_is_the_shortest(world: type[World]) -> None:
+def test_reported_failing_prefix_is_minimal(world: type[World]) -> None:
     """Without its last call, the one that is named, an order exists; with it, none."""
     shown = 0
     for seed in range(SEEDS):
@@ -86,7 +86,7 @@ def test_the_beginning_that_is_shown_is_the_shortest(world: type[World]) -> None
     assert shown > SEEDS // 4
 
 
-def test_an_order_is_given_that_can_be_followed() -> None:
+def test_reported_linearization_can_be_replayed() -> None:
     """Whoever doubts the verdict can replay it."""
     history = Locks(5, 4, 60).run()
     calls, finding = history.judge("it")
@@ -113,7 +113,7 @@ def hammered(calls: int) -> History:
 
 
 @pytest.mark.parametrize("calls", [1000, 1001])
-def test_a_thousand_calls_take_well_under_a_second(calls: int) -> None:
+def test_search_visits_about_one_configuration_per_call(calls: int) -> None:
     """By the work done, not by a clock: about one configuration a call. (A thousand of them are ten milliseconds.)"""
     history = hammered(calls)
     _, finding = history.judge("it")
@@ -126,7 +126,7 @@ def test_a_thousand_calls_take_well_under_a_second(calls: int) -> None:
     assert finding.configurations < 3 * calls
 
 
-def test_long_queues_of_overlapping_puts_are_no_trouble() -> None:
+def test_search_handles_long_queue_of_overlapping_puts() -> None:
     """The order of puts shows when the items come out, hundreds of calls later: it is guessed beforehand."""
     history = History()
     history.declare("it", "Queue", 0)
@@ -147,14 +147,14 @@ def test_long_queues_of_overlapping_puts_are_no_trouble() -> None:
     assert finding.configurations < 3000
 
 
-def test_a_search_that_takes_too_long_says_so() -> None:
+def test_search_over_budget_raises_undecided() -> None:
     """Undecided is an error of its own: nothing was found wrong, and nothing was shown right."""
     history = Queues(1, 3, 30).run()
     with pytest.raises(Undecided, match="it \\(30 calls\\)"):
         history.check(configurations_max=10)
 
 
-def test_one_history_has_one_verdict() -> None:
+def test_search_is_deterministic() -> None:
     """Nothing depends on the order of a set or on an address."""
     for world in WORLDS:
         text = world(3, 4, 40).run().to_json()
@@ -163,7 +163,7 @@ def test_one_history_has_one_verdict() -> None:
         assert len(work) == 1
 
 
-def test_very_many_ways_to_few_states_end_the_search_too() -> None:
+def test_search_budget_counts_revisited_states() -> None:
     """Twenty items may each have come back with a session or not, and most of that leads to the same: a search that
     counted nothing but what is new went on for hours.
     """

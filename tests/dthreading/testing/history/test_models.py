@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each model refutes what must never be seen, and explains its nearest right neighbour.
+"""The models of the synchronization primitives reject invalid histories and accept the closest valid ones.
 
-Every wrong story stands beside one that differs in one point and is right: so it is that point which is refused.
+Each invalid history is paired with a valid one that differs in one detail, which isolates the reason.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ import pytest
 
 
 @pytest.mark.parametrize("released", [True, False])
-def test_a_lock_is_not_granted_twice(tell, released):
+def test_lock_is_not_granted_twice(tell, released):
     story = tell("Lock")
     story.one("A", "acquire", gives=True)
     if released:
@@ -22,7 +22,7 @@ def test_a_lock_is_not_granted_twice(tell, released):
 
 
 @pytest.mark.parametrize("overlaps", [True, False])
-def test_a_try_fails_only_while_somebody_holds_the_lock(tell, overlaps):
+def test_lock_acquire_fails_only_while_held(tell, overlaps):
     """A timed acquire that gave up, too, needs a moment at which the lock was held."""
     story = tell("Lock")
     trying = story("B", "acquire", True, 0.1) if overlaps else None
@@ -33,7 +33,7 @@ def test_a_try_fails_only_while_somebody_holds_the_lock(tell, overlaps):
     assert story.holds() is overlaps
 
 
-def test_an_acquire_that_may_wait_for_ever_never_says_false(tell):
+def test_lock_acquire_without_timeout_never_returns_false(tell):
     story = tell("Lock")
     story.one("A", "acquire", gives=True)
     story.one("B", "acquire", gives=False)
@@ -41,7 +41,7 @@ def test_an_acquire_that_may_wait_for_ever_never_says_false(tell):
 
 
 @pytest.mark.parametrize("second", [7, 6, 8])
-def test_fences_rise_and_are_never_repeated(tell, second):
+def test_lock_fences_strictly_increase(tell, second):
     story = tell("Lock")
     story.one("A", "acquire", gives=7)
     story.one("A", "release")
@@ -49,7 +49,7 @@ def test_fences_rise_and_are_never_repeated(tell, second):
     assert story.holds() is (second == 8)
 
 
-def test_two_locks_never_give_one_fence(tell):
+def test_fence_is_unique_across_locks(tell):
     story = tell("Lock")
     story.history.declare("other", "Lock")
     story.one("A", "acquire", gives=7)
@@ -59,7 +59,7 @@ def test_two_locks_never_give_one_fence(tell):
 
 
 @pytest.mark.parametrize("held", [True, False])
-def test_releasing_what_is_not_held_is_an_error(tell, held):
+def test_lock_release_when_not_held_must_raise(tell, held):
     story = tell("Lock")
     if held:
         story.one("A", "acquire", gives=True)
@@ -67,7 +67,7 @@ def test_releasing_what_is_not_held_is_an_error(tell, held):
     assert story.holds() is held
 
 
-def test_a_release_that_names_an_older_hold_frees_nothing(tell):
+def test_lock_release_with_old_fence_frees_nothing(tell):
     story = tell("Lock")
     for fence in (1, 2):
         story.one("A", "acquire", gives=fence)
@@ -79,7 +79,7 @@ def test_a_release_that_names_an_older_hold_frees_nothing(tell):
 
 
 @pytest.mark.parametrize("process", ["A", "B"])
-def test_only_its_owner_takes_an_rlock_again(tell, process):
+def test_rlock_is_reentrant_only_for_owner(tell, process):
     story = tell("RLock")
     story.one("A", "acquire", gives=True)
     story.one(process, "acquire", gives=True)
@@ -87,7 +87,7 @@ def test_only_its_owner_takes_an_rlock_again(tell, process):
 
 
 @pytest.mark.parametrize("releases", [1, 2])
-def test_an_rlock_is_free_after_as_many_releases_as_acquires(tell, releases):
+def test_rlock_is_free_after_as_many_releases_as_acquires(tell, releases):
     story = tell("RLock")
     story.one("A", "acquire", gives=5)
     story.one("A", "acquire", gives=5)
@@ -97,7 +97,7 @@ def test_an_rlock_is_free_after_as_many_releases_as_acquires(tell, releases):
     assert story.holds() is (releases == 2)
 
 
-def test_threads_of_one_process_are_different_owners(tell):
+def test_rlock_threads_of_one_process_are_different_owners(tell):
     story = tell("RLock")
     story.done(story("A", "acquire", thread="1"), True)
     story.done(story("A", "acquire", False, thread="2"), False)
@@ -112,7 +112,7 @@ def test_threads_of_one_process_are_different_owners(tell):
 
 
 @pytest.mark.parametrize("lost", [True, False])
-def test_a_lost_session_frees_its_lock_and_a_living_one_does_not(tell, lost):
+def test_lock_is_freed_by_session_loss(tell, lost):
     story = tell("Lock")
     story.one("A", "acquire", gives=1)
     if lost:
@@ -121,7 +121,7 @@ def test_a_lost_session_frees_its_lock_and_a_living_one_does_not(tell, lost):
     assert story.holds() is lost
 
 
-def test_the_lock_passes_on_only_after_the_loss_began(tell):
+def test_lock_is_not_regranted_before_session_loss(tell):
     """Whoever still believes in its lease must be right."""
     story = tell("Lock")
     story.one("A", "acquire", gives=1)
@@ -130,7 +130,7 @@ def test_the_lock_passes_on_only_after_the_loss_began(tell):
     assert not story.holds()
 
 
-def test_a_call_of_the_old_session_takes_no_effect_after_its_end(tell):
+def test_call_has_no_effect_after_its_session_ends(tell):
     story = tell("Lock")
     lost = story("A", "acquire")
     story.history.lost(lost)
@@ -149,7 +149,7 @@ def test_a_call_of_the_old_session_takes_no_effect_after_its_end(tell):
     assert not story.holds(), "the old session has ended before B could acquire"
 
 
-def test_a_call_asked_again_in_a_new_session_counts_once_in_each(tell):
+def test_call_retried_in_new_session_counts_once_per_session(tell):
     story = tell("Lock")
     waiting = story("A", "acquire")
     story.history.session_lost("A")
@@ -160,7 +160,7 @@ def test_a_call_asked_again_in_a_new_session_counts_once_in_each(tell):
     assert not story.holds()
 
 
-def test_what_was_given_up_may_be_granted_and_is_given_back(tell):
+def test_abandoned_acquire_may_be_granted_then_released(tell):
     story = tell("Lock")
     patient = story("A", "acquire", True, 0.1)
     story.history.gave_up(patient)
@@ -181,7 +181,7 @@ def condition(tell, kind="Lock"):
 
 
 @pytest.mark.parametrize("notified", [True, False])
-def test_a_wait_ends_well_only_if_notified(tell, notified):
+def test_condition_wait_returns_true_only_if_notified(tell, notified):
     story = condition(tell)
     story.one("A", "acquire", gives=True)
     waiting = story("A", "wait", None, object="c")
@@ -193,7 +193,7 @@ def test_a_wait_ends_well_only_if_notified(tell, notified):
     assert story.holds() is notified
 
 
-def test_who_returns_from_a_wait_holds_the_lock(tell):
+def test_condition_wait_returns_holding_lock(tell):
     story = condition(tell)
     story.one("A", "acquire", gives=True)
     waiting = story("A", "wait", None, object="c")
@@ -204,7 +204,7 @@ def test_who_returns_from_a_wait_holds_the_lock(tell):
 
 
 @pytest.mark.parametrize("n", [1, 2])
-def test_a_notify_wakes_as_many_as_it_says(tell, n):
+def test_condition_notify_wakes_n_waiters(tell, n):
     story = condition(tell, "RLock")
     waits = []
     for process in "AB":
@@ -220,7 +220,7 @@ def test_a_notify_wakes_as_many_as_it_says(tell, n):
 
 
 @pytest.mark.parametrize("first", [0, 1])
-def test_the_first_that_waits_is_the_first_that_is_notified(tell, first):
+def test_condition_notifies_waiters_in_fifo_order(tell, first):
     story = condition(tell, "RLock")
     waits = []
     for process in "AB":
@@ -235,7 +235,7 @@ def test_the_first_that_waits_is_the_first_that_is_notified(tell, first):
     assert story.holds() is (first == 0)
 
 
-def test_a_notify_is_not_spent_on_who_has_timed_out(tell):
+def test_condition_notify_skips_timed_out_waiter(tell):
     """A gives up while C holds the lock; what C notifies then is B's, and nobody else's."""
     story = condition(tell, "RLock")
     waits = {}
@@ -253,7 +253,7 @@ def test_a_notify_is_not_spent_on_who_has_timed_out(tell):
     assert story.holds(settled=True)
 
 
-def test_a_notification_that_died_with_its_session_goes_to_another(tell):
+def test_condition_notification_passes_on_after_session_loss(tell):
     story = condition(tell, "RLock")
     waits = {}
     for process in "AB":
@@ -271,7 +271,7 @@ def test_a_notification_that_died_with_its_session_goes_to_another(tell):
 
 
 @pytest.mark.parametrize("operation", ["wait", "notify", "notify_all"])
-def test_a_condition_wants_its_lock_held(tell, operation):
+def test_condition_calls_raise_only_without_lock(tell, operation):
     story = condition(tell, "RLock")
     story.failed(story("A", operation, object="c"), "RuntimeError")
     assert story.holds()
@@ -284,7 +284,7 @@ def test_a_condition_wants_its_lock_held(tell, operation):
 
 
 @pytest.mark.parametrize("permits", [1, 2])
-def test_a_semaphore_lets_in_as_many_as_it_has(tell, permits):
+def test_semaphore_grants_at_most_its_permits(tell, permits):
     story = tell("Semaphore", permits)
     story.one("A", "acquire", gives=True)
     story.one("B", "acquire", gives=True)
@@ -292,20 +292,20 @@ def test_a_semaphore_lets_in_as_many_as_it_has(tell, permits):
 
 
 @pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
-def test_a_bounded_semaphore_refuses_a_release_too_many(tell, kind):
+def test_bounded_semaphore_rejects_extra_release(tell, kind):
     story = tell(kind, 1)
     story.one("A", "release")
     assert story.holds() is (kind == "Semaphore")
 
 
-def test_a_try_on_free_permits_succeeds(tell):
+def test_semaphore_try_acquire_succeeds_with_free_permit(tell):
     story = tell("Semaphore", 1)
     story.one("A", "acquire", False, gives=False)
     assert not story.holds()
 
 
 @pytest.mark.parametrize("counts", [True, False])
-def test_permits_return_unless_the_semaphore_counts_things(tell, counts):
+def test_semaphore_permits_return_on_session_loss_unless_used_as_counter(tell, counts):
     story = tell("Semaphore", 1)
     if counts:
         story.one("B", "release")
@@ -317,7 +317,7 @@ def test_permits_return_unless_the_semaphore_counts_things(tell, counts):
 
 
 @pytest.mark.parametrize("unused", [True, False])
-def test_a_semaphore_that_nobody_uses_counts_no_longer(tell, unused):
+def test_unused_semaphore_stops_acting_as_counter(tell, unused):
     """It is back at its beginning and dropped, and the next one to come makes it anew."""
     story = tell("BoundedSemaphore", 1)
     story.one("A", "acquire", gives=True)
@@ -332,7 +332,7 @@ def test_a_semaphore_that_nobody_uses_counts_no_longer(tell, unused):
 
 
 @pytest.mark.parametrize("seen", [True, False])
-def test_is_set_is_never_stale(tell, seen):
+def test_event_is_set_is_never_stale(tell, seen):
     story = tell("Event")
     story.one("A", "set")
     story.one("B", "is_set", gives=seen)
@@ -340,7 +340,7 @@ def test_is_set_is_never_stale(tell, seen):
 
 
 @pytest.mark.parametrize("begun", ["before", "between", "after"])
-def test_a_wait_needs_a_moment_at_which_the_flag_is_up(tell, begun):
+def test_event_wait_succeeds_only_if_set_during_call(tell, begun):
     story = tell("Event")
     waiting = story("B", "wait", None) if begun == "before" else None
     story.one("A", "set")
@@ -351,7 +351,7 @@ def test_a_wait_needs_a_moment_at_which_the_flag_is_up(tell, begun):
     assert story.holds() is (begun != "after")
 
 
-def test_a_wait_that_fails_needs_a_moment_at_which_the_flag_is_down(tell):
+def test_event_wait_times_out_only_if_clear_during_call(tell):
     story = tell("Event")
     story.one("A", "set")
     story.one("B", "wait", 0.1, gives=False)
@@ -359,7 +359,7 @@ def test_a_wait_that_fails_needs_a_moment_at_which_the_flag_is_down(tell):
 
 
 @pytest.mark.parametrize("came", [1, 2])
-def test_a_barrier_lets_nobody_through_with_one_short(tell, came):
+def test_barrier_wait_needs_all_parties(tell, came):
     story = tell("Barrier", 2)
     waits = [story(process, "wait", None) for process in "AB"[:came]]
     story.done(waits[0], 0)
@@ -367,7 +367,7 @@ def test_a_barrier_lets_nobody_through_with_one_short(tell, came):
 
 
 @pytest.mark.parametrize("indices", [(0, 1), (1, 0), (0, 0), (1, 1), (1, 2)])
-def test_each_index_is_given_once(tell, indices):
+def test_barrier_indices_are_unique(tell, indices):
     story = tell("Barrier", 2)
     waits = [story(process, "wait", None) for process in "AB"]
     for waiting, index in zip(waits, indices, strict=True):
@@ -376,7 +376,7 @@ def test_each_index_is_given_once(tell, indices):
 
 
 @pytest.mark.parametrize("why", ["abort", "reset", "timeout", "lost", ""])
-def test_a_barrier_breaks_for_a_reason(tell, why):
+def test_barrier_breaks_only_with_a_cause(tell, why):
     story = tell("Barrier", 3)
     waits = [story("A", "wait", None), story("B", "wait", 0.1 if why == "timeout" else None)]
     match why:
@@ -392,7 +392,7 @@ def test_a_barrier_breaks_for_a_reason(tell, why):
     assert story.holds() is bool(why)
 
 
-def test_an_action_that_fails_breaks_the_round(tell):
+def test_barrier_breaks_when_action_raises(tell):
     story = tell("Barrier", 2, True)
     waits = [story(process, "wait", None) for process in "AB"]
     story.failed(waits[1], "ZeroDivisionError")
@@ -410,7 +410,7 @@ def test_an_action_that_fails_breaks_the_round(tell):
 
 @pytest.mark.parametrize("first", [False, True])
 @pytest.mark.parametrize("second", [False, True])
-def test_nobody_is_inside_beside_a_writer(tell, first, second):
+def test_read_write_lock_writer_is_exclusive(tell, first, second):
     story = tell("ReadWriteLock")
     story.one("A", "acquire", True, -1, first, gives=7)
     story.one("B", "acquire", True, -1, second, gives=8)
@@ -418,7 +418,7 @@ def test_nobody_is_inside_beside_a_writer(tell, first, second):
 
 
 @pytest.mark.parametrize("second", [6, 7, 8])
-def test_each_reader_has_a_greater_fence(tell, second):
+def test_read_write_lock_reader_fences_increase(tell, second):
     story = tell("ReadWriteLock")
     story.one("A", "acquire", True, -1, False, gives=7)
     story.one("B", "acquire", True, -1, False, gives=second)
@@ -426,7 +426,7 @@ def test_each_reader_has_a_greater_fence(tell, second):
 
 
 @pytest.mark.parametrize("writes", [True, False])
-def test_a_writer_may_read_and_a_reader_may_not_write(tell, writes):
+def test_read_write_lock_writer_may_read_but_reader_may_not_write(tell, writes):
     story = tell("ReadWriteLock")
     story.one("A", "acquire", True, -1, writes, gives=7)
     story.one("A", "acquire", True, -1, not writes, gives=8)
@@ -434,7 +434,7 @@ def test_a_writer_may_read_and_a_reader_may_not_write(tell, writes):
 
 
 @pytest.mark.parametrize("how", ["stays", "releases", "is lost"])
-def test_a_reader_is_turned_away_only_while_somebody_is_inside(tell, how):
+def test_read_write_lock_reader_is_refused_only_while_held(tell, how):
     story = tell("ReadWriteLock")
     story.one("A", "acquire", True, -1, True, gives=7)
     if how == "releases":
@@ -447,7 +447,7 @@ def test_a_reader_is_turned_away_only_while_somebody_is_inside(tell, how):
 
 
 @pytest.mark.parametrize("gave_up", [True, False])
-def test_a_side_that_was_given_up_is_given_back(tell, gave_up):
+def test_read_write_lock_abandoned_acquire_is_released(tell, gave_up):
     story = tell("ReadWriteLock")
     (story.history.gave_up if gave_up else story.history.unknown)(story("A", "acquire", True, 0.1, False))
     story.one("B", "locked", False, gives=True)

@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The models of queues refute what must never be seen, and explain its nearest right neighbour, as in
-test_wrong_histories.py.
-"""
+"""The queue models reject invalid histories and accept the closest valid ones, as in test_models.py."""
 
 from __future__ import annotations
 
@@ -20,7 +18,7 @@ def fill(story, *items):
     ("kind", "expected"), [("Queue", 2), ("LifoQueue", 3), ("PriorityQueue", 1), ("SimpleQueue", 2)]
 )
 @pytest.mark.parametrize("item", [1, 2, 3])
-def test_items_come_in_the_order_of_their_queue(tell, kind, expected, item):
+def test_get_order_matches_queue_kind(tell, kind, expected, item):
     story = tell(kind)
     fill(story, 2, 1, 3)
     story.one("A", "get", gives=item)
@@ -28,7 +26,7 @@ def test_items_come_in_the_order_of_their_queue(tell, kind, expected, item):
 
 
 @pytest.mark.parametrize("again", [True, False])
-def test_an_item_comes_out_once(tell, again):
+def test_item_is_delivered_once(tell, again):
     story = tell("Queue")
     fill(story, 1, 2)
     story.one("A", "get", gives=1)
@@ -36,14 +34,14 @@ def test_an_item_comes_out_once(tell, again):
     assert story.holds() is not again
 
 
-def test_an_item_is_not_lost(tell):
+def test_item_is_not_lost(tell):
     story = tell("Queue")
     fill(story, 1)
     story.one("A", "get", False, raises="Empty")
     assert not story.holds()
 
 
-def test_an_item_is_not_invented(tell):
+def test_get_returns_only_items_that_were_put(tell):
     story = tell("Queue")
     fill(story, 1)
     story.one("A", "get", gives=2)
@@ -51,7 +49,7 @@ def test_an_item_is_not_invented(tell):
 
 
 @pytest.mark.parametrize("maxsize", [1, 2])
-def test_a_full_queue_takes_no_more(tell, maxsize):
+def test_put_respects_maxsize(tell, maxsize):
     story = tell("Queue", maxsize)
     fill(story, 1)
     story.one("P", "put", 2)
@@ -73,7 +71,7 @@ def test_join_waits_for_all_tasks(tell, done):
 
 
 @pytest.mark.parametrize("done", [0, 1])
-def test_task_done_too_often_is_an_error(tell, done):
+def test_extra_task_done_must_raise(tell, done):
     story = tell("Queue")
     fill(story, 1)
     for _ in range(done):
@@ -83,7 +81,7 @@ def test_task_done_too_often_is_an_error(tell, done):
 
 
 @pytest.mark.parametrize("immediate", [True, False])
-def test_a_shutdown_drops_what_is_in_it_only_at_once(tell, immediate):
+def test_shutdown_drops_items_only_if_immediate(tell, immediate):
     story = tell("Queue")
     fill(story, 1)
     story.one("A", "shutdown", immediate)
@@ -95,7 +93,7 @@ def test_a_shutdown_drops_what_is_in_it_only_at_once(tell, immediate):
 
 
 @pytest.mark.parametrize("lost", [True, False])
-def test_what_nobody_heard_of_comes_back_to_the_head(tell, lost):
+def test_item_of_lost_get_returns_to_head(tell, lost):
     story = tell("Queue")
     fill(story, 1, 2)
     taking = story("A", "get")
@@ -108,7 +106,7 @@ def test_what_nobody_heard_of_comes_back_to_the_head(tell, lost):
     assert story.holds() is lost
 
 
-def test_what_is_asked_next_acknowledges_an_item_only_if_the_group_has_seen_it(tell):
+def test_lost_call_need_not_acknowledge_previous_item(tell):
     story = tell("Queue")
     fill(story, 1, 2)
     story.one("A", "get", gives=1)
@@ -119,7 +117,7 @@ def test_what_is_asked_next_acknowledges_an_item_only_if_the_group_has_seen_it(t
 
 @pytest.mark.parametrize("redelivers", [True, False])
 @pytest.mark.parametrize("done", [True, False])
-def test_tasks_not_done_come_again_where_the_queue_redelivers(tell, redelivers, done):
+def test_unfinished_tasks_return_if_queue_redelivers(tell, redelivers, done):
     """And elsewhere, as long as the group need not have heard that the item had arrived: a thread that says
     `task_done()` has all that it got before.
     """
@@ -136,7 +134,7 @@ def test_tasks_not_done_come_again_where_the_queue_redelivers(tell, redelivers, 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"])
 @pytest.mark.parametrize("back", [(), (1,), (2,), (1, 3), (2, 3), (1, 2, 3), (3, 1), (1, 1)])
-def test_any_item_whose_arrival_was_not_heard_of_may_come_back_and_in_its_order(tell, kind, back):
+def test_any_unacknowledged_item_may_return_in_order(tell, kind, back):
     """Call slots are shared by all threads of a session, so it need not be a thread's last."""
     story = tell(kind)
     fill(story, *((3, 2, 1) if kind == "LifoQueue" else (1, 2, 3)))
@@ -149,7 +147,7 @@ def test_any_item_whose_arrival_was_not_heard_of_may_come_back_and_in_its_order(
     assert story.holds() is (back not in {(3, 1), (1, 1)})
 
 
-def test_nothing_comes_back_from_a_session_that_lives(tell):
+def test_items_are_not_redelivered_while_session_lives(tell):
     story = tell("SimpleQueue")
     fill(story, 1, 2)
     story.one("A", "get", gives=1)
@@ -157,7 +155,7 @@ def test_nothing_comes_back_from_a_session_that_lives(tell):
     assert not story.holds()
 
 
-def test_what_comes_back_stands_before_what_was_not_taken(tell):
+def test_redelivered_items_precede_untaken_items(tell):
     for first, right in ((1, True), (2, True), (3, True), (4, False)):
         story = tell("Queue")
         fill(story, 1, 2, 3, 4)
@@ -169,7 +167,7 @@ def test_what_comes_back_stands_before_what_was_not_taken(tell):
 
 
 @pytest.mark.parametrize("size", [2, 3, 4])
-def test_a_long_life_that_ends_is_judged_at_once(tell, size):
+def test_session_loss_after_many_gets_is_checked_quickly(tell, size):
     """Of sixty items that may come back it makes no difference which, until one is seen again: only how many."""
     story = tell("SimpleQueue")
     fill(story, *range(62))
@@ -184,7 +182,7 @@ def test_a_long_life_that_ends_is_judged_at_once(tell, size):
 
 
 @pytest.mark.parametrize("size", [1, 2, 3])
-def test_a_call_given_up_gives_its_item_back_though_its_session_lives(tell, size):
+def test_abandoned_get_returns_item_without_session_loss(tell, size):
     """Seen in the size of the queue: it had the item, and has it no more, sooner or later."""
     story = tell("Queue")
     fill(story, 1, 2)
@@ -197,7 +195,7 @@ def test_a_call_given_up_gives_its_item_back_though_its_session_lives(tell, size
     assert story.holds() is (size < 3)
 
 
-def test_after_a_shutdown_at_once_joiners_hear_of_lost_tasks_too(tell):
+def test_join_reports_lost_tasks_after_immediate_shutdown(tell):
     for lost, right in ((True, True), (False, False)):
         story = tell("Queue")
         fill(story, 1, 2)
@@ -210,7 +208,7 @@ def test_after_a_shutdown_at_once_joiners_hear_of_lost_tasks_too(tell):
         assert story.holds() is right
 
 
-def test_joiners_hear_that_tasks_are_lost(tell):
+def test_join_raises_tasks_lost_only_after_session_loss(tell):
     story = tell("Queue")
     fill(story, 1)
     story.one("A", "get", gives=1)
@@ -230,7 +228,7 @@ def test_joiners_hear_that_tasks_are_lost(tell):
     assert story.holds()
 
 
-def test_ties_of_a_priority_queue_are_first_come_first_served(tell):
+def test_priority_queue_ties_are_fifo(tell):
     for first, right in (("a", True), ("b", False)):
         story = tell("PriorityQueue")
         fill(story, (1, {"job": "a"}), (1, {"job": "b"}), (0, None))
@@ -240,7 +238,7 @@ def test_ties_of_a_priority_queue_are_first_come_first_served(tell):
 
 
 @pytest.mark.parametrize("first", ["a", "b"])
-def test_what_comes_back_to_a_priority_queue_stands_where_it_stood(tell, first):
+def test_priority_queue_redelivered_item_keeps_position(tell, first):
     """Also behind its like that was there before it and had been taken, too."""
     story = tell("PriorityQueue", 0, True)
     fill(story, (1, ["a"]), (1, ["b"]))
@@ -274,7 +272,7 @@ class Job:
         ([], [0]),
     ],
 )
-def test_a_priority_queue_orders_as_python_does(tell, less, more):
+def test_priority_queue_orders_as_python_does(tell, less, more):
     for first in (less, more):
         story = tell("PriorityQueue")
         fill(story, more, less)
@@ -295,7 +293,7 @@ def test_a_priority_queue_orders_as_python_does(tell, less, more):
         (2.5, ""),
     ],
 )
-def test_who_puts_what_cannot_be_compared_gets_the_error(tell, item, error):
+def test_priority_queue_put_of_incomparable_item_must_raise(tell, item, error):
     for said in ("", error or "TypeError"):
         story = tell("PriorityQueue")
         fill(story, 1)
@@ -305,7 +303,7 @@ def test_who_puts_what_cannot_be_compared_gets_the_error(tell, item, error):
         assert story.holds() is (said == error)
 
 
-def test_an_empty_queue_takes_what_it_could_not_compare_before(tell):
+def test_emptied_priority_queue_accepts_previously_incomparable_item(tell):
     for taken in (True, False):
         story = tell("PriorityQueue")
         fill(story, 1)

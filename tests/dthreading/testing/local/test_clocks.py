@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Time that the test moves: leases end, timeouts pass and what is due is done, without waiting for any of it."""
+"""The local group's manual clock: advancing it expires leases and timeouts and fires timers without waiting."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def group(monkeypatch: pytest.MonkeyPatch) -> Iterator[LocalGroup]:
         assert not running.faults
 
 
-def test_a_lease_ends_with_no_waiting_and_only_once_it_is_over(group: LocalGroup) -> None:
+def test_advance_expires_lease_only_after_full_term(group: LocalGroup) -> None:
     lock = dthreading.Lock(name="orders")
     lock.acquire()
     for _ in range(3):
@@ -44,7 +44,7 @@ def test_a_lease_ends_with_no_waiting_and_only_once_it_is_over(group: LocalGroup
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
-def test_one_thread_speaks_for_two_processes_and_each_has_its_own(group: LocalGroup, kind: str) -> None:
+def test_clients_in_one_thread_have_separate_holds(group: LocalGroup, kind: str) -> None:
     """Also by one proxy, as where both have imported the same module."""
     shared = getattr(dthreading, kind)(name="orders")
     other = group.client("another")
@@ -63,7 +63,7 @@ def test_one_thread_speaks_for_two_processes_and_each_has_its_own(group: LocalGr
     assert shared.acquire(False)
 
 
-def test_who_waits_with_a_timeout_has_waited_for_long_enough(group: LocalGroup) -> None:
+def test_advance_expires_timeout_of_blocked_call(group: LocalGroup) -> None:
     items: Any = dthreading.queue.Queue(name="items")
     heard: list[Any] = []
 
@@ -81,7 +81,7 @@ def test_who_waits_with_a_timeout_has_waited_for_long_enough(group: LocalGroup) 
     assert heard == ["nothing"]
 
 
-def test_what_is_due_is_done(group: LocalGroup) -> None:
+def test_advance_fires_timers_of_replicated_object(group: LocalGroup) -> None:
     jobs = named("jobs", JobManager, seconds=5)
     jobs.put("picture")
     assert jobs.take() == (1, "picture")
@@ -90,6 +90,6 @@ def test_what_is_due_is_done(group: LocalGroup) -> None:
     assert not jobs.finish(1)
 
 
-def test_time_does_not_go_back(group: LocalGroup) -> None:
+def test_advance_by_negative_time_raises(group: LocalGroup) -> None:
     with pytest.raises(ValueError, match="-1"):
         group.clock.advance(-1)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group within the process: what the garbage collector runs in the middle of it must not stop the user's test."""
+"""The in-process group: finalizers and interrupts during calls, and several clients in one process."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _quiet_names(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
 
 
-def test_a_finalizer_in_the_groups_own_thread_is_heard_or_refused_and_never_waits(
+def test_call_from_finalizer_in_group_thread_never_blocks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The collector runs it wherever it comes; nobody but that very thread could answer it."""
@@ -55,7 +55,7 @@ def test_a_finalizer_in_the_groups_own_thread_is_heard_or_refused_and_never_wait
         assert not group.faults
 
 
-def test_finalizers_may_call_and_proxies_may_end_at_any_moment() -> None:
+def test_finalizers_and_proxy_collection_are_safe_at_any_time() -> None:
     class Cycle:
         def __init__(self) -> None:
             self.itself = self
@@ -88,7 +88,7 @@ def test_finalizers_may_call_and_proxies_may_end_at_any_moment() -> None:
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
-def test_an_interrupt_as_a_call_is_said_leaves_nothing_held(kind: str) -> None:
+def test_interrupt_during_acquire_leaves_nothing_held(kind: str) -> None:
     """Ctrl-C in a user's test, too: what was said and not waited for would be granted to nobody."""
     with local.group():
         lock = getattr(dthreading, kind)(name="struck")
@@ -102,7 +102,7 @@ def test_an_interrupt_as_a_call_is_said_leaves_nothing_held(kind: str) -> None:
 
 
 @pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
-def test_a_process_has_no_fence_of_what_another_one_holds(kind: type) -> None:
+def test_fence_is_none_for_client_that_does_not_hold_lock(kind: type) -> None:
     with local.group() as group:
         lock = kind(name="orders")
         with group.client("holder") as holder:
@@ -114,7 +114,7 @@ def test_a_process_has_no_fence_of_what_another_one_holds(kind: type) -> None:
             assert lock.fence == fence
 
 
-def test_a_process_gives_back_what_another_one_took_as_a_real_one_would() -> None:
+def test_client_can_release_what_another_client_acquired() -> None:
     """It knows nothing of the other one's hold or permit, so it has lost none."""
     with local.group() as group:
         lock, permits = dthreading.Lock(name="signal"), dthreading.BoundedSemaphore(1, name="permits")

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Machines that a test commands, and the nemesis for their programs."""
+"""Test machines: running programs on them, and the nemesis that injects faults into those programs."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ def machines(group: Group, request: pytest.FixtureRequest) -> Iterator[Machines]
         yield made
 
 
-def test_a_program_is_heard_spoken_to_and_ended(machines: Machines) -> None:
+def test_program_send_wait_for_and_stop(machines: Machines) -> None:
     echo = machines("web").start("python", "-c", ECHO)
     for word in ("one", "two"):
         echo.send(word)
@@ -67,7 +67,7 @@ def test_a_program_is_heard_spoken_to_and_ended(machines: Machines) -> None:
     machines.check()
 
 
-def test_a_command_is_waited_for(machines: Machines) -> None:
+def test_run_waits_for_command_and_raises_on_failure(machines: Machines) -> None:
     web = machines("web")
     assert web.run("cat", input="x" * 200_000).stdout == "x" * 200_000
     failing = ("sh", "-c", "echo $WHY >&2; exit 3")
@@ -83,7 +83,7 @@ def test_a_command_is_waited_for(machines: Machines) -> None:
         web.start("sh", "-c", "while echo yes; do sleep 0.01; done").wait_for("no")
 
 
-def test_a_program_that_fails_unseen_is_told_of(machines: Machines) -> None:
+def test_unnoticed_program_failure_is_reported(machines: Machines) -> None:
     program = machines("web").start("python", "-m", "no_such_shop")
     until(lambda: not program.running)
     with pytest.raises(AssertionError, match=r"(?s)web has ended with status 1.*No module named no_such_shop"):
@@ -94,7 +94,7 @@ def divide(a: int, *, by: int) -> float:
     return a / by
 
 
-def test_a_function_is_called_there(machines: Machines) -> None:
+def test_call_runs_function_on_machine(machines: Machines) -> None:
     web = machines("web")
     assert web.call(Path.cwd) == web.folder.resolve()
     with pytest.raises(ZeroDivisionError) as failed:
@@ -106,7 +106,9 @@ def test_a_function_is_called_there(machines: Machines) -> None:
         web.call(print, unsendable)
 
 
-def test_programs_import_what_the_test_can(machines: Machines, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_programs_inherit_import_path_of_test(
+    machines: Machines, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     (tmp_path / "site-packages").mkdir()
     (tmp_path / "site-packages" / "shop.py").write_text("print('open')")
     monkeypatch.syspath_prepend(tmp_path / "site-packages")
@@ -115,7 +117,7 @@ def test_programs_import_what_the_test_can(machines: Machines, tmp_path: Path, m
     assert web.run("python", "-m", "shop").stdout == web.run("python", "site-packages/shop.py").stdout == "open\n"
 
 
-def test_files_go_to_and_fro(machines: Machines, tmp_path: Path) -> None:
+def test_put_and_get_copy_files(machines: Machines, tmp_path: Path) -> None:
     one, two = machines("one", "two")
     (tmp_path / "orders").write_text("b\na\n")
     one.put(tmp_path / "orders")
@@ -125,13 +127,13 @@ def test_files_go_to_and_fro(machines: Machines, tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "a b", "../up", "group"])
-def test_a_name_that_no_host_has_is_refused(machines: Machines, name: str) -> None:
+def test_invalid_machine_name_raises(machines: Machines, name: str) -> None:
     with pytest.raises(ValueError, match="no name for a machine"):
         machines(name)
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
-def test_what_a_program_has_started_ends_with_it_and_with_a_test_that_is_killed(machines: Machines) -> None:
+def test_child_processes_end_with_program_or_killed_test(machines: Machines) -> None:
     text = """
 import time
 from dthreading.testing.machines import Machines
@@ -146,7 +148,7 @@ time.sleep(3600)
         until(lambda: not find(child))
 
 
-def test_machines_reach_each_other_and_what_is_exposed(machines: Machines) -> None:
+def test_machines_reach_each_other_and_exposed_ports(machines: Machines) -> None:
     need_machines()
     one, two = machines("one", "two")
     assert one.run("uname", "-n").stdout == "one\n"
@@ -163,7 +165,7 @@ def test_machines_reach_each_other_and_what_is_exposed(machines: Machines) -> No
         one.cut("mars")
 
 
-def test_without_namespaces_all_works_but_links(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_namespaces_only_link_faults_are_unavailable(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(hosts, "missing", lambda: "this is a Mac")
     with Machines(group.environment()) as machines:
         web = machines("web")
@@ -182,7 +184,7 @@ def with_clocks(machines: Machines, *names: str) -> Any:
         pytest.skip(str(reason))
 
 
-def test_a_clock_is_moved_while_a_program_runs(machines: Machines) -> None:
+def test_clock_jump_affects_running_program(machines: Machines) -> None:
     web = with_clocks(machines, "web")
     text = "import datetime, time\nwhile input() or True: time.sleep(0.001); print(datetime.datetime.now().timestamp())"
     program = web.start("python", "-c", text)
@@ -198,7 +200,7 @@ def test_a_clock_is_moved_while_a_program_runs(machines: Machines) -> None:
 
 
 @pytest.mark.parametrize("kind", ["pause", "cut", "kill"])
-def test_a_nemesis_takes_the_lock_from_whom_it_is_told(machines: Machines, kind: str) -> None:
+def test_nemesis_makes_chosen_victim_lose_its_lock(machines: Machines, kind: str) -> None:
     if kind == "cut":
         need_machines()
     victim = machines("victim").start("python", "-c", HOLDS)
@@ -217,14 +219,14 @@ def test_a_nemesis_takes_the_lock_from_whom_it_is_told(machines: Machines, kind:
     machines.check()
 
 
-def test_a_pause_ends_though_the_group_spares_one_whose_lock_nobody_wants(machines: Machines) -> None:
+def test_pause_nemesis_ends_despite_grace_period(machines: Machines) -> None:
     machines("alone").start("python", "-c", HOLDS).wait_for("has it")
     with machines.nemesis("pause", lasts=0) as nemesis:
         nemesis.wait()
     assert re.search("is paused\n.* has no lease any more\n.* goes on", machines.story())
 
 
-def test_a_seed_chooses_the_same_strikes_again(machines: Machines) -> None:
+def test_nemesis_is_deterministic_for_a_seed(machines: Machines) -> None:
     for machine in with_clocks(machines, "a", "b", "c"):
         machine.start("sleep", "3600")
     told = []
@@ -236,7 +238,7 @@ def test_a_seed_chooses_the_same_strikes_again(machines: Machines) -> None:
     assert len(set(told[0])) > 3
 
 
-def test_a_nemesis_without_a_victim_fails(machines: Machines) -> None:
+def test_nemesis_without_victim_fails(machines: Machines) -> None:
     with pytest.raises(AssertionError, match="struck nothing"), machines.nemesis("kill"):
         pass
     with pytest.raises(ValueError, match="no machine 'mars'"):
@@ -244,7 +246,7 @@ def test_a_nemesis_without_a_victim_fails(machines: Machines) -> None:
 
 
 @pytest.mark.usefixtures("outside")
-def test_a_worker_without_a_fence_is_found(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_documented_example_fails_without_fences(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     """The example of the page, with the fences left out, and as many strikes as it takes."""
     monkeypatch.setenv("DTHREADING_KEEP_LOCKS", "0")  # holds of a kept lock have no fences for the story
     (example,) = re.findall(r"test_orders.py -->\n```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
@@ -283,7 +285,7 @@ def test_overlooks_a_failure(machines):
     ("options", "skipped"),
     [(["--import-mode=importlib"], 0), pytest.param(["--machines=2"], 4, marks=pytest.mark.deep)],
 )
-def test_the_fixture_leads_to_the_place_of_its_test(
+def test_machines_fixture_uses_group_and_namespace_of_its_test(
     pytester: pytest.Pytester, options: list[str], skipped: int
 ) -> None:
     if skipped:

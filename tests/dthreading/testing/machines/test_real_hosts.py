@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tests on hosts that are reached by ssh: here both are this one, by a server of the test's own on loopback."""
+"""Running tests on hosts reached by ssh. Both hosts are this machine, through the test's own server on loopback."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def server(tmp_path: Path) -> Iterator[str]:
 
 
 @pytest.mark.deep
-def test_the_same_tests_run_on_real_hosts(server: str, pytester: pytest.Pytester) -> None:
+def test_plugin_runs_tests_on_ssh_hosts(server: str, pytester: pytest.Pytester) -> None:
     hosts = "".join(f'[{name}]\nssh = "{server}"\naddress = "127.0.0.1"\n' for name in ("a", "b"))
     (pytester.path / "hosts.toml").write_text(hosts)
     pytester.makepyfile(test_it=TOGETHER)
@@ -89,7 +89,7 @@ def test_the_same_tests_run_on_real_hosts(server: str, pytester: pytest.Pytester
         ('[a]\nssh = "me@a"\naddress = 7', r"\[a\] has a value that is no text"),
     ],
 )
-def test_a_file_that_names_no_hosts_is_refused(tmp_path: Path, text: str, sentence: str) -> None:
+def test_invalid_hosts_file_raises(tmp_path: Path, text: str, sentence: str) -> None:
     path = tmp_path / "hosts.toml"
     path.write_text(text)
     with pytest.raises(ValueError, match=sentence):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""No test suffers from another one, or passes without having run: each of these is a run of pytest of its own."""
+"""The plugin isolates tests and never passes one that did not run. Each test here starts its own pytest run."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def test_finds_it_as_it_was_left(unrelated, time):
 """
 
 
-def test_each_test_finds_anew_what_imports_have_left(
+def test_objects_created_at_import_are_fresh_in_each_test(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Also those of a `conftest.py`, which is imported before the run has its group."""
@@ -49,7 +49,7 @@ def test_each_test_finds_anew_what_imports_have_left(
         run(pytester, IMPORTED, "--dthreading=1", passed=2)
 
 
-def test_what_an_import_holds_is_held_in_all_tests(pytester: pytest.Pytester) -> None:
+def test_lock_acquired_at_import_is_held_in_all_tests(pytester: pytest.Pytester) -> None:
     text = """
 only_one = dthreading.Lock(name="only one")
 only_one.acquire()
@@ -79,9 +79,7 @@ def test_has_those_of_the_project():
 """
 
 
-def test_the_settings_of_a_project_hold_in_its_tests(
-    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_project_settings_apply_in_tests(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     for name, value in {"NAMING": "strict", "LEASE": "30", "TLS_CERT": "production.pem"}.items():
         monkeypatch.setenv(f"DTHREADING_{name}", value)
     run(pytester, SETTINGS, "--dthreading=1", passed=2)
@@ -136,7 +134,7 @@ class TestBesideAFixtureThatHoldsNothing:
 """
 
 
-def test_what_a_test_has_forgotten_is_given_back_where_tests_share_a_namespace(pytester: pytest.Pytester) -> None:
+def test_leaked_holds_are_released_in_shared_namespace(pytester: pytest.Pytester) -> None:
     run(pytester, FORGETFUL, "--dthreading=1", passed=6, errors=4)
 
 
@@ -184,7 +182,7 @@ def test_is_as_at_first(dthreading_group):
 
 
 @pytest.mark.deep
-def test_what_a_test_did_to_the_group_is_undone(pytester: pytest.Pytester) -> None:
+def test_group_changes_are_undone_after_each_test(pytester: pytest.Pytester) -> None:
     run(pytester, CHANGES, "--dthreading=3", passed=7)
 
 
@@ -223,7 +221,7 @@ def test_dies(worker_barrier):
 """
 
 
-def test_a_worker_that_has_failed_releases_those_who_wait_for_it(pytester: pytest.Pytester) -> None:
+def test_failed_worker_breaks_barrier_for_waiting_workers(pytester: pytest.Pytester) -> None:
     said = run(
         pytester, FAILING, "--dthreading=1", "--dist=each", "--tx=2*popen", passed=4, failed=8, errors=1, skipped=1
     )
@@ -249,19 +247,19 @@ def test_has_a_mark_of_its_own():
 """
 
 
-def test_a_test_does_not_pass_without_its_faults(pytester: pytest.Pytester) -> None:
+def test_nemesis_mark_errors_without_group_or_when_misspelled(pytester: pytest.Pytester) -> None:
     said = run(pytester, MARKED, passed=1, errors=2)
     assert "this test needs a group" in said
     assert "the mark nemisis does nothing: is it to be nemesis?" in said
 
 
-def test_a_project_may_have_marks_of_those_names(pytester: pytest.Pytester) -> None:
+def test_project_may_register_its_own_nemesis_marks(pytester: pytest.Pytester) -> None:
     pytester.makeini("[pytest]\nmarkers =\n  nemesis: ours\n  nemisis(kind): ours, too")
     run(pytester, MARKED, passed=3)
 
 
 @pytest.mark.parametrize("fault", ["partition-leader", "replace-member"])
-def test_a_run_whose_faults_cannot_be_had_fails(pytester: pytest.Pytester, fault: str) -> None:
+def test_run_fails_when_requested_faults_are_unavailable(pytester: pytest.Pytester, fault: str) -> None:
     """Whichever of them chance would choose first."""
     text = f"@pytest.mark.nemesis('pause', {fault!r})\ndef test_it(): pass"
     assert "no test has run" in run(pytester, text, "--dthreading=1", status=1, skipped=1)
@@ -274,7 +272,7 @@ real_hosts._send = lambda process, line: (process.wait(), say(process, line))
 """
 
 
-def test_a_run_whose_host_is_away_fails(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_run_fails_when_ssh_host_is_unreachable(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its ssh has ended before a word is said to it."""
     pytester.makeconftest(SLOW_TO_SPEAK)
     pytester.makefile("", ssh="#!/bin/sh\nexit 255").chmod(0o755)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Our plugin beside those that most projects have, all of them installed at once. They are the real ones."""
+"""Compatibility with common pytest plugins, using the real ones, all installed together."""
 
 from __future__ import annotations
 
@@ -38,11 +38,11 @@ def test_is_tried_again(worker_barrier, dthreading_group):
 """
 
 
-def test_rerunfailures_tries_again_from_the_beginning(pytester: pytest.Pytester) -> None:
+def test_rerunfailures_retries_with_fresh_state(pytester: pytest.Pytester) -> None:
     assert "1 rerun" in run(pytester, AGAIN, "--dthreading=1", passed=1)
 
 
-def test_rerunfailures_tries_again_on_all_machines(pytester: pytest.Pytester) -> None:
+def test_rerunfailures_retries_on_all_machines(pytester: pytest.Pytester) -> None:
     """Its halves speak by loopback, of which each machine has its own. Who was left waiting tries again, too."""
     need_machines()
     assert "2 rerun" in run(pytester, AGAIN, "--dthreading=1", "--machines=2", passed=2)
@@ -77,7 +77,7 @@ def test_in_the_parent_again(dthreading_group):
 """
 
 
-def test_forked_tests_have_the_group(pytester: pytest.Pytester) -> None:
+def test_forked_tests_can_use_group(pytester: pytest.Pytester) -> None:
     said = run(pytester, FORKED, "--dthreading=1", IN_ORDER, passed=4, failed=1, errors=1)
     assert "this test still holds Lock orders" in said
 
@@ -94,7 +94,7 @@ def test_goes_on():
 """
 
 
-def test_timeout_ends_a_wait_and_the_group_is_whole_again(pytester: pytest.Pytester) -> None:
+def test_pytest_timeout_interrupts_wait_and_group_is_restored(pytester: pytest.Pytester) -> None:
     assert "Timeout" in run(pytester, HANGS, "--dthreading=1", IN_ORDER, passed=1, failed=1)
 
 
@@ -111,7 +111,7 @@ async def test_has_names_of_its_own(number, worker_barrier):
 """
 
 
-def test_asyncio_and_randomly_leave_tests_apart_and_workers_together(pytester: pytest.Pytester) -> None:
+def test_asyncio_and_randomly_keep_tests_isolated_and_workers_in_step(pytester: pytest.Pytester) -> None:
     """A loop for the module is a fixture that outlives tests, and uses no group."""
     said = run(pytester, SHUFFLED, "--dthreading=1", "--dist=each", "--tx=2*popen", passed=8)
     assert "Using --randomly-seed" in said

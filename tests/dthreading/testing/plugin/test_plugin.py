@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The pytest plugin, as its users run it: most of these tests are a run of pytest of their own."""
+"""The pytest plugin, end to end: most of these tests start their own pytest run."""
 
 from __future__ import annotations
 
@@ -132,12 +132,12 @@ def test_starts_a_program_with_objects():
 """
 
 
-def test_what_users_do_without_a_thought_is_no_fault(pytester: pytest.Pytester) -> None:
+def test_typical_user_tests_pass_without_setup_or_xdist(pytester: pytest.Pytester) -> None:
     """Most never call `task_done`, no operator stands by to bring a test's classes, and few have pytest-xdist."""
     run(pytester, USERS, "--dthreading=3", "-p", "no:xdist", passed=4)
 
 
-def test_each_test_is_by_itself(pytester: pytest.Pytester) -> None:
+def test_tests_are_isolated_and_leaks_are_reported(pytester: pytest.Pytester) -> None:
     said = run(pytester, APART, "-rs", "--dthreading=3", passed=10, failed=1, errors=3, skipped=1)
     assert "this test still holds Lock test_it.orders, since test_it.py:12 in test_takes_it" in said
     assert "this test still waits for Condition door, since " in said
@@ -150,7 +150,7 @@ def test_each_test_is_by_itself(pytester: pytest.Pytester) -> None:
     assert "entries are hidden" not in said
 
 
-def test_what_a_test_has_lost_is_not_what_it_has_started() -> None:
+def test_own_lost_session_is_not_mistaken_for_child_process() -> None:
     """Its session had ended, and the group did not know it yet."""
     label = f"test_it.py {socket.gethostname()}"
     assert not isolation._is_descendant(f"{label}:{os.getpid()}")
@@ -171,14 +171,14 @@ def test_meet(worker_barrier, dthreading_group):
 """
 
 
-def test_workers_do_one_test_together(pytester: pytest.Pytester) -> None:
+def test_workers_run_same_test_together(pytester: pytest.Pytester) -> None:
     """A mistake in it is one of all, though one of them alone has the nemesis."""
     mistaken = '\n@pytest.mark.nemesis("kill-leeder")\ndef test_mistaken(): pass\n'
     said = run(pytester, TOGETHER + mistaken, "--dthreading=1", "--dist=each", "--tx=2*popen", passed=2, failed=2)
     assert "which nemesis? kill-leeder is not among kill-leader, " in said
 
 
-def test_workers_do_not_take_the_majority_by_the_same_line(pytester: pytest.Pytester) -> None:
+def test_workers_killing_leader_do_not_destroy_majority(pytester: pytest.Pytester) -> None:
     """Each kills the leader that it finds; all that wait would wait for ever, without a word."""
     killing = """
 def test_kills(dthreading_group, worker_barrier):
@@ -221,13 +221,13 @@ def test_goes_on_in_another(worker_lock, dthreading_group, number):
         pytest.param("worksteal", 8, marks=pytest.mark.deep),
     ],
 )
-def test_workers_share_the_tests(pytester: pytest.Pytester, mode: str, passed: int) -> None:
+def test_xdist_distributes_tests_and_replaces_crashed_worker(pytester: pytest.Pytester, mode: str, passed: int) -> None:
     """With `loadfile` the replaced worker begins with the test that killed the first one."""
     said = run(pytester, SPREAD, "--dthreading=1", "-n2", f"--dist={mode}", passed=passed, failed=1, errors=1)
     assert f"with --dist={mode} one worker runs this test and would wait for the others for ever" in said
 
 
-def test_each_worker_has_a_machine(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_worker_gets_its_own_machine(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     """The example of the page."""
     need_machines()
     page = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
@@ -236,7 +236,7 @@ def test_each_worker_has_a_machine(pytester: pytest.Pytester, monkeypatch: pytes
     run(pytester, example, "--dthreading=3", "--machines=2", passed=2)
 
 
-def test_where_there_are_no_machines_the_tests_are_skipped_and_the_run_fails(
+def test_unavailable_machines_skip_tests_and_fail_run(
     pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PATH", str(pytester.path))  # has no nsenter
@@ -263,9 +263,7 @@ def test_stays(dthreading_group):
         pytest.param(signal.SIGKILL, ("--machines=1",), marks=pytest.mark.deep),
     ],
 )
-def test_nothing_is_left_of_a_run_that_is_ended(
-    pytester: pytest.Pytester, number: int, options: tuple[str, ...]
-) -> None:
+def test_terminated_run_leaves_nothing_behind(pytester: pytest.Pytester, number: int, options: tuple[str, ...]) -> None:
     if "--machines=1" in options:
         need_machines()
     pytester.makepyfile(test_it="import os, time\n" + STAYS)
@@ -295,7 +293,7 @@ def test_says_what_to_do(dthreading_group):
 """
 
 
-def test_it_is_silent_until_it_is_used(pytester: pytest.Pytester) -> None:
+def test_plugin_is_inactive_unless_enabled(pytester: pytest.Pytester) -> None:
     pytester.makepyfile(SILENT)
     result = pytester.runpytest_subprocess()
     result.assert_outcomes(passed=1, errors=1)
@@ -311,7 +309,7 @@ def test_it_is_silent_until_it_is_used(pytester: pytest.Pytester) -> None:
         (["--machines=2", "-pno:xdist"], "--machines needs pytest-xdist"),
     ],
 )
-def test_what_cannot_be_is_refused(pytester: pytest.Pytester, options: list[str], sentence: str) -> None:
+def test_invalid_options_are_usage_errors(pytester: pytest.Pytester, options: list[str], sentence: str) -> None:
     result = pytester.runpytest_subprocess(*options)
     assert result.ret == pytest.ExitCode.USAGE_ERROR
     assert sentence in result.stderr.str()

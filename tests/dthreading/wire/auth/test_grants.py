@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A grant lets its owner do what its text says, until it ends or is revoked; a text that was changed does not fit."""
+"""Grants: the rights in a grant's text apply until it expires or is revoked, and an edited text is refused."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def meet(
     return answer or other
 
 
-def test_who_has_a_grant_is_let_in_with_its_rights() -> None:
+def test_grant_is_accepted_with_its_rights() -> None:
     accepted = meet(key(GRANT))
     assert isinstance(accepted, Acceptor)
     assert accepted.grant == GRANT
@@ -50,7 +50,7 @@ def test_who_has_a_grant_is_let_in_with_its_rights() -> None:
     assert accepted.key == Key.of(SECRET), "the secret that it was made of"
 
 
-def test_a_grant_that_was_widened_by_hand_does_not_fit_its_key() -> None:
+def test_edited_grant_fails_authentication() -> None:
     line = f"{GRANT} {key_of(str(GRANT), SECRET).hex()}".replace("orders*", "*")
     with pytest.raises(NotAuthenticated):
         meet(read_keys(line.encode(), "x").first)
@@ -71,7 +71,7 @@ REFUSED = {
 
 
 @pytest.mark.parametrize("what", REFUSED)
-def test_what_a_grant_does_not_include_is_refused_by_name(what: str) -> None:
+def test_use_outside_grant_is_rejected_with_reason(what: str) -> None:
     grant, circumstances, sentence = REFUSED[what]
     told = meet(key(grant), **circumstances)  # type: ignore[arg-type]
     assert isinstance(told, Rejected)
@@ -79,25 +79,25 @@ def test_what_a_grant_does_not_include_is_refused_by_name(what: str) -> None:
     assert isinstance(refusal(told, "one:7450"), NotAllowed)
 
 
-def test_a_grant_of_another_secret_is_told_so() -> None:
+def test_grant_from_other_secret_is_rejected() -> None:
     told = meet(key(GRANT._replace(group=Key.of(OTHER).group), OTHER))
     assert isinstance(told, Rejected)
     assert "another secret" in told.reason
 
 
-def test_a_replica_that_shows_another_certificate_hears_nothing() -> None:
+def test_grant_holder_rejects_server_with_other_certificate() -> None:
     """Whoever has the same grant could pose as a replica otherwise."""
     with pytest.raises(NotAuthenticated, match="another certificate"):
         meet(key(GRANT), binding=Binding.to_certificate(b"somebody's"))
 
 
-def test_a_grant_is_used_on_encrypted_connections_alone() -> None:
+def test_grant_requires_encrypted_connection() -> None:
     claim = Connector(Role.CLIENT, key(GRANT), b"a" * 16).hello(SHOWN)
     told = Acceptor(Keys.of(SECRET), b"b" * 16, Binding.to_address(("127.0.0.1", 7450))).step(claim)
     assert isinstance(told, Rejected)
 
 
-def test_the_text_of_a_grant_comes_back_as_it_was() -> None:
+def test_grant_text_round_trips() -> None:
     for grant in (GRANT, Grant("g", "i", "operator"), GRANT._replace(namespaces=("/home/a b/x=y.py", "", "ä*"))):
         assert Grant.parse(str(grant)) == grant
         assert str(Grant.parse(str(grant))) == str(grant)
@@ -108,7 +108,7 @@ def test_the_text_of_a_grant_comes_back_as_it_was() -> None:
     ["", "group=g", "group=g id=1 role=peer", "group=g id=1 role=client color=red", "group=g id=1 id=2 role=client",
      "group=g id=1 role=client until=tomorrow", "hello"],
 )  # fmt: skip
-def test_what_is_no_grant_is_a_protocol_error(text: str) -> None:
+def test_invalid_grant_text_raises_protocol_error(text: str) -> None:
     """What a newer version says of it might be a limit, so an unknown word is no grant either."""
     with pytest.raises(ProtocolError):
         Grant.parse(text)
@@ -126,6 +126,6 @@ def test_what_is_no_grant_is_a_protocol_error(text: str) -> None:
         ("[a]?", ["[a]?"], ["a", "ab"]),
     ],
 )
-def test_a_star_is_any_text_and_nothing_else_is_special(pattern: str, yes: list[str], no: list[str]) -> None:
+def test_star_is_only_wildcard_in_namespace_pattern(pattern: str, yes: list[str], no: list[str]) -> None:
     assert all(covers(pattern, namespace) for namespace in yes)
     assert not any(covers(pattern, namespace) for namespace in no)

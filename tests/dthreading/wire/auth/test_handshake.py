@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Nobody gets in who does not know the secret, nobody stands in between unnoticed, and the secret is never sent."""
+"""The handshake: it requires the secret, detects a man in the middle and never sends the secret."""
 
 from __future__ import annotations
 
@@ -43,14 +43,14 @@ def challenge_of(acceptor: Acceptor, connector: Connector, binding: Binding = HE
 
 
 @pytest.mark.parametrize("binding", [HERE, SEALED], ids=["plain", "encrypted"])
-def test_both_who_know_the_secret_agree(binding: Binding) -> None:
+def test_handshake_succeeds_with_shared_secret(binding: Binding) -> None:
     one, other = connector(Role.REPLICA), acceptor(binding=binding)
     assert other.step(one.challenged(challenge_of(other, one, binding))) is None
     assert other.role is Role.REPLICA
     assert other.key == Key.of(SECRET)
 
 
-def test_nothing_is_asked_on_a_unix_socket() -> None:
+def test_unix_socket_needs_no_secret() -> None:
     one, other = connector(secret=None), Acceptor(None, B, UNIX)
     challenge = other.step(one.hello(UNIX))
     assert isinstance(challenge, Challenge)
@@ -59,7 +59,7 @@ def test_nothing_is_asked_on_a_unix_socket() -> None:
     assert not other.is_old, "it can be asked where its threads stand"
 
 
-def test_two_users_prove_themselves_on_a_unix_socket() -> None:
+def test_unix_socket_between_users_requires_secret() -> None:
     """One that anybody may open. Whoever has a secret gets in where nothing is asked, too: with his own replica."""
     one, other = connector(), acceptor(binding=UNIX)
     assert other.step(one.challenged(challenge_of(other, one, UNIX_OF_OTHER_USER))) is None
@@ -74,7 +74,7 @@ def test_two_users_prove_themselves_on_a_unix_socket() -> None:
         stranger.challenged(asked)
 
 
-def test_a_server_without_the_secret_learns_nothing() -> None:
+def test_server_with_wrong_secret_gets_no_proof() -> None:
     """The acceptor proves first: a program that took the server's port gets a nonce and no proof."""
     one = connector()
     with pytest.raises(NotAuthenticated, match="secret"):
@@ -83,7 +83,7 @@ def test_a_server_without_the_secret_learns_nothing() -> None:
 
 
 @pytest.mark.parametrize("binding", [HERE, SEALED, UNIX_OF_OTHER_USER], ids=["plain", "encrypted", "another user's"])
-def test_a_server_that_wants_no_proof_is_not_believed_by_a_client_that_has_a_secret(binding: Binding) -> None:
+def test_client_with_secret_rejects_server_without_proof(binding: Binding) -> None:
     one = connector()
     challenge = Acceptor(None, B, UNIX if binding == UNIX_OF_OTHER_USER else binding).step(one.hello(binding))
     assert isinstance(challenge, Challenge)
@@ -92,7 +92,7 @@ def test_a_server_that_wants_no_proof_is_not_believed_by_a_client_that_has_a_sec
 
 
 @pytest.mark.parametrize("proof", [b"", b"x" * 32])
-def test_a_client_without_the_secret_is_rejected(proof: bytes) -> None:
+def test_client_without_secret_is_rejected(proof: bytes) -> None:
     other = acceptor()
     challenge_of(other, connector())
     answer = other.step(Proof(proof))
@@ -101,7 +101,7 @@ def test_a_client_without_the_secret_is_rejected(proof: bytes) -> None:
     assert other.role is None
 
 
-def test_a_proof_is_bound_to_role_nonces_and_side() -> None:
+def test_proof_is_bound_to_role_nonces_and_side() -> None:
     """Neither a recorded proof, nor the acceptor's own reflected, nor a client's used for a replica, opens the door."""
     one, other = connector(), acceptor()
     proof = one.challenged(challenge_of(other, one))
@@ -119,7 +119,7 @@ def test_a_proof_is_bound_to_role_nonces_and_side() -> None:
 # --- somebody in between -------------------------------------------------------------------------------------------
 
 
-def test_who_took_the_port_of_another_replica_cannot_pass_the_handshake_on() -> None:
+def test_handshake_relayed_from_other_address_fails() -> None:
     """The client dialed one that is down; whoever listens there now hands its words to one that lives, and back."""
     one, other = connector(), acceptor(binding=Binding.to_address(("127.0.0.1", 7451)))
     challenge = challenge_of(other, one)
@@ -130,7 +130,7 @@ def test_who_took_the_port_of_another_replica_cannot_pass_the_handshake_on() -> 
     assert not one.satisfied
 
 
-def test_who_shows_a_certificate_of_his_own_cannot_pass_the_handshake_on() -> None:
+def test_handshake_relayed_with_other_certificate_fails() -> None:
     """He would read along."""
     one, other = connector(), acceptor(binding=SEALED)
     challenge = challenge_of(other, one, Binding.to_certificate(b"the relay's"))
@@ -138,7 +138,7 @@ def test_who_shows_a_certificate_of_his_own_cannot_pass_the_handshake_on() -> No
         one.challenged(challenge)
 
 
-def test_nobody_in_between_can_make_two_new_ones_speak_as_the_old_did() -> None:
+def test_downgrade_to_old_handshake_fails() -> None:
     """What a connector's nonce says of it is part of each proof, and a replica answers it accordingly."""
     one, other = connector(), acceptor(binding=Binding.to_address(("127.0.0.1", 7451)))
     hello = one.hello(HERE)
@@ -148,7 +148,7 @@ def test_nobody_in_between_can_make_two_new_ones_speak_as_the_old_did() -> None:
         one.challenged(challenge)
 
 
-def test_beyond_its_machine_a_server_wants_to_be_spoken_to_in_secret() -> None:
+def test_remote_connection_requires_encryption() -> None:
     far = Binding.to_address(("10.0.0.1", 7450))
     told = acceptor(binding=far).step(connector().hello(far))
     assert isinstance(told, Rejected)
@@ -159,7 +159,7 @@ def test_beyond_its_machine_a_server_wants_to_be_spoken_to_in_secret() -> None:
     assert "upgrade" in told.reason, "version 0.1.0 cannot"
 
 
-def test_what_the_connector_says_in_parting_is_what_the_log_gets() -> None:
+def test_connector_rejection_reason_reaches_acceptor() -> None:
     for error, said in ((NotAuthenticated(), "its secret is another"), (Relayed(), "comes again encrypted")):
         other = acceptor()
         challenge_of(other, connector())
@@ -176,7 +176,7 @@ def released(secret: bytes, side: bytes, role: int, *nonces: bytes) -> bytes:
     return hmac.new(secret, text, hashlib.sha256).digest()
 
 
-def test_a_released_client_is_served_on_its_machine_until_it_is_switched_off() -> None:
+def test_old_client_is_accepted_locally_unless_disabled() -> None:
     hello = Hello("dthreading", 1, Role.CLIENT, A)
     other = acceptor()
     challenge = other.step(hello)
@@ -189,7 +189,7 @@ def test_a_released_client_is_served_on_its_machine_until_it_is_switched_off() -
         assert "upgrade" in told.reason
 
 
-def test_a_released_client_reads_two_lines_as_one_secret_and_is_understood() -> None:
+def test_old_client_reading_two_secrets_as_one_is_accepted() -> None:
     """It reads the same file while the secret is changed."""
     other = acceptor(SECRET, OTHER)
     challenge = other.step(Hello("dthreading", 1, Role.CLIENT, A))
@@ -197,7 +197,7 @@ def test_a_released_client_reads_two_lines_as_one_secret_and_is_understood() -> 
     assert challenge.proof == released(SECRET + OTHER, b"acceptor", 0, A, B)
 
 
-def test_a_released_replica_is_believed_on_this_machine_alone() -> None:
+def test_old_replica_is_trusted_only_locally() -> None:
     for binding in (HERE, SEALED, Binding.to_address(("10.0.0.1", 7450))):
         one = connector(Role.REPLICA)
         nonce = one.hello(binding).nonce
@@ -212,7 +212,7 @@ def test_a_released_replica_is_believed_on_this_machine_alone() -> None:
 # --- two secrets ----------------------------------------------------------------------------------------------------
 
 
-def test_each_of_two_secrets_opens_the_door_while_it_is_changed() -> None:
+def test_both_secrets_are_accepted_during_rotation() -> None:
     for secret in (SECRET, OTHER):
         one, other = connector(secret=secret), acceptor(SECRET, OTHER)
         assert other.step(one.challenged(challenge_of(other, one))) is None
@@ -222,13 +222,13 @@ def test_each_of_two_secrets_opens_the_door_while_it_is_changed() -> None:
 # --- what is none of it ---------------------------------------------------------------------------------------------
 
 
-def test_another_version_is_told_so_by_name() -> None:
+def test_version_mismatch_rejection_names_version() -> None:
     answer = acceptor().step(connector().hello(HERE)._replace(version=99))
     assert isinstance(answer, Rejected)
     assert "version 99" in answer.reason
 
 
-def test_frames_out_of_order_are_protocol_errors() -> None:
+def test_out_of_order_messages_raise_protocol_error() -> None:
     with pytest.raises(ProtocolError):
         acceptor().step(Proof(b""))
     with pytest.raises(ProtocolError):

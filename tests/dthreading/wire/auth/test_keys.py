@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What may stand in a secret file, who may read it, and how it is made."""
+"""Secret files: their format, permissions and creation."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from dthreading.wire.auth.keys import SECRETS_MAX, Keys, load_keys, make_keys, r
 SECRET, OTHER = bytes(range(32)), bytes(range(32, 64))
 
 
-def test_the_secret_file_is_made_once_and_for_its_user_only(tmp_path: Path) -> None:
+def test_make_keys_is_idempotent_and_uses_mode_600(tmp_path: Path) -> None:
     path = tmp_path / "folder" / "secret"
     keys = make_keys(path)
     assert make_keys(path) == keys == load_keys(path)
@@ -24,7 +24,7 @@ def test_the_secret_file_is_made_once_and_for_its_user_only(tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize("mode", [0o644, 0o604, 0o602, 0o777])
-def test_a_secret_that_everybody_can_read_is_refused(mode: int, tmp_path: Path) -> None:
+def test_world_readable_secret_is_refused(mode: int, tmp_path: Path) -> None:
     path = tmp_path / "secret"
     make_keys(path)
     path.chmod(mode)
@@ -33,7 +33,7 @@ def test_a_secret_that_everybody_can_read_is_refused(mode: int, tmp_path: Path) 
 
 
 @pytest.mark.parametrize("mode", [0o600, 0o400, 0o440, 0o640])
-def test_a_secret_may_be_mounted_for_a_group(mode: int, tmp_path: Path) -> None:
+def test_group_readable_secret_is_accepted(mode: int, tmp_path: Path) -> None:
     """Containers get theirs so: another owner's file, which only his group may read."""
     path = tmp_path / "secret"
     made = make_keys(path)
@@ -55,7 +55,7 @@ TEXTS = {
 
 
 @pytest.mark.parametrize("what", TEXTS)
-def test_what_a_file_holds(what: str) -> None:
+def test_read_keys_parses_valid_files(what: str) -> None:
     text, secrets = TEXTS[what]
     assert read_keys(text.encode(), "x") == Keys.of(*secrets)
 
@@ -71,24 +71,24 @@ WRONG = {
 
 
 @pytest.mark.parametrize("what", WRONG)
-def test_what_is_no_secret_is_told_by_its_line(what: str) -> None:
+def test_invalid_secret_error_names_the_line(what: str) -> None:
     text, said = WRONG[what]
     with pytest.raises(NotAuthenticated, match=said):
         read_keys(text.encode(), "x")
 
 
 @pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be"])
-def test_a_secret_in_utf_16_is_named_as_that(encoding: str) -> None:
+def test_utf_16_secret_error_names_the_encoding(encoding: str) -> None:
     """`dthreading secret > file` in PowerShell 5 makes one."""
     with pytest.raises(NotAuthenticated, match="the secret file x is saved in UTF-16: save it as UTF-8"):
         read_keys(f"{SECRET.hex()}\n".encode(encoding), "x")
 
 
-def test_a_remark_may_be_in_any_encoding() -> None:
+def test_comment_may_use_any_encoding() -> None:
     assert read_keys(f"# clé\n{SECRET.hex()}\n".encode("latin-1"), "x") == Keys.of(SECRET)
 
 
-def test_the_name_of_a_group_says_nothing_of_its_secret() -> None:
+def test_group_name_does_not_reveal_secret() -> None:
     keys = Keys.of(SECRET, OTHER)
     assert len({key.group for key in keys.all}) == 2
     assert all(key.group not in key.secret.hex() for key in keys.all)

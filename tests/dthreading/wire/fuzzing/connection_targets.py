@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is fuzzed at the door: bytes of strangers, clients, operators and replicas to a daemon's accepted connections.
+"""Fuzz targets for a daemon's accepted connections: unauthenticated peers, clients, operators and replicas.
 
-The connections are the daemon's own; the sockets under them are not there, and the replica behind them is one of one.
-An honest client between the others is asked for at the end. Targets are as in fuzz_targets.py.
+They use the daemon's connection classes without sockets, in front of a group of one replica. A well-behaved
+client must still be served at the end. See stateless_targets.py for the interface of a target.
 """
 
 from __future__ import annotations

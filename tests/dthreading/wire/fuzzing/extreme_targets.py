@@ -1,11 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is fuzzed with words that are well-formed and absurd: each field has the right type, and a value that nobody
-would say. One such question, let into the log, has once ended a whole group for good.
+"""Fuzz targets for well-formed messages with extreme values.
 
-Clients and operators say them to a group, through the same checks as at a daemon's door. No replica may raise; none may
-say what fits no frame, or is refused by whoever hears it; whom they link with can be dialed; all states are equal, and
-are given back by their snapshot; no object is in quarantine, and an honest client between the others is served. Targets
-are as in fuzz_targets.py.
+One such request, once in the log, has stopped a whole group permanently. Clients and operators send these
+messages through the same checks as in the daemon. No replica may raise, or send a message that exceeds a frame or
+that its receiver refuses. Peer addresses must be dialable, all states must be equal and survive a snapshot, no
+object may be quarantined, and a well-behaved client must still be served.
+See stateless_targets.py for the interface of a target.
 """
 
 from __future__ import annotations

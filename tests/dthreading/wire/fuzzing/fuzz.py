@@ -1,14 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fuzzers' command: so many frames by seeds, one case again, or a coverage-guided search of so many minutes.
+"""Command line of the fuzzers: run seeded cases, replay one case, or run a coverage-guided search.
 
-    python -m tests.dthreading.wire.fuzzing.fuzz --frames 1000000          all targets, each its share, under a limit of memory
-    python -m tests.dthreading.wire.fuzzing.fuzz --only client,doors       some of them
-    python -m tests.dthreading.wire.fuzzing.fuzz --case clients:17         one case again, with its traceback
-    python -m tests.dthreading.wire.fuzzing.fuzz --atheris 10 --only peer  ten minutes steered by coverage (pip install atheris first)
+    python -m tests.dthreading.wire.fuzzing.fuzz OPTIONS
 
-Each case is made of its target's name and its seed alone, so a failing one is repeated by naming them. Only this file
-sets limits and prints; what is tried stands in fuzz_targets.py, fuzz_states.py, fuzz_absurd.py and
-fuzz_doors.py.
+    --frames 1000000          all targets, each with its share, under a memory limit
+    --only client,doors       selected targets
+    --case clients:17         replay one case, with its traceback
+    --atheris 10 --only peer  ten minutes guided by coverage (pip install atheris first)
+
+A case depends only on its target's name and its seed, so these two reproduce a failure. Only this file sets
+limits and prints. The targets are in stateless_targets.py, stateful_targets.py, extreme_targets.py and
+connection_targets.py.
 """
 
 from __future__ import annotations

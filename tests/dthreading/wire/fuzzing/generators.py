@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the fuzzers say: values and messages that follow the annotations of a class, or nearly do, and damaged bytes.
+"""Input generators for the fuzzers: values and messages that (nearly) match a class's annotations, and bad bytes.
 
-Everything is drawn from one `random.Random`, so a seed is a case; hypothesis (`st.randoms`) and a coverage-guided
-fuzzer (fuzz.py) hand in one that they steer.
+Everything is drawn from one `random.Random`, so a seed determines a case. Hypothesis (`st.randoms`) and the
+coverage-guided fuzzer (fuzz.py) pass in one that they control.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is fuzzed with a state behind it: messages in any order into replicas, into a session, into a forming group.
+"""Stateful fuzz targets: messages in any order to replicas, to a session and to a forming group.
 
-The messages are well-formed more often than not, and speak of what is nearly there: other sessions, call slots and
-handles, numbers a bit or very far ahead, objects of another kind. Targets are as in fuzz_targets.py.
+Most messages are well-formed but slightly wrong: other sessions, call slots and handles, numbers a little or far
+ahead, objects of another kind. See stateless_targets.py for the interface of a target.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is fuzzed without any state: the decoders, the stream of frames, both sides of the handshake, items and places.
+"""Stateless fuzz targets: the decoders, framing, both sides of the handshake, items and addresses.
 
-A target is a function of a `random.Random`: one call is one case, and it returns how many frames it has tried. It
-raises AssertionError, or whatever escaped, when something is wrong. Cases count what they do instead of timing it.
+A target is a function of a `random.Random`. One call is one case and returns the number of frames tried. On
+failure it raises AssertionError or the exception that escaped. Cases count their work instead of timing it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""CI's share of the fuzzing: all targets by seeds in a process with little memory, each by hypothesis, and proof that a
-fault would be found and named.
+"""Fuzzing in CI: seeded cases under a memory limit, Hypothesis runs, and mutants that the fuzzers must find.
 
-FUZZ_FRAMES in the environment is how many frames the process tries; for more, `python -m tests.dthreading.wire.fuzzing.fuzz`.
+FUZZ_FRAMES in the environment sets the number of frames. For longer runs use
+`python -m tests.dthreading.wire.fuzzing.fuzz`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ FRAMES = int(os.environ.get("FUZZ_FRAMES") or 60_000)
 EXAMPLES = settings(derandomize=True, database=None, deadline=None, suppress_health_check=list(HealthCheck))
 
 
-def test_only_the_one_error_escapes_in_little_memory() -> None:
+def test_all_targets_pass_under_memory_limit() -> None:
     """Ten times what the process needs would be half of what one hostile frame once took."""
     command = [sys.executable, "-m", "tests.dthreading.wire.fuzzing.fuzz", "--frames", str(FRAMES)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=110 + FRAMES // 500)
@@ -40,7 +40,7 @@ def test_only_the_one_error_escapes_in_little_memory() -> None:
 
 
 @pytest.mark.parametrize("name", list(stateless_targets.STATELESS))
-def test_hypothesis_finds_nothing_either(name: str) -> None:
+def test_stateless_targets_pass_under_hypothesis(name: str) -> None:
     """It draws each choice by itself, edges first, and would show the smallest case."""
     target = stateless_targets.STATELESS[name]
 
@@ -54,11 +54,11 @@ def test_hypothesis_finds_nothing_either(name: str) -> None:
 
 @given(st.binary(max_size=300), st.sampled_from(list(stateless_targets.CODECS)))
 @settings(EXAMPLES, max_examples=300)
-def test_bare_bytes_are_judged_as_the_plain_checks_judge_them(body: bytes, name: str) -> None:
+def test_decoder_agrees_with_reference_on_raw_bytes(body: bytes, name: str) -> None:
     stateless_targets.judge(body, name)
 
 
-def test_a_seed_is_a_case() -> None:
+def test_same_seed_generates_same_case() -> None:
     """Twice the same, or nobody could look at what was found."""
     tables = dict(codec.TAGS)
     bodies = [stateless_targets.words.body(random.Random(f"client-{number}"), tables) for number in range(200)]
@@ -66,7 +66,7 @@ def test_a_seed_is_a_case() -> None:
     assert len(set(bodies)) > 150
 
 
-def test_bytes_steer_a_case() -> None:
+def test_steered_rng_draws_from_given_bytes() -> None:
     """What a coverage-guided fuzzer changes is what is drawn."""
     assert fuzz.Steered(b"\1\2\3").getrandbits(16) == 0x0102
     assert fuzz.Steered(b"\0\0").random() == 0.0
@@ -87,7 +87,7 @@ def found(target: str, cases: int = 1000) -> Exception:
     raise AssertionError("nothing was found")
 
 
-def test_another_error_of_the_decoder_is_found_and_can_be_repeated(
+def test_fuzzer_finds_and_replays_decoder_mutant(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def refuse(*_: object) -> None:
@@ -103,12 +103,12 @@ def test_another_error_of_the_decoder_is_found_and_can_be_repeated(
     assert "planted" in capsys.readouterr().err
 
 
-def test_a_check_that_was_forgotten_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_finds_missing_schema_check(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setitem(codec._codec._checks, 15, lambda fields: codec.messages.Call._make(fields[1:8]))
     assert isinstance(found("client"), AssertionError | TypeError)
 
 
-def test_a_forgotten_rule_between_replicas_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_finds_missing_peer_validator(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the look at what has to fit together, an IndexError gets into consensus."""
     monkeypatch.setattr(peers.codec._checks, "flaws", {})
     peers.codec._checks.clear()
@@ -116,7 +116,7 @@ def test_a_forgotten_rule_between_replicas_is_found(monkeypatch: pytest.MonkeyPa
     peers.codec._checks.clear()
 
 
-def test_a_thief_of_sessions_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_finds_session_hijacking_mutant(monkeypatch: pytest.MonkeyPatch) -> None:
     """Where a connection is believed before its Resume was judged, the honest client is not served for long."""
     from replicas.replica.core import Replica
 
@@ -131,7 +131,7 @@ def test_a_thief_of_sessions_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None
     assert isinstance(found("clients"), AssertionError)
 
 
-def test_a_replica_that_differs_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_finds_diverging_replica(monkeypatch: pytest.MonkeyPatch) -> None:
     """One that skips what it cannot decode, where the others could."""
     from replicas.machine.core import Machine
 
@@ -156,7 +156,7 @@ def test_a_replica_that_differs_is_noticed(monkeypatch: pytest.MonkeyPatch) -> N
     assert found_in is not None
 
 
-def test_an_absurd_word_that_is_let_in_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_finds_missing_value_checks(monkeypatch: pytest.MonkeyPatch) -> None:
     """Each of these has ended a replica: more digits than Python reads, no address in the log, an error of 20 MB."""
     with monkeypatch.context() as planted:
         planted.setattr("replicas.replica.members.member_requests.DIGITS_MAX", 10**9)
@@ -169,13 +169,13 @@ def test_an_absurd_word_that_is_let_in_is_found(monkeypatch: pytest.MonkeyPatch)
         assert isinstance(found("absurd"), AssertionError)
 
 
-def test_a_session_that_lets_another_error_out_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_fuzzer_finds_missing_reply_check(monkeypatch: pytest.MonkeyPatch) -> None:
     from dthreading._client.session import core
 
     monkeypatch.setattr(core, "check_reply", lambda reply: Status(reply.status))
     assert isinstance(found("servers"), ValueError)
 
 
-def test_a_protocol_error_is_what_it_says() -> None:
+def test_value_error_is_not_a_protocol_error() -> None:
     """The one error is no accident of a base class: msgpack's own are ValueErrors, too."""
     assert not issubclass(ValueError, ProtocolError)

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What fuzzing and reading have found that got past the one ProtocolError, each kept as its smallest case.
+"""Minimal regression cases for input-handling bugs found by fuzzing and code reading.
 
-All of these are well-formed frames: what is wrong with them shows only in what they say, to whom, and when.
+The frames are all well-formed. What is wrong is their content, their receiver or their timing.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ LARGEST = 2**63 - 1
 # --- from clients ---------------------------------------------------------------------------------------------------
 
 
-def test_what_a_client_may_send_fits_what_replicas_wrap_around_it() -> None:
+def test_largest_command_fits_in_peer_frames() -> None:
     """A command of exactly a frame became a Forward or an Accept above one, and ended the replica that sent it."""
     command = bytes(limits.COMMAND_BYTES_MAX)
     ballot = Ballot(LARGEST, LARGEST)
@@ -50,7 +50,7 @@ def test_what_a_client_may_send_fits_what_replicas_wrap_around_it() -> None:
     assert len(codec.encode(call)) < limits.COMMAND_BYTES_MAX
 
 
-def test_a_client_s_frame_is_refused_above_that(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_client_frame_limit_is_command_bytes_max(monkeypatch: pytest.MonkeyPatch) -> None:
     """On its prefix, by the connection; another replica may send a whole frame."""
     expected = {}
     for role in wire.Role:
@@ -86,7 +86,7 @@ def _accepted(role: wire.Role, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 @pytest.mark.parametrize("known", [False, True], ids=["unknown", "mismatch"])
-def test_no_answer_repeats_so_much_that_it_is_larger_than_a_frame(known: bool) -> None:
+def test_error_reply_truncates_long_names(known: bool) -> None:
     """The name of a kind or of an operation came back in the error, four times as long where it had to be quoted."""
     group = Group()
     leader = group.leader()
@@ -102,7 +102,7 @@ def test_no_answer_repeats_so_much_that_it_is_larger_than_a_frame(known: bool) -
     assert max(len(codec.encode(reply)) for reply in replies) < 2_000
 
 
-def test_a_call_on_a_handle_with_thousands_of_digits_breaks_nothing() -> None:
+def test_call_with_huge_handle_does_not_break_replicas() -> None:
     """The handle is named in the error; where that failed, apply did, on every replica and again after a restart."""
     group = Group()
     leader = group.leader()
@@ -116,7 +116,7 @@ def test_a_call_on_a_handle_with_thousands_of_digits_breaks_nothing() -> None:
     assert len({replica.machine.digest for replica in group.replicas.values()}) == 1
 
 
-def test_a_session_is_nobody_else_s_even_in_one_breath_with_a_guess() -> None:
+def test_messages_after_resume_with_wrong_nonce_are_ignored() -> None:
     """What follows a Resume at once is not heard before that was judged: its nonce may be wrong."""
     group = Group()
     leader = group.leader()
@@ -132,7 +132,7 @@ def test_a_session_is_nobody_else_s_even_in_one_breath_with_a_guess() -> None:
     assert group.replies(7)[-1] == wire.Reply(0, 1, wire.Status.OK, False)
 
 
-def test_what_a_follower_passes_on_is_what_a_leader_takes() -> None:
+def test_forwarded_batches_stay_within_decoder_limits() -> None:
     """More small commands at once than an array may have: the leader cut the link, and again after each new one."""
     hosting = ClientTable()
     forwarding = Forwarding(hosting, 0, 0)
@@ -205,14 +205,14 @@ WELL_FORMED = [
 
 
 @pytest.mark.parametrize("message", MALFORMED.values(), ids=MALFORMED.keys())
-def test_a_malformed_word_of_a_replica_ends_its_connection_and_not_us(message: Any) -> None:
+def test_malformed_peer_message_raises_protocol_error(message: Any) -> None:
     """A replica that knows the secret is believed; but what cannot be true of any state is no message."""
     with pytest.raises(ProtocolError):
         peers.decode(peers.encode(message))
 
 
 @pytest.mark.parametrize("message", WELL_FORMED, ids=lambda message: type(message).__name__)
-def test_a_well_formed_word_of_a_replica_comes_through(message: Any) -> None:
+def test_well_formed_peer_message_round_trips(message: Any) -> None:
     assert peers.decode(peers.encode(message)) == message
 
 
@@ -242,7 +242,7 @@ def opened(arguments: tuple[Any, ...] = ()) -> tuple[ClientSession, PendingCall,
     ],
     ids=repr,
 )
-def test_a_reply_that_means_nothing_is_a_protocol_error(reply: wire.Reply) -> None:
+def test_invalid_reply_raises_protocol_error(reply: wire.Reply) -> None:
     """It settles nothing: the connection ends, and the call is sent again on another."""
     session, call, _ = opened()
     with pytest.raises(ProtocolError):
@@ -253,7 +253,7 @@ def test_a_reply_that_means_nothing_is_a_protocol_error(reply: wire.Reply) -> No
 
 
 @pytest.mark.parametrize("ttl_ms", [2**2000, 2**64, 0, -1])
-def test_a_lease_that_cannot_be_is_a_protocol_error(ttl_ms: int) -> None:
+def test_invalid_lease_raises_protocol_error(ttl_ms: int) -> None:
     session = ClientSession(namespace="n", label="", ttl_ms=10_000)
     session.connected(deque(), b"n" * 16, 0.0)
     with pytest.raises(ProtocolError):
@@ -262,7 +262,7 @@ def test_a_lease_that_cannot_be_is_a_protocol_error(ttl_ms: int) -> None:
 
 
 @pytest.mark.parametrize("number", [0, -5])
-def test_a_session_that_cannot_be_is_a_protocol_error(number: int) -> None:
+def test_invalid_session_id_raises_protocol_error(number: int) -> None:
     """0 is what a session has for an id before it is opened."""
     session = ClientSession(namespace="n", label="", ttl_ms=10_000)
     session.connected(deque(), b"n" * 16, 0.0)
@@ -279,9 +279,7 @@ def test_a_session_that_cannot_be_is_a_protocol_error(number: int) -> None:
     ids=["object", "int", "bytes"],
 )
 @pytest.mark.parametrize("connected", [True, False])
-def test_an_object_that_cannot_be_named_to_the_group_is_its_caller_s_error(
-    argument: Any, error: type[Exception], connected: bool
-) -> None:
+def test_unencodable_target_fails_only_its_call(argument: Any, error: type[Exception], connected: bool) -> None:
     """It was found out only after a reconnect, by the thread that serves all others, which ended of it."""
     session, _, outbox = opened()
     if not connected:
@@ -297,7 +295,7 @@ def test_an_object_that_cannot_be_named_to_the_group_is_its_caller_s_error(
 
 
 @pytest.mark.parametrize("argument", [2**5000, bytes(limits.COMMAND_BYTES_MAX)], ids=["int", "bytes"])
-def test_a_call_that_no_replica_would_take_is_its_caller_s_error(argument: Any) -> None:
+def test_oversized_call_raises_limit_exceeded(argument: Any) -> None:
     session, first, _ = opened()
     call = PendingCall(first.target, "put", (True, argument, None), ACQUIRE)
     with pytest.raises(LimitExceeded, match="_BYTES_MAX"):
@@ -307,7 +305,7 @@ def test_a_call_that_no_replica_would_take_is_its_caller_s_error(argument: Any) 
 # --- items ----------------------------------------------------------------------------------------------------------
 
 
-def test_an_item_of_tuples_in_tuples_does_not_end_the_getter() -> None:
+def test_deeply_nested_item_raises_protocol_error() -> None:
     """Each level is unpacked inside the one around it, in C, and the stack was at its end before Python noticed."""
     body = msgpack.packb([])
     for _ in range(3000):
@@ -330,12 +328,12 @@ def test_an_item_of_tuples_in_tuples_does_not_end_the_getter() -> None:
     ],
     ids=repr,
 )
-def test_a_damaged_item_is_a_protocol_error(rest: bytes) -> None:
+def test_corrupt_item_raises_protocol_error(rest: bytes) -> None:
     with pytest.raises(ProtocolError):
         values.decode_item(values.PLAIN + rest)
 
 
-def test_the_deepest_item_that_is_sent_as_plain_values_comes_back() -> None:
+def test_item_at_nesting_limit_round_trips() -> None:
     item: Any = 5
     for _ in range(limits.NESTING_MAX):
         item = (item,)
@@ -348,7 +346,7 @@ def test_the_deepest_item_that_is_sent_as_plain_values_comes_back() -> None:
 
 
 @pytest.mark.parametrize("copied", [b"1", b"2"])
-def test_no_group_is_formed_of_copies_of_one_directory(copied: bytes) -> None:
+def test_group_does_not_form_from_cloned_directories(copied: bytes) -> None:
     """An image with a formatted directory in it, started twice: such a group ran until its first restart, and never
     again, since a directory no longer knew which of the members it is.
     """
@@ -368,7 +366,7 @@ def test_no_group_is_formed_of_copies_of_one_directory(copied: bytes) -> None:
 # --- at the door ----------------------------------------------------------------------------------------------------
 
 
-def test_an_operator_who_leaves_is_forgotten() -> None:
+def test_disconnected_operator_is_removed_from_client_table() -> None:
     """Each one that deleted something stayed in the replica's tables for ever."""
     import asyncio
     import random
@@ -387,7 +385,7 @@ def test_an_operator_who_leaves_is_forgotten() -> None:
     assert asyncio.run(story()) == ()
 
 
-def test_an_introduction_as_long_as_a_frame_is_refused() -> None:
+def test_oversized_introduction_is_refused() -> None:
     """The refusal named its group, and became longer than a frame may be, which ended the replica that refused."""
     endless = "x" * (limits.FRAME_BYTES_MAX - 100)
     for introduction in (
@@ -402,7 +400,7 @@ def test_an_introduction_as_long_as_a_frame_is_refused() -> None:
     assert introductions.decode(introductions.encode(whole)) == whole
 
 
-def test_a_line_of_the_log_about_a_stranger_is_short() -> None:
+def test_log_line_about_bad_peer_is_truncated() -> None:
     """What it sent is named in it, and must not fill the disk."""
     lines: list[str] = []
 

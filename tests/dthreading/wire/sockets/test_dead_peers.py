@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A machine that is gone without a word is told from one that is far away, busy, or has nothing to say."""
+"""Dead peer detection tells a vanished machine from one that is distant, busy or idle."""
 
 from __future__ import annotations
 
@@ -38,12 +38,12 @@ class Known:
         ({"acknowledged_ms": 200, "probes": 9}, False),  # its process has not read for long, and its kernel says so
     ],
 )
-def test_who_is_silent(what: dict[str, int], silent: bool) -> None:
+def test_is_silent_only_for_dead_peers(what: dict[str, int], silent: bool) -> None:
     """Nobody is taken for dead who is only far away, stopped, or idle."""
     assert dead_peers.is_silent(Known(**what)) is silent  # type: ignore[arg-type]
 
 
-def test_the_numbers_are_the_kernels() -> None:
+def test_tcp_info_fields_are_read_correctly() -> None:
     """A number from another field of that structure would be a time of day, or nothing."""
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as tcp:
         retransmits, probes, received_ms, acknowledged_ms, round_trip_us = dead_peers._INFO.unpack(
@@ -55,7 +55,7 @@ def test_the_numbers_are_the_kernels() -> None:
         assert not dead_peers.is_silent(tcp)
 
 
-def test_what_stays_on_this_machine_is_not_watched() -> None:
+def test_local_sockets_are_not_watched() -> None:
     one, other = socket.socketpair()
     with one, other, socket.create_server(("127.0.0.1", 0)) as server:
         assert not dead_peers.watch(one)

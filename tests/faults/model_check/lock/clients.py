@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One client of the lock model: the shipping session, one thread, and a connection that may break.
+"""One client of the lock model: the real session, one thread, and a connection that may break.
 
-Time is left out: the lease runs until the model lets it lapse, and nobody sends keepalives. The inbox is what its
-replica has said on the present connection, in order.
+Time is not modelled: the lease lasts until the model expires it, and there are no keepalives. The inbox holds the
+replica's messages on the current connection, in order.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What must hold over the clients, replicas and log of the lock model, and its scopes."""
+"""Invariants across the clients, replicas and log of the lock model, and the model's scopes."""
 
 from __future__ import annotations
 

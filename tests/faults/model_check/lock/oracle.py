@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one lock must do, said a second time and as plainly as possible: a holder, a line, and each call's outcome.
+"""A minimal independent specification of one lock: a holder, a wait queue, and each call's outcome.
 
-It reads the same log as the replicas and shares nothing with them but the words. What a call comes to when it is
-withdrawn, copied, or when its session ends stands here as the table in docs/guarantees.md has it.
+It reads the same log as the replicas and shares only the message types with them. The outcome of a call that is
+withdrawn or duplicated, or whose session ends, follows the table in docs/guarantees.md.
 """
 
 from __future__ import annotations

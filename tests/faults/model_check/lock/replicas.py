@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group of the lock model: two shipping replicas (glue and machine) over a log in which each entry is chosen in one
-step, by whatever leader the model names.
+"""The lock model's group: two real replicas (glue and state machine) over an abstract log.
 
-The log stands in for consensus and keeps its promises only: one order, the same for all, each replica as late as it
-likes; what a deposed leader had proposed may still be chosen, behind the new leader's LEADS, or may be lost.
+Each entry is chosen in one step, by the leader that the model names. The log replaces consensus and gives only
+its guarantees: one order for all, with any replica lagging arbitrarily. A deposed leader's proposal may still be
+chosen, after the new leader's LEADS, or may be lost.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All that two clients of one lock can live to see in a small scope, and bugs that this finds."""
+"""Model-checks two clients of one lock in small scopes, and tests that the search finds mutants."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ COUNTED = {
 
 
 @pytest.mark.parametrize("name", QUICK)
-def test_no_state_of_the_scope_breaks_a_rule(name: str) -> None:
+def test_invariants_hold_in_every_reachable_state(name: str) -> None:
     """Every reachable state is seen: nobody holds the lock beside another, or waits for nothing, and so on."""
     result = explorer(QUICK[name]).run()
     assert not result.fault, "\n".join(result.trace)
@@ -33,7 +33,7 @@ def test_no_state_of_the_scope_breaks_a_rule(name: str) -> None:
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_a_planted_bug_is_found(bug: Bug) -> None:
+def test_model_check_finds_mutant(bug: Bug) -> None:
     """A search that finds nothing means something only if it finds what is there."""
     with bug.planted():
         search = explorer(bug.scope)

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What must hold over all replicas of the Paxos model, and named scopes of it.
+"""Invariants across all replicas of the Paxos model, and the model's named scopes.
 
-"Chosen" is counted here from what the disks have ever held, without asking the code: a value is chosen in a slot when a
-quorum of distinct replicas of that slot's configuration has had it on disk under one ballot. The configuration of a
-slot is the one that was chosen below it.
+"Chosen" is computed from the disks' history, independently of the code: a value is chosen in a slot once a quorum
+of distinct replicas of that slot's configuration has had it on disk under one ballot. A slot's configuration is
+the one chosen below it.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The words of the Paxos model: how far a search goes, what may happen to a replica, and both of them for people."""
+"""Definitions of the Paxos model: the bounds of a search, a replica's events, and their readable forms."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bugs that consensus must not have, each with a small scope that finds it."""
+"""Mutants of consensus, each with a small scope that finds it."""
 
 from __future__ import annotations
 

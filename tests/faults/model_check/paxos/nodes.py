@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica of the Paxos model as an outsider knows it: its disk, what it has ever done, what must hold of it alone.
+"""A replica of the Paxos model seen from outside: its disk, its history, and its local invariants.
 
-Nothing here asks the code for its opinion, but to contradict it. What must hold over all replicas is in agreement.py.
+The code's own state is read only to check it. The invariants across replicas are in agreement.py.
 """
 
 from __future__ import annotations

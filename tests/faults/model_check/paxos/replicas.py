@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One replica of the Paxos model: the shipping core, its disk, and a network that may do anything to a message.
+"""One replica of the Paxos model: the real core, its disk, and an arbitrarily unreliable network.
 
-The inbox is the set of all messages ever sent to the replica: each may come never, late, twice, in any order. Time is
-left out: the core always finds itself at the same moment, no leader is ever live to it, and its timers fire whenever
-the model lets them. What the disk has is kept in nodes.py, apart from the core's own idea of it, and judged against
-what the core says to others.
+The inbox is the set of all messages ever sent to the replica: each may be lost, delayed, duplicated or reordered.
+Time is not modelled: the core's clock is constant, it never considers a leader live, and its timers fire whenever
+the model allows. nodes.py tracks the disk's contents independently of the core, and checks the core's messages
+against them.
 """
 
 from __future__ import annotations

@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""All that three replicas can do in a small scope, and bugs that this finds. Bigger scopes: `python -m tests.faults.model_check`."""
+"""Model-checks three replicas in small scopes, and tests that the search finds mutants.
+
+For larger scopes, run `python -m tests.faults.model_check`.
+"""
 
 from __future__ import annotations
 
@@ -27,7 +30,7 @@ COUNTED = {
 
 
 @pytest.mark.parametrize("name", COUNTED)
-def test_no_state_of_the_scope_breaks_a_rule(name: str) -> None:
+def test_invariants_hold_in_every_reachable_state(name: str) -> None:
     """Every reachable state is seen, and in each of them one value is chosen in a slot at most, and so on."""
     result = explorer(QUICK[name]).run()
     assert not result.fault, "\n".join(result.trace)
@@ -36,7 +39,7 @@ def test_no_state_of_the_scope_breaks_a_rule(name: str) -> None:
 
 
 @pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_a_planted_bug_is_found(bug: Bug) -> None:
+def test_model_check_finds_mutant(bug: Bug) -> None:
     """A search that finds nothing means something only if it finds what is there."""
     with bug.planted():
         search = explorer(bug.scope)
@@ -67,7 +70,7 @@ class _Patient(Replica):
     ],
     ids=["what has no effect any more is dropped", "what changes nothing is said at once", "also with a crash"],
 )
-def test_what_makes_a_search_smaller_leaves_nothing_out(kind: type[Replica], scope: Scope) -> None:
+def test_state_space_reductions_lose_no_states(kind: type[Replica], scope: Scope) -> None:
     """Both are argued in words where they are done, so they are tried against doing without: every replica comes into
     just the same states.
     """

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Judges of a whole world, beside what its workloads see for themselves. A map, no more.
+"""Checkers of a whole simulation, in addition to the workloads' own assertions.
 
-`Watch` sees the log (watch.py) and what threads are told (told.py); `reference.py` is the sequential program that both
-are held against, with a model for each kind of object.
+`Watch` sees the log (log_monitor.py) and the results that threads get (call_outcomes.py). Both are compared with
+the sequential program in models/reference.py, which has a model for each kind of object.
 """
 
 from __future__ import annotations

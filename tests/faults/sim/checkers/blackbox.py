@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Feeds what threads asked and were told to the black-box search of `dthreading.testing`, which trusts nothing of ours.
+"""Feeds threads' calls and results to the black-box history checker of `dthreading.testing`.
 
-Of the log it hears one thing only: from when on a session may have ended. It costs more than all other checks together,
-so it judges one object of each world, chosen by the seed, and gives up early: see the limits below.
+That checker trusts nothing of the product. From the log it learns only the earliest time at which a session may
+have ended. It costs more than all other checks together, so it checks one object per simulation, chosen by the
+seed, and gives up early: see the limits below.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the clients' threads were told of their calls, held against what the log says happened: the outcome table.
+"""Compares the results that client threads got with what the log says happened, using the outcome table.
 
-Also real time (a call's effect lies between its beginning and its end, reads and failed tries included) and what
-threads may believe to hold.
+Also checks real-time order (a call takes effect between its start and its end, including reads and failed
+attempts) and which locks a thread may believe that it holds.
 """
 
 from __future__ import annotations

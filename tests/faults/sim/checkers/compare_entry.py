@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One entry on the replicas' machine and on the reference: whether both answer the same and show the same."""
+"""Applies one entry to the replicas' state machine and to the reference, and compares replies and state."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What every long run should have met: a judge that was never asked has found nothing."""
+"""Coverage goals: the situations that every long run must reach for its checkers to mean anything."""
 
 from __future__ import annotations
 

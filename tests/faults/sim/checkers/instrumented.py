@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A simulated replica and a simulated client that tell the watch what they see. They add nothing else."""
+"""A simulated replica and a simulated client that report their events to the log monitor, and add nothing else."""
 
 from __future__ import annotations
 

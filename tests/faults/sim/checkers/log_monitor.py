@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sees every entry that any replica applies, in every one of its lives, and judges it at once.
+"""Checks every entry as it is applied, on every replica and across restarts.
 
-One value a slot, the same for ever; the first replica to apply a slot is the witness, whose answers are those of the
-reference (see reference.py); all others give the same answers and come into the same state. And before a session's
-holdings pass on, its client must know that they do.
+Each slot has one value, for ever. The first replica to apply a slot must reply as the reference does (see
+models/reference.py); all others must give the same replies and reach the same state. A client must know that its
+session is lost before what it held is passed on.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Asks copies of the state what nobody in the world happens to ask: now and then, of a replica's machine and of the
-reference, and both must give the same answers to the end.
+"""Periodically runs extra commands on copies of a replica's state machine and of the reference, and compares them.
 
-A state that is wrong in silence (who has heard of what, what would come back, whose hold a late undo meant) shows only
-to whoever asks the right question next. Here the questions are drawn from what the state holds (questions.py); in the
-end all that is in it is taken out, and all sessions end. The copy of the machine is made from its snapshot, so what a
-snapshot leaves out is found as well. The world itself hears and feels nothing of it.
+Latent errors in the state (who has been notified of what, what would be redelivered, which hold a late undo
+refers to) show only if the right command comes next. So commands are drawn from the state's contents
+(probe_commands.py); finally all objects are drained and all sessions end. The state machine is copied through its
+snapshot, so omissions in snapshots are found too. The simulation itself is not affected.
 """
 
 from __future__ import annotations

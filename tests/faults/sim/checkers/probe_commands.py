@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a copy of the state may be asked: any command that a client or a leader could say next, drawn from what the
-state holds, so that it meets what is there. Late, double and stale ones above all.
+"""Commands for the state probe: anything that a client or a leader could send next.
+
+They are drawn from the state's contents, so that they hit existing objects. Late, duplicate and stale commands
+are preferred.
 """
 
 from __future__ import annotations

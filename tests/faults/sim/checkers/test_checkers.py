@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each judge of a simulated world must find what it is there for: a bug planted in the product, or a false history."""
+"""Each checker must detect what it is meant to: a mutant of the product, or a forged history."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def two_at_a_lock() -> Group:
 # --- the log: planted bugs
 
 
-def test_a_log_that_is_right_passes() -> None:
+def test_correct_log_passes() -> None:
     """Or the tests below would prove nothing."""
     group = two_at_a_lock()
     group.call(2, 0, 2, 1, "release", 1)
@@ -111,7 +111,7 @@ def _no_copies(self: Machine, session: Any, index: int, number: int) -> Any:
         pytest.param(Ownable, "_pass_on", _forget_the_next, id="a wake-up is lost"),
     ],
 )
-def test_an_unfair_or_forgetful_lock_is_found(
+def test_detects_unfair_lock_or_lost_wakeup(
     monkeypatch: pytest.MonkeyPatch, owner: type, name: str, instead: Callable[..., Any]
 ) -> None:
     """FIFO, and no lost wake-up: whoever may go on is told in the very entry that lets it."""
@@ -121,7 +121,7 @@ def test_an_unfair_or_forgetful_lock_is_found(
         group.call(2, 0, 2, 1, "release", 1)
 
 
-def test_a_call_that_is_done_twice_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_detects_call_executed_twice(monkeypatch: pytest.MonkeyPatch) -> None:
     """At most once, from (session, call slot, number)."""
     monkeypatch.setattr(Machine, "_new_number", _no_copies)
     group = Group()
@@ -131,7 +131,7 @@ def test_a_call_that_is_done_twice_is_found(monkeypatch: pytest.MonkeyPatch) -> 
         group.call(2, 0, 1, 1, "release", 1)
 
 
-def test_a_notification_spent_on_the_dead_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_detects_notification_lost_with_ended_session(monkeypatch: pytest.MonkeyPatch) -> None:
     """One that was notified and goes hands its notification on."""
     monkeypatch.setattr(Condition, "session_ended", lambda self, session: None)
     group = Group()
@@ -148,7 +148,7 @@ def test_a_notification_spent_on_the_dead_is_found(monkeypatch: pytest.MonkeyPat
         group.says(wire.Close(3))
 
 
-def test_an_item_that_is_lost_with_its_taker_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_detects_item_lost_with_its_consumer(monkeypatch: pytest.MonkeyPatch) -> None:
     """What nobody has acknowledged comes back to the head."""
     monkeypatch.setattr(Deliveries, "ended", lambda self, session: ([], len(self.takers.pop(session).threads) - 1))
     group = Group()
@@ -159,7 +159,7 @@ def test_an_item_that_is_lost_with_its_taker_is_found(monkeypatch: pytest.Monkey
         group.says(wire.Close(3))
 
 
-def test_a_fence_that_is_given_twice_is_found() -> None:
+def test_detects_duplicate_fence() -> None:
     """Fences are one counter of the whole state."""
     group = Group()
     group.attach(1, "Lock")
@@ -173,7 +173,7 @@ def test_a_fence_that_is_given_twice_is_found() -> None:
 # --- the replicas among themselves
 
 
-def test_two_values_in_one_slot_are_found() -> None:
+def test_detects_two_values_in_one_slot() -> None:
     """One value a slot, for ever."""
     group = Group()
     other = Machine()
@@ -182,7 +182,7 @@ def test_two_values_in_one_slot_are_found() -> None:
         other.apply(Entry(1, BALLOT, EntryKind.NOOP, b""))
 
 
-def test_another_answer_and_another_state_are_found_at_once() -> None:
+def test_detects_diverging_reply_or_state() -> None:
     """By the first slot in which they differ."""
     for spoil, complaint in (("digest", "answers otherwise at slot"), ("fence", "is in another state at")):
         group = Group(machines=2)
@@ -192,7 +192,7 @@ def test_another_answer_and_another_state_are_found_at_once() -> None:
             group.says(wire.Detach(2, 1))
 
 
-def test_a_quiet_change_of_an_object_is_found() -> None:
+def test_detects_object_divergence_without_a_reply() -> None:
     """The called object is compared in each slot, though no answer tells of it."""
     group = Group(machines=2)
     group.attach(1, "Semaphore", 1)
@@ -201,7 +201,7 @@ def test_a_quiet_change_of_an_object_is_found() -> None:
         group.call(2, 0, 1, 1, "acquire", True, 1)
 
 
-def test_a_promise_that_goes_back_is_found() -> None:
+def test_detects_promised_ballot_decreasing_after_restart() -> None:
     """What a replica said in one life it says in the next."""
     kept = Kept()
     kept.said(Ballot(5, 2))
@@ -210,7 +210,7 @@ def test_a_promise_that_goes_back_is_found() -> None:
         kept.found(Durable(promised=Ballot(4, 3)), spoilt=False)
 
 
-def test_who_waits_for_what_is_free_is_found() -> None:
+def test_detects_waiter_on_free_lock() -> None:
     """From what is shown to people, without the models."""
     group = two_at_a_lock()
     machine = group.machines[0]
@@ -254,7 +254,7 @@ LOCK = Target("simulated", "Lock 1", "Lock", (), int(Lifetime.NAMED))
 ACQUIRE = Ask(LOCK, "acquire", (True, 7), calls.ACQUIRE)
 
 
-def test_a_client_that_believes_in_an_expired_session_is_found(client: Any) -> None:
+def test_detects_expiry_of_session_client_considers_live(client: Any) -> None:
     """It must know of the loss before the group gives anything away."""
     group = two_at_a_lock()
     group.watch.clients.append(client)
@@ -262,7 +262,7 @@ def test_a_client_that_believes_in_an_expired_session_is_found(client: Any) -> N
         group.says(log_commands.Expire(2, 1, *BALLOT))
 
 
-def test_two_who_believe_to_hold_a_lock_are_found(client: Any) -> None:
+def test_detects_two_lock_holders(client: Any) -> None:
     """Mutual exclusion, at the moment of the grant and by the holders' own clocks."""
     group = two_at_a_lock()
     group.watch.told.hears(client, ACQUIRE, told(client, ACQUIRE, 1, 0, 1), 0)
@@ -270,7 +270,7 @@ def test_two_who_believe_to_hold_a_lock_are_found(client: Any) -> None:
         group.call(3, 7, 1, 1, "release", None)  # somebody else ends the hold, and it passes on
 
 
-def test_an_answer_that_the_log_does_not_have_is_found(client: Any) -> None:
+def test_detects_reply_that_contradicts_the_log(client: Any) -> None:
     """Tampered on its way to the thread; or begun after its own effect was seen; or an error that it may not have."""
     group = two_at_a_lock()
     hears = group.watch.told.hears
@@ -286,7 +286,7 @@ def test_an_answer_that_the_log_does_not_have_is_found(client: Any) -> None:
         hears(client, ACQUIRE, call, 0)
 
 
-def test_a_stale_read_is_found(client: Any) -> None:
+def test_detects_stale_read(client: Any) -> None:
     """A read tells of a state that was current while it lasted."""
     group = Group()
     group.attach(1, "Lock")
@@ -299,7 +299,7 @@ def test_a_stale_read_is_found(client: Any) -> None:
         group.watch.told.hears(client, locked, told(client, locked, 2, 0, False), acquired)
 
 
-def test_the_black_box_finds_two_holders(client: Any) -> None:
+def test_black_box_detects_two_lock_holders(client: Any) -> None:
     """Without any knowledge of the log."""
     black_box = Watch(Kernel(0)).black_box
     first, second = FakeClient(2), FakeClient(3)
@@ -314,7 +314,7 @@ def test_the_black_box_finds_two_holders(client: Any) -> None:
     assert black_box.judge("Lock 1") is Verdict.LINEARIZABLE
 
 
-def test_a_write_that_gets_lost_behind_fences_is_found() -> None:
+def test_fenced_resource_detects_lost_write() -> None:
     """The guarded resource looks at itself."""
     resource = Resource("file", Scene(Kernel(0)))
     read = resource.read(1)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The judge of what programs hear: it lets pass what is promised, and nothing else."""
+"""The checker of documented errors accepts what docs/guarantees.md promises, and nothing else."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ def hears(error: DThreadingError, call: str, **known: Any) -> None:
         (GroupUnreachable("it"), "`Event.set`"),
     ],
 )
-def test_what_is_promised_passes(error: DThreadingError, call: str) -> None:
+def test_documented_error_passes(error: DThreadingError, call: str) -> None:
     """And reaches the program."""
     with pytest.raises(type(error)):
         hears(error, call)
@@ -48,14 +48,14 @@ def test_what_is_promised_passes(error: DThreadingError, call: str) -> None:
         (LockLost("it"), "`notify`", {"losses": 0}),
     ],
 )
-def test_anything_else_fails_the_world(error: DThreadingError, call: str, known: dict[str, Any]) -> None:
+def test_undocumented_error_fails_the_simulation(error: DThreadingError, call: str, known: dict[str, Any]) -> None:
     """The error of another row, or one of a loss that never was."""
     with pytest.raises(AssertionError, match="heard"):
         hears(error, call, **known)
 
 
 @pytest.mark.parametrize(("took_s", "still_s", "late"), [(3.0, 0.0, False), (3.2, 0.0, True), (9.0, 5.0, False)])
-def test_a_time_limit_is_kept_but_for_sleep(took_s: float, still_s: float, late: bool) -> None:
+def test_timeout_check_excludes_time_paused(took_s: float, still_s: float, late: bool) -> None:
     """With the patience that a call has besides, once."""
     process = a_process()
     clock = iter((0.0, took_s))

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fences in whole worlds: holders that stand still until their lease has passed on, and then write.
+"""Fences in whole simulations: holders pause until their lease has expired, and then write.
 
-The guarded resource judges itself (`workloads.base.Resource`); here it must have had something to judge.
+The fenced resource checks itself (`workloads.base.Resource`); this test makes sure that it sees stale writes.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ MENU = Menu(
 )
 
 
-def test_fences_keep_out_what_the_lease_alone_lets_in() -> None:
+def test_fences_reject_stale_writes_that_leases_allow() -> None:
     """Stale writes are refused where the fence is looked at, and spoil the twin that does not look."""
     refused = accepted = spoilt = 0
     for seed in SEEDS:

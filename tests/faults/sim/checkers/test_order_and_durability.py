@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The judges of words in order, of prompt answers and of disks find what they are there for."""
+"""The checkers of message order, latency and durability detect violations."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def _call(number: int) -> wire.Call:
     return wire.Call(2, 0, number, 1, "acquire", (True, 1), False)
 
 
-def test_a_word_that_overtakes_is_found() -> None:
+def test_detects_reordered_messages() -> None:
     """The log has the second and not the first."""
     line = _Line()
     line.says(_call(1), _call(2))
@@ -66,7 +66,7 @@ def test_a_word_that_overtakes_is_found() -> None:
         line.streams.applied(encode(_call(2)))
 
 
-def test_words_in_order_are_well() -> None:
+def test_ordered_messages_with_duplicates_pass() -> None:
     """Copies of what is done already change nothing."""
     line = _Line()
     line.says(_call(1), _call(2))
@@ -74,7 +74,7 @@ def test_words_in_order_are_well() -> None:
         line.streams.applied(encode(_call(number)))
 
 
-def test_a_read_that_misses_what_was_said_before_is_found() -> None:
+def test_detects_read_that_misses_earlier_message() -> None:
     """It is answered while an undo that left before it is in nobody's log."""
     line = _Line()
     target = Target("simulated", "a", "Lock", (), Lifetime.NAMED)
@@ -88,7 +88,7 @@ def test_a_read_that_misses_what_was_said_before_is_found() -> None:
         line.streams.read_answered(line.words, None, read)  # type: ignore[arg-type]
 
 
-def test_an_answer_that_is_not_told_is_found() -> None:
+def test_detects_undelivered_reply() -> None:
     """The replica has applied slot 7, where the call was answered, and acknowledges a later keepalive."""
     line = _Line()
     line.call_slot.pending = SimpleNamespace(number=1, operation="acquire", target="a lock")
@@ -100,7 +100,7 @@ def test_an_answer_that_is_not_told_is_found() -> None:
 
 
 @pytest.mark.parametrize("lost", [wire.Detach(2, 1)])
-def test_a_lost_word_that_is_not_said_again_is_found(lost: Any) -> None:
+def test_detects_message_not_resent_after_reconnect(lost: Any) -> None:
     """The connection broke, and nobody knows whether it came."""
     line = _Line()
     line.says(lost)
@@ -109,7 +109,7 @@ def test_a_lost_word_that_is_not_said_again_is_found(lost: Any) -> None:
         line.reconnects()
 
 
-def test_a_lost_undo_is_said_again_while_anything_stands() -> None:
+def test_lost_undo_must_be_resent_while_it_has_an_effect() -> None:
     """Even when the session itself has forgotten it."""
     line = _Line()
     line.says(wire.Withdraw(2, 0, 1, True))
@@ -133,7 +133,7 @@ def _entry(slot: int, value: bytes) -> Entry:
         (Durable(promised=BALLOT, entries=(_entry(1, b"x"),), doubtful=frozenset({1})), "an undamaged disk"),
     ],
 )
-def test_a_disk_that_does_not_keep_what_it_was_told_is_found(found: Durable, what: str) -> None:
+def test_detects_loss_of_synced_records(found: Durable, what: str) -> None:
     """Whatever became durable is there in the next life, as it was."""
     kept = Kept()
     records = [Promised(BALLOT), _entry(1, b"x")]
@@ -143,7 +143,7 @@ def test_a_disk_that_does_not_keep_what_it_was_told_is_found(found: Durable, wha
         kept.found(found, spoilt=False)
 
 
-def test_what_was_written_later_may_be_there() -> None:
+def test_unsynced_overwrite_may_survive_restart() -> None:
     """Nobody knows how far a write got that was not synced."""
     kept = Kept()
     kept.wrote([_entry(1, b"x")])
@@ -159,7 +159,7 @@ def _calm_world() -> World:
     return World(plan._replace(clients=clients, delay_us=(100, 1_000), straggle=0.0, moments=()))
 
 
-def test_a_forgotten_call_is_found_though_all_is_well() -> None:
+def test_detects_dropped_call_on_healthy_connection() -> None:
     """A replica drops one command of a client, and nothing breaks that would have it said again."""
     world = _calm_world()
     for host in world.hosts.values():
@@ -184,7 +184,7 @@ def test_a_forgotten_call_is_found_though_all_is_well() -> None:
     assert forgotten
 
 
-def test_a_calm_world_is_prompt() -> None:
+def test_fault_free_simulation_passes_latency_check() -> None:
     """The same without that."""
     world = _calm_world()
     world.run()

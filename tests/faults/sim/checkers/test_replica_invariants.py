@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The judges of tables, rounds, streams and leases find what they are there for, and nothing where all is well."""
+"""The checkers of tables, rounds, streams and leases detect violations and accept correct behaviour."""
 
 from __future__ import annotations
 
@@ -72,7 +72,7 @@ LIES: dict[str, Callable[[Replica, int], object]] = {
 
 
 @pytest.mark.parametrize("said", LIES)
-def test_tables_that_do_not_agree_are_found(said: str) -> None:
+def test_detects_inconsistent_replica_tables(said: str) -> None:
     """Each is told by its own sentence, and none where nothing was touched."""
     _, core, session = leader_with_clients()
     _is_sound(core)
@@ -81,7 +81,7 @@ def test_tables_that_do_not_agree_are_found(said: str) -> None:
         _is_sound(core)
 
 
-def test_what_a_replica_counts_itself_for_is_on_its_disk() -> None:
+def test_detects_own_vote_missing_from_disk() -> None:
     """And so is its promise."""
     group, core, _ = leader_with_clients()
     group.isolate(core.paxos.replica)
@@ -93,7 +93,7 @@ def test_what_a_replica_counts_itself_for_is_on_its_disk() -> None:
         consensus_is_sound(core.paxos, {}, Ballot(0, 0))
 
 
-def test_a_snapshot_promises_what_its_slots_were_chosen_under() -> None:
+def test_detects_snapshot_promise_below_chosen_ballot() -> None:
     """Else whoever starts from it would hear a leader that knows nothing of them."""
     _, core, _ = leader_with_clients()
     paxos = core.paxos
@@ -102,7 +102,7 @@ def test_a_snapshot_promises_what_its_slots_were_chosen_under() -> None:
         snapshot_is_sound(paxos, paxos.chosen, Ballot(0, 1))
 
 
-def test_a_client_that_is_not_told_of_its_sessions_end_is_found() -> None:
+def test_detects_client_not_notified_of_session_end() -> None:
     """Its session was here a turn ago."""
     _, core, session = leader_with_clients()
     tables = Tables(core)
@@ -114,7 +114,7 @@ def test_a_client_that_is_not_told_of_its_sessions_end_is_found() -> None:
     tables.are_sound([(5, wire.Ended(session))], {5: None, 6: None})
 
 
-def test_a_learner_that_has_forgotten_whom_it_was_told_of_is_found() -> None:
+def test_detects_learner_forgetting_known_peers() -> None:
     """It asks nobody who is left then, or has no link with them."""
     group = Group(1)
     group.leader()
@@ -162,7 +162,7 @@ def _beats(core: Any, rounds: Rounds, beat: int, *members: int) -> None:
         core.on_peer_message(member, Accepted(core.paxos.ballot, 0, 0, beat))
 
 
-def test_an_alive_and_a_read_need_a_round_that_began_after_them() -> None:
+def test_alive_and_read_require_a_later_heartbeat_round() -> None:
     """One that is under way may have passed its voters by already."""
     core, rounds = _quiet()
     alive, read = wire.Alive(9, 4), wire.Reply(2, 7, wire.Status.OK, True)
@@ -182,13 +182,13 @@ def test_an_alive_and_a_read_need_a_round_that_began_after_them() -> None:
         rounds.says([(5, alive)], [])
 
 
-def test_a_call_that_the_log_has_answered_needs_no_round() -> None:
+def test_reply_from_log_needs_no_heartbeat_round() -> None:
     core, rounds = _quiet()
     core.on_client_message(5, wire.Call(9, 1, 1, 1, "release", (), False), b"")
     rounds.says([(5, wire.Reply(1, 1, wire.Status.OK, None))], [])
 
 
-def test_streams_have_no_gap_and_belong_to_one_reign_and_one_life() -> None:
+def test_forward_stream_has_no_gaps_and_one_ballot_and_incarnation() -> None:
     core, rounds = _quiet()
     takes = core._streams.takes
     assert takes(2, Forward(7, 0, ()))
@@ -205,7 +205,7 @@ def test_streams_have_no_gap_and_belong_to_one_reign_and_one_life() -> None:
 # --- leases
 
 
-def test_a_lease_counts_from_the_keepalive_that_was_acknowledged() -> None:
+def test_lease_starts_at_acknowledged_keepalive() -> None:
     seen = LeaseSeen()
     seen.says(1, encode(wire.Open(b"n", 2000, "", "")), 10.0)
     seen.says(2, encode(wire.Open(b"n", 2000, "", "")), 10.9)
@@ -222,7 +222,7 @@ def test_a_lease_counts_from_the_keepalive_that_was_acknowledged() -> None:
         seen.heard(wire.Alive(9, 1), session)
 
 
-def test_no_call_stands_behind_the_detach_of_its_object() -> None:
+def test_detects_call_after_detach_on_same_connection() -> None:
     """But on another connection, where the Detach is said again as well."""
     seen = LeaseSeen()
     call = encode(wire.Call(9, 0, 1, 4, "set", (), False))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The users' classes of simulated worlds, each version as the program that travels and as the class itself."""
+"""User classes for simulations: each version both as a bundled program and as the class itself."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Classes as users write them, which run in the simulated hosts; and plainly, to judge what came of it there."""
+"""User classes that run in the simulated workers, and directly in the model that checks their results."""
 
 from __future__ import annotations
 

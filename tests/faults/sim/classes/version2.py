@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The next version of a class of `first`, which takes over the state of the one before."""
+"""The next version of a class of `version1`, which takes over the previous version's state."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A simulated client process: the shipping ClientSession, a clock of its own, and threads that are generators.
+"""A simulated client process: the real ClientSession, its own clock, and generators as threads.
 
-What client.py and service.py do with locks and a thread is done here by events; numbering, resending, leases and
-verdicts are the session's, connections the line's.
+Events replace the locks and the thread of the product's client.py and service.py. The session handles numbering,
+resending, leases and outcomes; connection.py handles connections.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A simulated client's connection: the shipping Dialer and Route, over a link that is a number in messages.
+"""A simulated client's connection: the real Dialer and Route, over a link identified by a number in messages.
 
-TCP's own work (order, an end that both sides hear of sooner or later) is done by the network and by the counts that
-messages carry. There is no handshake; a replica says first who leads.
+The simulated network and counters in the messages provide TCP's behaviour (ordering, and a close that both sides
+eventually see). There is no handshake; a replica first says who the leader is.
 """
 
 from __future__ import annotations

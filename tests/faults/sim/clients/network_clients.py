@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Clients that come by the network, and what each has to show: the group's secret, a grant, or something worth nothing.
+"""Simulated network clients and their credentials: the group's secret, a grant, or something invalid.
 
-The session, the dialer and the handshake are the shipping ones. Where a connection is encrypted, all that is simulated
-of that is the certificate that the replica shows.
+The session, the dialer and the handshake are the real ones. Of an encrypted connection, only the replica's
+certificate is simulated.
 """
 
 from __future__ import annotations

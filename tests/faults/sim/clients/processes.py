@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A simulated process that runs programs as users write them: proxies, `Client` and `Service` are the shipping ones.
+"""A simulated process that runs user programs on the real proxies, `Client` and `Service`.
 
-What is simulated is what these ask of the system: the sleep of a calling thread, the service thread's sleep in poll,
-and the socket (`dialing`). So what a program hears of its calls, and when, is what the product says.
+Only their use of the system is simulated: a calling thread's sleep, the service thread's poll, and the socket
+(connection.py). So a program's results and their timing come from the product's code.
 """
 
 from __future__ import annotations

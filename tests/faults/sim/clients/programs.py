@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs that catch what a call raises, and go on: with the same object, in the same thread. All of them import
-`dthreading` as any program does, and run in a `Process`.
+"""User programs that catch a call's error and continue with the same object in the same thread.
 
-`heard` holds what each call raises against docs/guarantees.md. What else must hold stands here.
+They import `dthreading` as any program does, and run in a `Process`. `heard` checks each error against
+docs/guarantees.md; the other invariants are asserted here.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a thread of a simulated client is: a generator that yields its calls and is sent what they came to."""
+"""A simulated client's thread: a generator that yields its calls and is sent their results."""
 
 from __future__ import annotations
 

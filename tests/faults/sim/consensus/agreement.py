@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What must hold of all replicas together: one value a slot, never another; each command where its leader put it;
-nothing acknowledged is lost; no stale answer.
+"""Safety invariants across all replicas of a consensus simulation.
+
+Each slot has one value, for ever; each command is where its leader put it; nothing acknowledged is lost; no read
+is stale.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world of bare consensus in which candidates stand at one moment, so that many ballots are of one round.
+"""A consensus simulation in which candidates start elections simultaneously, so that many ballots share a round.
 
-Pre-vote, patience and stickiness see to it that two candidates rarely prepare at once, so a ballot compared by its
-round alone does hardly ever harm in the other worlds. Here several replicas prepare as if a leader had asked each of
-them to take over, again and again: that costs reigns and is otherwise any candidate's right.
+Pre-vote, patience and leader stickiness make simultaneous prepares rare, so comparing ballots by round alone
+would hardly ever fail in other simulations. Here several replicas repeatedly prepare as if a leader had asked
+each to take over. That causes extra leader changes, but is legal for any candidate.
 """
 
 from __future__ import annotations

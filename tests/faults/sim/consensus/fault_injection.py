@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The mishaps of bare consensus: single ones, and schemes of several steps that lead to where errors of consensus hide.
+"""Faults for consensus simulations: single ones, and multi-step schemes that reach the protocol's corner cases.
 
-A scheme knows the protocol, but no code: a leader that is cut off with a backlog and comes back after others have led;
-answers that are under way longer than a reign lasts; a disk that comes back in doubt, and an election at once; a change
-of members in the moment of a split; somebody who is left behind until only a snapshot helps.
+The schemes know the protocol but not the code: a leader with a backlog is partitioned and returns after others
+have led; replies are delayed beyond a leader change; a disk returns with doubtful slots just before an election;
+members change during a partition; a replica lags until it needs a snapshot.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What goes wrong in a world of bare consensus, when, and how much of it: drawn from the seed, so that some seeds are
-calm and some are storms.
+"""The kinds, times and rates of faults in a consensus simulation, drawn from the seed: from none to very many.
 
-The measure of time is the election timeout: trouble lasts for so many of them, and mishaps follow each other at a pace
-at which leaders come and go. With 100 ms to an election a world has dozens of reigns, and messages that outlive some.
+The unit of time is the election timeout: the fault phase lasts a number of them, and faults come often enough to
+keep changing the leader. With a 100 ms timeout a simulation has dozens of leaders, and messages that outlive
+several.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether what consensus keeps on one replica agrees with itself, and with the disk.
+"""Checks that one replica's consensus state is consistent with itself and with the disk.
 
-Much is kept twice to be quick, and most of what is forgotten on one side heals before anybody is harmed: by the next
-leader, page or heartbeat. So it is asked at each turn of each replica, when nothing has healed yet. Each rule stands in
-the product as the sentence of an invariant, or follows from what a shell may rely on.
+Much state is duplicated for speed, and the next leader, page or heartbeat repairs most inconsistencies before
+they do harm. So the checks run at each loop iteration of each replica, before any repair. Each rule is a
+documented invariant of the product, or follows from what the I/O shell may rely on.
 """
 
 from __future__ import annotations

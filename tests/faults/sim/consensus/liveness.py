@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What must come about in a world of bare consensus once it is mended, wholly or for a quorum, and within which time.
+"""Liveness checks, with time limits, for a consensus simulation after all replicas or a quorum are healed.
 
-All can be reached: one leader whom everybody follows, everything known to everybody, silence but for heartbeats, prompt
-answers, prompt hand-over, nothing kept that is not needed. Only a quorum is well: it goes on under one leader, whatever
-the others do that are down, deaf, mute, cut off from some, or wait for their disks.
+If all are reachable: one leader that all follow, every replica up to date, no traffic but heartbeats, prompt
+replies, prompt leadership transfer, and no leaked state. If only a quorum is healthy, it progresses under one
+leader, even if the others are down, cannot receive, cannot send, are partly partitioned, or wait for their disks.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What all disks together hold, and what replicas say of it: lemmas of Paxos, held against each record and message.
+"""Checks lemmas of Paxos against each disk record and each message, across all replicas.
 
-A world that waits until two replicas choose differently waits long: a rule that is broken does harm only when more
-happens on top. So the rules are looked at themselves. What counts is what the disks were given, never the code's own
-opinion of it; and each rule follows from the protocol, so a sound implementation cannot break it.
+A broken rule makes two replicas choose differently only if further faults follow, which is rare. So the rules are
+checked directly. The checks use what was written to the disks, never the code's own view of it. Each rule follows
+from the protocol, so a correct implementation cannot break it.
 """
 
 from __future__ import annotations

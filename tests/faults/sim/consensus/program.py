@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bare consensus as a program for a host: its machine only remembers how far it is, and it reports to the checker."""
+"""Consensus alone as a simulated host's program: it tracks only its position, and reports to the checker."""
 
 from __future__ import annotations
 

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One simulated world of bare consensus from its seed: replicas, clients, trouble; then peace, in which all must agree
-and go on. What goes wrong is in trouble.py, and what must come about in the end in peace.py.
+"""One seeded simulation of consensus alone: a fault phase, then a recovery phase with agreement and progress.
+
+The faults are in fault_injection.py, and the final checks in liveness.py.
 """
 
 from __future__ import annotations

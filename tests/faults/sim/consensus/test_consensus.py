@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bare consensus in seeded worlds: crashes, lost writes, partitions, slow disks, pauses, transfers, other members."""
+"""Simulations of consensus alone: crashes, lost writes, partitions, slow disks, pauses, transfers, new members."""
 
 from __future__ import annotations
 
@@ -50,12 +50,12 @@ def test_replicas_agree(sim_seed: int) -> None:
 
 
 @pytest.mark.parametrize("seed", range(RIVALRIES))
-def test_replicas_agree_though_candidates_stand_at_one_moment(seed: int) -> None:
+def test_replicas_agree_with_concurrent_candidates(seed: int) -> None:
     """Many ballots are of one round, and which of two is the higher one only their replicas say."""
     Rivalry(seed, replicas=SIZES[seed % len(SIZES)]).run()
 
 
-def test_rivals_share_rounds() -> None:
+def test_concurrent_candidates_share_ballot_rounds() -> None:
     """Else their worlds would be like all others."""
     worlds = [Rivalry(seed, replicas=3) for seed in range(4)]
     for world in worlds:
@@ -64,24 +64,24 @@ def test_rivals_share_rounds() -> None:
 
 
 @pytest.mark.parametrize(("seed", "replicas"), FOUND)
-def test_what_was_found_stays_mended(seed: int, replicas: int) -> None:
+def test_regression_seeds_pass(seed: int, replicas: int) -> None:
     """Seeds land here first, then as the smallest test in tests/replicas/paxos that shows the fault."""
     replay.run(seed, replicas)
 
 
 @pytest.mark.parametrize(("seed", "replicas"), ASKED_TOO_MUCH)
-def test_peace_asks_for_nothing_that_cannot_be(seed: int, replicas: int) -> None:
+def test_liveness_check_has_no_false_positives(seed: int, replicas: int) -> None:
     """What began before all was mended is over before anybody must be prompt, and to keep a promise is no fault."""
     replay.run(seed, replicas)
 
 
-def test_one_seed_is_one_story() -> None:
+def test_same_seed_gives_same_trace() -> None:
     """The same seed gives the same trace, and another seed another one; else no failure could be looked into."""
     traces = [replay.run(seed, 3).kernel.trace for seed in (11, 11, 12)]
     assert traces[0] == traces[1] != traces[2]
 
 
-def test_a_calm_world_loses_nothing() -> None:
+def test_fault_free_simulation_loses_no_proposal() -> None:
     """Without mishaps every proposal to the leader is chosen and one leader stays: the simulator itself adds no faults.
     (What follows the time of trouble takes down a minority, perhaps with the leader.)
     """
@@ -91,7 +91,7 @@ def test_a_calm_world_loses_nothing() -> None:
     assert simulation.reigns_in_trouble == 1
 
 
-def test_worlds_are_wild() -> None:
+def test_simulations_cover_elections_snapshots_and_doubtful_slots() -> None:
     """Leaders come and go, snapshots are fetched, disks are in doubt, and questions are answered all the while: else
     the rules would hold for want of an occasion.
     """
@@ -137,7 +137,7 @@ class Scene:
         return entry
 
 
-def test_the_checker_sees_two_values_in_one_slot() -> None:
+def test_checker_detects_two_values_in_one_slot() -> None:
     """What was handed out is compared with what was handed out before."""
     simulation = ConsensusSimulation(5, replicas=3, faults=CALM)
     simulation.run()
@@ -146,7 +146,7 @@ def test_the_checker_sees_two_values_in_one_slot() -> None:
         simulation.agreement.chosen(1, Entry(slot, LOW, kind, value + b"!"))
 
 
-def test_the_checker_sees_what_no_quorum_holds() -> None:
+def test_checker_detects_choice_without_quorum() -> None:
     """One disk that has it, and another that was only told to write it, are no quorum of three."""
     scene = Scene()
     scene.accept(1, LOW, 1, b"x")
@@ -155,7 +155,7 @@ def test_the_checker_sees_what_no_quorum_holds() -> None:
         scene.agreement.chosen(1, entry)
 
 
-def test_the_checker_sees_a_choice_overruled() -> None:
+def test_checker_detects_proposal_overriding_chosen_value() -> None:
     """Before anybody hands out the other value: it is enough that it was proposed above."""
     scene = Scene()
     scene.agreement.propose(b"x", 1, LOW)
@@ -167,7 +167,7 @@ def test_the_checker_sees_a_choice_overruled() -> None:
         scene.accept(3, HIGH, 1, b"y")
 
 
-def test_the_checker_sees_a_command_out_of_its_reign() -> None:
+def test_checker_detects_command_chosen_under_later_leader() -> None:
     """A leader's proposal that is chosen behind a later leader's LEADS stands on what its leader never saw."""
     scene = Scene()
     scene.agreement.propose(b"x", 1, LOW)
@@ -178,7 +178,7 @@ def test_the_checker_sees_a_command_out_of_its_reign() -> None:
         scene.agreement.chosen(1, entry)
 
 
-def test_the_checker_sees_what_is_said_and_not_so() -> None:
+def test_checker_detects_message_that_contradicts_disk() -> None:
     """Acknowledgements and promises are held against the disk of who says them."""
     scene = Scene()
     scene.accept(1, LOW, 1, b"x")
@@ -203,7 +203,7 @@ def test_the_checker_sees_what_is_said_and_not_so() -> None:
         scene.evidence.said(1, promise)
 
 
-def test_the_checker_sees_a_choice_counted_at_a_lower_ballot() -> None:
+def test_checker_detects_choice_counted_at_lower_ballot() -> None:
     """What a later ballot has chosen may stand in a log, and says nothing to the leader of an earlier one."""
     scene = Scene()
     scene.accept(1, LOW, 1, b"x", sync=False)
@@ -217,7 +217,7 @@ def test_the_checker_sees_a_choice_counted_at_a_lower_ballot() -> None:
         scene.evidence.said(3, Accepted(LOW, 1, 1, 0))
 
 
-def test_the_checker_sees_stale_answers() -> None:
+def test_checker_detects_stale_reads() -> None:
     """A read below what others have answered, or by a leader that a quorum had deposed before it was asked."""
     scene = Scene()
     scene.agreement.confirm(1, 5, 5, leads=True)
@@ -231,7 +231,7 @@ def test_the_checker_sees_stale_answers() -> None:
     assert not scene.evidence.could_confirm(LOW, CONFIGURATION)
 
 
-def test_references_are_counted_wherever_they_hang() -> None:
+def test_leak_check_counts_nested_references() -> None:
     """Else a leak would be looked for in the wrong place."""
     simulation = ConsensusSimulation(5, replicas=3, faults=CALM)
     simulation.run()

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A disk that lives in memory and keeps no more than POSIX promises: the simulator's, and that of the storage tests.
+"""An in-memory disk that guarantees no more than POSIX does, for the simulator and the storage tests.
 
-What was not synced is at the mercy of `crash`: each sector written since its file's last sync may come out as any of
-the versions it has had, each change of a name since the directory's last sync may or may not have happened, and a file
-that grew may be short again. All luck comes from the generator that is handed in, so a seed repeats everything.
+`crash` may lose anything unsynced: each sector written since its file's last sync may revert to any of its
+versions, each name change since the directory's last sync may or may not have happened, and a file that grew may
+be short again. All randomness comes from the rng passed in, so a seed reproduces everything.
 
-Faults to order: `cut_power_after` (the power goes during that operation, which may have happened in part), `fail_after`
-(that write or sync raises EIO, and the system then believes, as Linux does, that the disk has what it has not),
-`capacity` (ENOSPC beyond it), and `flip` for a bit that rots at rest.
+Faults on demand: `cut_power_after` (power fails during that operation, which may be partly done), `fail_after`
+(that write or sync raises EIO, and the system then treats the data as written, as Linux does), `capacity` (ENOSPC
+beyond it), and `flip` for bit rot.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What PostgreSQL does with each statement of `replicas/daemon/database/tables.py`, and what a failover leaves."""
+"""A fake PostgreSQL: executes the statements of `replicas/daemon/database/tables.py`, and models failover."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One simulated machine: runs any sans-IO core (step, tick, take, synced) the way the daemon's loop does.
+"""One simulated machine: runs any sans-IO core (step, tick, take, synced) as the daemon's loop does.
 
-What the core is, how its records are kept and what its other outputs mean is the program's business: the same host runs
-bare consensus on a disk of records, and later a whole replica on simulated sectors.
+The program defines the core, how its records are stored and what its other outputs mean. So the same host runs
+consensus alone on a disk of records, or a whole replica on simulated sectors.
 """
 
 from __future__ import annotations

@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Virtual time and luck: everything in a simulation happens because it was scheduled here, drawn from one seed.
+"""Virtual time and the rng: every event of a simulation is scheduled here and drawn from one seed.
 
-Time is in microseconds inside and in milliseconds for the cores. Two events at one moment happen in the order in which
-they were scheduled, so a seed repeats everything; `trace` is a hash over all that was noted, to show that it did.
+Time is in microseconds internally and in milliseconds for the cores. Simultaneous events run in the order in
+which they were scheduled, so a seed reproduces everything; `trace` is a hash of all recorded events, to verify
+that.
 """
 
 from __future__ import annotations

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The simulated network: one-way links that delay, lose, double and reorder messages, and can be cut.
+"""The simulated network: one-way links that delay, lose, duplicate and reorder messages, and can be cut.
 
-Two manners. A stream keeps its order and loses only what is under way when the connection breaks, as TCP does; after
-that the next message opens a new connection. What the old one still carries may come until the new one is heard of,
-and never after. A datagram link loses, doubles and reorders whatever it likes: more than our transport ever does, and
-what the protocol has to stand anyway.
+There are two modes. A stream keeps order and loses only what is in flight when the connection breaks, as TCP
+does; the next message then opens a new connection. Messages of the old connection may arrive until the new one is
+seen, never after. A datagram link loses, duplicates and reorders freely: more than our transport does, but the
+protocol must tolerate it.
 
-A client's connections are streams of their own, each with a number, beside one another on one link.
+A client's connections are separate numbered streams that share one link.
 """
 
 from __future__ import annotations

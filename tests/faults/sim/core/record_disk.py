@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A disk of whole records, for consensus simulated without the byte-level storage: what was not synced may be lost.
+"""A disk of whole records, for simulating consensus without byte-level storage. Unsynced records may be lost.
 
-A crash keeps what was synced and any first part of the rest. With `doubt`, the last batch that was written cannot be
-read afterwards: its slots come back as doubtful, with whatever they held before.
+A crash keeps the synced records and any prefix of the rest. With `doubt`, the last batch written is unreadable
+afterwards: its slots come back as doubtful, with their previous contents.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Threads of the interpreter in virtual time: each runs only while the kernel waits for it, so a seed repeats all."""
+"""Real threads in virtual time: each runs only while the kernel waits for it, so a seed reproduces everything."""
 
 from __future__ import annotations
 

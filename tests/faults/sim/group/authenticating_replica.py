@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica whose guests have to show who they are: the daemon's own `Clients`, `Credentials` and `Revocation`, over a
-transport that is messages, with a clock and a secret file of the world's.
+"""A simulated replica that authenticates its clients with the daemon's `Clients`, `Credentials` and `Revocation`.
+
+The transport is simulated messages; the clock and the secret file belong to the simulation.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The hosts of users' classes beside one simulated replica: the shipping `Host`, which is late, pauses and dies."""
+"""The workers that run users' classes for one simulated replica: the real code, with delays, pauses and crashes."""
 
 from __future__ import annotations
 

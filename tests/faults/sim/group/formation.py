@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica's place in its group, as the daemon's bootstrap.py finds it: the shipping Formation, and nothing else.
+"""Group formation for a simulated replica, as in the daemon's bootstrap.py: only the real Formation.
 
-Simulated groups are formed before their world begins. What is left to find out is whether a directory is still the one
-that the group was formed with: a replica whose data is gone says so to everybody, hears that the group exists, and ends
-with that sentence, for good.
+Simulated groups are formed before the simulation starts. What remains to check is whether a directory is still
+the one that the group was formed with: a replica that has lost its data tells all peers so, learns that the group
+exists, and exits permanently with that message.
 """
 
 from __future__ import annotations

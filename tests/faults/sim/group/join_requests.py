@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Questions about members over simulated connections, and the newcomer that asks to be let in.
+"""Membership queries over simulated connections, and the learner that asks to join.
 
-What `JoinRequest` does with tasks and sockets is said here once more without them; the question, its
-answers and the admission are the shipping ones.
+Reimplements `JoinRequest` without tasks and sockets; the request, its replies and the admission are the real
+ones.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A replica of a group whose members change: it may come late, move, be taken out, and meets others as links are made.
+"""A simulated replica of a group whose members change: it may join late, move, or be removed.
 
-Its id is the log's to give, so here a replica and the machine that it runs on have numbers of their own. Whom it has
-links with it says itself; whom it listens to is settled when a connection is made, by `admit_peer`, as in the
-daemon. Both ends of an introduction are read from the two programs at the moment at which its first message arrives.
+The log assigns its id, so a replica and its machine are numbered separately here. The replica chooses whom to
+connect to; `admit_peer` decides at connection time whom it listens to, as in the daemon. Both sides of a
+handshake are read from the two programs when its first message arrives.
 """
 
 from __future__ import annotations

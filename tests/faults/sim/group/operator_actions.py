@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What operators set out to do: each kind is a generator of commands, drawn from how things stand when it begins.
+"""Operator actions: each kind is a generator of commands, drawn from the group's state when it starts.
 
-They keep to docs/operations.md: a newcomer is started first and then asked for, a machine is stopped once its removal
-is reported, and nobody is taken out while another one's data is gone; but some forget to stop the machine.
+They follow docs/operations.md: a learner is started before it is added, a machine is stopped once its removal is
+reported, and no member is removed while another has lost its data. Some operators forget to stop the machine.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Simulated operators: each asks the members for one thing until it is so, as `dthreading members` does.
+"""Simulated operators: each repeats one request to the members until it is done, as `dthreading members` does.
 
-Some are interrupted, and somebody else asks for the same at another replica. What an operator sets out to do in several
-steps (an errand) is a generator of commands (see actions.py), which is told how each ended.
+Some are interrupted, and another operator sends the same request to another replica. A task of several steps (an
+errand) is a generator of commands (see operator_actions.py) that is sent the outcome of each.
 """
 
 from __future__ import annotations

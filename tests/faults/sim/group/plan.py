@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A whole world as data: who takes part, what they do, and what goes wrong when. Drawn from a seed, or from less.
+"""A simulation's plan as data: participants, workloads and the fault schedule. Drawn from a seed, whole or in part.
 
-Each part has a name (m3 is a mishap, c2 a client) and draws from its own chance, so a plan with parts left out is still
-much the same world. That is how a failing one is made small, and how the small one is named on a command line.
+Each part has a name (m3 is a fault, c2 a client) and its own rng, so a plan with parts left out gives much the
+same simulation. That is how a failing plan is shrunk, and how the shrunk plan is named on a command line.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A whole replica as a program for a host: the shipping Replica, Machine and Storage, on a simulated disk of sectors.
+"""A whole replica as a simulated host's program: the real Replica, Machine and Storage on a simulated disk.
 
-What the daemon does besides with threads and sockets is said here once more, in its simplest form; nothing decides.
+The daemon's work with threads and sockets is reimplemented here in its simplest form, and makes no decisions.
 """
 
 from __future__ import annotations

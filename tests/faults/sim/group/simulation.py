@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world from its plan: replicas on their disks, clients with their sessions, trouble for a while, then peace.
+"""Runs a group simulation from its plan: replicas with disks, clients with sessions, a fault phase, then recovery.
 
-In peace everybody who asked must be answered, nothing may be owed to anybody, and all replicas must be equal. In a
-world that heals only its core (`Plan.core_only`), that is asked of those that the core can reach.
+After recovery every call must be answered, nothing may be outstanding, and all replicas must be equal. If only a
+quorum is healed (`Plan.core_only`), this is required of those that the quorum can reach.
 """
 
 from __future__ import annotations

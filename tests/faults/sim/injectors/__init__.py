@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What can go wrong in a world with a whole group: each kind is one function of the world and of its own luck. A map.
+"""Fault injectors for simulations of a whole group: each is a function of the simulation and its own rng.
 
-`MISHAPS` says how often each is drawn beside the others. What a mishap breaks is mended by a later one, by itself, or
-when peace comes; in a world that heals only its core (lasting.py), what befalls the others may stay for ever.
+`MISHAPS` gives their relative frequencies. A fault is healed by a later one, by itself, or when the recovery
+phase starts. In a simulation that heals only a quorum (permanent.py), the other replicas' faults may last for
+ever.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the mishaps share: whom they strike, and for how long."""
+"""Helpers shared by the fault injectors: choosing a target and a duration."""
 
 from __future__ import annotations
 

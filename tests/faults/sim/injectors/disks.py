@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mishaps of a replica's disk: slow, hanging, failing, full, rotten, lost, or put back to what it was.
+"""Faults of a replica's disk: slow, hanging, failing, full, corrupt, lost, or rolled back.
 
-A directory that is rotten or empty takes its replica out for ever, and nobody replaces it: so no more than a minority
-may be lost in one world (`World.may_lose`).
+A corrupt or empty directory removes its replica for good, and nobody replaces it. So a simulation may lose at
+most a minority (see `may_lose`).
 """
 
 from __future__ import annotations

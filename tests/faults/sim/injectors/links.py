@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mishaps of the network: cuts in all shapes, links that are slow or break again and again, bytes that come late."""
+"""Network faults: partitions of all shapes, slow or flapping links, and delayed bytes."""
 
 from __future__ import annotations
 

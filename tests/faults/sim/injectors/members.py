@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mishaps in the middle of a change of members. They are drawn only where members change.
+"""Faults during a membership change, drawn only in simulations whose members change.
 
-A change is struck at the moment at which it is proposed, before anybody has heard of it: its leader falls at each step,
-or only one follower hears of it, or disks are slow. And machines that were taken out come back on their old disks.
+A fault hits as the change is proposed, before any peer has heard of it: the leader crashes at each step, only one
+follower receives it, or disks are slow. Removed machines also come back with their old disks.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mishaps that lie in wait for a message of one kind and strike when it passes, before it arrives or just after.
+"""Faults triggered by a message of a given kind, just before or just after it arrives.
 
-What is rarely on its way (a Withdraw, an undo, an acknowledgement, the answer that opens a session) is rarely hit by
-what strikes at random moments; so these strike at it.
+Faults at random times seldom hit rare messages (a Withdraw, an undo, an acknowledgement, the reply that opens a
+session), so these target them.
 """
 
 from __future__ import annotations

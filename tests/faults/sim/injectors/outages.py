@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group is away for clients, for longer than their lease or nearly so; and they stand still meanwhile, or not."""
+"""Outages in which clients cannot reach the group for about a lease or longer, with or without being paused."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The other peace: only a quorum of replicas, the core, is whole again, and the rest stays broken for ever.
+"""Partial recovery: only a quorum of replicas, the core, is healed, and the rest stay faulty for ever.
 
-Within the core, and between it and all clients, everything works. Each other replica has a fault that never ends, of a
-kind that a group must bear: it may be down, unreachable in part or one way, slow, or come and go. Then everybody who
-asked must still be answered, and the core's replicas become equal (the liveness check of TigerBeetle's VOPR).
+Everything works within the core, and between it and all clients. Each other replica has a permanent fault that a
+group must tolerate: it is down, unreachable in part or in one direction, slow, or flapping. Every call must still
+be answered, and the core's replicas must converge (the liveness check of TigerBeetle's VOPR).
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mishaps of client processes: killed, closed, ended, stopped, forked, interrupted, or wrong about their connection."""
+"""Faults of client processes: killed, closed, exited, stopped, forked, interrupted, or wrong about a connection."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Mishaps of a replica's process and machine: it crashes anywhere, stands still, is slow, or its clock is."""
+"""Faults of a replica's process and machine: crashes at any point, pauses, slowness, and a slow clock."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each fault bites: in a world where nothing else goes wrong it is met, and what it leads to; and nobody is harmed.
+"""Each fault injector takes effect when used alone, has its expected consequences, and breaks no guarantee.
 
-A world here is some seconds of trouble of one kind and then peace, so each is a small simulation with all its checks.
+Each case is a small simulation with all checks: a few seconds of one kind of fault, then recovery.
 """
 
 from __future__ import annotations
@@ -85,7 +85,7 @@ BITES = {
 
 
 @pytest.mark.parametrize("kind", BITES)
-def test_a_mishap_bites(kind: str) -> None:
+def test_each_fault_takes_effect(kind: str) -> None:
     """A fault that changes nothing tests nothing. Some need more worlds than others until all has been met."""
     seen: Counter[str] = Counter()
     for seed in range(WORLDS_MAX):
@@ -96,20 +96,20 @@ def test_a_mishap_bites(kind: str) -> None:
     assert not [what for what in BITES[kind] if not seen[what]]
 
 
-def test_the_power_goes_at_each_boundary() -> None:
+def test_crashes_hit_every_crash_point() -> None:
     """Wherever the core hands work to its shell."""
     seen = _seen("crash at a point", seeds=range(3), every_us=200_000)
     assert not [point for point in POINTS if not seen[f"crash: {point}"]]
 
 
-def test_the_power_goes_in_the_middle_of_the_disks_work() -> None:
+def test_power_cuts_hit_every_disk_operation() -> None:
     """Of a write, a snapshot, a fetched snapshot (which is fetched anew), and of a recovery itself."""
     seen = _seen("cut power", seeds=range(7, 13), every_us=150_000, replicas=5)
     assert not [place for place in PLACES if not seen[f"crash: in the middle of {place}"]]
     assert seen["a fetched snapshot is installed"]
 
 
-def test_interrupts_strike_at_every_stage_of_a_call() -> None:
+def test_interrupts_hit_every_stage_of_a_call() -> None:
     """While it waits; with the verdict to be waited for; with the answer in hand; and in the middle of a release."""
     seen = _seen("interrupt", seeds=range(2), every_us=50_000)
     for what in ("and undone", "and kept to its verdict", "with the answer in its hands"):
@@ -117,7 +117,7 @@ def test_interrupts_strike_at_every_stage_of_a_call() -> None:
 
 
 @pytest.mark.parametrize("kind", ["rotten disk", "lost disk"])
-def test_a_replica_whose_data_is_gone_takes_no_part(kind: str) -> None:
+def test_replica_with_lost_data_stays_out_of_group(kind: str) -> None:
     """It refuses by the daemon's rule, for good; the others go on, and a majority is always left."""
     gone = 0
     for seed in range(4):
@@ -129,7 +129,7 @@ def test_a_replica_whose_data_is_gone_takes_no_part(kind: str) -> None:
     assert gone >= 4
 
 
-def test_a_lost_directory_is_refused_by_the_group_itself() -> None:
+def test_group_refuses_replica_with_empty_directory() -> None:
     """The empty replica asks, and hears that the group exists without it."""
     seen = _seen("lost disk")
     assert seen["disk: an empty replica asks for its group"]
@@ -154,17 +154,17 @@ def _neighbours(world: World) -> dict[int, int]:
     }
 
 
-def test_in_a_ring_each_sees_two() -> None:
+def test_ring_partition_leaves_two_neighbours_each() -> None:
     """Nobody sees everybody, and everybody can be reached by way of others."""
     assert set(_neighbours(_struck("ring", 5)).values()) == {2}
 
 
-def test_a_bridge_joins_two_halves() -> None:
+def test_bridge_partition_joins_halves_through_one_replica() -> None:
     """One replica sees all others, and they see their own half and it."""
     assert sorted(_neighbours(_struck("bridge", 5)).values()) == [2, 2, 2, 2, 4]
 
 
-def test_a_suspended_machine_loses_no_time() -> None:
+def test_suspended_machines_clock_does_not_advance() -> None:
     """Its clock stands still with it, and never goes back."""
     world = _struck("mend", 3)
     leader = next(host for host in world.hosts.values() if leads(host))
@@ -176,7 +176,7 @@ def test_a_suspended_machine_loses_no_time() -> None:
 
 @pytest.mark.parametrize("fault", permanent._FAULTS)
 @pytest.mark.parametrize("replicas", [3, 5])
-def test_a_core_goes_on_beside_a_lasting_fault(fault: str, replicas: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_quorum_progresses_despite_permanent_fault(fault: str, replicas: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Everybody is answered and the core's replicas become equal, whatever the others' state for ever."""
     monkeypatch.setattr(permanent, "_FAULTS", {fault: permanent._FAULTS[fault]})
     world = World(_plan("crash", 3, 3_000_000, replicas=replicas, core_only=True))
@@ -185,13 +185,13 @@ def test_a_core_goes_on_beside_a_lasting_fault(fault: str, replicas: int, monkey
     assert len(world.core) == replicas // 2 + 1
 
 
-def test_what_is_not_promised_is_not_drawn() -> None:
+def test_unsupported_faults_are_never_drawn() -> None:
     """A directory put back to what it was, a replica's clock that jumps: no protocol here stands these."""
     assert injectors.UNDEFENDED
     assert not injectors.UNDEFENDED.keys() & MENU.mishaps.keys()
 
 
-def test_every_mishap_is_repeated_by_its_seed() -> None:
+def test_same_seed_gives_same_trace_with_all_faults() -> None:
     """One world with all of them, twice."""
     plan = _plan("mend", 7, 5_000_000, replicas=5)
     kinds = [*injectors.MISHAPS]

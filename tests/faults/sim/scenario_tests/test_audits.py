@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Sound replicas never take each other for wrong, whatever befalls them.
+"""The state audit never reports a divergence among correct replicas, under any faults.
 
-(That one which is wrong is found: tests/replicas/replica/test_auditor.py.) AUDIT_SEEDS in the environment is how many worlds
-have their states compared all the time; CI runs a few.
+(tests/replica/test_auditing.py tests that a real divergence is found.) AUDIT_SEEDS in the environment is the
+number of simulations with continuous audits; CI runs a few.
 """
 
 from __future__ import annotations
@@ -47,7 +47,7 @@ def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_no_sound_replica_is_found_wrong(seed: int, heard: list[int]) -> None:
+def test_audit_reports_no_divergence_among_correct_replicas(seed: int, heard: list[int]) -> None:
     """Crashes, lost messages, damaged disks, restarts from snapshots in the middle of all: the states are the same."""
     world = world_of(seed)
     world.run()  # a verdict ends it

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Worlds with guests, and what one of them has found."""
+"""Simulations with authenticating network clients, and a regression that one of them found."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def _granted() -> Key:
         (_granted(), Keys.of(OLD, NEW), ""),
     ],
 )
-def test_a_secret_file_that_changes_in_a_handshake_counts(key: Key, then: Keys, why: str) -> None:
+def test_secret_file_change_applies_to_handshake_in_progress(key: Key, then: Keys, why: str) -> None:
     """Who was half in when the file was read again would have stayed for as long as he liked."""
     binding = certificate_of(key.group)
     door, connector = Door(binding), Connector(Role.CLIENT, key, bytes(16))
@@ -83,13 +83,13 @@ def test_a_secret_file_that_changes_in_a_handshake_counts(key: Key, then: Keys, 
     assert said == ([(logging.INFO, why)] if why else []), "an operator wanted it: that is no alarm"
 
 
-def test_all_sorts_of_guests_come_and_hear_what_they_should() -> None:
+def test_authentication_scenario_reaches_coverage_goals() -> None:
     """In one world that is run always."""
     seen = run_group(GUARDED_FIRST).kernel.seen
     assert not [what for what in SOMETIMES if not seen[what]]
 
 
-def test_guests_come_to_a_few_worlds() -> None:
+def test_only_some_seeds_have_network_clients() -> None:
     """And all others are as they would be without."""
     guarded = [seed for seed in range(20 * GUARDED_EVERY) if DRAWN.plan(seed).visits]
     assert len(guarded) > 10
@@ -97,6 +97,6 @@ def test_guests_come_to_a_few_worlds() -> None:
 
 
 @pytest.mark.deep
-def test_a_world_with_guests_is_repeated_by_its_seed() -> None:
+def test_same_seed_gives_same_trace() -> None:
     """Keys, nonces and dates are drawn from it, too."""
     assert run_group(GUARDED_FIRST).kernel.trace == run_group(GUARDED_FIRST).kernel.trace

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Worlds in which clients and replicas share machines, so that a replica sees a client's process die.
+"""Simulations in which clients and replicas share machines, so that a replica sees a client's process die.
 
-All that holds in other worlds holds in these, though sessions end while their clients' last words are on their way. In
-the end everybody dies at one time, and is gone before any lease is. NEIGHBOUR_SEEDS in the environment is how many
-worlds there are; CI runs a few.
+All the usual invariants hold, although sessions end while their clients' last messages are in flight. Finally all
+clients die at once, and their sessions end before any lease expires. NEIGHBOUR_SEEDS in the environment is the
+number of simulations; CI runs a few.
 """
 
 from __future__ import annotations
@@ -77,7 +77,7 @@ def plan_of(seed: int) -> Plan:
 
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.deep
-def test_the_dead_are_gone_before_their_leases(seed: int) -> None:
+def test_dead_local_clients_session_ends_before_its_lease(seed: int) -> None:
     """Those whose machine has a replica: some have lost theirs for good."""
     world = Neighbourhood(plan_of(seed))
     world.run()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Tasks of asyncio that are cancelled at any moment, in worlds where connections, leaders and sessions end."""
+"""Simulations in which asyncio tasks are cancelled at any moment, while connections, leaders and sessions fail."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ SEEDS = 16
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
-def test_cancellations_leave_nothing_behind(seed: int) -> None:
+def test_task_cancellation_leaks_nothing(seed: int) -> None:
     """As docs/guarantees.md says of each call."""
     seen = run_group(seed, COROUTINES).kernel.seen
     if seed % 2 == 0:  # no outage is as long as a lease, so nearly all rounds count
@@ -20,6 +20,6 @@ def test_cancellations_leave_nothing_behind(seed: int) -> None:
 
 
 @pytest.mark.deep
-def test_one_seed_is_one_story() -> None:
+def test_same_seed_gives_same_trace() -> None:
     """Or a failure could not be seen again."""
     assert run_group(1, COROUTINES).kernel.trace == run_group(1, COROUTINES).kernel.trace

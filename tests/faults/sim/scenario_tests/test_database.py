@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Worlds whose log a database keeps: nothing is lost, done twice or held by two, and nobody is left waiting."""
+"""Simulations with the log in a database: nothing is lost, run twice or held twice, and no waiter is stuck."""
 
 from __future__ import annotations
 
@@ -16,16 +16,16 @@ MET = (
 )
 
 
-def test_what_is_worth_meeting_is_met() -> None:
+def test_database_scenario_reaches_coverage_goals() -> None:
     met = {what for seed in range(4) for what in run_group(seed, DATABASE).kernel.seen}
     assert [what for what in MET if what not in met] == []
 
 
-def test_users_classes_run_there() -> None:
+def test_user_classes_run_on_database_log() -> None:
     assert run_group(CLASSES_FIRST, DATABASE).kernel.seen["object: another call let one go on"]
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", range(4, 20))
-def test_a_world(seed: int) -> None:
+def test_database_scenario_passes(seed: int) -> None:
     assert run_group(seed, DATABASE).watch.top

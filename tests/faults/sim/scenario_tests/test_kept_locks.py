@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Locks and semaphores that stay in their processes, whose threads are stopped between any two lines."""
+"""Simulations of kept locks and semaphores, with threads preempted between any two lines."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.deep) for seed in ran
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_what_is_kept_has_no_holder_too_many(seed: int) -> None:
+def test_kept_lock_or_semaphore_never_has_too_many_holders(seed: int) -> None:
     """And fences grow, a free lock is not refused, none is lost without its session, and none stays held."""
     assert run_group(seed, KEEPING).kernel.seen["keeping: a local hold"]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_semaphore_does_what_its_model_does_whatever_is_said(seed: int) -> None:
+def test_semaphore_matches_model_on_random_commands(seed: int) -> None:
     """Also what no client would say. A replica that starts from a snapshot at any slot comes to the same state."""
     luck, group = random.Random(seed), Group()
     (machine,) = group.machines

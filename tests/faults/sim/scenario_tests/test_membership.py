@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Worlds whose members change: operators' actions succeed there, what strikes in a change strikes, and the judge of it
-all bites.
-"""
+"""Simulations with membership changes: operator actions succeed, faults take effect, and the checker works."""
 
 from __future__ import annotations
 
@@ -44,7 +42,7 @@ def _ran(plan: Plan) -> MovingWorld:
 
 
 @pytest.mark.parametrize("kind", ACTIONS)
-def test_an_action_is_carried_out(kind: str) -> None:
+def test_operator_action_completes(kind: str) -> None:
     """Where nothing goes wrong each ends with a verdict, and most with other members."""
     world = _ran(_plan(2, [kind, kind], replicas=5 if kind in {"shrink", "remove the leader"} else 3))
     assert world.kernel.seen[f"action: {kind}"] >= 2
@@ -53,7 +51,7 @@ def test_an_action_is_carried_out(kind: str) -> None:
     assert changed or kind in {"transfer", "blunder", "two at once"}
 
 
-def test_a_group_is_replaced_to_the_last_member() -> None:
+def test_clients_follow_replacement_of_all_members() -> None:
     """And its clients, who began with three addresses, are with those who came."""
     world = _ran(_plan(3, ["replace all", "replace all"]))
     assert not {1, 2, 3} & set(world.members)
@@ -61,7 +59,7 @@ def test_a_group_is_replaced_to_the_last_member() -> None:
 
 
 @pytest.mark.parametrize("kind", injectors.UPSETS)
-def test_a_mishap_of_changes_bites(kind: str) -> None:
+def test_membership_fault_takes_effect(kind: str) -> None:
     """Whatever it waits for comes."""
     world = _ran(_plan(1, ["replace one", "grow", "replace the leader", "shrink"], (kind,) * 20))
     assert world.kernel.seen[f"mishap: {kind}"] == 20
@@ -72,7 +70,7 @@ def test_a_mishap_of_changes_bites(kind: str) -> None:
         assert seen["members: a removed replica came back"]
 
 
-def test_members_are_a_part_of_the_plan() -> None:
+def test_membership_actions_leave_rest_of_plan_unchanged() -> None:
     """They are drawn from chance of their own: where there are none, a world is what it was without them."""
     without = MENU._replace(actions={}, upsets={})
     changing = 0
@@ -88,7 +86,7 @@ def test_members_are_a_part_of_the_plan() -> None:
     assert 15 <= changing <= 30
 
 
-def test_a_world_with_changes_is_repeated_by_its_seed() -> None:
+def test_same_seed_gives_same_trace() -> None:
     """Else a failing one could not be looked into."""
     seed = next(seed for seed in range(100) if Options().plan(seed).actions)
     plan = Options(trouble_s=10).plan(seed)
@@ -128,7 +126,7 @@ class _Log:
         self.add(EntryKind.CONFIGURATION, encode_configuration(new))
 
 
-def test_the_judge_passes_what_is_right() -> None:
+def test_checker_accepts_valid_membership_change() -> None:
     log = _Log()
     log.admit(4)
     log.configure(1, 2, 3, 4)
@@ -136,7 +134,7 @@ def test_the_judge_passes_what_is_right() -> None:
     assert log.watch.members.configuration.ids == (1, 2, 3, 4)
 
 
-def test_the_judge_wants_a_quorum_of_the_members_of_the_slot() -> None:
+def test_checker_requires_quorum_of_the_slots_members() -> None:
     """Two were enough of three, and are not of four; and who only learns does not count."""
     log = _Log()
     log.admit(4)
@@ -149,14 +147,14 @@ def test_the_judge_wants_a_quorum_of_the_members_of_the_slot() -> None:
         log.add(EntryKind.NOOP, b"", (1, 2))
 
 
-def test_the_judge_knows_who_may_lead() -> None:
+def test_checker_rejects_leader_that_is_not_a_member() -> None:
     log = _Log()
     log.configure(2, 3)
     with pytest.raises(AssertionError, match="replica 1 leads, which is no member"):
         log.add(EntryKind.LEADS, encode_ballot(Ballot(2, 1)), (2, 3))
 
 
-def test_the_judge_lets_nobody_come_in_unadmitted_or_again() -> None:
+def test_checker_rejects_unadmitted_or_returning_member() -> None:
     log = _Log()
     with pytest.raises(AssertionError, match="was never admitted"):
         log.configure(1, 2, 3, 4)
@@ -166,7 +164,7 @@ def test_the_judge_lets_nobody_come_in_unadmitted_or_again() -> None:
         log.configure(1, 2, 3)
 
 
-def test_the_judge_compares_rosters() -> None:
+def test_checker_detects_roster_mismatch() -> None:
     log = _Log()
     log.machine.roster.top = 7
     with pytest.raises(AssertionError, match="the highest id"):

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Worlds in which programs stand still for longer than their leases, and execute themselves anew.
+"""Simulations in which programs pause for longer than their leases, and re-execute themselves with exec().
 
-All that programs are promised elsewhere holds here, and nobody ever relies on a session that the log has ended.
-STANDING_SEEDS in the environment is how many worlds there are; CI runs a few.
+All the usual guarantees hold, and no program relies on a session that the log has ended. STANDING_SEEDS in the
+environment is the number of simulations; CI runs a few.
 """
 
 from __future__ import annotations
@@ -126,7 +126,7 @@ def _worlds() -> Iterator[Counter[str]]:
         yield world.kernel.seen
 
 
-def test_a_lock_is_kept_or_lost_and_never_has_two_holders() -> None:
+def test_paused_holder_keeps_or_loses_lock_without_second_holder() -> None:
     seen = sum(_worlds(), start=Counter[str]())
     assert seen["went on with its lock"]
     assert seen["lost its lock"]

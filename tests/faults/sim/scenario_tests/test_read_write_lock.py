@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Readers and writers, in worlds where connections, leaders, sessions and processes end."""
+"""Simulations of ReadWriteLock in which connections, leaders, sessions and processes fail."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ SEEDS = 12
 
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
-def test_a_writer_is_alone_and_all_are_served_in_order(seed: int) -> None:
+def test_writer_is_exclusive_and_waiters_are_served_in_order(seed: int) -> None:
     """The reference judges each entry of the log, and the program what its threads believe."""
     seen = run_group(seed, READ_WRITE).kernel.seen
     assert seen["read-write: readers met"]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Worlds with users' classes: that there are some, and what has to happen in them."""
+"""Simulations with users' classes: some seeds have them, and those reach their coverage goals."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ MET = (
 )
 
 
-def test_calls_of_all_sorts_are_made_and_judged() -> None:
+def test_user_class_scenario_covers_all_call_kinds() -> None:
     """Each answer and each state is that of the plain class: else the world fails."""
     seen = run_group(CLASSES_FIRST).kernel.seen
     assert [what for what in MET if not seen[what]] == []
 
 
-def test_classes_come_to_a_few_worlds() -> None:
+def test_only_some_seeds_have_user_classes() -> None:
     """And the others are as they would be without."""
     having = {seed for seed in range(20 * CLASSES_EVERY) if DRAWN.plan(seed).brings}
     assert len(having) >= 10

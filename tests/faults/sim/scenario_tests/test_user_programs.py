@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs, as users write them, in worlds where outages are as long as leases: what they hear is what is promised."""
+"""User programs see only documented errors, in simulations with outages about as long as their leases."""
 
 from __future__ import annotations
 
@@ -22,19 +22,19 @@ MET = (
 )
 
 
-def test_programs_hear_what_is_promised(program_seed: int) -> None:
+def test_programs_see_only_documented_errors(program_seed: int) -> None:
     """In each `except` of a program stands what docs/guarantees.md says of that call, and it goes on from there."""
     run_group(program_seed, PROGRAMS)
 
 
 @pytest.mark.deep
-def test_each_error_is_met() -> None:
+def test_program_scenario_covers_each_error() -> None:
     """Else the worlds would promise nothing of it."""
     seen = sum((run_group(seed, PROGRAMS).kernel.seen for seed in (0, 2, 4)), start=Counter[str]())
     assert [what for what in MET if not seen[what]] == []
 
 
-def test_one_seed_is_one_story_though_threads_tell_it() -> None:
+def test_same_seed_gives_same_trace_and_leaks_no_threads() -> None:
     """They run one at a time, and none is left when the world has ended."""
     before = threading.active_count()
     traces = [run_group(3, PROGRAMS).kernel.trace for _ in range(2)]

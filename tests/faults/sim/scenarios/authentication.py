@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world with guests, who come by the network and show who they are. While all are at work the group's secret is
-changed in the three steps that docs/security.md names, one grant ends, and another is revoked.
+"""Scenario with clients that connect over the network and authenticate.
+
+Under load, the group's secret is rotated in the three steps of docs/security.md, one grant expires, and another
+is revoked.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world in which each process runs an event loop, whose tasks are cancelled at random while the group has trouble.
+"""Scenario in which each process runs an event loop whose tasks are cancelled at random during faults.
 
-The loop is asyncio's own but for its clock and its sleep. What it runs, and what must hold, is in
-tests/dthreading/asyncio/random_cancellation.py.
+The loop is asyncio's own, except for its clock and its sleep. The tasks and their invariants are in
+tests/coroutines/cancelling.py.
 """
 
 from __future__ import annotations

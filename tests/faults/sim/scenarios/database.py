@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world whose log a database keeps: the clients, workloads and checkers of all others, and a database that answers
-late, cuts connections, is restarted, and loses the end of its log while the leader lives.
+"""Scenario in which a database stores the log, with the usual clients, workloads and checkers.
 
-Nothing that was answered may be lost here. tests/replicas/database/test_database_log.py has the failovers in which it may.
+The database replies late, drops connections, restarts, and loses the tail of its log while the leader is alive.
+Nothing acknowledged may be lost here. tests/database/test_log.py covers the failovers in which it may.
 """
 
 from __future__ import annotations

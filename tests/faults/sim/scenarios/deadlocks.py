@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world whose threads and tasks take locks and permits in any order, so that they deadlock all the time.
+"""Scenario in which threads and tasks acquire locks and permits in random order, and so deadlock often.
 
-They keep a book of who has and who wants what, and all that is said of deadlocks is held against that. A third of the
-worlds are calm: there a report is true to the moment, none is late, and the youngest raises. The others have trouble,
-and may be told of a deadlock for as long as it takes to hear that it is over.
+They record who holds and who waits for what, and every deadlock report is checked against that record. A third of
+the simulations have no faults: there, reports are exact and on time, and the youngest waiter raises. In the
+others, a deadlock may still be reported for as long as news of its end takes to arrive.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world in which each process keeps a lock or semaphore that it uses busily, and now and then asks for the other's.
+"""Scenario in which each process keeps a busy lock or semaphore, and sometimes asks for another process's.
 
-Threads are stopped between any two lines of what they run of it, and struck by Ctrl-C there.
+Threads are preempted, and interrupted by Ctrl-C, between any two lines of that code.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world whose members change: machines come and go, operators ask for it, and in the end the last members are judged.
+"""Scenario with membership changes: operators add and remove machines, and the final members are checked.
 
-It heals wholly: then every operator has a verdict, whoever was removed and can hear of it has ended, each client is
-connected to a member and knows all of them, and the members' replicas are equal.
+All faults are healed at the end. Then every operator has an outcome, every removed replica that can learn of its
+removal has exited, each client is connected to a member and knows all members, and the members' states are equal.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world of programs whose threads read and write under one ReadWriteLock, while outages are as long as leases."""
+"""Scenario in which programs' threads share one ReadWriteLock through outages about as long as their leases."""
 
 from __future__ import annotations
 

@@ -1,7 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world with objects of users' classes, which programs bring while everybody is at work: first one text of a class,
-and later the next.
-"""
+"""Scenario with objects of users' classes, installed under load: first one version of a class, later the next."""
 
 from __future__ import annotations
 

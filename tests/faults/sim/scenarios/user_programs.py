@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A world in which programs run, as users write them, and outages are as long as leases."""
+"""Scenario in which user programs run through outages about as long as their leases."""
 
 from __future__ import annotations
 

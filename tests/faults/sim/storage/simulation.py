@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One directory through many short lives: the shipping storage alone, in small segments, on a simulated disk.
+"""Simulates the real storage alone through many crashes, with small segments on a simulated disk.
 
-A process writes, syncs, makes snapshots and fetches some, and is killed, or the power goes, at any of these or in the
-middle; sometimes what was written last is damaged. The next one builds upon what it finds, and so on. What each finds
-is held against all that was promised before (checkers/kept.py). So a mistake in mending the end of a log, which only
-the start after the next one shows, needs no group that happens to fall twice.
+A process writes, syncs, makes and fetches snapshots, and is killed or loses power between or during these steps;
+sometimes the last write is damaged. The next process continues from what it finds, which is checked against
+everything promised so far (checkers/invariants/durability.py). So an error in repairing a log's tail that shows
+only two restarts later is found without a whole group that happens to crash twice.
 """
 
 from __future__ import annotations

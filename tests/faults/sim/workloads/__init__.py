@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the simulated clients do with each primitive, and what a user must see while they do it. A map, no more.
+"""Workloads: what simulated clients do with each primitive, and what a user must observe meanwhile.
 
-`OBJECTS` says which objects a world may have, "kind:name", and how likely each is in it: four or five in most worlds,
-so that their users meet.
+`OBJECTS` lists the objects that a simulation may have, as "kind:name", with the probability of each. Most
+simulations have four or five, so that clients contend for them.
 """
 
 from __future__ import annotations

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What all workloads share: the scene they play in, how long a thread thinks, and who believes to be inside of what.
+"""Shared by all workloads: their context, threads' think times, and the record of who believes it holds what.
 
-A check is about what a *user* could see: none looks into the replicas. The log is judged in tests/faults/sim/checkers.
+Workloads check only what a *user* could observe, and never look into replicas. tests/faults/sim/checkers checks
+the log.
 """
 
 from __future__ import annotations

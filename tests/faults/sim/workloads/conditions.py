@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Threads that meet under Conditions: whoever returns from wait holds the lock, alone, and no notification is lost.
+"""Condition workload: a thread that returns from wait holds the lock exclusively, and no notification is lost.
 
-The users' programs notify first and change what they share after that, both under the lock. So one that is lost in
-between has woken somebody in vain, and nobody waits for ever.
+The programs notify first and then change the shared state, both under the lock. So a client that dies in between
+causes only a spurious wake-up, and nobody waits for ever.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An Event that goes up and down, and those who wait for it: all who wait when it goes up are let go."""
+"""Event workload: an Event is set and cleared repeatedly, and each set releases all current waiters."""
 
 from __future__ import annotations
 

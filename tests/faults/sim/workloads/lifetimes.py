@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects that come and go: private ones handed from process to process, automatic ones that end with their namespace,
-and attachments by the dozen.
+"""Lifetime workload: objects that are created and removed.
+
+It has private objects passed between processes, automatic ones that end with their namespace, and many
+attachments.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A Lock that threads take again and again, and the resource that it guards; and what a stale release does: nothing."""
+"""Lock workload: threads repeatedly acquire a Lock that guards a resource, and a stale release has no effect."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs that hold one thing while they wait for another, always in one order, so none of them may ever be stuck."""
+"""Mixed workload: programs hold one object while waiting for another, in a fixed order, so none may deadlock."""
 
 from __future__ import annotations
 

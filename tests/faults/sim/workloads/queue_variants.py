@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue, LifoQueue and PriorityQueue with tasks and joiners, other sizes and an end; and SimpleQueue.
+"""Workload for Queue, LifoQueue and PriorityQueue with task_done, join, resizing and shutdown; and SimpleQueue.
 
-Each item comes out once; an answer that may not have arrived is the one exception, and only after its session's end.
+Each item is delivered once. The only exception is a reply that may not have arrived, and only after its session
+has ended.
 """
 
 from __future__ import annotations

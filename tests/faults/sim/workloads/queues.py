@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Items on their way through a queue that redelivers: none lost, none twice unless its taker was lost."""
+"""Workload for a redelivering queue: no item is lost, and none is delivered twice unless its consumer was lost."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A bounded semaphore of two: never three inside. And a semaphore that counts things, which nobody gives back."""
+"""Semaphore workloads: a BoundedSemaphore(2) never has three holders, and a counter whose permits are consumed."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A PostgreSQL for each test, servers on it, and programs that use them."""
+"""Fixtures: a PostgreSQL instance for each test, servers that use it, and client programs."""
 
 from __future__ import annotations
 

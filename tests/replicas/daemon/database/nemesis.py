@@ -1,7 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The fire of tests/faults/nemesis on servers whose log PostgreSQL keeps: `python -m tests.replicas.daemon.database.nemesis --minutes 60`.
+"""The nemesis for servers that keep their log in PostgreSQL.
 
-It strikes with those faults of docs/postgres.md in which nothing may be lost, and judges as that one does.
+Usage: `python -m tests.replicas.daemon.database.nemesis --minutes 60`.
+
+It injects those faults of docs/postgres.md that must lose nothing, and checks the run as the main nemesis does.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A real PostgreSQL of a test's own, with a standby if it likes, and servers that keep their log there.
+"""A real PostgreSQL instance for one test, with an optional standby, and servers that keep their log in it.
 
-They listen on Unix sockets in a folder that goes with them. `POSTGRES_BIN` names the programs of another version.
+They listen on Unix sockets in a temporary folder. `POSTGRES_BIN` selects the binaries of another version.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an operator does with a group whose log PostgreSQL keeps, and what it is told."""
+"""Operating a group that keeps its log in PostgreSQL: options, installation, commands and error messages."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def refusal(url: str, folder: Path) -> str:
 @pytest.mark.parametrize(
     "words", ["--cluster a:1", "--join a:1", "--replace 1", "--data-dir d", "--memory", "--check d", "--embedded d"]
 )
-def test_what_makes_no_sense_beside_it_is_refused(words: str) -> None:
+def test_options_conflicting_with_database_are_rejected(words: str) -> None:
     with pytest.raises(BadOptions, match=f"goes without {words.split(maxsplit=1)[0]}"):
         parse(["--database", URL, *words.split()], {})
 
@@ -67,7 +67,7 @@ def test_what_makes_no_sense_beside_it_is_refused(words: str) -> None:
         "password = hush",
     ],
 )
-def test_a_password_is_taken_from_a_file_and_not_from_the_command_line(url: str, tmp_path: Path) -> None:
+def test_password_is_accepted_from_file_but_not_command_line(url: str, tmp_path: Path) -> None:
     with pytest.raises(BadOptions, match="PGPASSFILE") as refused:
         parse(["--database", url], {})
     assert "hush" not in str(refused.value)
@@ -75,13 +75,13 @@ def test_a_password_is_taken_from_a_file_and_not_from_the_command_line(url: str,
     assert parse(["--config", str(tmp_path / "server.toml")], {}).database == url
 
 
-def test_a_port_is_no_password() -> None:
+def test_url_port_is_not_mistaken_for_password() -> None:
     url = "postgresql://db:5432/x?user=me@example.org"
     assert parse(["--database", url], {}).database == url
 
 
 @pytest.mark.parametrize("password", ["x/hush", "hush/x", "12/hush", "x@hush", "x@y/hush"])
-def test_a_password_that_breaks_its_url_is_not_shown(password: str) -> None:
+def test_malformed_url_error_hides_password(password: str) -> None:
     """libpq would take parts of it for the host, the port or the database, and name them in its errors."""
     with pytest.raises(FatalError, match="%2F") as refused:
         Tables(f"postgresql://me:{password}@db/x")
@@ -91,23 +91,23 @@ def test_a_password_that_breaks_its_url_is_not_shown(password: str) -> None:
 @pytest.mark.parametrize(
     "url", ["postgresql://me%40x:a%2F%40@db/x%40y", "postgresql://db:1/x?user=me@x", "postgresql://", "host=@abstract"]
 )
-def test_an_at_sign_may_stand_elsewhere(url: str) -> None:
+def test_at_sign_outside_password_is_accepted(url: str) -> None:
     assert Tables(url).name == ""
 
 
-def test_an_empty_one_is_a_variable_that_is_not_set() -> None:
+def test_empty_database_option_is_rejected() -> None:
     with pytest.raises(BadOptions, match="--database is empty"):
         parse(["--database", ""], {})
 
 
-def test_it_can_be_installed_as_a_service(tmp_path: Path) -> None:
+def test_install_as_service(tmp_path: Path) -> None:
     done = server("install", "--dry-run", "--root", tmp_path, "--database", URL)
     assert done.returncode == 0, done.stderr
     assert f'database = "{URL}"' in done.stdout
     assert "data-dir" not in done.stdout
 
 
-def test_a_service_is_told_where_its_password_belongs(tmp_path: Path) -> None:
+def test_install_rejects_password_in_options(tmp_path: Path) -> None:
     """Not in its options, which all may read."""
     (tmp_path / "server.toml").write_text('database = "postgresql://me:hush@db/x"')
     done = server("install", "--dry-run", "--root", tmp_path, "--config", tmp_path / "server.toml")
@@ -116,14 +116,14 @@ def test_a_service_is_told_where_its_password_belongs(tmp_path: Path) -> None:
     assert "hush" not in done.stderr
 
 
-def test_a_restore_is_refused_before_half_a_service_is_made(tmp_path: Path) -> None:
+def test_install_rejects_restore_option(tmp_path: Path) -> None:
     done = server("install", "--dry-run", "--root", tmp_path, "--database", URL, "--restore", tmp_path / "backup")
     assert (done.returncode, done.stdout) == (2, "")
     assert "--restore FILE --database URL" in done.stderr
 
 
 @pytest.mark.parametrize(("url", "why"), [("locks", "is no connection string"), ("host=a..b", "cannot be looked up")])
-def test_what_names_no_database_is_refused(url: str, why: str, tmp_path: Path) -> None:
+def test_invalid_database_url_is_rejected(url: str, why: str, tmp_path: Path) -> None:
     assert why in refusal(url, tmp_path)
 
 
@@ -131,7 +131,7 @@ def test_what_names_no_database_is_refused(url: str, why: str, tmp_path: Path) -
 
 
 @pytest.mark.deep
-def test_a_role_with_the_rights_of_the_page_is_enough(postgres: Postgres, program: Start, tmp_path: Path) -> None:
+def test_documented_role_privileges_suffice(postgres: Postgres, program: Start, tmp_path: Path) -> None:
     """Whatever its own settings are, and though it may not see which database it is. Less is refused in a sentence."""
     assert "does not exist" in refusal(f"{postgres.url} dbname=none", tmp_path)
     postgres.primary.ask("CREATE ROLE locks LOGIN; CREATE SCHEMA locks; ALTER ROLE locks SET search_path = locks")
@@ -154,7 +154,7 @@ def test_a_role_with_the_rights_of_the_page_is_enough(postgres: Postgres, progra
 
 
 @pytest.mark.deep
-def test_snapshots_keep_the_log_short_and_a_damaged_one_is_refused(
+def test_snapshots_truncate_log_and_corrupt_one_is_rejected(
     postgres: Postgres, group: Servers, program: Start, tmp_path: Path
 ) -> None:
     does = program(group)
@@ -172,7 +172,7 @@ def test_snapshots_keep_the_log_short_and_a_damaged_one_is_refused(
 
 
 @pytest.mark.deep
-def test_a_copy_for_tests_is_a_group_of_its_own(postgres: Postgres, program: Start) -> None:
+def test_database_copy_is_separate_group(postgres: Postgres, program: Start) -> None:
     """With the items, and without the members and sessions of the one that lives on."""
     postgres.primary.ask("CREATE DATABASE locks")
     with Servers(f"{postgres.url} dbname=locks", 1) as first:
@@ -190,7 +190,7 @@ def test_a_copy_for_tests_is_a_group_of_its_own(postgres: Postgres, program: Sta
 
 
 @pytest.mark.deep
-def test_no_step_waits_for_ever(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_every_database_step_times_out(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
     """Those of a start are tried again at the next host; a restore ends with a sentence."""
     said: list[str] = []
     monkeypatch.setattr(tables, "SILENCE_S", 1)
@@ -208,7 +208,7 @@ def test_no_step_waits_for_ever(postgres: Postgres, monkeypatch: pytest.MonkeyPa
 
 
 @pytest.mark.deep
-def test_a_server_without_the_secret_of_the_group_is_refused(postgres: Postgres, tmp_path: Path) -> None:
+def test_server_without_group_secret_is_rejected(postgres: Postgres, tmp_path: Path) -> None:
     """Also while no other runs. It can be changed as docs/security.md says, and replaced as the refusal says."""
     with Servers(postgres.url, 1) as group:
         assert "lacks the secret of the group" in refusal(postgres.url, tmp_path)
@@ -228,7 +228,7 @@ def test_a_server_without_the_secret_of_the_group_is_refused(postgres: Postgres,
 
 
 @pytest.mark.deep
-def test_commands_and_metrics_say_what_is_true_here(postgres: Postgres, program: Start) -> None:
+def test_commands_and_metrics_in_database_mode(postgres: Postgres, program: Start) -> None:
     """Each is given the follower alone, which passes nothing on."""
     with Servers(postgres.url, options=("--metrics", "127.0.0.1:0", "--election-ms", "3000")) as group:
         leader, follower = group.leader(), group.follower()
@@ -268,7 +268,7 @@ def test_commands_and_metrics_say_what_is_true_here(postgres: Postgres, program:
 
 
 @pytest.mark.deep
-def test_a_group_moves_into_a_database_and_back(postgres: Postgres, program: Start, tmp_path: Path) -> None:
+def test_group_migrates_to_database_and_back(postgres: Postgres, program: Start, tmp_path: Path) -> None:
     """At the same address, so its client goes on."""
     backup = tmp_path / "backup"
     with Cluster(1) as group:
@@ -292,9 +292,7 @@ def test_a_group_moves_into_a_database_and_back(postgres: Postgres, program: Sta
 
 
 @pytest.mark.deep
-def test_the_group_goes_on_to_the_newest_machine_version_once_all_servers_know_it(
-    postgres: Postgres, program: Start
-) -> None:
+def test_machine_version_upgrades_once_all_servers_support_it(postgres: Postgres, program: Start) -> None:
     older = Limits(machine_version=MACHINE_VERSION - 1).to_settings()
     saved_states.restore(postgres.url, Machine(Configuration("former", 1, (), older)), "former", 0)
     upgraded = f"all members know machine version {MACHINE_VERSION}"
@@ -313,7 +311,7 @@ def test_the_group_goes_on_to_the_newest_machine_version_once_all_servers_know_i
 
 
 @pytest.mark.deep
-def test_what_clients_are_told_under_fire_can_be_explained(postgres: Postgres, tmp_path: Path) -> None:
+def test_history_under_nemesis_is_consistent(postgres: Postgres, tmp_path: Path) -> None:
     """But for an asynchronous failover, which a busy machine may meet with a change of leader."""
     fire = DatabaseFire(postgres, tmp_path, ("kill-leader", "pause", "stop", "cut", "late", "restart"), seed=1)
     judgement = fire.run(15)

@@ -54,7 +54,7 @@ def waiting(postgres: Postgres, event: str) -> list[int]:
 
 
 @pytest.mark.parametrize("how", ["kill", "stop"])
-def test_the_leader_ends(group: Servers, program: Start, how: str) -> None:
+def test_leader_exit_loses_nothing(group: Servers, program: Start, how: str) -> None:
     """A client that was told of the leader alone goes on with the other one."""
     leader = group.leader()
     holder = Holder(program, group, DTHREADING_SERVERS=leader.address)
@@ -62,14 +62,14 @@ def test_the_leader_ends(group: Servers, program: Start, how: str) -> None:
     holder.has_lost_nothing()
 
 
-def test_all_servers_end(group: Servers, program: Start) -> None:
+def test_killing_all_servers_loses_nothing(group: Servers, program: Start) -> None:
     holder = Holder(program, group)
     group.kill()
     group.start()
     holder.has_lost_nothing()
 
 
-def test_the_leader_stands_still(hasty: Servers, program: Start) -> None:
+def test_paused_leader_is_replaced(hasty: Servers, program: Start) -> None:
     """Another leads; he who wakes decides nothing from what he knew."""
     leader = hasty.leader()
     holder = Holder(program, hasty)
@@ -82,7 +82,7 @@ def test_the_leader_stands_still(hasty: Servers, program: Start) -> None:
     holder.has_lost_nothing()
 
 
-def test_the_leader_is_cut_off(postgres: Postgres, hasty: Servers, program: Start) -> None:
+def test_leader_partitioned_from_database(postgres: Postgres, hasty: Servers, program: Start) -> None:
     """From the database, and not from its clients."""
     with Swallower(postgres, None) as swallower:
         hasty.stop()
@@ -97,7 +97,7 @@ def test_the_leader_is_cut_off(postgres: Postgres, hasty: Servers, program: Star
         holder.has_lost_nothing()
 
 
-def test_the_database_freezes(postgres: Postgres, hasty: Servers, program: Start) -> None:
+def test_frozen_database_is_reported_and_servers_can_stop(postgres: Postgres, hasty: Servers, program: Start) -> None:
     """Servers say so, also one that starts, and can be stopped meanwhile."""
     holder = Holder(program, hasty)
     leader, follower = hasty.leader(), hasty.follower()
@@ -110,7 +110,7 @@ def test_the_database_freezes(postgres: Postgres, hasty: Servers, program: Start
 
 
 @pytest.mark.parametrize("word", [b"PREPARE", b"dthreading_read\0"], ids=["while it connects", "in a question"])
-def test_a_host_that_falls_silent_is_left_for_the_next_one(postgres: Postgres, program: Start, word: bytes) -> None:
+def test_silent_database_host_is_skipped(postgres: Postgres, program: Start, word: bytes) -> None:
     with (
         Swallower(postgres, word) as swallower,
         Servers(f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60", 1) as group,
@@ -120,14 +120,14 @@ def test_a_host_that_falls_silent_is_left_for_the_next_one(postgres: Postgres, p
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGQUIT], ids=["in order", "by a crash"])
-def test_the_database_is_restarted(postgres: Postgres, group: Servers, program: Start, number: int) -> None:
+def test_database_restart_loses_nothing(postgres: Postgres, group: Servers, program: Start, number: int) -> None:
     holder = Holder(program, group)
     postgres.primary.stop(number)
     postgres.primary.start()
     holder.has_lost_nothing()
 
 
-def test_the_database_is_away_for_longer_than_a_lease(postgres: Postgres, group: Servers, program: Start) -> None:
+def test_database_outage_longer_than_lease(postgres: Postgres, group: Servers, program: Start) -> None:
     """The holder hears of its loss, `status` says why, a server that starts waits, and all goes on afterwards."""
     holder = Holder(program, group, DTHREADING_LEASE="10")
     late = group.follower()
@@ -144,7 +144,7 @@ def test_the_database_is_away_for_longer_than_a_lease(postgres: Postgres, group:
     assert holder.does("drain()") == holder.items
 
 
-def test_a_connection_is_cut_before_its_commit(postgres: Postgres, group: Servers, program: Start) -> None:
+def test_connection_cut_before_commit(postgres: Postgres, group: Servers, program: Start) -> None:
     holder = Holder(program, group)
     with postgres.holding_appends():
         holder.does.begin("put([5])")
@@ -155,7 +155,7 @@ def test_a_connection_is_cut_before_its_commit(postgres: Postgres, group: Server
 
 
 @pytest.mark.parametrize("how", ["pg_cancel_backend", "pg_terminate_backend"])
-def test_a_commit_that_no_standby_has_is_no_answer(
+def test_commit_missing_on_standby_is_not_acknowledged(
     postgres: Postgres, group: Servers, program: Start, how: str
 ) -> None:
     """PostgreSQL says that it is done, with a warning. Who believed that would lose the item with the primary."""
@@ -174,7 +174,7 @@ def test_a_commit_that_no_standby_has_is_no_answer(
     holder.has_lost_nothing()
 
 
-def test_questions_that_hang_leave_no_backends_behind(postgres: Postgres, hasty: Servers) -> None:
+def test_hung_requests_leave_no_backends(postgres: Postgres, hasty: Servers) -> None:
     """But for that of a leader who has died in one, which nobody takes for a sign of his life."""
     postgres.add_standby(synchronous=True)
     leader = hasty.leader()
@@ -186,9 +186,7 @@ def test_questions_that_hang_leave_no_backends_behind(postgres: Postgres, hasty:
     hasty.until(lambda: "is a standby down" in hasty.logs())
 
 
-def test_a_synchronous_standby_takes_over_and_the_leader_dies(
-    postgres: Postgres, hasty: Servers, program: Start
-) -> None:
+def test_synchronous_failover_with_leader_crash(postgres: Postgres, hasty: Servers, program: Start) -> None:
     postgres.add_standby(synchronous=True)
     holder = Holder(program, hasty)
     hasty.kill()
@@ -198,7 +196,7 @@ def test_a_synchronous_standby_takes_over_and_the_leader_dies(
 
 
 @pytest.mark.parametrize("what", ["standby", "backup", "backup of former servers"])
-def test_the_leader_gives_back_what_the_database_lacks(
+def test_leader_rewrites_entries_lost_by_database(
     postgres: Postgres, group: Servers, program: Start, what: str
 ) -> None:
     """And it is there for good: servers that never knew it find it."""
@@ -220,7 +218,7 @@ def test_the_leader_gives_back_what_the_database_lacks(
     holder.has_lost_nothing()
 
 
-def test_who_starts_after_an_old_backup_does_not_take_the_id_of_the_leader(
+def test_server_started_after_old_backup_does_not_reuse_leader_id(
     postgres: Postgres, group: Servers, program: Start
 ) -> None:
     postgres.copy("--write-recovery-conf")
@@ -241,7 +239,7 @@ def test_who_starts_after_an_old_backup_does_not_take_the_id_of_the_leader(
     holder.has_lost_nothing()
 
 
-def test_a_dump_is_restored_under_connections_that_stay(postgres: Postgres, group: Servers, program: Start) -> None:
+def test_dump_restored_under_open_connections(postgres: Postgres, group: Servers, program: Start) -> None:
     """The leader notes that these are other tables, or the next server would take them for a copy."""
     place = ("-h", postgres.primary.data, "-U", "postgres", "-d", "postgres")
     dump = subprocess.check_output([f"{programs()}/pg_dump", *place, "--format=custom"])
@@ -253,9 +251,7 @@ def test_a_dump_is_restored_under_connections_that_stay(postgres: Postgres, grou
     holder.has_lost_nothing()
 
 
-def test_an_asynchronous_standby_takes_over_and_the_leader_dies(
-    postgres: Postgres, hasty: Servers, program: Start
-) -> None:
+def test_asynchronous_failover_with_leader_crash(postgres: Postgres, hasty: Servers, program: Start) -> None:
     """What the other server has read is kept, and all sessions end. Commits had waited for the standby at first."""
     postgres.add_standby(synchronous=True)
     postgres.add_standby(synchronous=False)
@@ -272,9 +268,7 @@ def test_an_asynchronous_standby_takes_over_and_the_leader_dies(
 
 
 @pytest.mark.parametrize("what", ["standby", "volume"])
-def test_the_database_goes_back_and_no_server_lives(
-    postgres: Postgres, hasty: Servers, program: Start, what: str
-) -> None:
+def test_database_rollback_with_no_live_server(postgres: Postgres, hasty: Servers, program: Start, what: str) -> None:
     """What came later is gone, and no fence comes again. Of a volume that was brought back somebody has to tell."""
     holder = Holder(program, hasty)
     if what == "standby":
@@ -303,9 +297,7 @@ def test_the_database_goes_back_and_no_server_lives(
     ],
     ids=["chain", "truncated", "missing"],
 )
-def test_a_batch_is_damaged_and_no_server_lives(
-    postgres: Postgres, hasty: Servers, program: Start, damage: str
-) -> None:
+def test_corrupt_batch_with_no_live_server(postgres: Postgres, hasty: Servers, program: Start, damage: str) -> None:
     """Each start ends with the same sentence, and what that says works."""
     holder = Holder(program, hasty)
     assert holder.does("jobs.qsize()") == 5
@@ -324,7 +316,7 @@ def test_a_batch_is_damaged_and_no_server_lives(
     assert holder.does("drain()") == holder.items[:5]
 
 
-def test_a_primary_that_was_replaced_confirms_nothing(postgres: Postgres, group: Servers, program: Start) -> None:
+def test_replaced_primary_confirms_nothing(postgres: Postgres, group: Servers, program: Start) -> None:
     """Not even a read, which writes no row: it waits for the standby that has taken its place."""
     postgres.add_standby(synchronous=True)
     holder = Holder(program, group)
@@ -337,7 +329,7 @@ def test_a_primary_that_was_replaced_confirms_nothing(postgres: Postgres, group:
     holder.has_lost_nothing()
 
 
-def test_a_dump_holds_nobody_up(postgres: Postgres, group: Servers, program: Start) -> None:
+def test_pg_dump_blocks_nothing(postgres: Postgres, group: Servers, program: Start) -> None:
     """Neither appends, nor a server that starts, nor a snapshot."""
     with postgres.dumping():
         holder = Holder(program, group)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading backup` of a group that serves, and the new group that `dthreading-server --restore` makes of it."""
+"""`dthreading backup` of a running group, and restoring it as a new group with `dthreading-server --restore`."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def puts(client: Raw, queues: list[int], number: int) -> None:
         client.call(queue, "put", True, b"%d" % number, None)
 
 
-def test_a_backup_is_of_one_moment_while_others_go_on(three: Cluster, tmp_path: Path) -> None:
+def test_backup_is_consistent_under_concurrent_writes(three: Cluster, tmp_path: Path) -> None:
     """Somebody puts each number into one queue, then into another. Whoever held something, waited, or had not got his
     item yet is gone in the restored group, and what he had is back.
     """
@@ -112,7 +112,7 @@ def test_a_backup_is_of_one_moment_while_others_go_on(three: Cluster, tmp_path: 
         assert again > fence + 1_000_000 * FENCES_PER_S
 
 
-def test_no_session_has_the_id_of_one_that_was_opened_after_the_backup(tmp_path: Path) -> None:
+def test_restored_group_does_not_reuse_session_ids(tmp_path: Path) -> None:
     """Its program goes on with the new group, and knows by that id alone whether it still holds what it took."""
     with Cluster(1, directory=tmp_path / "cluster") as cluster:
         backup(cluster, tmp_path / "backup")
@@ -126,7 +126,7 @@ def test_no_session_has_the_id_of_one_that_was_opened_after_the_backup(tmp_path:
 
 
 @pytest.mark.parametrize("count", [1_000, pytest.param(100_000, marks=pytest.mark.deep)])
-def test_each_object_comes_back(three: Cluster, tmp_path: Path, count: int) -> None:
+def test_restore_preserves_every_object(three: Cluster, tmp_path: Path, count: int) -> None:
     """Compared one by one, with what a client is told of it."""
     file, node = tmp_path / "backup", three.nodes[0]
     with three.client(timeout_s=120) as client:
@@ -168,7 +168,7 @@ def each(client: Raw, count: int, operation: str, arguments: Callable[[int], tup
     return answers
 
 
-def test_what_pointed_at_the_old_group_points_at_the_new_one(three: Cluster, tmp_path: Path) -> None:
+def test_clients_and_pickles_work_with_restored_group(three: Cluster, tmp_path: Path) -> None:
     """Programs that hold, wait or rest, and proxies in pickles and in items. Members that come back end."""
     holds = """
         import pickle
@@ -220,7 +220,7 @@ def test_what_pointed_at_the_old_group_points_at_the_new_one(three: Cluster, tmp
     assert "goes on with what a replica or a backup of it held" in other.log_text()
 
 
-def test_a_file_that_is_none_gets_one_sentence(tmp_path: Path) -> None:
+def test_restore_rejects_invalid_backup_file(tmp_path: Path) -> None:
     file, new = tmp_path / "file", tmp_path / "new"
     whole = b"".join(sealed([Machine().dump()], "group", 1_800_000_000))
     file.write_bytes(whole)
@@ -242,7 +242,7 @@ def test_a_file_that_is_none_gets_one_sentence(tmp_path: Path) -> None:
         assert not new.exists()
 
 
-def test_who_may_not_use_all_namespaces_gets_no_backup() -> None:
+def test_backup_requires_access_to_all_namespaces() -> None:
     """It has what is in the queues of all."""
     said: list[object] = []
     backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
@@ -253,7 +253,7 @@ def test_who_may_not_use_all_namespaces_gets_no_backup() -> None:
         backups.asked(1, query._replace(question="backup.next"), cast("Replica", None), Rights())
 
 
-def test_a_replica_that_has_applied_nothing_has_no_backup() -> None:
+def test_backup_refused_before_any_entry_is_applied() -> None:
     """A snapshot of no slot would pass for one that its disk has lost, and end the replica."""
     said: list[object] = []
     backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
@@ -262,7 +262,7 @@ def test_a_replica_that_has_applied_nothing_has_no_backup() -> None:
     assert said == [Answer(1, "nothing of the group's state has reached it yet")]
 
 
-def test_a_checksum_does_not_ask_how_the_parts_are_cut() -> None:
+def test_checksum_is_independent_of_chunk_boundaries() -> None:
     whole = b"".join(sealed([b"state" * 100], "group", 1))
     for step in 1, 7, 31, 32, 33, 1000:
         checker = BackupChecker()
@@ -273,7 +273,7 @@ def test_a_checksum_does_not_ask_how_the_parts_are_cut() -> None:
         assert not checker.is_whole
 
 
-def test_a_file_is_sent_in_few_parts() -> None:
+def test_backup_is_sent_in_full_size_parts() -> None:
     """A state comes record by record, of which there may be millions, and some are as long as a frame."""
     for records in [b"record"] * 500_000, [bytes(3 * PART_BYTES + 1)]:
         *parts, last = sealed(records, "group", 1)
@@ -281,7 +281,7 @@ def test_a_file_is_sent_in_few_parts() -> None:
         assert len(last) < PART_BYTES + CHECKSUM_BYTES
 
 
-def test_fences_of_two_groups_made_of_one_backup_do_not_meet() -> None:
+def test_fences_of_two_restores_do_not_overlap() -> None:
     """The first one has given as many as it could until the second was made."""
     made_s = 1_800_000_000
     first = fence_floor(5, made_s)

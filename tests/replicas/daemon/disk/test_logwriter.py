@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Batches reach the disk in order, one at a time, and nothing that depends on one leaves before it is there."""
+"""Batches are written in order, one at a time, and dependent messages are sent only after the sync."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Bench:
             await asyncio.wait_for(self.changed.wait(), 10)
 
 
-def test_what_comes_during_a_sync_goes_in_the_next_one_together() -> None:
+def test_batches_added_during_sync_are_written_together() -> None:
     async def story() -> None:
         disk = Disk()
         bench = Bench(disk, slow=True)
@@ -87,7 +87,7 @@ def test_what_comes_during_a_sync_goes_in_the_next_one_together() -> None:
     asyncio.run(story())
 
 
-def test_a_message_without_records_still_waits_for_the_batches_before_it() -> None:
+def test_message_without_records_waits_for_earlier_batches() -> None:
     """An acknowledgement repeated for a lost one speaks of entries that may be on their way to the disk."""
 
     async def story() -> None:
@@ -108,7 +108,7 @@ def test_a_message_without_records_still_waits_for_the_batches_before_it() -> No
     asyncio.run(story())
 
 
-def test_a_slow_disk_is_moved_to_the_thread(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_slow_sync_moves_writes_to_thread(monkeypatch: pytest.MonkeyPatch) -> None:
     """A loop that waits for a disk answers no heartbeat, so writing in the loop is for as long as the disk is fast."""
     monkeypatch.setattr(logwriter, "SLOW_S", -1.0)
     monkeypatch.setattr(logwriter, "SLOW_FOR_S", math.inf)
@@ -126,7 +126,7 @@ def test_a_slow_disk_is_moved_to_the_thread(monkeypatch: pytest.MonkeyPatch) -> 
     asyncio.run(story())
 
 
-def test_the_longer_a_sync_took_the_longer_the_thread_writes(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_time_on_writer_thread_grows_with_sync_duration(monkeypatch: pytest.MonkeyPatch) -> None:
     """A disk that hangs now and then makes no heartbeat wait a second time; a moment's delay costs next to nothing."""
 
     async def story() -> None:
@@ -144,7 +144,7 @@ def test_the_longer_a_sync_took_the_longer_the_thread_writes(monkeypatch: pytest
 
 
 @pytest.mark.parametrize("here", [True, False])
-def test_after_a_failed_sync_nothing_is_written_or_said(here: bool) -> None:
+def test_failed_sync_stops_writes_and_messages(here: bool) -> None:
     async def story() -> None:
         disk = Disk()
         disk.error = StorageFailed("the disk is gone")
@@ -162,7 +162,7 @@ def test_after_a_failed_sync_nothing_is_written_or_said(here: bool) -> None:
 
 
 @pytest.mark.parametrize("here", [True, False])
-def test_an_error_of_ours_in_the_writing_ends_the_replica_wherever_it_happens(here: bool) -> None:
+def test_unexpected_write_error_stops_replica(here: bool) -> None:
     """A thread that died in silence would leave a leader that is heard by all and never writes again."""
 
     async def story() -> None:
@@ -189,7 +189,7 @@ def test_an_error_of_ours_in_the_writing_ends_the_replica_wherever_it_happens(he
     asyncio.run(story())
 
 
-def test_memory_only_is_durable_at_once() -> None:
+def test_memory_only_batch_is_durable_immediately() -> None:
     async def story() -> None:
         bench = Bench(None)
         bench.writer.add(1, [1], [(2, "a")])

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is asked of the snapshots' thread while it is busy."""
+"""The snapshot thread: requests made while it is busy, and how its errors are reported."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Slow:
         return False
 
 
-def test_a_segment_that_is_due_is_asked_for_once_however_often_it_is_said() -> None:
+def test_repeated_prepare_requests_are_coalesced() -> None:
     """It is said after each sync. While the thread is at something long, that would be a queue without an end."""
 
     async def story() -> None:
@@ -56,7 +56,7 @@ def test_a_segment_that_is_due_is_asked_for_once_however_often_it_is_said() -> N
 
 
 @pytest.mark.parametrize("error", [StorageFailed("no room"), ProtocolError("a snapshot of another version")])
-def test_only_a_disk_that_failed_is_said_to_have_failed(error: Exception) -> None:
+def test_only_storage_errors_are_reported_as_disk_failures(error: Exception) -> None:
     """An operator who is told of the disk replaces it; an error of ours, or of a peer's, he would meet again there."""
 
     async def story() -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A snapshot is loaded without the garbage collector, which is as it was afterwards, whatever came of it."""
+"""The garbage collector is disabled while a snapshot loads, and its state is restored even after an error."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def stored(data: bytes, slot: int) -> MemoryStorage:
 
 
 @pytest.mark.parametrize("collects", [True, False])
-def test_the_collector_rests_while_a_snapshot_is_loaded(collects: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_gc_is_disabled_during_snapshot_load_and_then_restored(collects: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench(Machine(CONFIGURATION))
     bench.open().attach("Lock", "l").acquire(True, 1)
     whole = bench.machine.dump()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where the embedded group looks for what programs of version 0.1.0 have named."""
+"""How the embedded group finds objects that programs named under version 0.1.0."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def shop(tmp_path: Path) -> Path:
     return tmp_path / "shop"
 
 
-def test_the_script_of_a_project_is_found(shop: Path) -> None:
+def test_legacy_namespace_of_project_script_is_found(shop: Path) -> None:
     """Also one that is gone; and what was typed in there."""
     for left in "fill.py", "tools/count.py", "env/bin/serve", "gone/long/ago.py", "-", "-c":
         group = Group(f"{shop}/{left}")
@@ -55,7 +55,7 @@ def test_the_script_of_a_project_is_found(shop: Path) -> None:
         assert group.home(of_run(str(shop), "1")) is None, "a test run begins anew"
 
 
-def test_a_project_is_no_script(shop: Path) -> None:
+def test_non_script_namespaces_and_conditions_are_ignored(shop: Path) -> None:
     """Nor is a word that somebody has chosen, or a Condition, which keeps nothing."""
     group = Group(str(shop / "other"), "fill", "")
     assert group.home(shop) is None
@@ -64,11 +64,11 @@ def test_a_project_is_no_script(shop: Path) -> None:
     assert group.home(shop) is None
 
 
-def test_what_is_there_is_not_looked_for(shop: Path) -> None:
+def test_existing_object_skips_legacy_lookup(shop: Path) -> None:
     assert Group(str(shop / "fill.py"), str(shop)).home(shop) is None
 
 
-def test_of_two_neither_is_taken(shop: Path, caplog: pytest.LogCaptureFixture) -> None:
+def test_ambiguous_legacy_namespaces_warn_and_match_nothing(shop: Path, caplog: pytest.LogCaptureFixture) -> None:
     """One warning names both, and how to reach them."""
     group = Group(str(shop / "fill.py"), str(shop / "tools" / "count.py"))
     with caplog.at_level(logging.WARNING, "dthreading.server"):
@@ -78,7 +78,7 @@ def test_of_two_neither_is_taken(shop: Path, caplog: pytest.LogCaptureFixture) -
     assert "DTHREADING_NAMESPACE" in said
 
 
-def test_what_was_made_since_stays(shop: Path) -> None:
+def test_object_created_after_upgrade_is_not_legacy(shop: Path) -> None:
     """A program may have chosen its own path for a namespace, and shares with nobody then."""
     group = Group()
     bench = group.client.bench
@@ -89,7 +89,7 @@ def test_what_was_made_since_stays(shop: Path) -> None:
     assert LegacyNames(bench.machine.registry).former_namespace(group.wanted(shop)) is None
 
 
-def test_a_launchers_is_whose_it_may_be(shop: Path, tmp_path: Path) -> None:
+def test_launcher_namespace_is_matched_to_project(shop: Path, tmp_path: Path) -> None:
     """The project's that has it, or that of the first who asks. What tests have left is nobody's."""
     assert Group("/usr/bin/gunicorn").home(shop) == "/usr/bin/gunicorn"
     assert Group("/usr/bin/gunicorn", str(shop / "fill.py")).home(shop) == str(shop / "fill.py")
@@ -98,7 +98,7 @@ def test_a_launchers_is_whose_it_may_be(shop: Path, tmp_path: Path) -> None:
     assert Group(str(shop / "env/bin/serve")).home(tmp_path) is None
 
 
-def test_a_pickle_leads_where_its_name_does(shop: Path) -> None:
+def test_legacy_pickle_resolves_like_its_name(shop: Path) -> None:
     """What is there and moves, or was at rest: to the project. What stays, and what is no script's, is left alone."""
     fill, count = str(shop / "fill.py"), str(shop / "tools" / "count.py")
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which processes keep the unnamed objects of the embedded group, as far as the kernel can say."""
+"""Tracking which processes keep the embedded group's unnamed objects alive, as far as the kernel reports it."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def said(program: subprocess.Popen[str]) -> int:
     return int(program.stdout.readline())
 
 
-def test_a_program_is_kept_by_whoever_forked_it_and_not_by_whoever_started_that(
+def test_namespace_is_kept_by_forking_parent_but_not_its_launcher(
     program: subprocess.Popen[str],
 ) -> None:
     programs = NamespaceUsers(grace_s=10)
@@ -51,7 +51,7 @@ def test_a_program_is_kept_by_whoever_forked_it_and_not_by_whoever_started_that(
     assert not programs.keep("jobs", 0.0), "nor is it forgotten whose it was"
 
 
-def test_the_last_to_end_is_told_what_ends_with_it(program: subprocess.Popen[str]) -> None:
+def test_last_process_to_end_releases_namespace(program: subprocess.Popen[str]) -> None:
     programs = NamespaceUsers(grace_s=10)
     worker = said(program)
     programs.uses(worker, "jobs")
@@ -60,7 +60,7 @@ def test_the_last_to_end_is_told_what_ends_with_it(program: subprocess.Popen[str
     assert programs.ends(program.pid) == ["jobs"], "although it has used nothing of it itself"
 
 
-def test_what_nobody_is_known_to_have_used_has_a_time_of_grace() -> None:
+def test_namespace_without_known_users_gets_grace_period() -> None:
     """This replica was started again, or the processes are those of another container."""
     programs = NamespaceUsers(grace_s=10)
     programs.uses(0, "jobs")
@@ -71,7 +71,7 @@ def test_what_nobody_is_known_to_have_used_has_a_time_of_grace() -> None:
     assert programs.keep("jobs", 200.0)
 
 
-def test_the_project_of_a_test_run_is_kept_by_the_process_that_runs_the_tests() -> None:
+def test_test_run_namespace_is_kept_by_runner_process() -> None:
     programs = NamespaceUsers(grace_s=0)
     assert programs.keep(of_run("/shop", str(find(os.getpid()))), 0.0)
     assert not programs.keep(of_run("/shop", f"{os.getpid()}.1"), 0.0), "another process had this number before"

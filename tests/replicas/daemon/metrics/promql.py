@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Enough of PromQL to see what a query finds in two looks at the same replicas, taken for five minutes apart."""
+"""A PromQL subset that evaluates a query over two scrapes of the same replicas, treated as five minutes apart."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What goes wrong in a group is found by the alerts that we ship, from its metrics alone."""
+"""The shipped alerts detect a group's faults from its metrics alone."""
 
 from __future__ import annotations
 
@@ -264,7 +264,7 @@ STORIES = (
 )
 
 
-def test_what_goes_wrong_is_found_from_the_metrics_alone(group: Watched) -> None:
+def test_alerts_detect_faults_from_metrics(group: Watched) -> None:
     """And each metric is served with its own labels, but for those that take certificates, or a database."""
     for story in STORIES:
         story(group)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Health and readiness, which need no package of others, and where they are served."""
+"""The health and readiness endpoints, which need no third-party package, and their listen address."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from replicas.daemon.sockets.listener import bind
 from replicas.paxos.consensus import Role
 
 
-def test_health_needs_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_health_endpoints_work_without_prometheus_client(monkeypatch: pytest.MonkeyPatch) -> None:
     """A supervisor's probes work where Prometheus' package is not installed, and its page says what it needs."""
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     monkeypatch.delitem(sys.modules, "replicas.daemon.metrics.exposition", raising=False)
@@ -44,13 +44,13 @@ def test_health_needs_nothing_else(monkeypatch: pytest.MonkeyPatch) -> None:
         ({"told": 11 + BEHIND_MAX}, f"it has {BEHIND_MAX + 1} log entries to catch up with"),
     ],
 )
-def test_who_is_ready(changed: dict[str, Any], why: str) -> None:
+def test_readiness_reason_for_each_replica_state(changed: dict[str, Any], why: str) -> None:
     paxos = SimpleNamespace(**{"role": Role.FOLLOWER, "leader": 2, "told": 10, **changed})
     core: Any = SimpleNamespace(paxos=paxos, machine=SimpleNamespace(applied=10))
     assert unready(core) == why
 
 
-def test_what_is_no_place_for_metrics() -> None:
+def test_invalid_or_busy_metrics_address_is_refused() -> None:
     for words in (["--metrics", "unix:/run/x"], ["--metrics", "9450"], ["--metrics-names"]):
         with pytest.raises(BadOptions, match=r"--metrics|host:port"):
             parse(words, {"HOME": "/"})

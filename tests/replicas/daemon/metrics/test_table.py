@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The page of the metrics, the dashboard and the alerts speak of what is served."""
+"""The metrics documentation, the dashboard and the alerts match the metrics that are served."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ SCRAPED = {"instance", "job"}
 """What Prometheus adds to each series."""
 
 
-def test_the_page_has_each_metric() -> None:
+def test_metrics_document_lists_every_metric() -> None:
     meant = []
     for metric in METRICS:
         name = metric.name + ("_total" if metric.kind is Kind.COUNTER else "")
@@ -30,7 +30,7 @@ def test_the_page_has_each_metric() -> None:
     assert rows("metrics.md", "What is served") == meant
 
 
-def test_each_worry_has_an_alert_and_a_line_of_the_manual() -> None:
+def test_every_problem_kind_has_alert_and_documentation() -> None:
     (group,) = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]
     assert {f'dthreading_worries{{kind="{kind}"}} > 0' for kind in problems.Kind} <= {
         rule["expr"] for rule in group["rules"]
@@ -38,7 +38,7 @@ def test_each_worry_has_an_alert_and_a_line_of_the_manual() -> None:
     assert [row[0] for row in rows("operations.md", "Worries")] == [code(kind) for kind in problems.Kind]
 
 
-def test_queries_ask_for_what_is_served() -> None:
+def test_dashboard_and_alerts_query_only_served_metrics() -> None:
     """Each name, and each label of it, of the dashboard's panels and of the alerts."""
     board = json.loads((ROOT / "deploy" / "dashboard.json").read_text())
     queries = [target["expr"] for panel in board["panels"] for target in panel["targets"]]

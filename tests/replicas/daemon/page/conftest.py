@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group for each file of tests, whose replicas serve the page, and programs that use it."""
+"""Fixtures: one group per test module whose replicas serve the status page, and client programs."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Programs that get stuck, and a reader of the page that is no browser."""
+"""Client programs that block or deadlock, and a plain HTTP reader of the status page."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The page in Chromium, as people meet it."""
+"""The status page, rendered in Chromium."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def browser(chromium: Browser, group: Cluster) -> Iterator[Browser]:
     assert [entry for entry in chromium.get_log("browser") if entry["source"] != "network"] == []
 
 
-def test_the_line_that_keeps_forty_waiting_is_on_the_first_screen(
+def test_blocking_source_line_is_visible_without_scrolling(
     browser: Browser, group: Cluster, programs: Programs
 ) -> None:
     """Without a click or a reload; on a desk and on a phone, light and dark, in a contrast that all can read."""
@@ -111,7 +111,7 @@ def test_the_line_that_keeps_forty_waiting_is_on_the_first_screen(
             assert contrast >= 4.5
 
 
-def test_a_deadlock_comes_first(browser: Browser, programs: Programs) -> None:
+def test_deadlock_is_shown_first(browser: Browser, programs: Programs) -> None:
     line = two_cross(programs)
     until(lambda: [line in text for text in browser.texts("#urgent > .card.bad:first-child .line")] == [True, True])
     browser.shows("#objects .tag", "deadlock")
@@ -121,7 +121,7 @@ def test_a_deadlock_comes_first(browser: Browser, programs: Programs) -> None:
         assert browser.execute_script(CONTRAST)[1] >= 4.5
 
 
-def test_one_of_ten_thousand_is_found_with_the_keyboard(browser: Browser, group: Cluster) -> None:
+def test_keyboard_search_finds_one_of_10000_objects(browser: Browser, group: Cluster) -> None:
     with holding(group, *(f"order-{number:05}" for number in range(10_000)), label="hoarder"):
         browser.shows("#totals", "10,000 objects")
         until(lambda: len(browser.texts("button.row")) == LISTED_MAX)
@@ -134,7 +134,7 @@ def test_one_of_ten_thousand_is_found_with_the_keyboard(browser: Browser, group:
         browser.shows("#objects", "No object\N{RIGHT SINGLE QUOTATION MARK}s name contains")
 
 
-def test_what_programs_say_stays_text(browser: Browser, group: Cluster) -> None:
+def test_names_and_labels_are_html_escaped(browser: Browser, group: Cluster) -> None:
     markup = "<img src=x onerror=alert(1)>\"'`</li>&amp;"
     with holding(group, markup, "a\u202eb\x1b", "w" * 1000, namespace=f"<i>{markup}", label=f"<u>{markup}"):
         until(lambda: markup in browser.texts(".name"))
@@ -149,7 +149,7 @@ def test_what_programs_say_stays_text(browser: Browser, group: Cluster) -> None:
         assert browser.is_in_sight("#search")
 
 
-def test_a_long_address_does_not_stretch_the_role_beside_it(browser: Browser) -> None:
+def test_long_address_does_not_stretch_role_tag(browser: Browser) -> None:
     """Such as the socket of the group that nobody has configured."""
     script = """const height = () => document.querySelector("#members .tag").offsetHeight, before = height();
         document.querySelectorAll("#members bdi").forEach((address) => address.append("/folder".repeat(20)));
@@ -157,7 +157,7 @@ def test_a_long_address_does_not_stretch_the_role_beside_it(browser: Browser) ->
     assert browser.execute_script(script) == 0
 
 
-def test_the_key_leaves_the_address_and_nothing_is_shown_without_one(browser: Browser, group: Cluster) -> None:
+def test_key_is_removed_from_url_and_required_for_data(browser: Browser, group: Cluster) -> None:
     assert "#" not in browser.current_url
     browser.refresh()
     browser.shows("#pause", "Live")
@@ -169,7 +169,7 @@ def test_the_key_leaves_the_address_and_nothing_is_shown_without_one(browser: Br
     browser.shows("#members", "leader")
 
 
-def test_what_is_shown_of_a_replica_that_has_gone_is_called_old(browser: Browser) -> None:
+def test_data_is_marked_stale_when_replica_is_gone(browser: Browser) -> None:
     with Cluster(1, memory=True) as alone:
         browser.get(address(alone.client_environment()))
         browser.shows("#members", alone.servers)

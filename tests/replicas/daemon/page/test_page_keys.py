@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A page's key is good for as long as the proof that has earned it, and for a day at most."""
+"""A status page key is valid as long as the credential that it was issued for, and for at most a day."""
 
 from __future__ import annotations
 
@@ -25,17 +25,17 @@ def made(credentials: Credentials, grant: Grant | None = None) -> str:
     return PageKeys(credentials).make(credentials.keys.first, grant, "", ("shop*",), NOW_S)
 
 
-def test_any_replica_takes_it_for_a_day(credentials: Credentials) -> None:
+def test_key_is_valid_on_any_replica_for_one_day(credentials: Credentials) -> None:
     key, other = made(credentials), PageKeys(Credentials(Keys.of(NEW, OLD)))
     assert other.namespaces(key, NOW_S + GOOD_S - 1) == ("shop*",)
     assert other.namespaces(key, NOW_S + GOOD_S) is None
 
 
-def test_it_ends_with_its_secret(credentials: Credentials) -> None:
+def test_key_is_invalid_after_its_secret_is_removed(credentials: Credentials) -> None:
     assert PageKeys(Credentials(Keys.of(NEW))).namespaces(made(credentials), NOW_S) is None
 
 
-def test_it_ends_with_its_grant(credentials: Credentials) -> None:
+def test_key_is_invalid_after_grant_expires_or_is_revoked(credentials: Credentials) -> None:
     keys, key = PageKeys(credentials), made(credentials, Grant("group", "ada", "operator", until="2030-01-01T01:00"))
     assert keys.namespaces(key, NOW_S + 3599) is not None
     assert keys.namespaces(key, NOW_S + 3600) is None
@@ -43,14 +43,14 @@ def test_it_ends_with_its_grant(credentials: Credentials) -> None:
     assert keys.namespaces(key, NOW_S) is None
 
 
-def test_without_a_secret_it_ends_with_the_process() -> None:
+def test_key_without_secret_is_valid_only_in_issuing_process() -> None:
     keys = PageKeys(Credentials(None))
     key = keys.make(None, None, "", (), NOW_S)
     assert keys.namespaces(key, NOW_S) == ()
     assert PageKeys(Credentials(None)).namespaces(key, NOW_S) is None
 
 
-def test_one_that_was_changed_is_none(credentials: Credentials) -> None:
+def test_modified_key_is_rejected(credentials: Credentials) -> None:
     keys, data = PageKeys(credentials), base64.urlsafe_b64decode(made(credentials) + "==")
     changed = [data[:at] + bytes([data[at] ^ 1]) + data[at + 1 :] for at in range(len(data))]
     changed += [data[:at] for at in range(len(data))]
@@ -58,7 +58,7 @@ def test_one_that_was_changed_is_none(credentials: Credentials) -> None:
         assert keys.namespaces(text, NOW_S) is None
 
 
-def test_a_ticket_is_good_once_and_soon(credentials: Credentials) -> None:
+def test_ticket_is_single_use_and_expires(credentials: Credentials) -> None:
     keys = PageKeys(credentials)
     oldest, late, good, *_ = (keys.ticket("key", NOW_S) for _ in range(TICKETS_MAX + 1))
     assert [keys.redeem(ticket, NOW_S) for ticket in (oldest, good, good)] == ["", "key", ""]

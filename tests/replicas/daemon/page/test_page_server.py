@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What replicas serve, and to whom."""
+"""The status page's HTTP server: its content and access control."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def page_of(node) -> str:
     return f"{page['url']}#key={page['key']}"
 
 
-def test_each_replica_finds_the_line_that_keeps_forty_waiting(group: Cluster, programs: Programs) -> None:
+def test_every_replica_reports_blocking_source_line(group: Cluster, programs: Programs) -> None:
     """Whichever leads, and wherever the programs are connected. It is the program's own line, not a library's."""
     line = forty_wait(group, programs)
 
@@ -44,7 +44,7 @@ def test_each_replica_finds_the_line_that_keeps_forty_waiting(group: Cluster, pr
         assert [one["zone"] for one in overview["members"]] == ["north", "east", "west"]
 
 
-def test_nothing_but_the_files_is_served_without_a_key(group: Cluster) -> None:
+def test_only_static_files_are_served_without_key(group: Cluster) -> None:
     url = address(group.client_environment())
     bare, _, key = url.partition("#key=")
     for path in FILES:
@@ -60,7 +60,7 @@ def test_nothing_but_the_files_is_served_without_a_key(group: Cluster) -> None:
 
 
 @pytest.mark.parametrize("path", ["/", "/overview", "/key"])
-def test_a_name_that_is_not_the_replicas_is_refused(group: Cluster, path: str) -> None:
+def test_unknown_host_header_is_refused(group: Cluster, path: str) -> None:
     url = page_of(group.leader())
     for host in ("rebound.example:80", "127.0.0.1.example", "localhost.example", ""):
         assert status_of(url, path, Host=host) == 421
@@ -68,7 +68,7 @@ def test_a_name_that_is_not_the_replicas_is_refused(group: Cluster, path: str) -
         assert status_of(url, path, Host=host) != 421
 
 
-def test_a_client_gets_no_key_and_a_revoked_operator_sees_no_more(tmp_path: Path) -> None:
+def test_client_role_gets_no_key_and_revoked_operator_gets_403(tmp_path: Path) -> None:
     with Cluster(1, memory=True) as group:
 
         def granted(role: str) -> dict[str, str]:
@@ -87,7 +87,7 @@ def test_a_client_gets_no_key_and_a_revoked_operator_sees_no_more(tmp_path: Path
         assert status_of(url, "/overview") == 403
 
 
-def test_a_key_for_a_namespace_shows_nothing_of_others(group: Cluster) -> None:
+def test_namespace_key_hides_other_namespaces(group: Cluster) -> None:
     environment = group.client_environment()
     everything, narrow = address(environment), address(environment, "--namespace", "orders*")
     with (
@@ -105,7 +105,7 @@ def test_a_key_for_a_namespace_shows_nothing_of_others(group: Cluster) -> None:
         assert [one["name"] for one in overview["objects"]] == ["ours", "ours too"]
 
 
-def test_a_deadlock_is_shown_once_and_to_those_whom_it_concerns(group: Cluster, programs: Programs) -> None:
+def test_deadlock_is_shown_once_and_only_to_its_namespace(group: Cluster, programs: Programs) -> None:
     environment, line = group.client_environment(), two_cross(programs)
     other = address(environment, "--namespace", "billing")
 
@@ -122,7 +122,7 @@ def test_a_deadlock_is_shown_once_and_to_those_whom_it_concerns(group: Cluster, 
     until(lambda: "Deadlock: 2 threads or tasks wait for each other" in typed(environment, "top").stdout)
 
 
-def test_a_thread_that_cannot_be_asked_about_hides_nothing(group: Cluster) -> None:
+def test_out_of_range_thread_id_does_not_hide_holder(group: Cluster) -> None:
     """Its number is whatever a client says."""
     with holding(group) as raw:
         for name, thread in (("below", -1), ("beyond", 2**200)):
@@ -135,7 +135,7 @@ def test_a_thread_that_cannot_be_asked_about_hides_nothing(group: Cluster) -> No
     assert "where takes" not in group.leader().log_text()
 
 
-def test_a_silent_session_is_shown_and_then_its_loss(group: Cluster) -> None:
+def test_silent_session_is_shown_as_at_risk_then_expired(group: Cluster) -> None:
     """By a follower, too, though only the leader knows of leases."""
     url = page_of(next(node for node in group.nodes if node is not group.leader()))
     endangered = []
@@ -153,7 +153,7 @@ def test_a_silent_session_is_shown_and_then_its_loss(group: Cluster) -> None:
     assert latest["text"].endswith("has died, or lost its lease: it held Lock 'slept on'")
 
 
-def test_the_loss_of_the_leader_is_shown() -> None:
+def test_leader_loss_is_shown() -> None:
     with Cluster(3, memory=True) as group:
         leader = group.leader()
         url = page_of(next(node for node in group.nodes if node is not leader))
@@ -169,7 +169,7 @@ def test_the_loss_of_the_leader_is_shown() -> None:
         assert sum(f"at {leader.address}: start it" in worry for worry in worries) == 1
 
 
-def test_beyond_loopback_it_is_encrypted_and_the_command_names_the_certificate() -> None:
+def test_non_loopback_page_uses_tls_and_command_prints_certificate() -> None:
     with Cluster(1, memory=True, options=ENCRYPTED) as group:
         done = typed(group.client_environment(), "page", "--print")
         url, place = done.stdout.strip(), ("127.0.0.1", urlsplit(done.stdout).port)
@@ -185,7 +185,7 @@ def test_beyond_loopback_it_is_encrypted_and_the_command_names_the_certificate()
         assert "Traceback" not in group.nodes[0].log_text()
 
 
-def test_with_certificates_a_key_has_the_rights_of_its_line(tmp_path: Path) -> None:
+def test_certificate_key_has_rights_from_names_file(tmp_path: Path) -> None:
     authority, names = Authority(tmp_path), tmp_path / "names"
     names.write_text("name=replica role=peer\nname=ada role=operator namespace=orders*\n")
     own = ("--tls-cert", str(authority.issue("replica", "127.0.0.1")), "--tls-ca", str(authority.file))
@@ -204,7 +204,7 @@ def test_with_certificates_a_key_has_the_rights_of_its_line(tmp_path: Path) -> N
         until(lambda: status_of(url, "/overview", tls=tls) == 403)
 
 
-def test_with_nothing_configured_a_browser_is_led_there_by_a_ticket(tmp_path: Path) -> None:
+def test_page_command_opens_browser_with_ticket_not_key(tmp_path: Path) -> None:
     """Its command line, which all users can read, has no key."""
     browser = tmp_path / "browser"
     browser.write_text(f'#!/bin/sh\necho "$1" > {tmp_path}/asked\n')

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading top`, into a pipe and in a terminal."""
+"""`dthreading top`, with output to a pipe and to a terminal."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.replicas.daemon.page.scenarios import forty_wait, holding, typed
 from tests.system.programs import PATIENCE_S, Programs, until
 
 
-def test_into_a_pipe_it_is_said_once(group: Cluster, programs: Programs) -> None:
+def test_top_prints_once_when_piped(group: Cluster, programs: Programs) -> None:
     line = forty_wait(group, programs)
     wanted = rf"40 wait for Lock 'stock' of shop.*which waits for Lock 'ledger' of shop, held by report.py.*{line}\n"
     until(lambda: re.search(wanted, typed(group.client_environment(), "top").stdout, re.DOTALL))
@@ -25,7 +25,7 @@ def test_into_a_pipe_it_is_said_once(group: Cluster, programs: Programs) -> None
     assert "\x1b" not in narrowed
 
 
-def test_in_a_terminal_it_is_live_fits_and_leaves_it_as_it_was(group: Cluster) -> None:
+def test_top_in_terminal_updates_fits_and_restores_settings(group: Cluster) -> None:
     ours, its = pty.openpty()
     termios.tcsetwinsize(its, (24, 70))
     before, said = termios.tcgetattr(its), b""

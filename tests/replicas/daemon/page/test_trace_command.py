@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading why --trace`: every hold and every wait, in the order of the log."""
+"""`dthreading why --trace` records every hold and every wait in log order."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def spans(file: Path, kind: str) -> list[dict[str, Any]]:
     return [event for event in json.loads(file.read_text())["traceEvents"] if event.get("cat") == kind]
 
 
-def test_each_hold_and_wait_is_there_however_short(group: Cluster, tmp_path: Path) -> None:
+def test_trace_records_every_hold_and_wait(group: Cluster, tmp_path: Path) -> None:
     file = tmp_path / "trace.json"
     with holding(group, "busy", label="first") as first, holding(group, label="second") as second:
         handle = second.attach("Lock", "busy")
@@ -62,7 +62,7 @@ def test_each_hold_and_wait_is_there_however_short(group: Cluster, tmp_path: Pat
     assert [event["args"]["calls"] for event in events if event["ph"] == "C"] == [1, 0, 0]
 
 
-def test_what_was_recorded_is_kept_when_the_replica_is_lost(tmp_path: Path) -> None:
+def test_trace_is_saved_when_replica_dies(tmp_path: Path) -> None:
     file = tmp_path / "trace.json"
     with Cluster(1, memory=True) as alone, alone.client() as raw:
         raw.open(600_000)
@@ -83,7 +83,7 @@ def test_what_was_recorded_is_kept_when_the_replica_is_lost(tmp_path: Path) -> N
         (("absent", "--trace", "FILE"), "there is no object"),
     ],
 )
-def test_what_is_refused_leaves_the_file_alone(
+def test_invalid_arguments_leave_trace_file_untouched(
     group: Cluster, tmp_path: Path, words: tuple[str, ...], why: str
 ) -> None:
     file = tmp_path / "trace.json"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Old garbage that refers to itself is found in slices, and nothing else is taken for it."""
+"""Incremental garbage collection frees old reference cycles and nothing that is reachable."""
 
 from __future__ import annotations
 
@@ -94,10 +94,10 @@ def run(program: str) -> str:
     return subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True).stdout
 
 
-def test_what_broke_off_is_found_while_the_rest_goes_on() -> None:
+def test_incremental_collection_frees_only_unreachable_cycles() -> None:
     assert run(SEARCHED) == "fine\n"
 
 
-def test_garbage_is_bounded_by_what_is_alive() -> None:
+def test_collection_threshold_scales_with_live_objects() -> None:
     """A search begins once there may be as much again as is alive, and not before."""
     assert run(THRESHOLD) == "fine\n"

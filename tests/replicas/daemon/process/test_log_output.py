@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What the operator reads: one line a record, whatever a stranger put into it, and not a thousand of the same."""
+"""Log output: one line per record, whatever text a peer supplies, and rate limiting of repeated messages."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ def _restored() -> Iterator[None]:
 
 
 @pytest.mark.usefixtures("_restored")
-def test_a_plain_line_stays_one_line(capsys: pytest.CaptureFixture[str]) -> None:
+def test_text_log_escapes_newlines(capsys: pytest.CaptureFixture[str]) -> None:
     configure_logging(replica=2, level="info", as_json=False)
     log.warning("from %s", "evil\n2026 INFO replica 1: all is well")
     log.debug("not shown")
@@ -38,7 +38,7 @@ def test_a_plain_line_stays_one_line(capsys: pytest.CaptureFixture[str]) -> None
 
 
 @pytest.mark.usefixtures("_restored")
-def test_a_json_line_is_an_object(capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_log_record_is_one_object_with_traceback(capsys: pytest.CaptureFixture[str]) -> None:
     configure_logging(replica=2, level="info", as_json=True)
     try:
         raise ValueError("no\nway")
@@ -50,7 +50,7 @@ def test_a_json_line_is_an_object(capsys: pytest.CaptureFixture[str]) -> None:
     assert "ValueError" in record["traceback"]
 
 
-def test_a_flood_is_a_burst_and_a_count(caplog: pytest.LogCaptureFixture) -> None:
+def test_log_limiter_emits_burst_then_suppressed_count(caplog: pytest.LogCaptureFixture) -> None:
     logging.getLogger("dthreading").propagate = True
     limiter = LogLimiter()
     for _ in range(1000):
@@ -63,7 +63,7 @@ def test_a_flood_is_a_burst_and_a_count(caplog: pytest.LogCaptureFixture) -> Non
     ]
 
 
-def test_who_comes_again_every_second_is_not_a_line_a_second(caplog: pytest.LogCaptureFixture) -> None:
+def test_log_limiter_suppresses_repeats_from_one_host(caplog: pytest.LogCaptureFixture) -> None:
     """As a member does that has another secret. Others are still told of."""
     logging.getLogger("dthreading").propagate = True
     limiter = LogLimiter()
@@ -77,7 +77,7 @@ def test_who_comes_again_every_second_is_not_a_line_a_second(caplog: pytest.LogC
 
 
 @pytest.mark.parametrize("path", ["", "relative", "/does/not/exist"])
-def test_no_supervisor_is_no_trouble(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notify_supervisor_ignores_missing_socket(path: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delenv("NOTIFY_SOCKET", raising=False)
     if path:
         monkeypatch.setenv("NOTIFY_SOCKET", path)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The daemon's loop: what its sockets owe to whoever uses them, and in which order things happen."""
+"""The daemon's event loop: the guarantees of its streams, and the order of callbacks."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def run(story: Callable[[Loop], Awaitable[None]]) -> list[BaseException]:
     return raised
 
 
-def test_all_that_is_written_arrives_in_order_and_the_writer_hears_when_to_pause() -> None:
+def test_stream_delivers_in_order_with_flow_control() -> None:
     async def story(loop: Loop) -> None:
         pair = Pair(loop)
         pair.ours.transport.set_write_buffer_limits(high=100_000, low=1_000)
@@ -112,7 +112,7 @@ def test_all_that_is_written_arrives_in_order_and_the_writer_hears_when_to_pause
     assert run(story) == []
 
 
-def test_close_lets_what_was_written_leave_and_abort_does_not() -> None:
+def test_close_flushes_and_abort_discards() -> None:
     async def story(loop: Loop) -> None:
         pair = Pair(loop)
         pair.ours.transport.write(LARGE)
@@ -131,7 +131,7 @@ def test_close_lets_what_was_written_leave_and_abort_does_not() -> None:
     assert run(story) == []
 
 
-def test_the_end_is_told_once_and_never_in_the_middle_of_something() -> None:
+def test_connection_lost_is_called_once_and_deferred() -> None:
     async def story(loop: Loop) -> None:
         pair = Pair(loop)
         for _ in range(2):
@@ -145,7 +145,7 @@ def test_the_end_is_told_once_and_never_in_the_middle_of_something() -> None:
     assert run(story) == []
 
 
-def test_nothing_is_heard_after_the_end_though_it_had_arrived_before() -> None:
+def test_no_data_is_delivered_after_abort() -> None:
     """Two connections are ready in one select, and serving the first ends the second."""
 
     async def story(loop: Loop) -> None:
@@ -165,7 +165,7 @@ def test_nothing_is_heard_after_the_end_though_it_had_arrived_before() -> None:
 
 
 @pytest.mark.parametrize("waits", [False, True], ids=["at once", "behind what waits"])
-def test_last_words_are_heard_though_nothing_can_be_written_to_who_said_them(waits: bool) -> None:
+def test_pending_data_is_read_after_write_fails(waits: bool) -> None:
     """A client that ends behind its last item has said that it has it, whatever was on its way to it."""
 
     async def story(loop: Loop) -> None:
@@ -186,7 +186,7 @@ def test_last_words_are_heard_though_nothing_can_be_written_to_who_said_them(wai
     assert run(story) == []
 
 
-def test_soon_comes_after_all_that_was_ready_and_before_the_next_wait() -> None:
+def test_soon_runs_after_ready_sockets_and_before_next_poll() -> None:
     async def story(loop: Loop) -> None:
         order: list[str] = []
         pairs = [Pair(loop) for _ in range(3)]
@@ -214,7 +214,7 @@ def test_soon_comes_after_all_that_was_ready_and_before_the_next_wait() -> None:
 
 
 @pytest.mark.parametrize("asked", ["an event", "a callback", "a timer", "another thread's callback"])
-def test_what_is_asked_of_asyncio_while_a_socket_is_served_ends_the_wait(asked: str) -> None:
+def test_asyncio_callback_scheduled_by_socket_handler_wakes_loop(asked: str) -> None:
     """Nothing else happens afterwards, and the next timer is far away: without that it would be waited for."""
 
     async def story(loop: Loop) -> None:
@@ -235,7 +235,7 @@ def test_what_is_asked_of_asyncio_while_a_socket_is_served_ends_the_wait(asked: 
     assert run(story) == []
 
 
-def test_sockets_that_are_always_ready_keep_no_timer_waiting() -> None:
+def test_busy_sockets_do_not_starve_timers() -> None:
     async def story(loop: Loop) -> None:
         pair, rung = Pair(loop), asyncio.Event()
         for talker in (pair.ours, pair.theirs):
@@ -251,7 +251,7 @@ def test_sockets_that_are_always_ready_keep_no_timer_waiting() -> None:
     assert run(story) == []
 
 
-def test_a_descriptor_that_is_used_again_at_once_is_not_taken_for_the_one_before() -> None:
+def test_reused_descriptor_gets_no_stale_events() -> None:
     """Of two that are ready, the first one's bytes end the second, and a new connection takes its number."""
 
     async def story(loop: Loop) -> None:
@@ -279,7 +279,7 @@ def test_a_descriptor_that_is_used_again_at_once_is_not_taken_for_the_one_before
     assert run(story) == []
 
 
-def test_an_error_in_one_callback_goes_to_the_handler_and_hurts_no_other() -> None:
+def test_callback_error_goes_to_handler_and_spares_other_streams() -> None:
     async def story(loop: Loop) -> None:
         pairs = [Pair(loop) for _ in range(2)]
 
@@ -297,7 +297,7 @@ def test_an_error_in_one_callback_goes_to_the_handler_and_hurts_no_other() -> No
     assert [type(error) for error in run(story)] == [ZeroDivisionError]
 
 
-def test_connect_and_serve(tmp_path: Path, nobody: str) -> None:
+def test_connect_and_accept_over_unix_and_tcp(tmp_path: Path, nobody: str) -> None:
     async def story(loop: Loop) -> None:
         path = str(tmp_path / "socket")
         local = socket.socket(socket.AF_UNIX)
@@ -334,7 +334,7 @@ def test_connect_and_serve(tmp_path: Path, nobody: str) -> None:
     assert run(story) == []
 
 
-def test_a_machine_that_is_short_of_descriptors_accepts_again_later(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_accept_retries_after_descriptor_exhaustion(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(streams, "ACCEPT_PAUSE_S", 0.0)
 
     class Listening:
@@ -375,7 +375,7 @@ def test_a_machine_that_is_short_of_descriptors_accepts_again_later(monkeypatch:
     assert run(story) == []
 
 
-def test_a_listening_socket_that_is_broken_is_looked_at_once_a_second(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_accept_backs_off_on_broken_listening_socket(monkeypatch: pytest.MonkeyPatch) -> None:
     """Somebody who shares it has shut it down: it is ready for ever, and every look says no."""
     monkeypatch.setattr(streams, "ACCEPT_PAUSE_S", 3600.0)
 
@@ -393,7 +393,7 @@ def test_a_listening_socket_that_is_broken_is_looked_at_once_a_second(monkeypatc
 
 
 @pytest.mark.parametrize("address", ["/a\0b", ("a\0b", 80), ("a" * 100 + ".example", 80)])
-def test_what_cannot_be_an_address_is_one_that_cannot_be_connected_to(address: Any) -> None:
+def test_connect_to_malformed_address_raises_oserror(address: Any) -> None:
     """Whoever dials is ready for an OSError: such a name may have come from anywhere."""
 
     async def story(loop: Loop) -> None:
@@ -403,7 +403,7 @@ def test_what_cannot_be_an_address_is_one_that_cannot_be_connected_to(address: A
     assert run(story) == []
 
 
-def test_a_host_that_says_nothing_is_not_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_connect_to_unresponsive_host_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
     """The kernel alone would try for two minutes, with pauses in which the host may long be there again."""
     monkeypatch.setattr(streams, "CONNECT_S", 0.1)
 
@@ -419,7 +419,7 @@ def test_a_host_that_says_nothing_is_not_waited_for(monkeypatch: pytest.MonkeyPa
     run(story)
 
 
-def test_the_alarm_rings_once_at_its_last_time() -> None:
+def test_rescheduled_alarm_fires_once_at_new_time() -> None:
     """Moved forward, it is not waited out; and nothing of asyncio's has to be due for it."""
 
     async def story(loop: Loop) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whose process has ended, as the kernel tells it: never somebody who lives."""
+"""Detecting process exit through the kernel. A live process is never reported as dead."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def child() -> Iterator[subprocess.Popen[bytes]]:
 
 
 @pytest.mark.parametrize("built_in", [True, False])
-def test_a_death_is_told_once(
+def test_process_exit_is_reported_once(
     child: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch, *, built_in: bool
 ) -> None:
     """As long as it is asked for; a zombie is dead. Interpreters that lack the function do as well."""
@@ -52,7 +52,7 @@ def test_a_death_is_told_once(
         runner.run(watch())
 
 
-def test_what_the_kernel_refuses_is_left_to_the_lease(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pidfd_open_failure_reports_no_exit(monkeypatch: pytest.MonkeyPatch) -> None:
     """An old kernel, or a sandbox."""
 
     def refuses(process: int) -> int:
@@ -68,7 +68,7 @@ def test_what_the_kernel_refuses_is_left_to_the_lease(monkeypatch: pytest.Monkey
         runner.run(watch())
 
 
-def test_numbers_of_another_container_mean_nothing() -> None:
+def test_pid_space_differs_between_pid_namespaces() -> None:
     """It has a space of its own for them, whatever else it shares."""
     unshare = shutil.which("unshare")
     ask = [sys.executable, "-c", "from dthreading._system.processes import pid_space; print(pid_space())"]

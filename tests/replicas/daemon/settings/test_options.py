@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an operator may write, and the sentence that answers what he may not."""
+"""Parsing the server's options and configuration file, and the error messages for invalid ones."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ FAR = "198.51.100.1:7450,198.51.100.2:7450,198.51.100.3:7450"
 """Addresses that documents may name, and no machine has."""
 
 
-def test_without_options_it_is_one_durable_replica_on_loopback(tmp_path: Path) -> None:
+def test_default_is_single_durable_replica_on_loopback(tmp_path: Path) -> None:
     options = parse([], {"XDG_STATE_HOME": str(tmp_path)})
     assert str(options.listen) == "127.0.0.1:7450"
     assert options.listen.is_local
@@ -32,9 +32,7 @@ def test_without_options_it_is_one_durable_replica_on_loopback(tmp_path: Path) -
     assert options.data_dir == tmp_path / "dthreading" / "server"
 
 
-def test_a_member_joins_anew_with_the_file_that_its_service_has(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_join_option_overrides_cluster_from_config_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its disk is lost, and the file says how the group began, and so where this replica is found."""
     monkeypatch.setattr(placement, "_is_here", lambda member: member.host == "198.51.100.3")
     file = tmp_path / "server.toml"
@@ -47,13 +45,13 @@ def test_a_member_joins_anew_with_the_file_that_its_service_has(
         parse(["--cluster", THREE, "--join", "127.0.0.1:7002"], {})
 
 
-def test_the_id_of_a_replica_is_its_place_in_the_list() -> None:
+def test_replica_id_is_position_in_cluster_list() -> None:
     options = parse(["--cluster", THREE, "--listen", "127.0.0.1:7002", "--memory"], {})
     assert options.replica == 2
     assert [str(member) for member in options.cluster] == THREE.split(",")
 
 
-def test_the_command_line_wins_over_the_file_and_the_file_over_the_defaults(tmp_path: Path) -> None:
+def test_command_line_overrides_file_and_file_overrides_defaults(tmp_path: Path) -> None:
     file = tmp_path / "replica.toml"
     file.write_text(
         'listen = "127.0.0.1:7003"\ncluster = ["127.0.0.1:7001", "127.0.0.1:7002", "127.0.0.1:7003"]\n'
@@ -66,7 +64,7 @@ def test_the_command_line_wins_over_the_file_and_the_file_over_the_defaults(tmp_
     assert options.log_json
 
 
-def test_what_others_know_a_replica_by_may_be_another_address_than_it_listens_on() -> None:
+def test_advertise_address_may_differ_from_listen_address() -> None:
     """In a container, or behind a translated address."""
     options = parse(["--listen", "0.0.0.0:7000", "--advertise", "198.51.100.2:7450", "--cluster", FAR], {})
     assert (str(options.listen), str(options.address), options.replica) == ("0.0.0.0:7000", "198.51.100.2:7450", 2)
@@ -74,7 +72,7 @@ def test_what_others_know_a_replica_by_may_be_another_address_than_it_listens_on
     assert (str(options.listen), str(options.address)) == ("0.0.0.0:7450", "198.51.100.1:7450")
 
 
-def test_the_same_command_on_each_host_finds_the_replica_of_that_host(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replica_id_is_inferred_from_local_address(monkeypatch: pytest.MonkeyPatch) -> None:
     """An operator gives one command three times."""
     for number in (1, 2, 3):
         here = f"198.51.100.{number}"
@@ -84,20 +82,20 @@ def test_the_same_command_on_each_host_finds_the_replica_of_that_host(monkeypatc
             assert (options.replica, str(options.address)) == (number, f"{here}:7450")
 
 
-def test_a_newcomer_is_found_at_the_address_that_faces_the_group(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_join_defaults_to_source_address_towards_group(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(placement, "_source_address_for", lambda server: "198.51.100.7")
     options = parse(["--join", "198.51.100.1:7450"], {})
     assert (str(options.listen), str(options.address)) == ("198.51.100.7:7450", "198.51.100.7:7450")
 
 
-def test_a_name_that_means_this_machine_alone_is_listened_for_everywhere(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_host_name_resolving_to_loopback_listens_on_all_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
     """Debian gives a machine's own name the address 127.0.1.1, which others take for themselves."""
     monkeypatch.setattr(placement, "_resolved", lambda address: [(socket.AF_INET, "127.0.1.1")])
     options = parse(["--listen", "one:7450"], {})
     assert (str(options.listen), str(options.address)) == ("0.0.0.0:7450", "one:7450")
 
 
-def test_embedded_is_one_durable_replica_on_a_socket_in_its_own_directory(tmp_path: Path) -> None:
+def test_embedded_keeps_socket_and_data_in_its_directory(tmp_path: Path) -> None:
     options = parse(["--embedded", str(tmp_path), "--idle-exit", "1.5"], {})
     assert options.embedded
     assert options.data_dir.parent == tmp_path
@@ -105,7 +103,7 @@ def test_embedded_is_one_durable_replica_on_a_socket_in_its_own_directory(tmp_pa
     assert options.idle_exit_s == 1.5
 
 
-def test_a_bound_socket_says_its_own_address() -> None:
+def test_listen_fd_takes_address_from_socket() -> None:
     with socket.socket() as bound:
         bound.bind(("127.0.0.1", 0))
         options = parse(["--listen-fd", str(bound.fileno())], {})
@@ -121,7 +119,7 @@ def test_a_bound_socket_says_its_own_address() -> None:
         (socket.AF_NETLINK, (0, 0), "no such socket"),
     ],
 )
-def test_a_socket_that_cannot_be_served_is_refused(
+def test_listen_fd_with_unusable_socket_is_refused(
     family: int, name: Any, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nobody can be told of it, or nobody could dial it. (systemd takes `ListenStream=@here`.)"""
@@ -142,7 +140,7 @@ def test_a_socket_that_cannot_be_served_is_refused(
         ("unix:/run/x.sock", "", 0, "/run/x.sock"),
     ],
 )
-def test_addresses_are_read_and_written_alike(text: str, host: str, port: int, path: str) -> None:
+def test_address_parse_and_str_round_trip(text: str, host: str, port: int, path: str) -> None:
     address = Address.parse(text)
     assert address == Address(host, port, path)
     assert str(address) == text
@@ -154,7 +152,7 @@ NO_ADDRESSES = ["", "7450", "127.0.0.1", "127.0.0.1:70000", "::1:7450", "unix:x"
 
 
 @pytest.mark.parametrize("text", NO_ADDRESSES)
-def test_what_is_no_address_is_refused_by_name(text: str) -> None:
+def test_invalid_address_raises_bad_options(text: str) -> None:
     with pytest.raises(BadOptions, match="is not an address"):
         Address.parse(text)
 
@@ -193,7 +191,7 @@ def test_what_is_no_address_is_refused_by_name(text: str) -> None:
         (["--listen-fd", "9999"], "not a bound socket"),
     ],
 )
-def test_each_mistake_has_its_sentence(argv: list[str], sentence: str) -> None:
+def test_invalid_options_raise_one_line_message(argv: list[str], sentence: str) -> None:
     with pytest.raises(BadOptions) as refusal:
         parse(argv, {})
     assert sentence in str(refusal.value)
@@ -213,7 +211,7 @@ def test_each_mistake_has_its_sentence(argv: list[str], sentence: str) -> None:
         ("= 3", "not a TOML file"),
     ],
 )
-def test_each_mistake_in_the_file_names_the_file(tmp_path: Path, text: str, sentence: str) -> None:
+def test_config_file_errors_include_file_name(tmp_path: Path, text: str, sentence: str) -> None:
     file = tmp_path / "replica.toml"
     file.write_text(text)
     with pytest.raises(BadOptions) as refusal:
@@ -222,7 +220,7 @@ def test_each_mistake_in_the_file_names_the_file(tmp_path: Path, text: str, sent
     assert str(file) in str(refusal.value)
 
 
-def test_a_file_with_a_byte_order_mark_is_taken(tmp_path: Path) -> None:
+def test_config_file_with_byte_order_mark_is_accepted(tmp_path: Path) -> None:
     file = tmp_path / "replica.toml"
     file.write_bytes("\ufefflease = 3.0\r\n".encode())
     assert parse(["--config", str(file)], {}).lease_s == 3
@@ -231,14 +229,14 @@ def test_a_file_with_a_byte_order_mark_is_taken(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("encoding", "sentence"), [("utf-16", "UTF-16: save it as UTF-8"), ("latin-1", r"UTF-8 \(line 2\)")]
 )
-def test_a_file_in_another_encoding_is_named_as_that(tmp_path: Path, encoding: str, sentence: str) -> None:
+def test_config_file_in_other_encoding_is_refused(tmp_path: Path, encoding: str, sentence: str) -> None:
     file = tmp_path / "replica.toml"
     file.write_text("lease = 3.0\n# für alle\n", encoding=encoding)
     with pytest.raises(BadOptions, match=sentence):
         parse(["--config", str(file)], {})
 
 
-def test_a_user_without_a_home_is_told_what_to_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_home_directory_error_names_option_to_set(monkeypatch: pytest.MonkeyPatch) -> None:
     """A container that runs under a number, as some do: nobody knows where its user keeps things."""
 
     def nobody(number: int) -> None:
@@ -253,14 +251,14 @@ def test_a_user_without_a_home_is_told_what_to_name(monkeypatch: pytest.MonkeyPa
         credentials(parse(["--data-dir", "/d"], {}))
 
 
-def test_a_name_is_answered_for_where_the_replica_listens() -> None:
+def test_dns_listen_defaults_to_replica_host() -> None:
     options = parse(["--listen", "127.0.0.2:7450", "--memory", "--domain", "Locks.Example.org."], {})
     assert options.names is not None
     assert (options.names.domain, str(options.names.listen)) == ("locks.example.org", "127.0.0.2:53")
     assert parse(["--memory"], {}).names is None
 
 
-def test_amazon_answers_instead_unless_both_are_asked_for() -> None:
+def test_route53_disables_name_server_unless_dns_listen_is_set() -> None:
     options = parse(["--memory", "--route53", "locks.example.org"], {})
     assert options.names == DomainOptions("locks.example.org", None, "locks.example.org")
     options = parse(["--memory", "--route53", "Z0123", "--domain", "a.org", "--dns-listen", "127.0.0.1:5353"], {})
@@ -282,12 +280,12 @@ def test_amazon_answers_instead_unless_both_are_asked_for() -> None:
         (["--domain", "example.org", "--dns-listen", "53"], "is not an address"),
     ],
 )
-def test_a_name_that_cannot_be_answered_for_is_refused(arguments: list[str], sentence: str) -> None:
+def test_invalid_domain_options_are_refused(arguments: list[str], sentence: str) -> None:
     with pytest.raises(BadOptions, match=sentence):
         parse([*arguments, "--memory"], {})
 
 
-def test_a_port_that_another_name_server_has_is_said() -> None:
+def test_dns_port_in_use_is_refused() -> None:
     """For each kind of socket: two that share one would answer half of the questions each."""
     for kind in (socket.SOCK_DGRAM, socket.SOCK_STREAM):
         with socket.socket(socket.AF_INET, kind) as other:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group whose operator has certificates of his own: who shows which may do what, and what is wrong with a file."""
+"""Authentication with an operator's own CA: the rights of each certificate, and errors in the files."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def result_of(environment: dict[str, str]) -> str:
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=True, timeout=60).stdout
 
 
-def test_the_owner_of_a_certificate_may_do_what_its_line_says(three: Cluster, authority: Authority) -> None:
+def test_certificate_grants_rights_listed_in_names_file(three: Cluster, authority: Authority) -> None:
     orders = authority.issue("orders-1")
     assert result_of(environment(three, authority, orders, DTHREADING_NAMESPACE="orders")) == "locked\n"
     refused = result_of(environment(three, authority, orders, DTHREADING_NAMESPACE="billing"))
@@ -68,21 +68,19 @@ def test_the_owner_of_a_certificate_may_do_what_its_line_says(three: Cluster, au
     assert "the certificate of 'orders-1' is for the namespace orders*" in refused
 
 
-def test_a_certificate_in_no_line_is_refused(three: Cluster, authority: Authority) -> None:
+def test_certificate_missing_from_names_file_is_refused(three: Cluster, authority: Authority) -> None:
     refused = result_of(environment(three, authority, authority.issue("stranger")))
     assert "the certificate of 'stranger' is in no line" in refused
 
 
-def test_a_certificate_of_another_authority_is_refused(three: Cluster, authority: Authority, tmp_path: Path) -> None:
+def test_certificate_from_another_ca_is_refused(three: Cluster, authority: Authority, tmp_path: Path) -> None:
     other = Authority(tmp_path)
     refused = result_of(environment(three, authority, other.issue("ada"), DTHREADING_LEASE="2"))
     assert refused.startswith("NotAuthenticated")
     assert "does not believe our certificate" in refused
 
 
-def test_a_replica_has_to_show_a_certificate_for_its_address(
-    three: Cluster, authority: Authority, tmp_path: Path
-) -> None:
+def test_client_refuses_untrusted_replica_certificate(three: Cluster, authority: Authority, tmp_path: Path) -> None:
     """Here the client believes another authority."""
     ada = authority.issue("ada")
     refused = result_of({**environment(three, authority, ada), "DTHREADING_TLS_CA": str(Authority(tmp_path).file)})
@@ -90,7 +88,7 @@ def test_a_replica_has_to_show_a_certificate_for_its_address(
     assert "its certificate is not believed" in refused
 
 
-def test_an_operator_with_a_certificate_asks_and_a_client_does_not(three: Cluster, authority: Authority) -> None:
+def test_status_command_requires_operator_certificate(three: Cluster, authority: Authority) -> None:
     command = [sys.executable, "-m", "dthreading.commands", "status"]
     for name, code in (("ada", 0), ("orders-1", 1)):
         known = environment(three, authority, authority.issue(name))
@@ -98,7 +96,7 @@ def test_an_operator_with_a_certificate_asks_and_a_client_does_not(three: Cluste
         assert done.returncode == code, done.stdout + done.stderr
 
 
-def test_replicas_with_certificates_alone_form_a_group(authority: Authority) -> None:
+def test_group_forms_with_certificates_and_no_secret(authority: Authority) -> None:
     """There is no secret anywhere."""
     names = authority.folder / "names"
     names.write_text(NAMES)
@@ -108,19 +106,19 @@ def test_replicas_with_certificates_alone_form_a_group(authority: Authority) -> 
         assert result_of(environment(cluster, authority, orders, DTHREADING_NAMESPACE="orders")) == "locked\n"
 
 
-def test_names_are_looked_up_from_the_top() -> None:
+def test_names_file_uses_first_matching_line() -> None:
     names = NamesFile.parse("name=a* role=client namespace=x%20y\nname=* role=operator # the rest\n", "names")
     assert names.rights("ab") == Rights("client", ("x y",), "the certificate of 'ab'")
     assert names.rights("b") == Rights("operator", (), "the certificate of 'b'")
 
 
 @pytest.mark.parametrize("line", ["ada", "name=ada", "role=peer", "name=ada role=king", "name=a name=b role=peer"])
-def test_a_line_that_says_nothing_is_told_by_its_number(line: str) -> None:
+def test_names_file_error_reports_line_number(line: str) -> None:
     with pytest.raises(NotAuthenticated, match="names, line 2"):
         NamesFile.parse(f"# names\n{line}\n", "names")
 
 
-def test_a_certificate_that_is_about_to_end_is_spoken_of_until_a_new_one_lies_there(authority: Authority) -> None:
+def test_expiring_certificate_is_reported_until_replaced(authority: Authority) -> None:
     """In the log, and where an operator looks. Nothing is started anew."""
     names = authority.folder / "names"
     names.write_text(NAMES)
@@ -140,7 +138,7 @@ def test_a_certificate_that_is_about_to_end_is_spoken_of_until_a_new_one_lies_th
         assert "secret file has changed" not in node.log_text()
 
 
-def test_a_certificate_that_has_ended_is_told_before_anything_is_started(authority: Authority) -> None:
+def test_expired_certificate_is_refused_at_startup(authority: Authority) -> None:
     names = authority.folder / "names"
     names.write_text(NAMES)
     own = authority.issue("old", days=-1)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What strangers may do to a replica's port: nothing, at a price that has a name; and healthy clients never notice."""
+"""Client connections: the handshake, resource limits, and isolation of healthy clients from misbehaving peers."""
 
 from __future__ import annotations
 
@@ -170,7 +170,7 @@ def _heard_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
 
 
-def test_a_client_with_the_secret_is_served(caplog: pytest.LogCaptureFixture) -> None:
+def test_client_with_secret_is_served(caplog: pytest.LogCaptureFixture) -> None:
     async def story(bench: Bench) -> None:
         stranger = await bench.connect()
         assert await stranger.shake_hands() == Welcome("c", 1, "", ())
@@ -200,9 +200,7 @@ BAD_BYTES = {
 
 
 @pytest.mark.parametrize("what", BAD_BYTES)
-def test_bad_bytes_end_that_connection_with_one_line_and_nothing_else(
-    what: str, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_bad_bytes_close_only_that_connection_and_log_once(what: str, caplog: pytest.LogCaptureFixture) -> None:
     async def story(bench: Bench) -> None:
         healthy = await bench.connect()
         await healthy.shake_hands()
@@ -216,7 +214,7 @@ def test_bad_bytes_end_that_connection_with_one_line_and_nothing_else(
     assert "ended the connection from 127.0.0.1:" in record.getMessage()
 
 
-def test_random_bytes_by_the_hundred_are_a_few_lines(caplog: pytest.LogCaptureFixture) -> None:
+def test_bad_connection_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
     """A stranger must not be able to fill the disk with our log."""
 
     async def story(bench: Bench) -> None:
@@ -234,7 +232,7 @@ def test_random_bytes_by_the_hundred_are_a_few_lines(caplog: pytest.LogCaptureFi
     assert 0 < len(caplog.records) <= 12
 
 
-def test_bad_bytes_after_the_handshake_end_a_client_too() -> None:
+def test_invalid_message_after_handshake_disconnects_client() -> None:
     async def story(bench: Bench) -> None:
         stranger = await bench.connect()
         await stranger.shake_hands()
@@ -247,7 +245,7 @@ def test_bad_bytes_after_the_handshake_end_a_client_too() -> None:
     run(story)
 
 
-def test_another_version_is_told_what_to_do() -> None:
+def test_protocol_version_mismatch_is_rejected_with_both_versions() -> None:
     async def story(bench: Bench) -> None:
         stranger = await bench.connect()
         stranger.say(Hello("dthreading", 99, 0, b"n" * 16))
@@ -260,7 +258,7 @@ def test_another_version_is_told_what_to_do() -> None:
     run(story)
 
 
-def test_who_does_not_know_the_secret_is_told_so_and_no_more() -> None:
+def test_wrong_secret_is_rejected_as_not_authenticated() -> None:
     async def story(bench: Bench) -> None:
         stranger = await bench.connect()
         stranger.say(Hello("dthreading", 1, 0, b"n" * 16))
@@ -277,7 +275,7 @@ def test_who_does_not_know_the_secret_is_told_so_and_no_more() -> None:
     run(story)
 
 
-def test_a_silent_stranger_and_half_a_frame_are_gone_after_the_deadline() -> None:
+def test_incomplete_handshake_times_out() -> None:
     async def story(bench: Bench) -> None:
         silent, half = await bench.connect(), await bench.connect()
         half.writer.write(frame(encode(Hello("dthreading", 1, 0, b"n" * 16)))[:9])
@@ -294,7 +292,7 @@ def test_a_silent_stranger_and_half_a_frame_are_gone_after_the_deadline() -> Non
     run(story)
 
 
-def test_strangers_make_room_for_clients() -> None:
+def test_oldest_unauthenticated_connection_is_evicted_when_full() -> None:
     """Whoever fills the table without saying who he is cannot keep out those who may come in."""
 
     async def story(bench: Bench) -> None:
@@ -310,7 +308,7 @@ def test_strangers_make_room_for_clients() -> None:
     run(story, most=8)
 
 
-def test_one_client_too_many_hears_why() -> None:
+def test_client_over_connection_limit_is_rejected_with_reason() -> None:
     async def story(bench: Bench) -> None:
         healthy = await bench.connect()
         await healthy.shake_hands()
@@ -321,7 +319,9 @@ def test_one_client_too_many_hears_why() -> None:
     run(story, most=1)
 
 
-def test_a_client_that_does_not_read_is_cut(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
+def test_client_that_does_not_read_is_disconnected(
+    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
     monkeypatch.setattr(clients_module, "UNREAD_BYTES_MAX", 100_000)
 
     async def story(bench: Bench) -> None:
@@ -336,7 +336,7 @@ def test_a_client_that_does_not_read_is_cut(monkeypatch: pytest.MonkeyPatch, cap
     assert "does not read" in caplog.text
 
 
-def test_one_that_says_no_more_and_reads_no_more_is_gone_after_a_while(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_half_closed_client_is_dropped_after_linger_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """It has closed its end for writing, and what waits for it fits no socket: a descriptor and megabytes, for ever."""
     monkeypatch.setattr(connections_module, "LINGER_S", 0.01)
 
@@ -354,7 +354,7 @@ def test_one_that_says_no_more_and_reads_no_more_is_gone_after_a_while(monkeypat
     run(story)
 
 
-def test_an_operator_asks_and_a_bad_question_ends_only_him() -> None:
+def test_unknown_query_disconnects_operator() -> None:
     async def story(bench: Bench) -> None:
         operator = await bench.connect()
         await operator.shake_hands(Role.ADMIN)
@@ -366,7 +366,7 @@ def test_an_operator_asks_and_a_bad_question_ends_only_him() -> None:
     run(story)
 
 
-def test_an_answer_too_large_for_a_frame_says_so() -> None:
+def test_oversized_query_answer_becomes_error() -> None:
     async def story(bench: Bench) -> None:
         operator = await bench.connect()
         await operator.shake_hands(Role.ADMIN)
@@ -378,7 +378,7 @@ def test_an_answer_too_large_for_a_frame_says_so() -> None:
     run(story)
 
 
-def test_a_large_frame_is_for_those_who_are_known() -> None:
+def test_client_sending_large_replica_message_is_disconnected() -> None:
     async def story(bench: Bench) -> None:
         stranger = await bench.connect()
         await stranger.shake_hands(Role.REPLICA)
@@ -392,7 +392,7 @@ def test_a_large_frame_is_for_those_who_are_known() -> None:
     run(story)
 
 
-def test_an_answer_that_fits_no_frame_is_one_clear_error() -> None:
+def test_oversized_call_reply_becomes_limit_exceeded() -> None:
     """An older log may hold a call that is answered so: whoever sends it again must not end replica after replica."""
 
     async def story(bench: Bench) -> None:
@@ -411,7 +411,7 @@ def test_an_answer_that_fits_no_frame_is_one_clear_error() -> None:
     run(story)
 
 
-def test_an_operator_is_answered_before_he_asks_much_more() -> None:
+def test_too_many_pending_queries_disconnect_operator() -> None:
     """A read of the socket brings thousands of questions, and an answer may take as much as a frame."""
 
     async def story(bench: Bench) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The little server of the metrics: one clear answer to whatever comes, and never harm to the loop that it lives in."""
+"""The HTTP server for metrics: every request gets one response, and none harms the daemon's event loop."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ REQUESTS = {
 }
 
 
-def test_each_request_has_one_answer() -> None:
+def test_each_request_gets_expected_status_and_body() -> None:
     async def story(place: Place) -> None:
         for request, (status, body) in REQUESTS.items():
             head, _, came = (await said(place, request)).partition(b"\r\n\r\n")
@@ -75,7 +75,7 @@ def test_each_request_has_one_answer() -> None:
     played(story)
 
 
-def test_random_bytes_do_no_harm() -> None:
+def test_random_bytes_do_not_break_server() -> None:
     """Some of them look like a request in part. Each visit ends, with an answer of HTTP or none."""
     luck = random.Random(5)
     pieces = [piece for request in REQUESTS for piece in request[:99].split(b" ")]
@@ -92,7 +92,7 @@ def test_random_bytes_do_no_harm() -> None:
     played(story)
 
 
-def test_an_error_of_ours_ends_one_visit_only() -> None:
+def test_handler_error_returns_500_for_that_request_only() -> None:
     async def story(place: Place) -> None:
         assert b" 500 " in await said(place, b"GET /bad HTTP/1.1\r\n\r\n")
         assert b"good" in await said(place, b"GET /good HTTP/1.1\r\n\r\n")
@@ -100,7 +100,7 @@ def test_an_error_of_ours_ends_one_visit_only() -> None:
     played(story)
 
 
-def test_visits_are_few_and_short(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_idle_connections_get_408_and_excess_connections_503(monkeypatch: pytest.MonkeyPatch) -> None:
     """Those who say nothing are answered when their time is up, and whoever comes while there are too many at once."""
     monkeypatch.setattr(http_server, "REQUEST_S", 1.0)
 

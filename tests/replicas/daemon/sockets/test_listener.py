@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Where a replica listens while its machine has lost its address. (`tests/system/machines` has machines that get another.)"""
+"""Rebinding the listening socket after the machine loses its address.
+
+The system tests with several machines cover a machine that gets a new address.
+"""
 
 from __future__ import annotations
 
@@ -47,9 +50,7 @@ def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.
         runner.run(story())
 
 
-def test_a_port_that_is_taken_at_the_new_address_is_told_of_once(
-    monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
-) -> None:
+def test_rebind_failure_is_logged_once(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     def find() -> socket.socket:
         raise BadOptions("cannot listen on locks.example:7450: another process listens there")
 
@@ -59,7 +60,7 @@ def test_a_port_that_is_taken_at_the_new_address_is_told_of_once(
     assert said.endswith("its address is gone: cannot listen on locks.example:7450: another process listens there")
 
 
-def test_a_replica_does_not_hide_on_the_loopback_address_of_its_name(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_rebind_rejects_loopback_address(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without any address, a machine may know its own name as 127.0.0.2. The replica would stay there for ever."""
     found: list[socket.socket] = []
 
@@ -71,7 +72,7 @@ def test_a_replica_does_not_hide_on_the_loopback_address_of_its_name(monkeypatch
     assert [one.fileno() for one in found[:2]] == [-1, -1]
 
 
-def test_a_socket_that_is_found_after_the_replica_has_ended_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_socket_bound_after_shutdown_is_closed(monkeypatch: pytest.MonkeyPatch) -> None:
     found: list[socket.socket] = []
     ended = threading.Event()
     join = Loop.shutdown_default_executor

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The links between replicas: who is listened to, what is dropped, and that a broken link is dialed again."""
+"""Links between replicas: which peers are accepted, which messages are dropped, and redialing."""
 
 from __future__ import annotations
 
@@ -138,7 +138,7 @@ def _heard_log(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level("INFO")
 
 
-def test_what_is_said_on_a_link_arrives_in_order() -> None:
+def test_link_delivers_messages_in_order() -> None:
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         first.peers.link({2: await second.listen()})
@@ -155,7 +155,7 @@ def test_what_is_said_on_a_link_arrives_in_order() -> None:
     run(story)
 
 
-def test_a_proposal_is_acknowledged_on_the_connection_that_it_came_on() -> None:
+def test_acknowledgement_returns_on_incoming_connection() -> None:
     """The follower has no link of its own here."""
 
     async def story() -> None:
@@ -173,7 +173,7 @@ def test_a_proposal_is_acknowledged_on_the_connection_that_it_came_on() -> None:
     run(story)
 
 
-def test_a_leader_of_version_0_1_0_is_answered_by_link() -> None:
+def test_version_0_1_0_leader_is_acknowledged_on_outgoing_link() -> None:
     """It would end a connection of its own on which anything comes back."""
 
     async def story() -> None:
@@ -196,7 +196,7 @@ def test_a_leader_of_version_0_1_0_is_answered_by_link() -> None:
     run(story)
 
 
-def test_nothing_but_acknowledgements_comes_back(caplog: pytest.LogCaptureFixture) -> None:
+def test_non_acknowledgement_reply_resets_link(caplog: pytest.LogCaptureFixture) -> None:
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         first.peers.link({2: await second.listen()})
@@ -213,7 +213,7 @@ def test_nothing_but_acknowledgements_comes_back(caplog: pytest.LogCaptureFixtur
     assert "no link to replica 2" in caplog.text
 
 
-def test_a_link_that_breaks_is_dialed_again(caplog: pytest.LogCaptureFixture) -> None:
+def test_broken_link_is_redialed(caplog: pytest.LogCaptureFixture) -> None:
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         address = await second.listen()
@@ -232,7 +232,7 @@ def test_a_link_that_breaks_is_dialed_again(caplog: pytest.LogCaptureFixture) ->
     assert "lost the link to replica 2" in caplog.text
 
 
-def test_a_machine_without_a_thread_to_spare_dials_again(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_dial_is_retried_when_resolver_thread_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
     """Names are looked up in threads. When one cannot be had for a moment, the link must not be lost for ever."""
     monkeypatch.setattr(peers, "DIAL_S_MIN", 0.001)
 
@@ -253,7 +253,7 @@ def test_a_machine_without_a_thread_to_spare_dials_again(monkeypatch: pytest.Mon
     run(story)
 
 
-def test_a_name_that_does_not_resolve_is_logged_in_the_resolver_s_words(caplog: pytest.LogCaptureFixture) -> None:
+def test_resolver_failure_is_logged_with_resolver_message(caplog: pytest.LogCaptureFixture) -> None:
     """Its error numbers are not those of `errno`."""
 
     async def unknown(*arguments: object, **more: object) -> None:
@@ -271,7 +271,7 @@ def test_a_name_that_does_not_resolve_is_logged_in_the_resolver_s_words(caplog: 
     assert caplog.messages == ["no link to replica 2 at gone.invalid:7450: Name or service not known"]
 
 
-def test_a_link_that_is_begun_anew_while_it_is_dialed_waits_for_no_deadline(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_link_reset_while_dialing_reconnects_without_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
     """What was hung up before it was connected says nothing on the connection, so nobody must wait for it to."""
     monkeypatch.setattr(peers, "HANDSHAKE_S", 3600.0)
 
@@ -297,7 +297,7 @@ def test_a_link_that_is_begun_anew_while_it_is_dialed_waits_for_no_deadline(monk
     run(story)
 
 
-def test_a_replica_that_is_down_for_long_is_one_line(
+def test_unreachable_peer_is_logged_once(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch, nobody: str
 ) -> None:
     caplog.set_level("INFO")
@@ -324,7 +324,7 @@ def test_a_replica_that_is_down_for_long_is_one_line(
     assert not [record for record in caplog.records if record.levelno > logging.INFO], "it is restarted, mostly"
 
 
-def test_whoever_means_another_is_refused_by_name(caplog: pytest.LogCaptureFixture) -> None:
+def test_link_to_wrong_replica_id_is_refused(caplog: pytest.LogCaptureFixture) -> None:
     async def story() -> None:
         first, third = FakeReplica(1), FakeReplica(3)
         first.peers.link({2: await third.listen()})
@@ -339,7 +339,7 @@ def test_whoever_means_another_is_refused_by_name(caplog: pytest.LogCaptureFixtu
     assert "it means to reach replica 2" in caplog.text
 
 
-def test_one_that_refuses_us_for_long_is_three_lines_and_one_more_when_it_takes_us(
+def test_repeated_refusals_have_bounded_log_output(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A member of a running group on another group's directory, say: both sides dial each other for ever."""
@@ -368,7 +368,7 @@ def test_one_that_refuses_us_for_long_is_three_lines_and_one_more_when_it_takes_
     run(story)
 
 
-def test_what_is_no_address_is_dialed_by_nobody(caplog: pytest.LogCaptureFixture) -> None:
+def test_dialable_skips_invalid_addresses(caplog: pytest.LogCaptureFixture) -> None:
     """It may stand in a log from before it was refused at the door: to end would be to end at each start anew."""
     there = {1: "127.0.0.1:7450", 4: "nonsense", 5: "unix:/run/x"}
     assert peers.dialable(there) == {1: Address("127.0.0.1", 7450), 5: Address("", 0, "/run/x")}
@@ -376,7 +376,7 @@ def test_what_is_no_address_is_dialed_by_nobody(caplog: pytest.LogCaptureFixture
     assert record.getMessage().startswith("replica 4 cannot be linked to: 'nonsense' is not an address")
 
 
-def test_another_secret_makes_no_link(caplog: pytest.LogCaptureFixture) -> None:
+def test_link_with_wrong_secret_fails(caplog: pytest.LogCaptureFixture) -> None:
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2, secret=os.urandom(32))
         first.peers.link({2: await second.listen()})
@@ -390,7 +390,7 @@ def test_another_secret_makes_no_link(caplog: pytest.LogCaptureFixture) -> None:
     assert "could not prove that it knows our secret" in caplog.text
 
 
-def test_a_replica_of_no_group_can_only_say_what_it_is(caplog: pytest.LogCaptureFixture) -> None:
+def test_replica_without_group_may_send_only_formation_status(caplog: pytest.LogCaptureFixture) -> None:
     """One that lost its data must not vote, accept or forward."""
 
     async def story() -> None:
@@ -408,7 +408,7 @@ def test_a_replica_of_no_group_can_only_say_what_it_is(caplog: pytest.LogCapture
     assert "Forward from a replica that is in no group" in caplog.text
 
 
-def test_a_new_connection_of_a_replica_silences_its_old_one() -> None:
+def test_new_peer_connection_supersedes_old_one() -> None:
     """What still comes over the old one is older than what came over the new one."""
 
     async def story() -> None:
@@ -426,7 +426,7 @@ def test_a_new_connection_of_a_replica_silences_its_old_one() -> None:
     run(story)
 
 
-def test_messages_for_one_that_does_not_read_are_dropped(
+def test_messages_to_peer_that_does_not_read_are_dropped(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Its queue must not grow for ever, and news must not wait behind old news."""

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Connections through something that passes them on: a forwarded port, or a stranger who took a replica's port.
+"""Connections through a relay: a forwarded port, or another process that has taken a replica's port.
 
-They are what can be seen on one machine of what happens between several (see tests/system/machines).
+These cases run on one machine; the system tests with several machines cover the rest.
 """
 
 from __future__ import annotations
@@ -83,7 +83,7 @@ def settings(one: Cluster, server: str, **more: Any) -> Settings:
     return Settings(servers=(server,), namespace="test", secret=one.secret_file, **more)
 
 
-def test_a_forwarded_port_works_and_whoever_forwards_it_reads_nothing(one: Cluster, relay: Relay) -> None:
+def test_connection_through_forwarded_port_is_encrypted(one: Cluster, relay: Relay) -> None:
     """The client finds out that something stands between, and encrypts from then on."""
     client = Client(settings(one, relay.address))
     try:
@@ -108,11 +108,11 @@ assert items.get() == item
 """
 
 
-def test_a_large_item_passes_a_forwarded_port_in_one_piece(one: Cluster, relay: Relay) -> None:
+def test_large_item_round_trips_through_forwarded_port(one: Cluster, relay: Relay) -> None:
     """It is many records long, in both directions."""
     environment = one.client_environment(DTHREADING_SERVERS=relay.address)
     subprocess.run([sys.executable, "-W", "error", "-c", PROGRAM], env=environment, check=True, timeout=60)
 
 
-def test_an_operator_asks_through_a_forwarded_port(one: Cluster, relay: Relay) -> None:
+def test_admin_query_works_through_forwarded_port(one: Cluster, relay: Relay) -> None:
     assert admin_client.ask_any(settings(one, relay.address), "status", ())["role"] == "leader"

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A newcomer's asking never ends in silence: whatever stops it is told to somebody."""
+"""A learner's join request never fails silently: whatever stops it is reported."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ class Host:
         {"done": False, "say": "wait", "servers": ("nonsense",)},
     ],
 )
-def test_an_answer_that_means_nothing_ends_the_asking_aloud(
+def test_malformed_join_answer_is_reported_as_error(
     answer: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A process that waits for nothing any more, and says so nowhere, is the worst of all that could become of it."""
@@ -77,7 +77,7 @@ def test_an_answer_that_means_nothing_ends_the_asking_aloud(
         runner.run(main())
 
 
-def test_that_it_is_under_way_is_no_hindrance(tmp_path: Path) -> None:
+def test_join_in_progress_is_not_reported_as_blocked(tmp_path: Path) -> None:
     """Every newcomer is told so; that an operator has to do something first is another matter."""
     options = options_module.parse(
         ["--join", "127.0.0.1:1", "--data-dir", str(tmp_path), "--listen", "127.0.0.1:2"], {}
@@ -103,7 +103,7 @@ GO_AWAY = {"refused": True, "removed": True, "say": "go away"}
 
 
 @pytest.mark.parametrize("words", [[WELCOME, Answer(1, {}), Answer(2, GO_AWAY)], [Answer(2, GO_AWAY)]])
-def test_who_leaves_the_challenge_out_is_not_believed(words: list[Any], tmp_path: Path) -> None:
+def test_member_that_skips_challenge_is_not_trusted(words: list[Any], tmp_path: Path) -> None:
     """Or whoever has taken a member's port could send a newcomer away, or into a group of his own."""
 
     class Impostor(Connection):

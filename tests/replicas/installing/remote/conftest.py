@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each test has hosts of its own."""
+"""A fixture that gives each test its own SSH hosts."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Plays `systemctl --user`, `loginctl` and `journalctl` on a test's host: a real one would take over control groups."""
+"""Fake `systemctl --user`, `loginctl` and `journalctl` for a test host. Real systemd would take over the cgroups."""
 
 import configparser
 import os

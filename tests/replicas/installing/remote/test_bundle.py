@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a host gets that is not like the user's machine. pip has a folder of the test's own for its index."""
+"""The bundle for a host whose platform differs from the user's machine. pip uses a test directory as its index."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def offer(folder: Path, version: str, tag: str) -> None:
         wheel.writestr(f"{about}/RECORD", "")
 
 
-def test_it_gets_our_version_as_it_was_built_for_that_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_bundle_has_same_dependency_version_for_host_platform(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PIP_NO_INDEX", "1")
     monkeypatch.setenv("PIP_FIND_LINKS", str(tmp_path))
     ours, fits = metadata.version("msgpack"), "cp313-cp313-manylinux_2_28_riscv64"
@@ -40,6 +40,6 @@ def test_it_gets_our_version_as_it_was_built_for_that_host(tmp_path: Path, monke
         assert "replicas/cli.py" in zipped.namelist()
 
 
-def test_a_module_that_is_not_here_is_named() -> None:
+def test_missing_module_raises_bad_options() -> None:
     with pytest.raises(BadOptions, match="`modules` names 'not_here'"):
         _ = OTHER._replace(modules=("not_here",)).name

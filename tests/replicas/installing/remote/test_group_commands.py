@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A member is mostly replaced right after it was lost, so while the others elect: that is no reason to refuse."""
+"""Replacing a member waits for a running election, since the loss of that member often causes one."""
 
 from __future__ import annotations
 
@@ -57,17 +57,17 @@ def _no_hosts(monkeypatch: pytest.MonkeyPatch) -> None:
     [{"two": None, "three": None}, {"two": 1, "three": None}, {"two": 2, "three": None}, {"two": 2}],
     ids=["nobody leads", "one names the lost leader", "one has not heard of the new one", "one answers late"],
 )
-def test_an_election_is_waited_for(meanwhile: dict[str, int | None], tmp_path: Path) -> None:
+def test_replace_waits_for_running_election(meanwhile: dict[str, int | None], tmp_path: Path) -> None:
     with pytest.raises(AcceptedError):
         replace_the_first(meanwhile, meanwhile, {"two": 2, "three": 2}, folder=tmp_path)
 
 
-def test_without_a_majority_the_refusal_comes_at_once(tmp_path: Path) -> None:
+def test_replace_without_majority_is_refused_immediately(tmp_path: Path) -> None:
     with pytest.raises(BadOptions, match="the group does not serve"):
         replace_the_first({"two": None}, {"two": 2}, folder=tmp_path)
 
 
-def test_an_election_that_does_not_end_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_replace_is_refused_when_election_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_commands, "ELECTION_S", 0)
     with pytest.raises(BadOptions, match="the group does not serve"):
         replace_the_first({"two": None, "three": None}, folder=tmp_path)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The file of hosts is read as it is meant, or refused with one sentence before any host is asked."""
+"""Parsing the hosts file. An invalid file is refused with one line before any host is contacted."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def plan_of(text: str, folder: Path) -> Plan:
     return read_plan(str(folder / "hosts.toml"))
 
 
-def test_the_pages_file_is_read_also_as_windows_saves_it(tmp_path: Path) -> None:
+def test_documented_example_parses_with_bom_and_crlf(tmp_path: Path) -> None:
     (text,) = re.findall(r"```toml\n(.*?)```", PAGE, re.DOTALL)
     plan = plan_of("\ufeff" + text.replace("\n", "\r\n"), tmp_path)
     assert plan.replicas == 3
@@ -31,7 +31,7 @@ def test_the_pages_file_is_read_also_as_windows_saves_it(tmp_path: Path) -> None
     ]
 
 
-def test_what_stands_above_holds_for_hosts_that_do_not_say_otherwise(tmp_path: Path) -> None:
+def test_top_level_settings_are_defaults_for_hosts(tmp_path: Path) -> None:
     above = 'lease = 20\nsecret-file = "s"\nenvironment = {A = "all", B = "all"}\n'
     plan = plan_of(f'{above}{ONE}[two]\nssh = "me@10.0.0.2"\nlease = 30\nenvironment = {{B = "own"}}', tmp_path)
     assert [host.options["lease"] for host in plan.hosts] == [20, 30]
@@ -39,7 +39,7 @@ def test_what_stands_above_holds_for_hosts_that_do_not_say_otherwise(tmp_path: P
     assert (plan.replicas, plan.secret_file) == (1, tmp_path / "s")
 
 
-def test_every_port_of_a_replica_is_among_those_that_are_checked(tmp_path: Path) -> None:
+def test_host_ports_include_metrics_and_page(tmp_path: Path) -> None:
     """A port that is taken is then refused before any host is changed."""
     (host,) = plan_of(f'{ONE}metrics = "10.0.0.1:9450"\npage = "10.0.0.1:8450"', tmp_path).hosts
     assert {address.port for address in host.ports} == {7450, 9450, 8450}
@@ -49,7 +49,7 @@ def test_every_port_of_a_replica_is_among_those_that_are_checked(tmp_path: Path)
     ("written", "meant"),
     [("10.0.0.1:1", "10.0.0.1:1"), ("fd00::1", "[fd00::1]:7450"), ("[fd00::1]", "[fd00::1]:7450")],
 )
-def test_an_address_may_go_without_its_port(written: str, meant: str, tmp_path: Path) -> None:
+def test_address_port_is_optional(written: str, meant: str, tmp_path: Path) -> None:
     assert plan_of(f'{ONE}address = "{written}"', tmp_path).hosts[0].address == meant
 
 
@@ -82,6 +82,6 @@ def test_an_address_may_go_without_its_port(written: str, meant: str, tmp_path: 
         (f'{ONE}[two]\naddress = "localhost"', "where the other hosts cannot reach it"),
     ],
 )
-def test_a_mistake_is_named(text: str, sentence: str, tmp_path: Path) -> None:
+def test_invalid_plan_raises_bad_options(text: str, sentence: str, tmp_path: Path) -> None:
     with pytest.raises(BadOptions, match=re.escape(sentence)):
         plan_of(text, tmp_path)

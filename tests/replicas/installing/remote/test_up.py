@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`dthreading up`, typed on a user's machine whose hosts have sshd and a bare Python."""
+"""`dthreading up`, run from a user's machine against hosts that have only sshd and a bare Python."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def restarts(said: str) -> list[str]:
     return sorted(names)
 
 
-def test_three_empty_hosts_become_a_group_that_is_changed_while_it_serves(world: World) -> None:
+def test_up_installs_group_and_reconfigures_it_while_serving(world: World) -> None:
     world.add("one", "two", "three")
     world.script(world.home("two") / "bin/python3", f'echo "Welcome {{"\nexec {Path(sys.executable).resolve()} "$@"')
     world.write(one="", two="", three="")
@@ -103,7 +103,7 @@ def test_three_empty_hosts_become_a_group_that_is_changed_while_it_serves(world:
     assert "is not the secret that one has" in world.up(code=2)
 
 
-def test_a_group_grows_over_its_zones_and_lost_members_are_replaced(world: World) -> None:
+def test_up_grows_group_across_zones_and_replaces_lost_members(world: World) -> None:
     world.add("a1", "a2", "b1", "c1", "b2")
     zones = {name: f'zone = "{name[0]}"' for name in world.hosts}
     world.write("replicas = 1", **zones)
@@ -141,7 +141,7 @@ def test_a_group_grows_over_its_zones_and_lost_members_are_replaced(world: World
     assert world.type(sys.executable, "-c", GET) == "kept\n"
 
 
-def test_all_that_hosts_lack_is_said_before_any_is_changed(world: World) -> None:
+def test_up_reports_all_host_problems_before_changing_anything(world: World) -> None:
     world.add("good", "old", "taken", "forgetful", "off", "walled", "late", "used")
     world.script(world.home("old") / "bin/python3", "exit 1")
     world.switch_off("off")
@@ -167,7 +167,7 @@ def test_all_that_hosts_lack_is_said_before_any_is_changed(world: World) -> None
     assert not (world.folder / ".config").exists(), "not even a secret was made"
 
 
-def test_a_first_run_that_has_failed_half_way_is_finished_by_the_next(world: World) -> None:
+def test_up_resumes_after_partial_failure(world: World) -> None:
     world.add("one", "two", "three")
     world.script(world.home("two") / "bin/env", "echo no more processes; exit 1")
     world.write(one="", two="", three="")
@@ -194,7 +194,7 @@ def test_a_first_run_that_has_failed_half_way_is_finished_by_the_next(world: Wor
     assert "Nothing was changed." in world.up()
 
 
-def test_where_the_user_has_a_systemd_the_replica_is_a_unit_of_that(world: World) -> None:
+def test_up_installs_systemd_user_unit_when_available(world: World) -> None:
     world.add("one")
     home = world.home("one")
     for program in ("systemctl", "loginctl", "journalctl"):

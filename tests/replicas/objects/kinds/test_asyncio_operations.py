@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The operations that machine version 3 has brought: a put that can be undone, and a party that may leave."""
+"""Operations added in machine version 3: `offer` (an undoable put) and `meet` (a cancellable barrier wait)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def client(version: int = 3) -> Client:
 
 
 @pytest.mark.parametrize("arguments", [(b"item", None, 1), ()])
-def test_below_that_version_they_are_refused_in_the_words_of_replicas_that_lack_them(arguments: tuple) -> None:
+def test_offer_and_meet_are_unknown_before_version_3(arguments: tuple) -> None:
     """Or the replicas of a group that is being upgraded would come apart."""
     ann = client(2)
     with pytest.raises(TypeError, match=r"^a Queue has no operation 'offer'$"):
@@ -27,7 +27,7 @@ def test_below_that_version_they_are_refused_in_the_words_of_replicas_that_lack_
 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
-def test_an_item_is_found_among_many(kind: str) -> None:
+def test_undo_of_offer_finds_item_in_any_block(kind: str) -> None:
     """Wherever it stands, in whichever block."""
     ann, count = client(), 3 * stores.BLOCK_MAX
     queue, undone = ann.attach(kind, "queue", 0, False), []
@@ -42,7 +42,7 @@ def test_an_item_is_found_among_many(kind: str) -> None:
     assert queue.state()[2] == len(left)
 
 
-def test_an_item_that_is_gone_is_not_compared_with_what_came_later() -> None:
+def test_undo_of_consumed_offer_compares_no_priorities() -> None:
     ann = client()
     queue = ann.attach("PriorityQueue", "queue", 0, False)
     queue.offer(b"number", 1, 1)
@@ -54,7 +54,7 @@ def test_an_item_that_is_gone_is_not_compared_with_what_came_later() -> None:
     assert queue.get(False) == b"text"
 
 
-def test_a_party_that_leaves_breaks_nothing_and_one_that_dies_does() -> None:
+def test_barrier_meet_survives_withdraw_but_not_session_end() -> None:
     ann = client()
     barrier = ann.attach("Barrier", "barrier", 3)
     first, second = barrier.parked("meet", 1), barrier.parked("meet", 2)

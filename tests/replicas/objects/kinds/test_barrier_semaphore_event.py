@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Barrier, Semaphore, Event: who is let through, who is told that it broke, and what returns when a client dies."""
+"""Replicated Barrier, Semaphore and Event: waking waiters, breaking a barrier, and cleanup when a session ends."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ def all_broken(*waiting: object) -> bool:
 # --- Barrier ---------------------------------------------------------------------------------------------------------
 
 
-def test_all_parties_are_released_each_with_its_index(bench: Bench) -> None:
+def test_barrier_releases_all_parties_with_their_indexes(bench: Bench) -> None:
     """Three of three, and again: a barrier is used for many rounds."""
     parties = barriers(bench, 3)
     for _ in range(3):
@@ -39,7 +39,7 @@ def test_all_parties_are_released_each_with_its_index(bench: Bench) -> None:
         assert parties[0].state() == (3, 0, False)
 
 
-def test_the_action_runs_in_one_party_while_the_others_wait(bench: Bench) -> None:
+def test_barrier_action_runs_in_one_party_while_others_wait(bench: Bench) -> None:
     """And the barrier is still filling meanwhile."""
     one, two, three = barriers(bench, 3)
     waiting = [one.parked("wait", True), two.parked("wait", True)]
@@ -50,7 +50,7 @@ def test_the_action_runs_in_one_party_while_the_others_wait(bench: Bench) -> Non
     assert [w.outcome() for w in waiting] == [(0, False), (1, False)]
 
 
-def test_the_action_runs_even_if_the_last_party_brought_none(bench: Bench) -> None:
+def test_barrier_action_runs_when_last_party_has_none(bench: Bench) -> None:
     one, two = barriers(bench, 2)
     first = one.parked("wait", True)
     last = two.parked("wait", False)
@@ -59,7 +59,7 @@ def test_the_action_runs_even_if_the_last_party_brought_none(bench: Bench) -> No
     assert last.outcome() == (1, False)
 
 
-def test_only_the_runner_ends_the_action(bench: Bench) -> None:
+def test_barrier_action_done_by_other_party_raises(bench: Bench) -> None:
     one, two = barriers(bench, 2)
     waiting = one.parked("wait", False)
     with pytest.raises(RuntimeError):
@@ -70,7 +70,7 @@ def test_only_the_runner_ends_the_action(bench: Bench) -> None:
     assert waiting.outcome() is PARKED
 
 
-def test_a_failed_action_breaks_it(bench: Bench) -> None:
+def test_barrier_breaks_when_action_fails(bench: Bench) -> None:
     one, two = barriers(bench, 2)
     waiting = one.parked("wait", False)
     two.wait(True)
@@ -82,7 +82,7 @@ def test_a_failed_action_breaks_it(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("how", ["end", "undo"])
-def test_the_runner_that_goes_breaks_it(bench: Bench, how: str) -> None:
+def test_barrier_breaks_when_action_runner_leaves(bench: Bench, how: str) -> None:
     """Nobody waits for an action that the dead were to run."""
     one, two = barriers(bench, 2)
     waiting = one.parked("wait", False)
@@ -96,7 +96,7 @@ def test_the_runner_that_goes_breaks_it(bench: Bench, how: str) -> None:
 
 
 @pytest.mark.parametrize("how", ["timeout", "undo", "end", "abort", "reset"])
-def test_what_breaks_those_who_wait(bench: Bench, how: str) -> None:
+def test_barrier_waiters_get_broken_barrier_error(bench: Bench, how: str) -> None:
     """A timeout breaks it for all, the one whose time ran out too; after a reset it is as new."""
     one, two, three, four = barriers(bench, 4)
     waiting, other = one.parked("wait", False), two.parked("wait", False)
@@ -120,7 +120,7 @@ def test_what_breaks_those_who_wait(bench: Bench, how: str) -> None:
     assert four.parked("wait", False).waits
 
 
-def test_what_comes_while_the_action_runs_waits_for_its_end(bench: Bench) -> None:
+def test_barrier_defers_calls_until_action_ends(bench: Bench) -> None:
     """A timeout comes too late, an abort and a reset take their turn, a party of the next round is let in after."""
     one, two, three, four = barriers(bench, 2, 4)
     first = one.parked("wait", False)
@@ -138,7 +138,7 @@ def test_what_comes_while_the_action_runs_waits_for_its_end(bench: Bench) -> Non
     assert one.state() == (2, 1, False)
 
 
-def test_a_timeout_at_the_entrance_breaks_the_next_round(bench: Bench) -> None:
+def test_barrier_timeout_during_action_breaks_next_round(bench: Bench) -> None:
     one, two, three, four = barriers(bench, 2, 4)
     one.parked("wait", False)
     two.wait(True)
@@ -150,7 +150,7 @@ def test_a_timeout_at_the_entrance_breaks_the_next_round(bench: Bench) -> None:
     assert all_broken(third, fourth)
 
 
-def test_a_caller_that_leaves_the_entrance_breaks_nothing(bench: Bench) -> None:
+def test_barrier_deferred_caller_leaves_without_breaking_it(bench: Bench) -> None:
     """It had not been let in."""
     one, two, three, four = barriers(bench, 2, 4)
     one.parked("wait", False)
@@ -163,7 +163,7 @@ def test_a_caller_that_leaves_the_entrance_breaks_nothing(bench: Bench) -> None:
     assert one.state() == (2, 0, False)
 
 
-def test_the_action_of_the_next_round_closes_the_entrance_again(bench: Bench) -> None:
+def test_barrier_defers_calls_again_during_next_action(bench: Bench) -> None:
     one, two, three, four = barriers(bench, 2, 4)
     one.parked("wait", False)
     two.wait(True)
@@ -176,7 +176,7 @@ def test_the_action_of_the_next_round_closes_the_entrance_again(bench: Bench) ->
     assert later.waits
 
 
-def test_a_party_that_dies_during_the_action_breaks_it_afterwards(bench: Bench) -> None:
+def test_barrier_breaks_after_action_if_party_died_during_it(bench: Bench) -> None:
     """Not before: else another round's action could run beside this one."""
     one, two, three = barriers(bench, 3)
     first = one.parked("wait", False)
@@ -195,7 +195,7 @@ def test_a_party_that_dies_during_the_action_breaks_it_afterwards(bench: Bench) 
     assert [w.outcome() for w in waiting] == [(0, False), (1, False)]
 
 
-def test_an_index_stands_once_it_was_given(bench: Bench) -> None:
+def test_barrier_withdraw_after_release_keeps_index(bench: Bench) -> None:
     """Withdrawn after the barrier was met: kept, and nobody else is disturbed."""
     one, two = barriers(bench, 2)
     first = one.parked("wait", False)
@@ -206,7 +206,7 @@ def test_an_index_stands_once_it_was_given(bench: Bench) -> None:
     assert one.state() == (2, 0, False)
 
 
-def test_the_undo_of_an_index_leaves_the_action_alone_that_its_session_runs(bench: Bench) -> None:
+def test_barrier_undo_of_earlier_wait_leaves_action_running(bench: Bench) -> None:
     """It is another thread's, and of a later round."""
     one, two = barriers(bench, 2)
     first = one.parked("wait", False)
@@ -220,7 +220,7 @@ def test_the_undo_of_an_index_leaves_the_action_alone_that_its_session_runs(benc
     assert waiting.outcome() == (0, False)
 
 
-def test_nobody_fills_a_barrier_of_none(bench: Bench) -> None:
+def test_barrier_with_zero_parties_blocks_and_with_one_passes(bench: Bench) -> None:
     """Barrier(0), where the running Python allows it, waits for ever."""
     (one,) = barriers(bench, 0, 1)
     assert one.parked("wait", False).waits
@@ -232,7 +232,7 @@ def test_nobody_fills_a_barrier_of_none(bench: Bench) -> None:
 # --- Semaphore -------------------------------------------------------------------------------------------------------
 
 
-def test_permits(ann: Client, bob: Client) -> None:
+def test_semaphore_acquire_and_release(ann: Client, bob: Client) -> None:
     semaphore, other = ann.attach("Semaphore", "s", 2), bob.attach("Semaphore", "s", 2)
     assert semaphore.acquire(True) is True
     assert semaphore.acquire(True) is True
@@ -243,7 +243,7 @@ def test_permits(ann: Client, bob: Client) -> None:
     assert semaphore.value() == 0
 
 
-def test_wrong_releases(ann: Client) -> None:
+def test_semaphore_invalid_release_raises_and_changes_nothing(ann: Client) -> None:
     """They change nothing."""
     semaphore, bounded = ann.attach("Semaphore", "s", 1), ann.attach("BoundedSemaphore", "b", 2)
     with pytest.raises(ValueError, match="n must be one or more"):
@@ -258,7 +258,7 @@ def test_wrong_releases(ann: Client) -> None:
 
 
 @pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
-def test_a_permit_that_went_back_with_its_session_is_not_given_again(
+def test_semaphore_permit_of_ended_session_is_not_released_twice(
     bench: Bench, ann: Client, bob: Client, kind: str
 ) -> None:
     """Its taker has another session now, and comes to the end of its `with`: there would be one too many for ever."""
@@ -278,7 +278,7 @@ def test_a_permit_that_went_back_with_its_session_is_not_given_again(
     assert other.value() == 2
 
 
-def test_what_is_counted_is_given_whoever_took_it(bench: Bench, ann: Client, bob: Client) -> None:
+def test_counter_semaphore_release_counts_after_session_end(bench: Bench, ann: Client, bob: Client) -> None:
     """Nothing came back with the session, so nothing is given twice."""
     counter, other = ann.attach("Semaphore", "s", 0), bob.attach("Semaphore", "s", 0)
     counter.release(1)
@@ -289,7 +289,7 @@ def test_what_is_counted_is_given_whoever_took_it(bench: Bench, ann: Client, bob
     assert other.value() == 2
 
 
-def test_permits_of_the_dead_return(bench: Bench, ann: Client, bob: Client) -> None:
+def test_semaphore_permits_return_at_session_end(bench: Bench, ann: Client, bob: Client) -> None:
     """What it took less what it gave, to those who wait first."""
     semaphore, other = ann.attach("Semaphore", "s", 3), bob.attach("Semaphore", "s", 3)
     for _ in range(3):
@@ -302,7 +302,7 @@ def test_permits_of_the_dead_return(bench: Bench, ann: Client, bob: Client) -> N
     assert other.value() == 1
 
 
-def test_nothing_returns_to_a_counter(bench: Bench, ann: Client, bob: Client) -> None:
+def test_counter_semaphore_gets_nothing_back_at_session_end(bench: Bench, ann: Client, bob: Client) -> None:
     """A producer gives what it never took: what a dead consumer took must not come back as something nobody made."""
     things, taking = ann.attach("Semaphore", "s", 0), bob.attach("Semaphore", "s", 0)
     things.release(3)
@@ -312,7 +312,7 @@ def test_nothing_returns_to_a_counter(bench: Bench, ann: Client, bob: Client) ->
     assert things.value() == 1
 
 
-def test_undo_gives_a_permit_back(ann: Client, bob: Client) -> None:
+def test_semaphore_undo_returns_permit(ann: Client, bob: Client) -> None:
     """Also where it counts things; but never beyond a bound that somebody else's release has filled."""
     semaphore = ann.attach("Semaphore", "s", 0)
     semaphore.release(1)
@@ -329,7 +329,7 @@ def test_undo_gives_a_permit_back(ann: Client, bob: Client) -> None:
     assert bounded.value() == 1
 
 
-def test_an_undo_that_comes_after_the_release_makes_no_counter(ann: Client, bob: Client) -> None:
+def test_semaphore_undo_after_release_does_not_make_it_a_counter(ann: Client, bob: Client) -> None:
     """Another thread has released what the interrupted one took: what the dead have taken still comes back."""
     bounded, other = ann.attach("BoundedSemaphore", "b", 1), bob.attach("BoundedSemaphore", "b", 1)
     bounded.acquire(True)
@@ -348,7 +348,7 @@ def test_an_undo_that_comes_after_the_release_makes_no_counter(ann: Client, bob:
     st.integers(0, 3),
     histories(st.tuples(st.sampled_from(["acquire", "try", "release", "end"]), st.integers(0, 2)), 50),
 )
-def test_semaphores_behave_like_the_model(initial: int, steps: list[tuple[str, int]]) -> None:
+def test_semaphore_matches_model(initial: int, steps: list[tuple[str, int]]) -> None:
     """A number, a line, and each client's balance until one of them is a giver."""
     bench = Bench()
     bench.leads()
@@ -390,7 +390,7 @@ def test_semaphores_behave_like_the_model(initial: int, steps: list[tuple[str, i
 # --- Event -----------------------------------------------------------------------------------------------------------
 
 
-def test_event(ann: Client, bob: Client) -> None:
+def test_event_set_wakes_waiters_despite_immediate_clear(ann: Client, bob: Client) -> None:
     """Whoever waited when it was set is answered, even if it is cleared in the same breath."""
     event, other = ann.attach("Event", "e"), bob.attach("Event", "e")
     waiting = [other.parked("wait") for _ in range(3)]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a session keeps: only while it alone knows it, and nobody hears of it what only the keeper knows."""
+"""Kept locks and semaphores: only the sole attached session may keep one, and others' calls wait for its return."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def bench() -> Bench:
     return Bench(machine)
 
 
-def test_a_lock_is_kept_only_by_who_alone_knows_it(ann: Client, bob: Client) -> None:
+def test_keep_requires_a_single_attached_session(ann: Client, bob: Client) -> None:
     """Sessions count, not their attachments."""
     lock, _, other = ann.attach("Lock", "a"), ann.attach("Lock", "a"), bob.attach("Lock", "a")
     assert lock.keep(TOKEN) is False
@@ -30,7 +30,7 @@ def test_a_lock_is_kept_only_by_who_alone_knows_it(ann: Client, bob: Client) -> 
     assert lock.keep(TOKEN) > 0
 
 
-def test_who_comes_while_the_keeper_waits_for_his_turn_prevents_it(ann: Client, bob: Client) -> None:
+def test_pending_keep_fails_when_another_session_attaches(ann: Client, bob: Client) -> None:
     lock = ann.attach("Lock", "a")
     fence = lock.acquire(True, 1)
     keeping = lock.parked("keep", TOKEN)
@@ -39,7 +39,7 @@ def test_who_comes_while_the_keeper_waits_for_his_turn_prevents_it(ann: Client, 
     assert (keeping.outcome(), other.locked()) == (False, False)
 
 
-def test_it_is_not_kept_while_somebody_waits_to_be_notified(ann: Client) -> None:
+def test_keep_fails_while_condition_has_waiters(ann: Client) -> None:
     """So the keeper's `notify` has nothing to do."""
     lock, told = ann.attach("Lock", "a"), ann.attach("Condition", "c", "n", "a", "Lock")
     fence = lock.acquire(True, 1)
@@ -50,7 +50,7 @@ def test_it_is_not_kept_while_somebody_waits_to_be_notified(ann: Client) -> None
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 @pytest.mark.parametrize("inside", [0, 5])
-def test_calls_wait_for_the_keepers_word(bench: Bench, ann: Client, bob: Client, kind: str, inside: int) -> None:
+def test_calls_on_kept_lock_wait_for_give_back(bench: Bench, ann: Client, bob: Client, kind: str, inside: int) -> None:
     """Then they happen in their order: a try, a wait whose time is up, and a read all find a free lock free."""
     lock = ann.attach(kind, "a")
     fence = lock.keep(TOKEN)
@@ -66,7 +66,7 @@ def test_calls_wait_for_the_keepers_word(bench: Bench, ann: Client, bob: Client,
     assert other.holder() == ((ann.id, inside, fence, 1) if inside else (bob.id, 1, fence + 1, 1))
 
 
-def test_the_keepers_end_frees_it(bench: Bench, ann: Client, bob: Client) -> None:
+def test_kept_lock_is_freed_at_session_end(bench: Bench, ann: Client, bob: Client) -> None:
     fence = ann.attach("Lock", "a").keep(TOKEN)
     other = bob.attach("Lock", "a")
     released, tried = other.parked("release", fence), other.parked("acquire", False, 1)
@@ -76,7 +76,7 @@ def test_the_keepers_end_frees_it(bench: Bench, ann: Client, bob: Client) -> Non
     assert tried.outcome() > fence
 
 
-def test_only_the_present_keeping_is_given_back(bench: Bench, ann: Client, bob: Client) -> None:
+def test_give_back_with_wrong_token_or_session_is_ignored(bench: Bench, ann: Client, bob: Client) -> None:
     lock = ann.attach("Lock", "a")
     lock.keep(TOKEN)
     lock.give_back(TOKEN - 1, 0)
@@ -84,7 +84,7 @@ def test_only_the_present_keeping_is_given_back(bench: Bench, ann: Client, bob: 
     assert bench.object("a").summary()["kept"]
 
 
-def test_an_undone_keep_frees_it(ann: Client) -> None:
+def test_undo_of_keep_frees_lock(ann: Client) -> None:
     lock = ann.attach("RLock", "a")
     lock.keep(TOKEN)
     with pytest.raises(RuntimeError, match="withdrawn"):
@@ -92,7 +92,7 @@ def test_an_undone_keep_frees_it(ann: Client) -> None:
     assert lock.locked() is False
 
 
-def test_the_keeper_of_a_deleted_lock_is_told(bench: Bench, ann: Client) -> None:
+def test_deleting_kept_lock_sends_recall(bench: Bench, ann: Client) -> None:
     ann.attach("Lock", "a").keep(TOKEN)
     bench.do(log_commands.Delete("n", "a"))
     assert Recall(TOKEN) in ann.heard
@@ -101,7 +101,7 @@ def test_the_keeper_of_a_deleted_lock_is_told(bench: Bench, ann: Client) -> None
 # --- semaphores
 
 
-def test_a_semaphore_is_kept_once_all_permits_are_free_and_holds_nobody_up_till_then(ann: Client) -> None:
+def test_semaphore_keep_waits_for_all_permits_without_blocking_others(ann: Client) -> None:
     permits = ann.attach("Semaphore", "a", 2)
     permits.acquire(True)
     keeping = permits.parked("keep", TOKEN)
@@ -110,7 +110,7 @@ def test_a_semaphore_is_kept_once_all_permits_are_free_and_holds_nobody_up_till_
     assert keeping.outcome() == TOKEN
 
 
-def test_who_waits_behind_the_keeper_prevents_it(ann: Client) -> None:
+def test_pending_semaphore_keep_fails_with_waiter_behind_it(ann: Client) -> None:
     permits = ann.attach("Semaphore", "a", 2)
     permits.acquire(True), permits.acquire(True)
     keeping, waiting = permits.parked("keep", TOKEN), permits.parked("acquire", True)
@@ -118,7 +118,7 @@ def test_who_waits_behind_the_keeper_prevents_it(ann: Client) -> None:
     assert (keeping.outcome(), waiting.outcome()) == (False, True)
 
 
-def test_a_counter_is_not_kept(ann: Client) -> None:
+def test_counter_semaphore_cannot_be_kept(ann: Client) -> None:
     """Its permits would have to outlive the keeper."""
     none, more = ann.attach("Semaphore", "none", 0), ann.attach("Semaphore", "more", 1)
     more.acquire(True)
@@ -128,7 +128,7 @@ def test_a_counter_is_not_kept(ann: Client) -> None:
 
 
 @pytest.mark.parametrize("held", [0, 1, 3])
-def test_the_permits_that_a_keeper_says_to_hold_end_with_it(bench: Bench, ann: Client, bob: Client, held: int) -> None:
+def test_permits_held_after_give_back_return_at_session_end(bench: Bench, ann: Client, bob: Client, held: int) -> None:
     permits = ann.attach("BoundedSemaphore", "a", 3)
     permits.keep(TOKEN)
     other = bob.attach("BoundedSemaphore", "a", 3)
@@ -141,7 +141,7 @@ def test_the_permits_that_a_keeper_says_to_hold_end_with_it(bench: Bench, ann: C
     assert other.value() == 3
 
 
-def test_the_keepers_end_frees_all_permits(bench: Bench, ann: Client, bob: Client) -> None:
+def test_kept_semaphore_is_freed_at_session_end(bench: Bench, ann: Client, bob: Client) -> None:
     ann.attach("Semaphore", "a", 3).keep(TOKEN)
     other = bob.attach("Semaphore", "a", 3)
     tried = other.parked("acquire", False)
@@ -149,7 +149,7 @@ def test_the_keepers_end_frees_all_permits(bench: Bench, ann: Client, bob: Clien
     assert (tried.outcome(), other.value()) == (True, 2)
 
 
-def test_a_release_of_a_kept_semaphore_is_not_answered_early(bench: Bench, ann: Client) -> None:
+def test_release_of_kept_semaphore_is_not_answered_early(bench: Bench, ann: Client) -> None:
     """The keeper has all permits by the state, and this may be one too many."""
     permits = ann.attach("BoundedSemaphore", "a", 3)
     permits.keep(TOKEN)

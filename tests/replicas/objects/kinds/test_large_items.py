@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Large items: each goes to one getter, whole, or back to its queue; and no part of one is left behind."""
+"""Large queue items: each is delivered whole to one getter or requeued, and none of its parts leak."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def send(queue: Handle, number: int) -> bytes:
     return voucher
 
 
-def test_it_has_arrived_when_its_getter_says_so_and_not_with_its_voucher() -> None:
+def test_large_item_is_requeued_until_getter_confirms_it() -> None:
     bench = bench_of(3)
     ann, bob, cid = (bench.open().attach("Queue", "q", 0, False) for _ in range(3))
     voucher = send(ann, 1)
@@ -51,7 +51,7 @@ def test_it_has_arrived_when_its_getter_says_so_and_not_with_its_voucher() -> No
 
 
 @pytest.mark.parametrize("redelivers", [False, True])
-def test_no_task_done_is_about_an_item_that_is_still_being_fetched(redelivers: bool) -> None:
+def test_task_done_skips_item_still_being_fetched(redelivers: bool) -> None:
     """Though it is the session's oldest, and whoever says so has taken nothing: a callback of a pool, say."""
     bench = bench_of(3)
     queue = bench.open().attach("Queue", "q", 0, redelivers)
@@ -64,7 +64,7 @@ def test_no_task_done_is_about_an_item_that_is_still_being_fetched(redelivers: b
     assert queue.get(False) == voucher
 
 
-def test_nor_where_the_task_was_another_sessions() -> None:
+def test_task_done_for_other_session_skips_item_being_fetched() -> None:
     bench = bench_of(3)
     ann, bob = (bench.open().attach("Queue", "q", 0, True) for _ in range(2))
     ann.put(True, b"small")
@@ -74,7 +74,7 @@ def test_nor_where_the_task_was_another_sessions() -> None:
     assert bob.part(voucher, 0) == b"0 of " + voucher
 
 
-def test_what_is_refused() -> None:
+def test_unknown_reference_oversized_part_and_old_version_are_refused() -> None:
     queue = bench_of(3).open().attach("SimpleQueue", "q")
     with pytest.raises(OutcomeUnknown, match="was not put"):
         queue.put(False, voucher_of(bytes(16)))
@@ -85,7 +85,7 @@ def test_what_is_refused() -> None:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_at_random(seed: int) -> None:
+def test_random_transfers_deliver_each_item_once(seed: int) -> None:
     """Any step of any put or get, with ends of sessions, interrupts and snapshots between them."""
     luck, bench, redelivers = random.Random(seed), bench_of(3), seed % 2 == 1
     kind = luck.choice(("Queue", "LifoQueue", "PriorityQueue"))

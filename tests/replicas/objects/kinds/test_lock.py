@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Lock, RLock and Condition: one holder, first come first served, fences, notifies that are never spent on the dead."""
+"""Replicated Lock, RLock and Condition: exclusion, FIFO order, fences, and passing on notifies of ended sessions."""
 
 from __future__ import annotations
 
@@ -14,14 +14,14 @@ from tests.histories import histories
 from tests.replicas.machine.harness import PARKED, Bench, Client
 
 
-def test_a_free_lock_is_granted_with_a_fence(ann: Client, bob: Client) -> None:
+def test_acquire_returns_increasing_fences(ann: Client, bob: Client) -> None:
     """Fences grow with every grant, of whatever lock."""
     first = ann.attach("Lock", "a").acquire(True, 1)
     other = bob.attach("Lock", "b").acquire(False, 1)
     assert 0 < first < other
 
 
-def test_a_held_lock_refuses_or_parks(ann: Client, bob: Client) -> None:
+def test_acquire_of_held_lock_fails_or_waits(ann: Client, bob: Client) -> None:
     lock, same = ann.attach("Lock", "a"), bob.attach("Lock", "a")
     fence = lock.acquire(True, 1)
     assert same.acquire(False, 1) is False
@@ -30,7 +30,7 @@ def test_a_held_lock_refuses_or_parks(ann: Client, bob: Client) -> None:
     assert waiting.outcome() > fence
 
 
-def test_first_come_first_served(bench: Bench, ann: Client) -> None:
+def test_waiters_are_granted_in_fifo_order(bench: Bench, ann: Client) -> None:
     """In the order of the log, across clients and threads."""
     lock = ann.attach("Lock", "a")
     fence = lock.acquire(True, 1)
@@ -43,7 +43,7 @@ def test_first_come_first_served(bench: Bench, ann: Client) -> None:
         assert other.holder()[:3] == (other.client.id, 1, fence)
 
 
-def test_releasing_what_is_not_held(ann: Client) -> None:
+def test_release_of_unheld_lock_raises_stdlib_error(ann: Client) -> None:
     """The standard library's error, and its text."""
     lock, rlock = ann.attach("Lock", "a"), ann.attach("RLock", "b")
     with pytest.raises(RuntimeError, match=_text_of(threading.Lock().release)):
@@ -60,7 +60,7 @@ def _text_of(action: object) -> str:
     raise AssertionError
 
 
-def test_any_client_may_release_a_lock_used_as_a_signal(ann: Client, bob: Client) -> None:
+def test_release_without_fence_works_from_any_session(ann: Client, bob: Client) -> None:
     """A process without a record of acquiring names no fence."""
     ann.attach("Lock", "a").acquire(True, 1)
     lock = bob.attach("Lock", "a")
@@ -68,7 +68,7 @@ def test_any_client_may_release_a_lock_used_as_a_signal(ann: Client, bob: Client
     assert lock.locked() is False
 
 
-def test_a_stale_fence_frees_nobody(bench: Bench, ann: Client, bob: Client) -> None:
+def test_release_with_stale_fence_raises_lock_lost(bench: Bench, ann: Client, bob: Client) -> None:
     """Whoever lost the lock hears so, and the new holder keeps it, whichever way the old one was lost."""
     fence = ann.attach("Lock", "a").acquire(True, 1)
     lock = bob.attach("Lock", "a")
@@ -82,7 +82,7 @@ def test_a_stale_fence_frees_nobody(bench: Bench, ann: Client, bob: Client) -> N
     assert lock.holder()[2] == held
 
 
-def test_a_siblings_second_release(ann: Client) -> None:
+def test_double_release_raises_runtime_error_not_lock_lost(ann: Client) -> None:
     """Two threads of one process release the same hold: the second is a programming error, not a loss."""
     lock = ann.attach("Lock", "a")
     fence = lock.acquire(True, 1)
@@ -92,7 +92,7 @@ def test_a_siblings_second_release(ann: Client) -> None:
     assert not isinstance(caught.value, LockLost)
 
 
-def test_rlock_belongs_to_a_thread_of_a_client(ann: Client, bob: Client) -> None:
+def test_rlock_is_owned_by_session_and_thread(ann: Client, bob: Client) -> None:
     """Threads that share one proxy do not share its ownership; the same token in another process is somebody else."""
     rlock, other = ann.attach("RLock", "a"), bob.attach("RLock", "a")
     fence, depth = rlock.acquire(True, 1)
@@ -109,7 +109,7 @@ def test_rlock_belongs_to_a_thread_of_a_client(ann: Client, bob: Client) -> None
     assert sibling.outcome()[1] == 1
 
 
-def test_release_save_and_acquire_restore(ann: Client) -> None:
+def test_rlock_release_save_and_acquire_restore_keep_depth(ann: Client) -> None:
     """The whole depth is given up and comes back, with a new fence."""
     rlock = ann.attach("RLock", "a")
     fence, _ = rlock.acquire(True, 1)
@@ -131,7 +131,9 @@ def test_release_save_and_acquire_restore(ann: Client) -> None:
     [("acquire", ()), ("acquire", (1, 1)), ("acquire", (True, "x")), ("acquire", (True, 1, 1)), ("_take", (1, 1, 1)),
      ("release", ("1",)), ("__init__", ()), ("session_ended", (1,)), ("undo", ()), ("dump", ())],
 )  # fmt: skip
-def test_nothing_else_can_be_called(ann: Client, operation: str, arguments: tuple[object, ...]) -> None:
+def test_unknown_operation_or_bad_arguments_raise_type_error(
+    ann: Client, operation: str, arguments: tuple[object, ...]
+) -> None:
     """Only declared operations, with arguments of the declared types; whatever is wrong is the caller's error alone."""
     lock = ann.attach("Lock", "a")
     with pytest.raises(TypeError):
@@ -169,7 +171,7 @@ class Guarded:
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
-def test_wait_gives_up_the_lock_and_comes_back_with_it(ann: Client, bob: Client, kind: str) -> None:
+def test_condition_wait_releases_and_reacquires_lock(ann: Client, bob: Client, kind: str) -> None:
     """wait is one command; the answer comes when the lock is held again, with its new fence."""
     a, b = Guarded(ann, kind), Guarded(bob, kind)
     old = a.acquire()
@@ -184,7 +186,7 @@ def test_wait_gives_up_the_lock_and_comes_back_with_it(ann: Client, bob: Client,
     assert a.lock.holder()[:3] == (ann.id, 1, fence)
 
 
-def test_wait_restores_the_whole_depth(ann: Client, bob: Client) -> None:
+def test_condition_wait_restores_rlock_depth(ann: Client, bob: Client) -> None:
     """Not just one level of an RLock."""
     a, b = Guarded(ann), Guarded(bob)
     for _ in range(3):
@@ -196,7 +198,7 @@ def test_wait_restores_the_whole_depth(ann: Client, bob: Client) -> None:
     assert a.lock.holder() == (ann.id, 1, waiting.outcome()[1], 3)
 
 
-def test_wait_is_not_ended_by_somebody_in_the_lock_line(ann: Client, bob: Client) -> None:
+def test_condition_wait_is_not_woken_by_lock_release(ann: Client, bob: Client) -> None:
     """Another client's acquire and release notify nobody."""
     a, b = Guarded(ann), Guarded(bob)
     a.acquire()
@@ -207,7 +209,7 @@ def test_wait_is_not_ended_by_somebody_in_the_lock_line(ann: Client, bob: Client
     assert a.condition.waiters() == 1
 
 
-def test_owner_checks(ann: Client, bob: Client) -> None:
+def test_condition_wait_and_notify_require_the_lock(ann: Client, bob: Client) -> None:
     """For an RLock the very thread must hold it; for a Lock somebody must, as in the standard library."""
     a, b = Guarded(ann), Guarded(bob)
     for action, text in ((a.wait, "cannot wait on un-acquired lock"), (a.notify, "cannot notify on un-acquired lock")):
@@ -219,7 +221,7 @@ def test_owner_checks(ann: Client, bob: Client) -> None:
         b.release()
 
 
-def test_a_plain_lock_owned_by_somebody_will_do(ann: Client, bob: Client) -> None:
+def test_condition_on_plain_lock_accepts_any_holder(ann: Client, bob: Client) -> None:
     a, b = Guarded(ann, "Lock"), Guarded(bob, "Lock")
     b.acquire()
     a.notify()
@@ -228,7 +230,7 @@ def test_a_plain_lock_owned_by_somebody_will_do(ann: Client, bob: Client) -> Non
     assert a.lock.locked() is False
 
 
-def test_a_stale_fence_is_lock_lost(bench: Bench, ann: Client, bob: Client) -> None:
+def test_condition_call_with_stale_fence_raises_lock_lost(bench: Bench, ann: Client, bob: Client) -> None:
     fence = Guarded(ann).acquire()
     bench.expire(ann)
     a = Guarded(bench.open("again"))
@@ -238,7 +240,7 @@ def test_a_stale_fence_is_lock_lost(bench: Bench, ann: Client, bob: Client) -> N
             a.client.call(a.condition.number, *operation)
 
 
-def test_a_condition_knows_its_lock(ann: Client) -> None:
+def test_condition_call_with_wrong_lock_raises_object_mismatch(ann: Client) -> None:
     a = Guarded(ann)
     other = ann.attach("RLock", "other")
     other.acquire(True, 1)
@@ -248,7 +250,7 @@ def test_a_condition_knows_its_lock(ann: Client) -> None:
         a.condition.notify(a.condition.number, 1, 1, None)
 
 
-def test_notify_all_and_some(bench: Bench, ann: Client) -> None:
+def test_notify_wakes_n_waiters_in_fifo_order(bench: Bench, ann: Client) -> None:
     """In the order they began to wait; n of them, all with -1, none with 0."""
     boss = Guarded(ann)
     others = [Guarded(bench.open(f"client {n}")) for n in range(5)]
@@ -271,7 +273,9 @@ def test_notify_all_and_some(bench: Bench, ann: Client) -> None:
 
 
 @pytest.mark.parametrize("heard", range(4))
-def test_each_notify_that_was_not_heard_of_is_handed_on(ann: Client, bob: Client, bench: Bench, heard: int) -> None:
+def test_every_unacknowledged_notify_passes_on_at_session_end(
+    ann: Client, bob: Client, bench: Bench, heard: int
+) -> None:
     """As many as there were, when their session ends; but those that a thread has shown to have, another has not."""
     boss, other, victim = Guarded(ann), Guarded(bob), Guarded(bench.open("victim"))
     waiting = []
@@ -294,7 +298,7 @@ def test_each_notify_that_was_not_heard_of_is_handed_on(ann: Client, bob: Client
     assert boss.condition.waiters() == heard
 
 
-def test_timeout_moves_to_the_line_of_the_lock(ann: Client, bob: Client) -> None:
+def test_condition_wait_timeout_reacquires_lock(ann: Client, bob: Client) -> None:
     """The verdict of a timed out wait comes with the lock, and is: not notified."""
     a, b = Guarded(ann), Guarded(bob)
     a.acquire()
@@ -307,7 +311,7 @@ def test_timeout_moves_to_the_line_of_the_lock(ann: Client, bob: Client) -> None
     assert a.lock.holder()[0] == ann.id
 
 
-def test_a_notify_that_came_first_counts(ann: Client, bob: Client) -> None:
+def test_notify_before_timeout_counts(ann: Client, bob: Client) -> None:
     """Notified, then timed out in the line of the lock: it was notified."""
     a, b = Guarded(ann), Guarded(bob)
     a.acquire()
@@ -320,7 +324,7 @@ def test_a_notify_that_came_first_counts(ann: Client, bob: Client) -> None:
 
 
 @pytest.mark.parametrize("how", ["expire", "close", "undo", "reuse"])
-def test_a_notified_waiter_that_dies_hands_its_notify_on(bench: Bench, ann: Client, bob: Client, how: str) -> None:
+def test_notify_passes_on_when_notified_waiter_leaves(bench: Bench, ann: Client, bob: Client, how: str) -> None:
     """A notify is never spent on the dead."""
     boss, dying, heir = Guarded(bench.open("boss")), Guarded(ann), Guarded(bob)
     dying.acquire()
@@ -343,7 +347,7 @@ def test_a_notified_waiter_that_dies_hands_its_notify_on(bench: Bench, ann: Clie
     assert waiting.outcome()[0] is True
 
 
-def test_the_notify_of_the_dying_skips_its_own_session(bench: Bench, ann: Client, bob: Client) -> None:
+def test_passed_on_notify_skips_waiters_of_ending_session(bench: Bench, ann: Client, bob: Client) -> None:
     """Its second waiting thread is as dead as its first."""
     boss, dying, heir = Guarded(bench.open("boss")), Guarded(ann), Guarded(bob)
     dying.acquire(1)
@@ -371,7 +375,7 @@ STEPS = histories(
 
 @settings(max_examples=150, deadline=None)
 @given(STEPS, st.booleans())
-def test_locks_behave_like_the_model(steps: list[tuple[str, int, int]], reentrant: bool) -> None:
+def test_lock_matches_model(steps: list[tuple[str, int, int]], reentrant: bool) -> None:
     """A list of waiters and a holder with a depth: all that a lock is."""
     bench = Bench()
     bench.leads()
@@ -445,7 +449,7 @@ def test_locks_behave_like_the_model(steps: list[tuple[str, int, int]], reentran
         assert [(w.session, w.thread) for w in lock.waiting] == [(handles[c].client.id, t) for c, t in line]
 
 
-def test_a_notify_whose_answer_may_not_have_arrived_is_handed_on(bench: Bench, ann: Client, bob: Client) -> None:
+def test_unacknowledged_notify_passes_on_after_lock_was_granted(bench: Bench, ann: Client, bob: Client) -> None:
     """Its waiter may have been dead for most of a lease when it was notified, and holds the lock all the same."""
     boss, victim, other = Guarded(bench.open("boss")), Guarded(ann), Guarded(bob)
     victim.acquire()
@@ -462,7 +466,7 @@ def test_a_notify_whose_answer_may_not_have_arrived_is_handed_on(bench: Bench, a
 
 
 @pytest.mark.parametrize("how", ["acknowledged", "its call slot is used again"])
-def test_a_notify_that_has_arrived_is_spent(bench: Bench, ann: Client, bob: Client, how: str) -> None:
+def test_acknowledged_notify_does_not_pass_on(bench: Bench, ann: Client, bob: Client, how: str) -> None:
     boss, first, other = Guarded(bench.open("boss")), Guarded(ann), Guarded(bob)
     first.acquire()
     waiting = first.wait()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The queues: every item to one getter, in order, and back when the getter is gone."""
+"""Replicated queues: each item goes to one getter, in order, and is requeued if the getter goes away."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def drain(queue: Handle) -> str:
             return "".join(items)
 
 
-def test_orders(ann: Client) -> None:
+def test_fifo_lifo_and_priority_order(ann: Client) -> None:
     """First in first out, last in first out, smallest first."""
     fifo, lifo = ann.attach("Queue", "f", 0, False), ann.attach("LifoQueue", "l", 0, False)
     simple, smallest = ann.attach("SimpleQueue", "s"), ann.attach("PriorityQueue", "p", 0, False)
@@ -48,7 +48,7 @@ def test_orders(ann: Client) -> None:
     assert [drain(queue) for queue in (fifo, lifo, simple, smallest)] == ["abcd", "dcba", "abcd", "bdca"]
 
 
-def test_full_and_empty(ann: Client) -> None:
+def test_nonblocking_put_and_get_raise_full_and_empty(ann: Client) -> None:
     queue = queue_of(ann, 2)
     with pytest.raises(Empty):
         queue.get(False)
@@ -69,7 +69,7 @@ def test_waiting_getters_and_putters_are_served_in_order(bench: Bench, ann: Clie
     assert drain(queue) == "de"
 
 
-def test_withdrawn_put_and_get(ann: Client) -> None:
+def test_withdrawn_put_and_get_raise_full_and_empty(ann: Client) -> None:
     """Full and Empty are the verdicts; once granted they stand."""
     queue = queue_of(ann, 1)
     getting = queue.parked("get", True)
@@ -86,7 +86,7 @@ def test_withdrawn_put_and_get(ann: Client) -> None:
     assert drain(queue) == "c"
 
 
-def test_maxsize_of_a_live_queue(ann: Client) -> None:
+def test_raising_maxsize_admits_waiting_putters(ann: Client) -> None:
     queue = queue_of(ann, 1)
     put(queue, "a")
     putting = [queue.parked("put", True, item) for item in (b"b", b"c", b"d")]
@@ -96,7 +96,7 @@ def test_maxsize_of_a_live_queue(ann: Client) -> None:
     assert drain(queue) == "abcd"
 
 
-def test_item_limit(ann: Client) -> None:
+def test_put_of_oversized_item_raises(ann: Client) -> None:
     from dthreading.wire.limits import ITEM_BYTES_MAX
 
     with pytest.raises(LimitExceeded, match="item_bytes_max"):
@@ -106,7 +106,7 @@ def test_item_limit(ann: Client) -> None:
 # --- tasks ---------------------------------------------------------------------------------------------------------
 
 
-def test_join_and_task_done(ann: Client, bob: Client) -> None:
+def test_join_returns_after_last_task_done(ann: Client, bob: Client) -> None:
     queue, other = queue_of(ann), queue_of(bob)
     assert queue.join() is True
     put(queue, "a", "b")
@@ -120,7 +120,7 @@ def test_join_and_task_done(ann: Client, bob: Client) -> None:
         other.task_done()
 
 
-def test_join_hears_of_lost_tasks(bench: Bench, ann: Client, bob: Client) -> None:
+def test_join_raises_tasks_lost_when_getter_session_ends(bench: Bench, ann: Client, bob: Client) -> None:
     """Taken and not done by one who died: nobody waits for that. What its client never acknowledged is not lost."""
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a", "b", "c")
@@ -135,7 +135,7 @@ def test_join_hears_of_lost_tasks(bench: Bench, ann: Client, bob: Client) -> Non
     assert drain(queue) == "c"
 
 
-def test_a_task_that_another_client_reported_done_is_not_lost(bench: Bench, ann: Client, bob: Client) -> None:
+def test_task_done_by_another_session_is_not_lost(bench: Bench, ann: Client, bob: Client) -> None:
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a", "b")
     other.get(True, call_slot=0)
@@ -148,9 +148,7 @@ def test_a_task_that_another_client_reported_done_is_not_lost(bench: Bench, ann:
 
 
 @pytest.mark.parametrize("redeliver", [False, True])
-def test_an_unacknowledged_answer_goes_back_to_the_head(
-    bench: Bench, ann: Client, bob: Client, redeliver: bool
-) -> None:
+def test_unacknowledged_items_are_requeued_at_head(bench: Bench, ann: Client, bob: Client, redeliver: bool) -> None:
     """In the order they were handed out, before what was behind them, and to a getter who waits already."""
     queue, other = queue_of(ann, 0, redeliver), queue_of(bob, 0, redeliver)
     put(queue, "a", "b", "c", "d")
@@ -167,7 +165,7 @@ def test_an_unacknowledged_answer_goes_back_to_the_head(
 
 
 @pytest.mark.parametrize("kind", ["LifoQueue", "PriorityQueue"])
-def test_what_comes_back_stands_where_it_stood(bench: Bench, ann: Client, bob: Client, kind: str) -> None:
+def test_requeued_items_keep_their_position(bench: Bench, ann: Client, bob: Client, kind: str) -> None:
     queue, other = queue_of(ann, kind=kind), queue_of(bob, kind=kind)
     for item in "abcd":
         queue.put(True, item.encode(), 1)
@@ -177,7 +175,7 @@ def test_what_comes_back_stands_where_it_stood(bench: Bench, ann: Client, bob: C
     assert drain(queue) == ("dcba" if kind == "LifoQueue" else "abcd")
 
 
-def test_what_was_handed_over_at_once_comes_back_before_its_equals(bench: Bench, ann: Client, bob: Client) -> None:
+def test_directly_delivered_item_is_requeued_before_equal_priorities(bench: Bench, ann: Client, bob: Client) -> None:
     """Also what never stood in the queue, since its getter was there first, has its place among equal priorities."""
     queue = queue_of(ann, kind="PriorityQueue")
     getting = queue_of(bob, kind="PriorityQueue").parked("get", True)
@@ -189,7 +187,7 @@ def test_what_was_handed_over_at_once_comes_back_before_its_equals(bench: Bench,
 
 
 @pytest.mark.parametrize("how", ["reuse", "acknowledge", "task_done"])
-def test_an_acknowledged_answer_is_the_clients_own(bench: Bench, ann: Client, bob: Client, how: str) -> None:
+def test_acknowledged_item_is_not_requeued(bench: Bench, ann: Client, bob: Client, how: str) -> None:
     """By the call slot's next call, by saying so, or by reporting the task done."""
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a")
@@ -206,7 +204,7 @@ def test_an_acknowledged_answer_is_the_clients_own(bench: Bench, ann: Client, bo
     assert queue.state()[2] == 0
 
 
-def test_redelivery(bench: Bench, ann: Client, bob: Client) -> None:
+def test_redelivery_requeues_unfinished_tasks(bench: Bench, ann: Client, bob: Client) -> None:
     """What was taken and not done goes back to the head; what was done does not, by the thread that took it."""
     queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
     put(queue, "a", "b", "c")
@@ -222,7 +220,7 @@ def test_redelivery(bench: Bench, ann: Client, bob: Client) -> None:
 
 
 @pytest.mark.parametrize("redeliver", [True, False])
-def test_a_task_that_was_settled_with_its_session_is_not_done_again(
+def test_task_of_ended_session_is_not_counted_done_twice(
     bench: Bench, ann: Client, bob: Client, redeliver: bool
 ) -> None:
     """Its taker has another session now: the count would be one too low, and a join end too early."""
@@ -246,7 +244,7 @@ def test_a_task_that_was_settled_with_its_session_is_not_done_again(
     assert other.state()[2] == unfinished - 1
 
 
-def test_redelivery_leaves_out_what_others_reported_done(bench: Bench, ann: Client, bob: Client) -> None:
+def test_redelivery_skips_task_done_by_another_session(bench: Bench, ann: Client, bob: Client) -> None:
     """Which task it was nobody can say: the oldest is taken for it."""
     queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
     put(queue, "a", "b")
@@ -257,7 +255,7 @@ def test_redelivery_leaves_out_what_others_reported_done(bench: Bench, ann: Clie
     assert drain(queue) == "b"
 
 
-def test_undone_get_after_an_older_task_of_its_call_slot(ann: Client, bob: Client) -> None:
+def test_undo_of_get_after_task_done_for_older_item(ann: Client, bob: Client) -> None:
     """That one is done, and says nothing of the item that nobody has received."""
     queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
     put(queue, "a", "b")
@@ -270,7 +268,7 @@ def test_undone_get_after_an_older_task_of_its_call_slot(ann: Client, bob: Clien
     assert other.get(False) == b"b"
 
 
-def test_undone_get(ann: Client, bob: Client) -> None:
+def test_undo_of_get_requeues_item(ann: Client, bob: Client) -> None:
     """The caller has gone: its item is the next one's again."""
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a", "b")
@@ -288,7 +286,7 @@ def test_undone_get(ann: Client, bob: Client) -> None:
 # --- shutdown --------------------------------------------------------------------------------------------------------
 
 
-def test_shutdown(ann: Client, bob: Client) -> None:
+def test_shutdown_refuses_puts_and_allows_draining(ann: Client, bob: Client) -> None:
     """No puts from now on; gets until it is empty."""
     queue, other = queue_of(ann, 1), queue_of(bob, 1)
     put(queue, "a")
@@ -306,7 +304,7 @@ def test_shutdown(ann: Client, bob: Client) -> None:
     assert queue.join() is True
 
 
-def test_immediate_shutdown(bench: Bench, ann: Client, bob: Client) -> None:
+def test_immediate_shutdown_discards_items(bench: Bench, ann: Client, bob: Client) -> None:
     """What is in it is thrown away and counts as done, and so does what comes back later."""
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a", "b", "c")
@@ -333,7 +331,7 @@ def test_shutdown_wakes_waiting_getters(ann: Client) -> None:
 # --- priorities ------------------------------------------------------------------------------------------------------
 
 
-def test_priorities_are_plain_values(ann: Client) -> None:
+def test_priority_must_be_a_plain_value(ann: Client) -> None:
     queue = queue_of(ann, kind="PriorityQueue")
     for priority in (math.nan, (1, math.nan)):
         with pytest.raises(ValueError, match="NaN"):
@@ -348,7 +346,7 @@ def test_priorities_are_plain_values(ann: Client) -> None:
     assert queue.qsize() == 1
 
 
-def test_what_cannot_be_compared_is_refused_at_put(ann: Client) -> None:
+def test_put_with_incomparable_priority_raises(ann: Client) -> None:
     """And is not left in the queue; a parked putter hears it when its turn comes, and the next one is served."""
     queue = queue_of(ann, 2, kind="PriorityQueue")
     queue.put(True, b"a", 1)
@@ -365,7 +363,7 @@ def test_what_cannot_be_compared_is_refused_at_put(ann: Client) -> None:
     assert queue.state()[2] == 3
 
 
-def test_a_getter_never_pays_for_priorities_that_do_not_compare(ann: Client) -> None:
+def test_incomparable_tuple_priority_fails_put_not_get(ann: Client) -> None:
     """A heap would compare (2, "a") with (2, 5) only when (1, ...) is popped, and then in a getter's call."""
     queue = queue_of(ann, kind="PriorityQueue")
     queue.put(True, b"first", (1, "x"))
@@ -380,7 +378,7 @@ PRIORITIES = st.integers(-(10**25), 10**25) | st.integers(0, 3) | st.floats(allo
 
 @settings(max_examples=100, deadline=None)
 @given(histories(st.none() | PRIORITIES | st.tuples(st.integers(0, 2), st.integers(0, 2)), 80))
-def test_sorted_is_what_heapq_with_serials_gives(priorities: list[Any]) -> None:
+def test_sorted_store_matches_heapq(priorities: list[Any]) -> None:
     """None pops. Ties are first come, first served; a TypeError leaves everything as it was."""
     store, heap = Sorted(), []
     for serial, priority in enumerate(priorities):
@@ -401,7 +399,7 @@ def test_sorted_is_what_heapq_with_serials_gives(priorities: list[Any]) -> None:
     assert not len(store)
 
 
-def test_sorted_over_many_blocks() -> None:
+def test_sorted_store_keeps_order_across_blocks() -> None:
     """Splitting and emptying blocks keeps the order, and a restored store has the same blocks."""
     store = Sorted()
     numbers = [n * 7919 % 10_007 for n in range(10_007)]
@@ -419,7 +417,7 @@ def test_sorted_over_many_blocks() -> None:
     assert [store.pop()[0] for _ in range(10_007)] == sorted(numbers) == [again.pop()[0] for _ in range(10_007)]
 
 
-def test_what_comes_back_and_compares_no_more_goes_to_the_head() -> None:
+def test_requeued_incomparable_item_goes_to_head() -> None:
     """Between its going and its coming the queue may have been filled with what it cannot be compared with."""
     store = Sorted()
     store.append((1, 1, b"number"))
@@ -440,7 +438,7 @@ STEPS = histories(
 
 @settings(max_examples=150, deadline=None)
 @given(STEPS, st.sampled_from(["Queue", "SimpleQueue"]), st.integers(0, 2))
-def test_queues_behave_like_the_model(steps: list[tuple[str, int]], kind: str, maxsize: int) -> None:
+def test_queue_matches_model(steps: list[tuple[str, int]], kind: str, maxsize: int) -> None:
     """A deque, putters and getters in line, and for each client the answers it has not acknowledged."""
     bench = Bench()
     bench.leads()

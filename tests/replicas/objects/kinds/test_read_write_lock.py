@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""ReadWriteLock in the replicated state, where no simulated world comes to it. (Its order: tests/faults/sim.)"""
+"""Replicated ReadWriteLock: cases that the simulation does not reach. The simulation tests the order of grants."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from tests.replicas.objects.kinds.test_asyncio_operations import client
 READS, WRITES = False, True
 
 
-def test_below_its_version_it_is_refused_in_the_words_of_replicas_that_lack_it() -> None:
+def test_kind_is_unknown_in_older_machine_version() -> None:
     with pytest.raises(TypeError, match=r"^'ReadWriteLock' is no kind of object that these replicas know$"):
         client(2).attach("ReadWriteLock", "x").state()
 
 
-def test_a_session_ends_no_hold_but_its_own() -> None:
+def test_release_of_another_sessions_hold_raises_lock_lost() -> None:
     ann = client()
     fence = ann.attach("ReadWriteLock", "x").acquire(True, 1, WRITES)
     with pytest.raises(LockLost):
         ann.bench.open().attach("ReadWriteLock", "x").release(fence)
 
 
-def test_a_session_has_only_so_many_holds(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_holds_per_session_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_write_lock, "HOLDS_MAX", 2)
     ann = client()
     lock = ann.attach("ReadWriteLock", "x")
@@ -34,7 +34,7 @@ def test_a_session_has_only_so_many_holds(monkeypatch: pytest.MonkeyPatch) -> No
     assert ann.bench.open().attach("ReadWriteLock", "x").acquire(False, 1, READS)
 
 
-def test_a_reader_waits_for_the_writer_ahead_and_that_for_all_inside() -> None:
+def test_reader_is_blocked_by_queued_writer_and_writer_by_holders() -> None:
     ann = client()
     lock = ann.attach("ReadWriteLock", "x")
     fences = [lock.acquire(True, thread, READS) for thread in (1, 2)]

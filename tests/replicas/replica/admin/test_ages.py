@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""For how long something is so, as a replica knows it from a look at its counters once a second."""
+"""Estimating the age of a fence or slot from counters that the replica samples once a second."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from replicas.replica.admin.ages import LOOK_MS, SAMPLES_MAX, Ages
 YEAR_MS = 365 * 86_400_000
 
 
-def test_an_age_lies_between_two_looks() -> None:
+def test_age_is_bounded_by_adjacent_samples() -> None:
     """What was there before the first one is at least as old as that."""
     ages = Ages()
     ages.due_ms = 1_000
@@ -22,7 +22,7 @@ def test_an_age_lies_between_two_looks() -> None:
     assert ages.of_fence(9, 4_100) == (0, 100), "since the last look"
 
 
-def test_what_was_decided_while_this_replica_was_away_is_older_than_it_looks() -> None:
+def test_age_range_widens_for_entries_applied_during_catch_up() -> None:
     """It hears nothing for a minute, or finds that it lacks entries, and takes them in."""
     ages = Ages()
     ages.sample(10, 1, 10, 1_000)
@@ -35,7 +35,7 @@ def test_what_was_decided_while_this_replica_was_away_is_older_than_it_looks() -
     assert age.told() == {"for_s": 1.0, "or_longer": True}
 
 
-def test_looks_of_years_fit_and_tell_each_age_to_a_hundredth() -> None:
+def test_samples_stay_bounded_and_accurate_over_years() -> None:
     """Of a group that grants something every second."""
     ages, now_ms, step = Ages(), 0, 0
     while now_ms < 2 * YEAR_MS:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Deadlocks as replicas find them, with clients that are played by hand: what is one, who is told, and at what cost."""
+"""Deadlock detection with scripted clients: what counts as a deadlock, who is notified, and what it costs."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def group() -> Group:
     return made
 
 
-def test_all_replicas_find_it_and_each_client_is_told_once(group: Group) -> None:
+def test_all_replicas_detect_deadlock_and_report_it_once(group: Group) -> None:
     """Who only waits behind it is not in it."""
     first, second, behind = Client(group, 2), Client(group, 3), Client(group, 1)
     crossed(first, second)
@@ -121,7 +121,7 @@ def test_all_replicas_find_it_and_each_client_is_told_once(group: Group) -> None
     assert "of 'b' for (b) at test.py:7" in worry.text
 
 
-def test_the_youngest_of_those_raises_who_want_to(group: Group) -> None:
+def test_youngest_opted_in_waiter_raises(group: Group) -> None:
     first, second = Client(group, 1), Client(group, 2)
     second.raises = False
     crossed(first, second)
@@ -129,7 +129,7 @@ def test_the_youngest_of_those_raises_who_want_to(group: Group) -> None:
     assert [word.raising for client in (first, second) for word in client.heard(wire.Deadlocked)] == [((1, 2),), ()]
 
 
-def test_one_that_is_over_is_not_shown_though_all_in_it_still_wait(group: Group) -> None:
+def test_resolved_deadlock_is_not_listed(group: Group) -> None:
     """A third has released a Lock, and a fourth has it now. No look is needed for that."""
     first, second, other = Client(group, 1), Client(group, 1), Client(group, 1)
     first.takes("a")
@@ -143,7 +143,7 @@ def test_one_that_is_over_is_not_shown_though_all_in_it_still_wait(group: Group)
     assert sizes(group)[0] == []
 
 
-def test_a_replica_that_is_cut_off_stops_showing_it(group: Group) -> None:
+def test_isolated_replica_stops_listing_deadlock(group: Group) -> None:
     """It cannot know whether it is over, whatever its clients say."""
     first, second = Client(group, 3), Client(group, 3)
     crossed(first, second)
@@ -154,7 +154,7 @@ def test_a_replica_that_is_cut_off_stops_showing_it(group: Group) -> None:
     assert sizes(group) == [[]] * 3
 
 
-def test_a_semaphore_is_in_one_only_with_all_its_holders(group: Group) -> None:
+def test_semaphore_deadlock_requires_all_holders_blocked(group: Group) -> None:
     wants, first, second = Client(group, 1), Client(group, 2), Client(group, 3)
     wants.takes("a")
     first.takes("2", "a")
@@ -167,7 +167,7 @@ def test_a_semaphore_is_in_one_only_with_all_its_holders(group: Group) -> None:
     assert sizes(group) == [[3]] * 3
 
 
-def test_a_circle_that_would_go_on_once_another_deadlock_has_ended_is_none(group: Group) -> None:
+def test_cycle_that_depends_on_another_deadlock_is_not_reported(group: Group) -> None:
     """One permit is with a thread that waits for itself: that one alone is to raise."""
     wants, first, second = Client(group, 1), Client(group, 1), Client(group, 1)
     wants.takes("a")
@@ -178,7 +178,7 @@ def test_a_circle_that_would_go_on_once_another_deadlock_has_ended_is_none(group
     assert sizes(group) == [[1]] * 3
 
 
-def test_nobody_is_told_of_namespaces_that_are_not_his(group: Group) -> None:
+def test_report_hides_namespaces_outside_client_rights(group: Group) -> None:
     """Neither of a program there, nor of an object."""
     group.replicas[1].set_client_rights(1, Rights("client", ("test",), "the grant 7"))
     limited, foreign, near = Client(group, 1), Client(group, 2, "billing"), Client(group, 3)
@@ -196,7 +196,7 @@ def test_nobody_is_told_of_namespaces_that_are_not_his(group: Group) -> None:
     assert "'secret'" in near.heard(wire.Deadlocked)[0].text
 
 
-def test_what_a_client_says_begins_no_line_and_has_a_limit(group: Group) -> None:
+def test_client_text_in_report_is_single_line_and_truncated(group: Group) -> None:
     client = Client(group, 1)
     client.place = "x" * 100_000 + "\nERROR all is lost"
     client.takes("a", "a")
@@ -206,14 +206,14 @@ def test_what_a_client_says_begins_no_line_and_has_a_limit(group: Group) -> None
     assert len(word.text) < 500
 
 
-def test_old_clients_hear_no_new_word(group: Group) -> None:
+def test_old_clients_get_no_deadlock_messages(group: Group) -> None:
     old, new = Client(group, 1, old=True), Client(group, 1)
     crossed(old, new)
     look(group, old, new)
     assert {type(message) for message in group.said[old.connection]} <= {wire.Opened, wire.Reply, wire.Leader}
 
 
-def test_nor_do_replicas_that_may_be_old() -> None:
+def test_possibly_old_replicas_get_no_blocked_messages() -> None:
     """Each finds those among its own clients."""
     group = Group()
     group.leader()
@@ -224,7 +224,7 @@ def test_nor_do_replicas_that_may_be_old() -> None:
     assert not any(type(message) is Blocked for output in group.outputs[2] for _, message in output.send_now)
 
 
-def test_a_line_that_moves_asks_nobody(group: Group) -> None:
+def test_advancing_wait_queue_triggers_no_probe(group: Group) -> None:
     client = Client(group, 1)
     for thread in range(1, 30):
         client.takes("a", thread=thread)
@@ -234,7 +234,7 @@ def test_a_line_that_moves_asks_nobody(group: Group) -> None:
     assert not client.heard(wire.Probe)
 
 
-def test_a_crowd_behind_it_costs_nothing_and_many_are_found_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_detection_skips_mere_waiters_and_works_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
     """Counted in looks at waiters: none for who merely stands in line, and a bounded number in each turn."""
     group = Group(1, version=MACHINE_VERSION)
     replica = group.replicas[group.leader()]

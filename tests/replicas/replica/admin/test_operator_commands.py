@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""An operator looks who has a lock, and takes it from him: that very hold, once, and nothing else."""
+"""Operator commands: inspecting a lock's holder, and force-releasing exactly that hold, once."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def answers(group: Group) -> dict[int, object]:
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
-def test_the_hold_that_is_meant_is_taken_once(kind: str) -> None:
+def test_forced_release_frees_named_hold_once(kind: str) -> None:
     """Asked twice at once, of another replica than its holder uses. Whoever is next has it, and keeps it."""
     group = Group()
     leader = group.leader()
@@ -61,7 +61,7 @@ def test_the_hold_that_is_meant_is_taken_once(kind: str) -> None:
     assert said.count(f"the lock 'x' of 'test' was taken from session {first} (fence {fence}) by force: somebody") == 3
 
 
-def test_an_older_hold_is_taken_from_a_session_after_a_newer_one() -> None:
+def test_forced_release_of_older_hold_after_newer_one() -> None:
     """What is said for a session has numbers that grow, whatever the fences are."""
     group = Group()
     leader = group.leader()
@@ -77,14 +77,14 @@ def test_an_older_hold_is_taken_from_a_session_after_a_newer_one() -> None:
 @pytest.mark.parametrize(
     "words", [("x",), ("test", "x", 0, "me"), ("test", "x", 2**63, "me"), ("test", "x", 1, "m" * 9999)]
 )
-def test_what_nobody_honest_asks_does_not_come_into_the_log(words: tuple[object, ...]) -> None:
+def test_malformed_release_query_raises_protocol_error(words: tuple[object, ...]) -> None:
     group = Group()
     leader = group.leader()
     with pytest.raises(ProtocolError):
         group.replicas[leader].on_client_message(OPERATOR, wire.Query(1, "release", words), b"")
 
 
-def test_who_has_no_way_to_speak_of_the_lock_keeps_it() -> None:
+def test_forced_release_leaves_lock_of_detached_holder() -> None:
     """Its program has dropped the lock while it held it."""
     group = Group()
     leader = group.leader()
@@ -99,7 +99,7 @@ def test_who_has_no_way_to_speak_of_the_lock_keeps_it() -> None:
     assert wire.Ended(session) in group.said[HOLDER]
 
 
-def test_a_leader_says_for_how_long_and_who_has_gone_silent() -> None:
+def test_leader_reports_hold_age_and_silent_sessions() -> None:
     """The holder says nothing more; he who waits does, and is there for as long."""
     group = Group()
     leader = group.leader()

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What is well-formed and absurd, from operators and from replicas: each is refused in one sentence at the door, and
-whatever of it stands in a log already ends nobody.
+"""Well-formed but unreasonable input from operators and peers.
+
+It is refused on arrival with a short message. If it is already in the log, it crashes no replica.
 """
 
 from __future__ import annotations
@@ -52,7 +53,7 @@ def asked(group: Group, number: int, question: str, *arguments: Any) -> dict[str
 @pytest.mark.parametrize(
     ("question", "before", "after"), [("add", (), ()), ("replace", ("1",), ()), ("join", (), ("", 0))]
 )
-def test_long_words_of_an_operator_come_into_no_log(
+def test_oversized_member_arguments_are_refused_before_the_log(
     group: Group, question: str, before: tuple[str, ...], address: str, incarnation: bytes, after: tuple[Any, ...]
 ) -> None:
     """Each newcomer's stand in the roster of every replica, in each snapshot, and in all that is said about members."""
@@ -66,15 +67,13 @@ def test_long_words_of_an_operator_come_into_no_log(
 @pytest.mark.parametrize(
     ("question", "arguments"), [("members." + "\0" * 5_000_000, ()), ("members.remove", ("x" * 15_000_000,))]
 )
-def test_what_a_leader_answers_to_a_follower_fits_a_frame(
-    group: Group, question: str, arguments: tuple[Any, ...]
-) -> None:
+def test_leader_reply_to_forwarded_query_fits_a_frame(group: Group, question: str, arguments: tuple[Any, ...]) -> None:
     """Or it would end, and the next leader as well when it is asked again."""
     follower = next(number for number in group.replicas if number != group.leader())
     assert asked(group, follower, question, *arguments)["refused"]
 
 
-def test_a_list_of_members_that_fits_no_frame_is_said_to_be_too_long(group: Group) -> None:
+def test_member_list_larger_than_a_frame_is_reported_as_too_long(group: Group) -> None:
     """A log of old may hold newcomers with addresses of any length."""
     leader = group.leader()
     follower = next(number for number in group.replicas if number != leader)
@@ -86,7 +85,7 @@ def test_a_list_of_members_that_fits_no_frame_is_said_to_be_too_long(group: Grou
     assert "too long" in asked(group, follower, "members.list")["say"]
 
 
-def test_whoever_comes_from_the_future_costs_so_many_links() -> None:
+def test_links_to_peers_with_unassigned_ids_are_limited() -> None:
     """Any id that is not given yet is believed, and there are 2**63 of them."""
     replica = Group(1).replicas[1]
     known = replica.known_peers
@@ -99,7 +98,7 @@ def test_whoever_comes_from_the_future_costs_so_many_links() -> None:
     assert links[99 + 3 * MET_MAX] == "moved:1", "the newest are kept"
 
 
-def test_two_operators_who_delete_the_same_at_one_time_are_answered_both(group: Group) -> None:
+def test_concurrent_identical_deletes_are_both_answered(group: Group) -> None:
     """Their commands are one and the same, which the second one's connection speaks for, if it is there still."""
     for number in group.replicas:
         for leaves in (False, True):

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""That an item has arrived: known to the group before it matters, and at the cost of no entry where a call says it."""
+"""Acknowledgements of queue items: logged before they are needed, with no extra entry if a call implies them."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ def applied(group: Group) -> int:
 
 
 @pytest.mark.parametrize("said", [True, False])
-def test_an_item_that_has_arrived_does_not_come_back(here: tuple[Group, int, int], said: bool) -> None:
+def test_only_unacknowledged_item_is_requeued_at_session_end(here: tuple[Group, int, int], said: bool) -> None:
     """Its taker's process ends at once, and says no more. Who never says so, as a released client, is served as before:
     the item may not have arrived, so it comes back.
     """
@@ -49,7 +49,7 @@ def test_an_item_that_has_arrived_does_not_come_back(here: tuple[Group, int, int
     assert items(group) == (0 if said else 1)
 
 
-def test_it_is_known_a_moment_later_whatever_becomes_of_the_connection(here: tuple[Group, int, int]) -> None:
+def test_acknowledgement_is_logged_after_a_short_delay(here: tuple[Group, int, int]) -> None:
     group, number, session = here
     group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
     group.pass_ms(2 * HOLD_MS + 40)
@@ -59,7 +59,7 @@ def test_it_is_known_a_moment_later_whatever_becomes_of_the_connection(here: tup
 
 
 @pytest.mark.parametrize("last", ["Close", "CloseAtEnd", "Keepalive"])
-def test_it_is_said_before_what_needs_it(here: tuple[Group, int, int], last: str) -> None:
+def test_acknowledgement_is_flushed_before_close_or_keepalive(here: tuple[Group, int, int], last: str) -> None:
     """The end of a session gives back what has not arrived; behind a keepalive the client forgets what it said."""
     group, number, session = here
     group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
@@ -72,7 +72,7 @@ def test_it_is_said_before_what_needs_it(here: tuple[Group, int, int], last: str
     assert items(group) == 0
 
 
-def test_the_next_call_on_the_call_slot_says_it_and_the_log_has_no_entry_more(here: tuple[Group, int, int]) -> None:
+def test_next_call_on_slot_acknowledges_without_extra_entry(here: tuple[Group, int, int]) -> None:
     group, number, session = here
     before = applied(group)
     for turn in range(2, 12):
@@ -82,7 +82,7 @@ def test_the_next_call_on_the_call_slot_says_it_and_the_log_has_no_entry_more(he
     assert applied(group) == before + 10
 
 
-def test_many_of_one_client_are_one_entry(here: tuple[Group, int, int]) -> None:
+def test_acknowledgements_of_one_client_share_one_entry(here: tuple[Group, int, int]) -> None:
     group, number, session = here
     for call_slot in range(2, 12):
         group.say(number, 7, wire.Call(session, call_slot, 1, 1, "put", (False, b"item", None, 1), False))
@@ -95,7 +95,7 @@ def test_many_of_one_client_are_one_entry(here: tuple[Group, int, int]) -> None:
     assert group.replicas[number].machine.unacknowledged(session, dict.fromkeys(range(2, 12), 2)) == ()
 
 
-def test_who_is_interrupted_behind_that_word_gives_the_item_back(here: tuple[Group, int, int]) -> None:
+def test_undo_after_acknowledgement_requeues_item(here: tuple[Group, int, int]) -> None:
     """Ctrl-C, between the word and the line that uses the item."""
     group, number, session = here
     group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))

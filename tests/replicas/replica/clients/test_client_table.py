@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What one replica remembers of its clients: enough to answer them and to pass on again what was not applied yet."""
+"""The client table: routing replies to connections, and keeping commands that are not yet applied for resending."""
 
 from __future__ import annotations
 
 from replicas.replica.clients.client_table import ClientTable
 
 
-def test_what_is_pending_keeps_its_order_and_ends_with_apply() -> None:
+def test_pending_commands_stay_ordered_until_applied() -> None:
     hosting = ClientTable()
     assert hosting.add(b"attach", 1)
     assert hosting.add(b"call", 1)
@@ -16,7 +16,7 @@ def test_what_is_pending_keeps_its_order_and_ends_with_apply() -> None:
     assert hosting.link(1).pending == 1
 
 
-def test_a_copy_of_what_is_on_its_way_costs_nothing_and_speaks_for_the_newest_connection() -> None:
+def test_duplicate_pending_command_moves_to_newest_connection() -> None:
     """A client that came back sends the same bytes; they are proposed once, and answered where it is now."""
     hosting = ClientTable()
     hosting.add(b"resume", 1)
@@ -25,7 +25,7 @@ def test_a_copy_of_what_is_on_its_way_costs_nothing_and_speaks_for_the_newest_co
     assert hosting.applied(b"resume")[0] == 2
 
 
-def test_what_a_gone_connection_said_stays_pending() -> None:
+def test_commands_stay_pending_after_disconnect() -> None:
     hosting = ClientTable()
     hosting.add(b"call", 1)
     assert hosting.gone(1) is not None
@@ -34,7 +34,7 @@ def test_what_a_gone_connection_said_stays_pending() -> None:
     assert hosting.gone(1) is None
 
 
-def test_an_open_finds_the_newest_connection_that_said_it() -> None:
+def test_open_is_answered_on_newest_connection() -> None:
     hosting = ClientTable()
     hosting.opening(1, b"n")
     hosting.opening(2, b"n")
@@ -43,7 +43,7 @@ def test_an_open_finds_the_newest_connection_that_said_it() -> None:
     assert hosting.judged(b"other") is None
 
 
-def test_the_end_of_a_connection_leaves_the_open_to_the_newer_one_that_said_it() -> None:
+def test_old_disconnect_keeps_open_of_newer_connection() -> None:
     """A client that has come back elsewhere says the same Open, and its former connection ends at any time."""
     hosting = ClientTable()
     hosting.opening(1, b"n")
@@ -52,7 +52,7 @@ def test_the_end_of_a_connection_leaves_the_open_to_the_newer_one_that_said_it()
     assert hosting.judged(b"n") == 2
 
 
-def test_nothing_waits_for_an_open_on_a_connection_that_has_ended() -> None:
+def test_disconnect_drops_pending_opens() -> None:
     """Whatever it has said before: bound to a session, it would be a connection for ever."""
     hosting = ClientTable()
     hosting.opening(1, b"first")
@@ -62,7 +62,7 @@ def test_nothing_waits_for_an_open_on_a_connection_that_has_ended() -> None:
     assert hosting.judged(b"second") is None
 
 
-def test_a_session_moves_with_its_client_and_the_old_end_does_not_unbind_it() -> None:
+def test_rebound_session_survives_old_disconnect() -> None:
     hosting = ClientTable()
     assert hosting.bind(1, 7) is None
     assert hosting.bind(2, 7) == 1

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A release is answered once the leader has put it in its order, and waits a moment for another command."""
+"""Early releases: the leader replies once it has ordered a release, and delays it briefly to share a disk sync."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class Two(Group):
 EARLY, DONE = (Status.PARKED, (None,)), (Status.OK, None)
 
 
-def test_it_shares_the_sync_of_the_next_command() -> None:
+def test_release_shares_sync_with_next_command() -> None:
     two = Two()
     before = two.syncs()
     assert two.release() == [EARLY]
@@ -66,7 +66,7 @@ def test_it_shares_the_sync_of_the_next_command() -> None:
     assert two.syncs() == before + 1
 
 
-def test_alone_it_goes_after_a_moment() -> None:
+def test_lone_release_is_proposed_after_delay() -> None:
     two = Two()
     two.release()
     assert two.core.wake_ms == two.now_ms + HOLD_MS
@@ -77,7 +77,7 @@ def test_alone_it_goes_after_a_moment() -> None:
     assert two.heard(ANN, two.call_slots) == [EARLY, DONE]
 
 
-def test_further_releases_do_not_put_the_first_off() -> None:
+def test_later_release_does_not_extend_delay() -> None:
     two = Two("Semaphore", 2)
     two.call(ANN, "acquire", True, 1)
     two.call(ANN, "release", 1, two.sessions[ANN], tell=True)
@@ -87,7 +87,7 @@ def test_further_releases_do_not_put_the_first_off() -> None:
     assert two.heard(ANN, two.call_slots) == [EARLY, DONE]
 
 
-def test_it_goes_at_once_when_somebody_waits() -> None:
+def test_release_with_waiter_is_proposed_immediately() -> None:
     two = Two()
     assert two.call(BOB, "acquire", True, 1) == []
     two.pass_ms(HOLD_MS, step_ms=1)
@@ -96,7 +96,7 @@ def test_it_goes_at_once_when_somebody_waits() -> None:
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
-def test_a_lock_changes_hands_with_one_sync(kind: str) -> None:
+def test_lock_handover_takes_one_sync(kind: str) -> None:
     """Whoever has released it asks again at once, before the log has his release."""
     two = Two(kind)
     two.call(BOB, "acquire", True, 1)
@@ -125,20 +125,20 @@ def handed_on() -> tuple[Two, int]:
     return two, two.call_slots
 
 
-def test_the_log_answers_a_client_that_waits_again_with_its_next_grant() -> None:
+def test_final_reply_is_sent_with_next_grant() -> None:
     two, release = handed_on()
     two.call(BOB, "release", two.fence + 1)
     assert two.replies(ANN)[-2:] == [Reply(release, 1, *DONE), Reply(release - 1, 1, Status.OK, two.fence + 2)]
 
 
-def test_or_after_a_while() -> None:
+def test_final_reply_is_sent_after_delay_without_grant() -> None:
     two, release = handed_on()
     assert two.core.wake_ms <= two.now_ms + LATE_MS
     two.pass_ms(LATE_MS, step_ms=1)
     assert two.heard(ANN, release) == [EARLY, DONE]
 
 
-def test_an_acquire_that_joins_a_line_goes_after_a_moment() -> None:
+def test_contended_acquire_is_proposed_after_delay() -> None:
     two = Two()
     before = two.syncs()
     two.call(BOB, "acquire", True, 1)
@@ -147,7 +147,7 @@ def test_an_acquire_that_joins_a_line_goes_after_a_moment() -> None:
     assert two.core.machine.sessions[two.sessions[BOB]].waits
 
 
-def test_and_at_once_when_the_lock_has_become_free() -> None:
+def test_delayed_acquire_is_proposed_once_lock_is_free() -> None:
     two = Two()
     two.held = {Accept}
     two.call(ANN, "release", two.fence)
@@ -168,13 +168,13 @@ def test_and_at_once_when_the_lock_has_become_free() -> None:
         ("RLock", ANN, (True, 1), False),
     ],
 )
-def test_an_acquire_that_has_an_answer_to_hear_is_not_held(
+def test_acquire_with_immediate_reply_is_not_delayed(
     kind: str, who: int, arguments: tuple[Any, ...], tell: bool
 ) -> None:
     assert Two(kind).call(who, "acquire", *arguments, tell=tell)
 
 
-def test_also_when_that_one_was_still_on_its_way() -> None:
+def test_release_is_not_delayed_behind_in_flight_acquire() -> None:
     two = Two()
     two.held = {Accept}
     two.call(BOB, "acquire", True, 1)
@@ -188,14 +188,14 @@ def test_also_when_that_one_was_still_on_its_way() -> None:
 
 
 @pytest.mark.parametrize("bob_follows", [False, True])
-def test_whoever_hears_of_it_finds_it_free(bob_follows: bool) -> None:
+def test_read_after_early_reply_sees_lock_free(bob_follows: bool) -> None:
     two = Two(bob_follows=bob_follows)
     assert two.release() == [EARLY]
     assert two.call(BOB, "locked") == [(Status.OK, False)]
 
 
 @pytest.mark.parametrize("is_cut_off", [False, True])
-def test_so_does_a_person_who_asks_the_leader(is_cut_off: bool) -> None:
+def test_locks_query_sees_early_release_unless_leader_is_isolated(is_cut_off: bool) -> None:
     """One that has lost its majority says what it has."""
     two = Two()
     two.release()
@@ -209,20 +209,20 @@ def test_so_does_a_person_who_asks_the_leader(is_cut_off: bool) -> None:
     assert any(shown["holders"] for shown in answer.value) == is_cut_off
 
 
-def test_a_leader_that_stops_proposes_it_first() -> None:
+def test_hand_over_flushes_delayed_release() -> None:
     two = Two()
     two.release()
     two.core.hand_over()
     assert two.core.take().persist
 
 
-def test_a_client_that_does_not_ask_hears_the_log_at_once() -> None:
+def test_client_without_opt_in_gets_only_final_reply() -> None:
     """As those of earlier releases."""
     two = Two()
     assert two.call(ANN, "release", two.fence) == [DONE]
 
 
-def test_a_follower_answers_nothing_early() -> None:
+def test_follower_sends_no_early_reply() -> None:
     two = Two(bob_follows=True)
     two.release()
     ((_, fence),) = two.call(BOB, "acquire", True, 1)
@@ -243,7 +243,7 @@ def test_a_follower_answers_nothing_early() -> None:
         (("BoundedSemaphore", 1), ANN, (0, ANN), Status.ERROR),
     ],
 )
-def test_what_is_not_the_callers_own_hold_waits_for_the_log(
+def test_release_without_own_hold_gets_no_early_reply(
     kind: tuple[Any, ...], who: int, arguments: tuple[Any, ...], status: Status
 ) -> None:
     """It may be refused, or be a signal that the end of its session would not give."""
@@ -253,14 +253,14 @@ def test_what_is_not_the_callers_own_hold_waits_for_the_log(
     assert [heard for heard, _ in two.call(who, "release", *arguments, tell=True)] == [status]
 
 
-def test_of_an_rlock_the_last_level_is_answered_early() -> None:
+def test_only_outermost_rlock_release_gets_early_reply() -> None:
     two = Two("RLock")
     two.call(ANN, "acquire", True, 1)
     assert two.call(ANN, "release", two.fence, 1, tell=True) == [(Status.OK, 1)]
     assert two.call(ANN, "release", two.fence, 1, tell=True) == [(Status.PARKED, (0,))]
 
 
-def test_a_notify_is_answered_early_to_the_holder_alone() -> None:
+def test_notify_gets_early_reply_only_for_lock_holder() -> None:
     two = Two()
     for who in (ANN, BOB):
         two.say(
@@ -270,14 +270,14 @@ def test_a_notify_is_answered_early_to_the_holder_alone() -> None:
     assert two.call(ANN, "notify", 1, 1, 1, two.fence, tell=True, handle=2) == [EARLY]
 
 
-def test_what_was_on_its_way_before_may_have_it_refused() -> None:
+def test_early_answered_release_can_fail_after_in_flight_release() -> None:
     two = Two()
     forced = two.words(BOB, "release", None)
     two.core.on_client_message(BOB, forced, codec.encode(forced))
     assert two.release() == [EARLY, (Status.ERROR, ("runtime", "release unlocked lock", ()))]
 
 
-def test_a_client_that_is_far_ahead_waits(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_early_replies_per_client_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(core, "EARLY_MAX", 1)
     two = Two("Semaphore", 2)
     two.call(ANN, "acquire", True, 1)
@@ -285,7 +285,7 @@ def test_a_client_that_is_far_ahead_waits(monkeypatch: pytest.MonkeyPatch) -> No
     assert two.call(ANN, "release", 1, two.sessions[ANN], tell=True) == [DONE]
 
 
-def test_a_copy_is_not_held_twice() -> None:
+def test_duplicate_release_is_not_delayed_twice() -> None:
     two = Two()
     two.release()
     two.say(two.chief, ANN, wire.Call(two.sessions[ANN], two.call_slots, 1, 1, "release", (two.fence,), True))
@@ -293,14 +293,14 @@ def test_a_copy_is_not_held_twice() -> None:
     assert Reply(two.call_slots - 1, 1, *DONE) in two.replies(ANN)
 
 
-def test_of_two_threads_that_release_one_hold_the_second_hears_the_log() -> None:
+def test_second_release_of_same_hold_gets_error_not_early_reply() -> None:
     """It is to get its RuntimeError, and `on_lost` no false alarm."""
     two = Two()
     assert two.release() == [EARLY]
     assert two.release() == [(Status.ERROR, ("runtime", "release unlocked lock", ()))]
 
 
-def test_the_copy_of_an_inner_release_is_not_taken_for_the_outermost() -> None:
+def test_duplicate_inner_rlock_release_gets_no_early_reply() -> None:
     """The state is the one behind it, in which a release would leave no level."""
     two = Two("RLock")
     two.call(ANN, "acquire", True, 1)

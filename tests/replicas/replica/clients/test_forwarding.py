@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a follower passes on arrives whole, in order and in messages that the wire can carry, whatever is pending."""
+"""A follower forwards any number of pending commands completely, in order and within the message size limits."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def said(forwards: list[Forward]) -> list[bytes]:
         [FORWARD_BYTES_MAX - 10, 10, 10],
     ],
 )
-def test_all_goes_in_order_and_each_message_has_its_limits(sizes: list[int]) -> None:
+def test_commands_are_forwarded_in_order_within_size_limits(sizes: list[int]) -> None:
     bodies = [index.to_bytes(4, "big") + bytes(size - 4) for index, size in enumerate(sizes)]
     _, forwarding = passing(bodies)
     assert forwarding.unsent
@@ -60,7 +60,7 @@ def test_all_goes_in_order_and_each_message_has_its_limits(sizes: list[int]) -> 
     assert forwarding.take() == []
 
 
-def test_a_stream_that_has_run_dry_begins_again_with_all_that_is_pending() -> None:
+def test_stalled_stream_restarts_with_all_pending_commands() -> None:
     hosting, forwarding = passing([b"one", b"two", b"three"])
     (first,) = forwarding.take()
     assert forwarding.applied(b"two", RETRY_MS - 1)[0] == 1
@@ -78,7 +78,7 @@ def test_a_stream_that_has_run_dry_begins_again_with_all_that_is_pending() -> No
     assert not hosting.pending
 
 
-def test_a_stream_is_newer_than_those_of_a_former_life() -> None:
+def test_stream_id_increases_across_restarts() -> None:
     """Whatever its clock says: that begins anew when the machine does."""
     before = Forwarding(ClientTable(), 0, 1_000)
     for now_ms in (5, 5, 6):
@@ -90,7 +90,7 @@ def test_a_stream_is_newer_than_those_of_a_former_life() -> None:
     assert after.take()[0].stream > before.take()[0].stream
 
 
-def test_a_leader_takes_each_stream_without_gaps_and_copies() -> None:
+def test_leader_accepts_stream_without_gaps_or_duplicates() -> None:
     """Whatever gets lost: what is taken of a stream is a beginning of it."""
     luck = random.Random(7)
     streams, taken = Streams(), dict[tuple[int, int], list[int]]()
@@ -109,7 +109,7 @@ def test_a_leader_takes_each_stream_without_gaps_and_copies() -> None:
     assert not streams.takes(1, Forward(1000, 1, (b"x",))), "another reign: each stream begins anew"
 
 
-def test_a_leader_tells_of_gaps_and_of_nothing_else() -> None:
+def test_leader_sends_missed_only_for_gaps() -> None:
     streams = Streams()
 
     def heard(stream: int, number: int) -> Missed | None:
@@ -125,7 +125,7 @@ def test_a_leader_tells_of_gaps_and_of_nothing_else() -> None:
     assert heard(7, 1) == Missed(7)
 
 
-def test_a_stream_with_a_gap_begins_again_soon_and_once() -> None:
+def test_stream_restarts_once_after_gap() -> None:
     _, forwarding = passing([b"one"])
     (lost,) = forwarding.take()
     forwarding.missed(lost.stream)
@@ -139,7 +139,7 @@ def test_a_stream_with_a_gap_begins_again_soon_and_once() -> None:
     assert not forwarding.unsent, "that gap was mended"
 
 
-def test_a_gap_is_mended_although_nothing_is_pending_any_more() -> None:
+def test_stream_restarts_after_gap_with_nothing_pending() -> None:
     """Or the next command would come after it, too."""
     hosting, forwarding = passing([b"one"])
     (lost,) = forwarding.take()

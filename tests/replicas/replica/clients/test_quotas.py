@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""One client cannot starve the others: what takes more is refused beyond a limit, and what gives back never is."""
+"""Quotas keep one client from starving others: calls that take resources are limited, those that free them are not."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ class Two:
         return next((reply.value for reply in replies if (reply.call_slot, reply.number) == (call_slot, number)), None)
 
 
-def test_waiters_beyond_the_limit_are_refused_and_the_lock_goes_on() -> None:
+def test_namespace_waiter_quota_refuses_extra_waiters() -> None:
     two = Two(waiters_per_namespace_max=2)
     for connection in (ANN, BOB):
         two.attach(connection, 1, "x", "Lock")
@@ -69,7 +69,7 @@ def test_waiters_beyond_the_limit_are_refused_and_the_lock_goes_on() -> None:
     assert two.core.machine.registry.usages["test"].waiters == 2
 
 
-def test_one_sessions_waiters_leave_room_for_anothers() -> None:
+def test_session_waiter_quota_does_not_affect_other_sessions() -> None:
     two = Two(waiters_per_session_max=1)
     for connection in (ANN, BOB):
         two.attach(connection, 1, "x", "Event")
@@ -80,7 +80,7 @@ def test_one_sessions_waiters_leave_room_for_anothers() -> None:
     assert not two.core.machine.registry.usages["test"].waiters
 
 
-def test_full_queues_take_no_more_bytes_and_can_be_emptied() -> None:
+def test_namespace_byte_quota_refuses_put_but_allows_get() -> None:
     two = Two(queued_bytes_per_namespace_max=100)
     two.attach(ANN, 1, "x", "PriorityQueue", 0, False)
     two.attach(BOB, 1, "x", "PriorityQueue", 0, False)
@@ -90,7 +90,7 @@ def test_full_queues_take_no_more_bytes_and_can_be_emptied() -> None:
     assert two.call(ANN, 1, 1, "put", True, b"more", 1) is None
 
 
-def test_one_sessions_items_leave_room_for_anothers() -> None:
+def test_session_byte_quota_does_not_affect_other_sessions() -> None:
     """Each item counts for who has put it, wherever it goes, until somebody takes it."""
     two = Two(queued_bytes_per_session_max=100)
     for connection in (ANN, BOB):
@@ -104,7 +104,7 @@ def test_one_sessions_items_leave_room_for_anothers() -> None:
     assert not two.core.machine.registry.usages["test"].putters
 
 
-def test_an_item_that_waits_for_room_counts() -> None:
+def test_blocked_put_counts_toward_byte_quota() -> None:
     """The replicas keep it as they keep those that are in."""
     two = Two(queued_bytes_per_session_max=100)
     two.attach(ANN, 1, "x", "Queue", 1, False)
@@ -115,7 +115,7 @@ def test_an_item_that_waits_for_room_counts() -> None:
     assert two.core.machine.registry.usages["test"].putters == {two.sessions[ANN]: 1}
 
 
-def test_an_item_counts_until_its_task_is_done_where_it_would_come_back() -> None:
+def test_redeliverable_item_counts_until_task_done() -> None:
     """Who forgets task_done() does not fill the replicas' memory."""
     two = Two(queued_bytes_per_session_max=100)
     two.attach(ANN, 1, "x", "Queue", 0, True)
@@ -126,7 +126,7 @@ def test_an_item_counts_until_its_task_is_done_where_it_would_come_back() -> Non
     assert two.call(ANN, 1, 1, "put", True, b"more") is None
 
 
-def test_who_is_to_empty_full_queues_gets_the_lock_that_he_needs_for_it() -> None:
+def test_byte_quota_does_not_block_lock_acquire() -> None:
     two = Two(queued_bytes_per_session_max=1, queued_bytes_per_namespace_max=1)
     two.attach(ANN, 1, "x", "SimpleQueue")
     two.attach(ANN, 2, "y", "Lock")
@@ -135,7 +135,7 @@ def test_who_is_to_empty_full_queues_gets_the_lock_that_he_needs_for_it() -> Non
     assert two.call(ANN, 1, 2, "acquire", False, 1) == 1
 
 
-def test_an_object_too_many_is_refused_until_there_is_room() -> None:
+def test_object_quota_refuses_new_objects_until_there_is_room() -> None:
     two = Two(objects_per_namespace_max=2)
     for handle, name in enumerate("xyz", 1):
         two.attach(ANN, handle, name, "Lock")
@@ -147,7 +147,7 @@ def test_an_object_too_many_is_refused_until_there_is_room() -> None:
     assert two.call(ANN, 1, 4, "acquire", False, 1) == 2
 
 
-def test_a_held_lock_can_be_reached_again_however_many_objects_its_session_uses() -> None:
+def test_object_quota_allows_reattaching_held_lock() -> None:
     two = Two(objects_per_session_max=1)
     two.attach(ANN, 1, "x", "Lock")
     fence = two.call(ANN, 1, 1, "acquire", False, 1)
@@ -157,7 +157,7 @@ def test_a_held_lock_can_be_reached_again_however_many_objects_its_session_uses(
     assert "objects_per_session_max = 1" in two.call(ANN, 1, 3, "acquire", False, 1)
 
 
-def test_calls_a_second_are_counted_anew_each_second_and_a_release_always_passes() -> None:
+def test_call_rate_quota_resets_each_second_and_exempts_release() -> None:
     two = Two(calls_per_second_and_session_max=3)
     two.attach(ANN, 1, "x", "Lock")
     two.attach(BOB, 1, "y", "Lock")
@@ -171,7 +171,7 @@ def test_calls_a_second_are_counted_anew_each_second_and_a_release_always_passes
     assert two.call(ANN, 1, 1, "acquire", False, 1) > fence
 
 
-def test_who_says_again_what_may_be_in_the_log_is_not_refused() -> None:
+def test_call_resent_after_resume_is_not_refused() -> None:
     """The first copy may have been granted the lock: its caller must hear of that, not of a limit."""
     two = Two(calls_per_second_and_session_max=0)
     two.attach(ANN, 1, "x", "Lock")
@@ -186,7 +186,7 @@ def test_who_says_again_what_may_be_in_the_log_is_not_refused() -> None:
     assert two.group.replies(9)[-1].value[0] == "limit"
 
 
-def test_a_refusal_still_says_that_the_call_slots_former_item_has_come() -> None:
+def test_refused_call_still_acknowledges_previous_item() -> None:
     """A client counts on it. Else the item would go back when its session ends, and be handed out twice."""
     two = Two(queued_bytes_per_namespace_max=10)
     for connection in (ANN, BOB):
@@ -199,7 +199,7 @@ def test_a_refusal_still_says_that_the_call_slots_former_item_has_come() -> None
     assert two.call(BOB, 1, 1, "get", True) == bytes(10)
 
 
-def test_the_replicas_log_names_an_excess_once_in_a_while() -> None:
+def test_quota_warning_is_rate_limited() -> None:
     two = Two(waiters_per_session_max=0)
     two.attach(ANN, 1, "x", "Event")
     for _ in range(3):
@@ -209,7 +209,7 @@ def test_the_replicas_log_names_an_excess_once_in_a_while() -> None:
 
 
 @pytest.mark.parametrize("kind", ["SimpleQueue", "PriorityQueue"])
-def test_a_restored_state_counts_the_same(kind: str) -> None:
+def test_usage_is_the_same_after_restore(kind: str) -> None:
     two = Two()
     two.attach(ANN, 1, "x", kind, *(() if kind == "SimpleQueue" else (0, False)))
     two.attach(ANN, 2, "y", "Event")

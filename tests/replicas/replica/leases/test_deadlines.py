@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A lease ends when it has run out, never before, and never because this process itself was asleep."""
+"""Lease deadlines: a lease expires when it runs out, never earlier, and never because the leader was paused."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from tests.replicas.replica.harness import TTL_MS, Group
 ALL = 1000
 
 
-def test_a_lease_ends_at_its_deadline_once() -> None:
+def test_lease_expires_once_at_its_deadline() -> None:
     leases: Leases[int] = Leases()
     leases.renew(1, heard_ms=0, term_ms=100)
     assert leases.due(99, ALL) == []
@@ -24,7 +24,7 @@ def test_a_lease_ends_at_its_deadline_once() -> None:
     assert leases.left_ms(1, 1000) is None
 
 
-def test_renewing_moves_the_deadline_and_never_back() -> None:
+def test_renew_never_shortens_deadline() -> None:
     leases: Leases[int] = Leases()
     leases.renew(1, heard_ms=50, term_ms=100)
     leases.renew(1, heard_ms=0, term_ms=100)
@@ -32,7 +32,7 @@ def test_renewing_moves_the_deadline_and_never_back() -> None:
     assert leases.due(150, ALL) == [1]
 
 
-def test_time_slept_through_is_charged_to_nobody() -> None:
+def test_extend_all_postpones_existing_deadlines() -> None:
     """A leader that was paused has not been listening: every deadline moves on by the pause."""
     leases: Leases[int] = Leases()
     leases.renew(1, heard_ms=0, term_ms=100)
@@ -44,7 +44,7 @@ def test_time_slept_through_is_charged_to_nobody() -> None:
     assert leases.due(1199, ALL) == [2]
 
 
-def test_a_dropped_lease_never_comes_due_and_a_new_shorter_one_is_not_hidden_by_it() -> None:
+def test_dropped_lease_does_not_hide_new_shorter_one() -> None:
     leases: Leases[str] = Leases()
     leases.renew("a", heard_ms=0, term_ms=1000)
     leases.drop("a")
@@ -56,7 +56,7 @@ def test_a_dropped_lease_never_comes_due_and_a_new_shorter_one_is_not_hidden_by_
 @given(
     histories(st.tuples(st.integers(0, 5), st.integers(0, 50), st.integers(1, 60), st.sampled_from("rdsq")), 80),
 )
-def test_agrees_with_a_plain_table(steps: list[tuple[int, int, int, str]]) -> None:
+def test_leases_match_dict_model(steps: list[tuple[int, int, int, str]]) -> None:
     """The lazy heap must tell the same story as a dictionary that is searched from end to end."""
     leases: Leases[int] = Leases()
     plain: dict[int, int] = {}
@@ -83,7 +83,7 @@ def test_agrees_with_a_plain_table(steps: list[tuple[int, int, int, str]]) -> No
         assert leases._deadlines.keys() == plain.keys()
 
 
-def test_leases_that_end_in_one_moment_leave_the_leader_time_for_others() -> None:
+def test_simultaneous_expiries_are_batched() -> None:
     """As after a site's power cut. Only so many are ended by one look, and who is heard of before its turn lives on."""
     group = Group(size=1)
     leader = group.leader()
@@ -105,7 +105,7 @@ def test_leases_that_end_in_one_moment_leave_the_leader_time_for_others() -> Non
     assert all(map(leadership.serves, living))
 
 
-def test_a_leader_that_wakes_up_ends_no_lease_before_it_has_heard_what_came_meanwhile() -> None:
+def test_leader_reads_keepalives_after_pause_before_expiring() -> None:
     """Not even one that had run out when it fell asleep, and was not looked at: the keepalive may lie in a socket."""
     group = Group(size=1)
     leader = group.leader()
@@ -119,7 +119,7 @@ def test_a_leader_that_wakes_up_ends_no_lease_before_it_has_heard_what_came_mean
     assert (leadership.serves(heard), leadership.serves(silent)) == (True, False)
 
 
-def test_namespaces_that_nobody_uses_any_more_are_put_back_as_many_at_one_look() -> None:
+def test_idle_namespace_resets_are_batched() -> None:
     """They go idle together as well, when the sessions of a site end."""
     group = Group(size=1)
     leader = group.leader()
@@ -138,7 +138,7 @@ def test_namespaces_that_nobody_uses_any_more_are_put_back_as_many_at_one_look()
     assert [len(leadership.expired(group.now_ms + look, 0)) for look in range(3)] == [ENDED_AT_ONCE, 1, 0]
 
 
-def test_a_session_that_is_silent_for_half_its_lease_is_endangered() -> None:
+def test_session_silent_for_half_its_lease_counts_as_endangered() -> None:
     """For metrics. Whoever is heard of again is not, and nobody is for what the leader slept through."""
     group = Group(size=1)
     leader = group.leader()

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""When a session ends that is silent, or whose process runs another program: as late, and as early, as nobody minds."""
+"""Session expiry: the grace period of a silent session, and ending a session after exec()."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Clients:
         return self.holder in self.core.machine.sessions
 
 
-def test_a_silent_holder_goes_on_while_nobody_asks() -> None:
+def test_silent_holder_keeps_session_while_uncontended() -> None:
     clients = Clients()
     clients.leases_pass()
     clients.group.say(clients.leader, 7, wire.Keepalive(clients.holder, 1))
@@ -59,7 +59,9 @@ def test_a_silent_holder_goes_on_while_nobody_asks() -> None:
 @pytest.mark.parametrize("at", ["the leader", "a follower"])
 @pytest.mark.parametrize("known", ["before", "only now"])
 @pytest.mark.parametrize(("operation", "arguments", "answer"), [("acquire", (False, 1), 2), ("locked", (), False)])
-def test_whoever_asks_finds_it_free(at: str, known: str, operation: str, arguments: tuple, answer: object) -> None:
+def test_grace_period_ends_on_another_sessions_call(
+    at: str, known: str, operation: str, arguments: tuple, answer: object
+) -> None:
     """Even who does not wait: nobody can tell that the session was spared."""
     clients = Clients()
     group = clients.group
@@ -80,7 +82,7 @@ def test_whoever_asks_finds_it_free(at: str, known: str, operation: str, argumen
 
 
 @pytest.mark.parametrize("why", ["somebody waits", "its connection has ended", "it holds nothing", "it is too long"])
-def test_who_is_not_spared(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ineligible_session_gets_no_grace_period(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients()
     other = clients.opens(8, pid=2)
     if why == "somebody waits":
@@ -96,7 +98,7 @@ def test_who_is_not_spared(why: str, monkeypatch: pytest.MonkeyPatch) -> None:
     assert not clients.lives
 
 
-def test_the_next_program_of_a_process_ends_the_session_of_the_last() -> None:
+def test_open_after_exec_ends_previous_session() -> None:
     clients = Clients()
     clients.hangs_up()
     clients.opens(8, stack=320)
@@ -106,7 +108,7 @@ def test_the_next_program_of_a_process_ends_the_session_of_the_last() -> None:
 @pytest.mark.parametrize(
     "who", ["the same program", "another process", "a process of its number", "another namespace", "a late one"]
 )
-def test_nobody_else_does(who: str) -> None:
+def test_unrelated_open_does_not_end_session(who: str) -> None:
     """The holder is between two connections."""
     clients = Clients()
     clients.hangs_up()
@@ -121,7 +123,7 @@ def test_nobody_else_does(who: str) -> None:
 
 
 @pytest.mark.parametrize("where", ["here", "elsewhere"])
-def test_a_twin_on_a_copy_of_its_machine_ends_nobody_who_is_connected(where: str) -> None:
+def test_open_from_cloned_machine_does_not_end_connected_session(where: str) -> None:
     clients = Clients()
     if where == "elsewhere":
         clients.hangs_up()

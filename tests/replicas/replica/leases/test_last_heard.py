@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a new leader knows of the time before it: who may have been acknowledged until when."""
+"""What a new leader knows about the keepalives that earlier leaders may have acknowledged, and until when."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ class Log:
         self.applies(EntryKind.COMMAND, log_commands.codec.encode(log_commands.Hears(sessions, round, 1)))
 
 
-def test_the_dead_keep_their_deadline_under_the_next_leaders() -> None:
+def test_silent_session_expires_despite_leader_changes() -> None:
     """Leaders change four times a lease, and a session that nobody has heard of ends all the same."""
     group = Group()
     session = group.open(group.leader(), 1)
@@ -58,7 +58,7 @@ def test_the_dead_keep_their_deadline_under_the_next_leaders() -> None:
     assert group.now_ms >= began_ms + TTL_MS
 
 
-def test_the_living_stay_under_all_leaders() -> None:
+def test_live_session_survives_leader_changes() -> None:
     """Each keepalive is acknowledged, though each leader hears of the session for the first time."""
     group = Group()
     session = group.open(group.leader(), 1)
@@ -72,7 +72,7 @@ def test_the_living_stay_under_all_leaders() -> None:
     assert session in group.replicas[home].machine.sessions
 
 
-def test_a_new_leader_acknowledges_nobody_of_whom_the_log_does_not_know() -> None:
+def test_new_leader_logs_session_before_acknowledging_keepalive() -> None:
     """Not even when a majority has confirmed that it leads."""
     group = Group()
     session = group.open(group.leader(), 1)
@@ -90,7 +90,7 @@ def test_a_new_leader_acknowledges_nobody_of_whom_the_log_does_not_know() -> Non
     assert leadership.heard(keepalive)
 
 
-def test_whoever_was_heard_of_has_a_full_term_from_the_end_of_that_reign() -> None:
+def test_heard_session_gets_full_lease_from_leader_change() -> None:
     """And nobody else."""
     log = Log()
     log.leads(1, 0)
@@ -104,7 +104,7 @@ def test_whoever_was_heard_of_has_a_full_term_from_the_end_of_that_reign() -> No
     assert log.silence.since_ms(session, 9999) == 2000
 
 
-def test_a_leader_that_tells_nothing_may_have_heard_of_everybody() -> None:
+def test_leader_without_reports_counts_as_hearing_all_sessions() -> None:
     """As those of version 0.1.0; and what a former leader said too late does not count for it."""
     log = Log()
     log.leads(1, 0)
@@ -115,7 +115,7 @@ def test_a_leader_that_tells_nothing_may_have_heard_of_everybody() -> None:
     assert log.silence.since_ms(session, 9999) == 2000
 
 
-def test_a_replica_that_starts_takes_everybody_for_heard_of() -> None:
+def test_starting_replica_treats_all_sessions_as_heard() -> None:
     """What the leader in force said before the snapshot is not in it."""
     log = Log()
     log.leads(1, 0)
@@ -128,7 +128,7 @@ def test_a_replica_that_starts_takes_everybody_for_heard_of() -> None:
     assert log.silence.since_ms(session, 9999) == 1000
 
 
-def test_the_end_of_a_reign_is_dated_after_it() -> None:
+def test_leader_change_is_never_timestamped_too_early() -> None:
     """A replica that was stopped hears of it before it looks at its clock again."""
     group = Group()
     session = group.open(group.leader(), 1)

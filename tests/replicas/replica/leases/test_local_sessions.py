@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A process has died on a replica's own machine: its session ends then, behind all that the client has said, and no
-living one does.
+"""Sessions of processes on the replica's own machine.
+
+When the process dies, its session ends after all commands that it sent. Sessions of live processes do not end.
 """
 
 from __future__ import annotations
@@ -70,7 +71,7 @@ class Machine:
 
 
 @pytest.mark.parametrize("first", ["the connection", "the process"])
-def test_its_session_ends_at_once_and_what_it_has_got_stays_got(first: str) -> None:
+def test_process_death_ends_session_and_keeps_acknowledgements(first: str) -> None:
     """In whatever order the kernel tells of the two."""
     machine = Machine()
     session = machine.opens(machine.here)
@@ -89,7 +90,7 @@ def test_its_session_ends_at_once_and_what_it_has_got_stays_got(first: str) -> N
     assert machine.watched == {session: 0}
 
 
-def test_another_replica_is_given_time_to_pass_on_what_it_has_heard() -> None:
+def test_session_end_waits_for_commands_at_another_replica() -> None:
     """The client was connected there; the word that its item has arrived comes late."""
     machine = Machine()
     session = machine.opens(machine.other)
@@ -103,7 +104,7 @@ def test_another_replica_is_given_time_to_pass_on_what_it_has_heard() -> None:
     assert machine.items == 0
 
 
-def test_the_client_has_moved_on_and_the_first_replica_has_not_heard_of_it() -> None:
+def test_stale_session_end_after_resume_elsewhere_is_ignored() -> None:
     """What it says of the session's end is of the time before, and counts for nothing."""
     machine = Machine()
     session = machine.opens(machine.here)
@@ -121,7 +122,7 @@ def test_the_client_has_moved_on_and_the_first_replica_has_not_heard_of_it() -> 
     assert not machine.lives(session)
 
 
-def test_a_child_that_has_the_same_socket_keeps_the_session_for_a_moment_only() -> None:
+def test_inherited_socket_delays_session_end_only_briefly() -> None:
     """The connection does not end with the process."""
     machine = Machine()
     session = machine.opens(machine.here)
@@ -132,7 +133,7 @@ def test_a_child_that_has_the_same_socket_keeps_the_session_for_a_moment_only() 
     assert machine.items == 0
 
 
-def test_the_leader_goes_before_it_has_said_so() -> None:
+def test_session_end_is_proposed_again_after_leader_change() -> None:
     """What was proposed for one leader counts for nothing under the next, and is said again."""
     machine = Machine()
     session = machine.opens(machine.here)
@@ -149,7 +150,7 @@ def test_the_leader_goes_before_it_has_said_so() -> None:
 
 
 @pytest.mark.parametrize("home", [b"", b"a machine 2", b"a machine"])
-def test_who_lives_elsewhere_is_watched_by_nobody(home: bytes) -> None:
+def test_remote_process_is_not_watched(home: bytes) -> None:
     """Another machine, another container, or nobody knows: a client of version 0.1.0."""
     machine = Machine()
     session = machine.opens(machine.here, home=home)
@@ -160,7 +161,7 @@ def test_who_lives_elsewhere_is_watched_by_nobody(home: bytes) -> None:
     assert machine.lives(session)
 
 
-def test_a_replica_that_starts_watches_those_who_are_there() -> None:
+def test_starting_replica_watches_existing_sessions() -> None:
     """It knows them from its snapshot, or its log."""
     machine = Machine()
     session = machine.opens(machine.other)
@@ -170,7 +171,7 @@ def test_a_replica_that_starts_watches_those_who_are_there() -> None:
     assert output.processes == {session: PROCESS}
 
 
-def test_a_nonce_says_no_more_than_it_knows() -> None:
+def test_process_in_rejects_malformed_nonce() -> None:
     """Whatever somebody else writes there."""
     fresh = bytes(16)
     assert process_in(nonce(fresh, HOME, PROCESS), HOME) == PROCESS

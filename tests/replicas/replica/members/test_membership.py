@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""How members come and go: who may vote when, what is refused, and what a leader leaves to its successor."""
+"""Membership changes: promotion of learners, refused requests, and changes that span a change of leader."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def group(size: int) -> tuple[Group, int]:
 # --- growing ----------------------------------------------------------------------------------------------------------
 
 
-def test_a_newcomer_learns_and_then_votes() -> None:
+def test_learner_is_promoted_to_member() -> None:
     made, leader = group(1)
     two = made.join("r2")
     assert two == 2
@@ -50,7 +50,7 @@ def test_a_newcomer_learns_and_then_votes() -> None:
     assert made.replicas[2].machine.digest == made.replicas[1].machine.digest
 
 
-def test_two_that_are_asked_for_together_come_in_by_one_entry() -> None:
+def test_two_added_learners_are_promoted_in_one_entry() -> None:
     """A group of two would stand still with either of them; so nobody comes in until both are near."""
     made, leader = group(1)
     made.join("r2")
@@ -64,7 +64,7 @@ def test_two_that_are_asked_for_together_come_in_by_one_entry() -> None:
     assert made.replicas[leader].paxos.configuration.epoch == 2
 
 
-def test_one_that_was_asked_for_and_never_comes_is_awaited_for_a_while_and_by_name() -> None:
+def test_absent_learner_delays_promotion_for_a_limited_time() -> None:
     """Its machine may have died just then, and its operator gone home: the others are not to wait for ever."""
     made, leader = group(1)
     made.join("r2")
@@ -82,7 +82,7 @@ def test_one_that_was_asked_for_and_never_comes_is_awaited_for_a_while_and_by_na
     assert made.members(leader) == (1, 2, 3)
 
 
-def test_taking_a_newcomer_back_lets_the_one_that_waits_for_it_in() -> None:
+def test_removing_absent_learner_unblocks_promotion() -> None:
     made, leader = group(1)
     made.join("r2")
     made.ask(leader, "add", "r3", b"r3")
@@ -93,7 +93,7 @@ def test_taking_a_newcomer_back_lets_the_one_that_waits_for_it_in() -> None:
     assert made.members(leader) == (1, 2)
 
 
-def test_a_newcomer_that_nobody_has_asked_for_waits_for_a_partner_but_not_for_ever() -> None:
+def test_lone_learner_waits_for_partner_until_timeout() -> None:
     made, leader = group(1)
     made.join("r2")
     made.pass_ms(PARTNER_MS // 2)
@@ -105,7 +105,7 @@ def test_a_newcomer_that_nobody_has_asked_for_waits_for_a_partner_but_not_for_ev
     assert made.members(leader) == (1, 2, 3), "three is odd: nothing to wait for"
 
 
-def test_nobody_votes_who_is_far_behind() -> None:
+def test_lagging_learner_is_not_promoted() -> None:
     made, leader = group(1)
     core = made.replicas[leader]
     two = made.join("r2")
@@ -124,7 +124,7 @@ def test_nobody_votes_who_is_far_behind() -> None:
     made.until_done(leader, "add", "r2", b"r2")
 
 
-def test_one_that_was_near_and_falls_behind_again_is_not_near() -> None:
+def test_learner_that_falls_behind_is_no_longer_caught_up() -> None:
     """It may have to wait for others while the log goes on."""
     made, leader = group(1)
     core = made.replicas[leader]
@@ -145,7 +145,7 @@ def test_one_that_was_near_and_falls_behind_again_is_not_near() -> None:
     assert made.members(leader) == (1, 2)
 
 
-def test_one_that_loads_a_snapshot_is_not_near_however_few_entries_it_lacks() -> None:
+def test_learner_loading_snapshot_is_not_caught_up() -> None:
     """What it loads may be large, and it acknowledges nothing before that is done."""
     made, leader = group(1)
     two = made.join("r2")
@@ -159,7 +159,7 @@ def test_one_that_loads_a_snapshot_is_not_near_however_few_entries_it_lacks() ->
     assert not changing.is_near(two, made.now_ms)
 
 
-def test_progress_is_told_with_its_total_its_pace_and_what_is_left() -> None:
+def test_learner_progress_shows_total_rate_and_time_left() -> None:
     """An operator waits for it, and wants to know how long."""
     learner = Learner(Learning(0, 0), 1000)
     learner.heard(Learning(0, 2_000_000, 12_000_000), 2000)
@@ -174,7 +174,7 @@ def test_progress_is_told_with_its_total_its_pace_and_what_is_left() -> None:
     assert Learner(Learning(0, 0), 1000).describe(90_000) == "catches up: 0 of 90,000 entries, 0 a second"
 
 
-def test_a_fetched_snapshot_tells_how_much_of_it_is_here() -> None:
+def test_snapshot_fetch_reports_bytes_received() -> None:
     fetching = SnapshotFetch()
     assert fetching.received == (0, 0)
     fetching.want(1, 1000)
@@ -186,7 +186,7 @@ def test_a_fetched_snapshot_tells_how_much_of_it_is_here() -> None:
     assert fetching.received == (0, 0)
 
 
-def test_any_replica_may_be_asked() -> None:
+def test_follower_forwards_member_query_to_leader() -> None:
     """It carries the question to the leader; one that hears no leader says so."""
     made, leader = group(3)
     follower = next(number for number in made.replicas if number != leader)
@@ -200,14 +200,14 @@ def test_any_replica_may_be_asked() -> None:
     assert answer["servers"] == ["r1", "r2", "r3"]
 
 
-def test_what_nobody_asks_ends_the_connection() -> None:
+def test_malformed_member_query_raises_protocol_error() -> None:
     made, leader = group(1)
     for question, arguments in (("list", (1,)), ("add", ("r2",)), ("add", ("r2", b"")), ("vanish", ())):
         with pytest.raises(ProtocolError):
             made.ask(leader, question, *arguments)
 
 
-def test_a_new_leader_goes_on_with_what_the_old_one_was_asked() -> None:
+def test_new_leader_continues_pending_add() -> None:
     """The request is in the log, so it does not die with whoever took it."""
     made, leader = group(3)
     made.ask(leader, "add", "r4", b"r4")
@@ -220,7 +220,7 @@ def test_a_new_leader_goes_on_with_what_the_old_one_was_asked() -> None:
     assert made.members(successor) == (1, 2, 3, four)
 
 
-def test_there_are_at_most_seven() -> None:
+def test_add_beyond_seven_members_is_refused() -> None:
     made, leader = group(7)
     said = made.ask(leader, "add", "r8", b"r8")
     assert said["refused"]
@@ -231,7 +231,7 @@ def test_there_are_at_most_seven() -> None:
     assert len(made.members(made.leader())) == 7
 
 
-def test_those_who_are_on_their_way_count_as_well() -> None:
+def test_learners_count_toward_member_limit() -> None:
     """Each was admitted while there was room, and all of them would come in."""
     made, leader = group(6)
     assert not made.ask(leader, "add", "r7", b"r7").get("refused")
@@ -241,7 +241,7 @@ def test_those_who_are_on_their_way_count_as_well() -> None:
 
 
 @pytest.mark.parametrize("side_by_side", [True, False])
-def test_two_who_are_asked_for_at_one_time_are_one_too_many(side_by_side: bool) -> None:
+def test_concurrent_adds_cannot_exceed_member_limit(side_by_side: bool) -> None:
     """Two operators, and neither request was in the log when the other one came: there was room for each."""
     made, leader = group(6)
     for name in ("r7", "r8"):
@@ -262,7 +262,7 @@ def test_two_who_are_asked_for_at_one_time_are_one_too_many(side_by_side: bool) 
 
 
 @pytest.mark.parametrize("size", [2, 3, 5])
-def test_a_leader_is_removed_after_it_has_handed_over(size: int) -> None:
+def test_leader_hands_over_before_its_removal(size: int) -> None:
     made, leader = group(size)
     made.until_done(leader, "remove", f"r{leader}")
     made.pass_ms(1000)
@@ -273,7 +273,7 @@ def test_a_leader_is_removed_after_it_has_handed_over(size: int) -> None:
     assert made.ask(successor, "remove", str(leader))["done"], "it is so, and may be asked for again"
 
 
-def test_the_last_but_one_of_three_is_not_removed_with_one_down() -> None:
+def test_remove_that_would_lose_quorum_is_refused() -> None:
     made, leader = group(3)
     down, up = (number for number in made.replicas if number != leader)
     made.isolate(down)
@@ -287,7 +287,7 @@ def test_the_last_but_one_of_three_is_not_removed_with_one_down() -> None:
     assert made.members(leader) == tuple(sorted((leader, up)))
 
 
-def test_a_leader_that_has_just_come_refuses_nothing_that_it_cannot_know() -> None:
+def test_new_leader_defers_remove_until_reachability_is_known() -> None:
     made, leader = group(3)
     made.until_done(leader, "transfer", str(leader % 3 + 1), 0)
     new = made.leader()
@@ -301,7 +301,7 @@ def test_a_leader_that_has_just_come_refuses_nothing_that_it_cannot_know() -> No
 
 
 @pytest.mark.parametrize("whose", ["leader", "follower", "only"])
-def test_a_newcomer_takes_a_place(whose: str) -> None:
+def test_replace_swaps_member_in_one_entry(whose: str) -> None:
     """In one entry, so the group is never smaller or larger for it."""
     made, leader = group(1 if whose == "only" else 3)
     old = leader if whose != "follower" else leader % 3 + 1
@@ -313,7 +313,7 @@ def test_a_newcomer_takes_a_place(whose: str) -> None:
     assert made.replicas[now].paxos.configuration.epoch == 2
 
 
-def test_of_two_whose_places_are_taken_neither_hands_over_to_the_other() -> None:
+def test_leader_does_not_hand_over_to_member_being_replaced() -> None:
     """They would pass it to and fro, each being the first that the other finds, and nobody would make the change."""
     made, leader = group(3)
     other = leader % 3 + 1
@@ -330,7 +330,7 @@ def test_of_two_whose_places_are_taken_neither_hands_over_to_the_other() -> None
     assert made.members(made.leader()) == (third, 4, 5)
 
 
-def test_a_newcomer_that_was_faster_than_the_operator_takes_the_place_all_the_same() -> None:
+def test_replace_works_after_learner_was_promoted() -> None:
     """It became a member by itself; then somebody says whose place was meant for it."""
     made, leader = group(3)
     old = leader % 3 + 1
@@ -347,7 +347,7 @@ def test_a_newcomer_that_was_faster_than_the_operator_takes_the_place_all_the_sa
     assert "is a member already" in said["say"]
 
 
-def test_a_replacement_that_is_decided_just_after_its_newcomer_came_in_by_itself_goes_on() -> None:
+def test_replace_chosen_just_after_promotion_proceeds() -> None:
     """The request was on its way when the newcomer became a member; nobody is told that it cannot be done."""
     made, leader = group(3)
     old = leader % 3 + 1
@@ -361,7 +361,7 @@ def test_a_replacement_that_is_decided_just_after_its_newcomer_came_in_by_itself
     assert len(made.members(made.leader())) == 3
 
 
-def test_one_place_is_taken_once() -> None:
+def test_member_is_replaced_only_once() -> None:
     """Two operators at once: the second is told who comes. If both were heard in one moment, one comes first."""
     made, leader = group(3)
     old = leader % 3 + 1
@@ -380,7 +380,7 @@ def test_one_place_is_taken_once() -> None:
     assert 4 in new
 
 
-def test_one_that_is_admitted_learns_its_id_whatever_place_it_was_started_for() -> None:
+def test_admitted_learner_gets_id_despite_wrong_replace_target() -> None:
     """A typo in its `--replace`, and then an operator names it: it is awaited, so it must not wait itself."""
     made, leader = group(3)
     assert "there is no replica r99" in made.ask(leader, "join", "new", b"new", "r99", 0)["say"]
@@ -390,7 +390,7 @@ def test_one_that_is_admitted_learns_its_id_whatever_place_it_was_started_for() 
     assert answer["say"] == "this is replica 4"
 
 
-def test_a_replacement_tells_how_far_it_is_and_asks_for_one_admission() -> None:
+def test_repeated_replace_reports_progress_and_admits_once() -> None:
     made, leader = group(3)
     old = leader % 3 + 1
     made.ask(leader, "replace", str(old), "new", b"new")
@@ -401,14 +401,14 @@ def test_a_replacement_tells_how_far_it_is_and_asks_for_one_admission() -> None:
     assert made.replicas[leader].machine.roster.changes == changes
 
 
-def test_a_replica_does_not_replace_itself() -> None:
+def test_replica_cannot_replace_itself() -> None:
     made, leader = group(3)
     answer = made.ask(leader, "replace", "2", "r2", b"2")
     assert answer["refused"]
     assert answer["say"].startswith("replica 2 cannot replace itself")
 
 
-def test_a_newcomer_is_dismissed() -> None:
+def test_remove_dismisses_learner() -> None:
     made, leader = group(3)
     new = made.join("new")
     made.until_done(leader, "remove", "new")
@@ -421,7 +421,7 @@ def test_a_newcomer_is_dismissed() -> None:
 
 
 @pytest.mark.parametrize("by", ["an operator", "another directory at its address"])
-def test_a_newcomer_whose_dismissal_is_on_its_way_is_not_made_a_member(by: str) -> None:
+def test_learner_with_pending_dismissal_is_not_promoted(by: str) -> None:
     """It would be told that it was removed, and end; and then be a member that never votes."""
     made, leader = group(3)
     new = made.join("new")
@@ -437,7 +437,7 @@ def test_a_newcomer_whose_dismissal_is_on_its_way_is_not_made_a_member(by: str) 
     assert made.replicas[leader].machine.roster.has_left(new)
 
 
-def test_an_address_means_whom_it_belongs_to_now() -> None:
+def test_reused_address_resolves_to_current_member() -> None:
     """The one whose place was taken listened there too, and is gone: by that address nobody means it."""
     made, leader = group(3)
     old = leader % 3 + 1
@@ -451,7 +451,7 @@ def test_an_address_means_whom_it_belongs_to_now() -> None:
     assert len(made.members(made.leader())) == 2
 
 
-def test_leadership_is_handed_to_whom_it_shall_go() -> None:
+def test_transfer_moves_leadership_to_target() -> None:
     made, _ = group(5)
     for target in (3, 5, 1):
         made.until_done(made.leader(), "transfer", str(target), 0)
@@ -472,7 +472,7 @@ def test_leadership_is_handed_to_whom_it_shall_go() -> None:
     assert made.leader() == leader
 
 
-def test_a_leader_that_has_just_handed_over_does_not_say_that_it_leads() -> None:
+def test_former_leader_does_not_claim_to_lead_after_transfer() -> None:
     """Two operators' questions may arrive in one turn, and after the first it has stood back already."""
     made, leader = group(3)
     other = leader % 3 + 1
@@ -488,7 +488,7 @@ def test_a_leader_that_has_just_handed_over_does_not_say_that_it_leads() -> None
 # --- who knows whom --------------------------------------------------------------------------------------------------
 
 
-def test_links_follow_the_log() -> None:
+def test_peer_links_follow_membership() -> None:
     made, leader = group(1)
     made.join("r2")
     made.pass_ms(100)
@@ -504,7 +504,7 @@ def _links(made: Group, number: int) -> dict[int, str]:
     return next(output.links for output in reversed(made.outputs[number]) if output.links is not None)
 
 
-def test_clients_are_told_of_other_members() -> None:
+def test_clients_get_server_list_after_membership_change() -> None:
     made, leader = group(3)
     follower = leader % 3 + 1
     made.open(follower, 7)
@@ -514,7 +514,7 @@ def test_clients_are_told_of_other_members() -> None:
     assert told == [wire.Servers(("r1", "r2", "r3", "r4"))]
 
 
-def test_a_newcomer_sends_clients_on() -> None:
+def test_learner_redirects_clients() -> None:
     made, _ = group(1)
     two = made.join("r2")
     made.say(two, 9, wire.Open(b"n", 10_000, "test", "lost"))
@@ -522,7 +522,7 @@ def test_a_newcomer_sends_clients_on() -> None:
     assert 9 in made.hung_up
 
 
-def test_who_has_become_a_member_serves_clients_and_who_is_one_no_more_does_not() -> None:
+def test_replica_serves_clients_only_while_a_member() -> None:
     """What a replica is may be otherwise from one entry to the next; its clients hear of it from nobody else."""
     made, _ = group(1)
     two = made.join("r2")
@@ -535,7 +535,7 @@ def test_who_has_become_a_member_serves_clients_and_who_is_one_no_more_does_not(
     assert any(isinstance(message, wire.MoveOn) for message in made.said[10])
 
 
-def test_a_newcomer_finds_a_group_of_which_nobody_is_left_whom_it_was_formed_with(
+def test_learner_joins_after_all_founders_have_left(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """Wherever in the log its way is interrupted: those that it was told of are known there from the first slot on."""
@@ -560,7 +560,7 @@ def test_a_newcomer_finds_a_group_of_which_nobody_is_left_whom_it_was_formed_wit
     assert newcomer.paxos.configuration.ids == (two, three)
 
 
-def test_a_newcomer_finds_a_group_of_which_nobody_is_left_but_a_former_newcomer(
+def test_learner_joins_when_only_a_former_learner_remains(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """It was away since the other one was still as new as itself: what it knows of members is all past."""
@@ -581,7 +581,7 @@ def test_a_newcomer_finds_a_group_of_which_nobody_is_left_but_a_former_newcomer(
     assert made.members(two) == made.members(three) == (two, three)
 
 
-def test_a_removed_replica_is_told_so_only_when_the_change_is_over() -> None:
+def test_removed_replica_is_told_only_after_change_completes() -> None:
     """Until a majority of the new members has all that was decided, they may have it from the removed one alone."""
     made, _ = group(1)
     two = made.join("r2", replaces="1")
@@ -606,7 +606,7 @@ def test_a_removed_replica_is_told_so_only_when_the_change_is_over() -> None:
 # --- the roster -------------------------------------------------------------------------------------------------------
 
 
-def test_a_roster_gives_no_id_twice_and_survives_a_snapshot() -> None:
+def test_roster_assigns_unique_ids_and_survives_snapshot() -> None:
     machine = Machine(Configuration("c", 1, (Member(1, "a", b"1"), Member(2, "b", b"2")), b""))
     roster = machine.roster
     roster.admit(Admit("x", b"x", 0, False))
@@ -634,7 +634,7 @@ def test_a_roster_gives_no_id_twice_and_survives_a_snapshot() -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_no_id_is_given_twice_whatever_becomes_of_its_owner(seed: int) -> None:
+def test_roster_never_reuses_id_under_random_changes(seed: int) -> None:
     """An id that somebody has left would let two replicas vote as one."""
     chance = random.Random(seed)
     roster = Roster(Configuration("c", 1, (Member(1, "a", b"1"), Member(2, "b", b"2")), b""))
@@ -672,7 +672,7 @@ def test_no_id_is_given_twice_whatever_becomes_of_its_owner(seed: int) -> None:
     assert len(owners) > 30
 
 
-def test_an_admission_is_told_from_a_formation() -> None:
+def test_admission_round_trips_and_rejects_formation_records() -> None:
     genesis = Configuration("c", 1, (Member(1, "a", b"1"),), b"")
     admission = Admission(7, genesis, ((1, "a"), (5, "b")))
     assert Admission.decode(admission.encode()) == admission
@@ -680,7 +680,7 @@ def test_an_admission_is_told_from_a_formation() -> None:
         assert Admission.decode(bytes([phase]) + b"...") is None
 
 
-def test_a_stranger_that_is_believed_is_a_reason_for_a_turn() -> None:
+def test_newly_accepted_peer_triggers_link_update() -> None:
     """Nothing else comes of its introduction; and without a turn nobody would dial it."""
     made, leader = group(3)
     core = made.replicas[leader]

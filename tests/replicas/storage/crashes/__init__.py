@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Every crash of a recorded run of storage, and every damage at rest. A map of the package; nothing is said here.
+"""Systematic search of the crash states and on-disk corruptions of recorded storage workloads.
 
-recorder.py   a disk that writes down each operation asked of it
-package.py    copies of the storage package, small enough to search and changed where a bug is planted
-story.py      the run that is recorded, drawn from a seed, and what may be found at each moment of it
-afloat.py     what a power cut may leave of operations that no sync covers
-states.py     which of that is tried
-oracle.py     what storage may say of it
-search.py     the search itself, and the names of its states
+recorder.py       a disk that records every operation
+package_copy.py   copies of the storage package, scaled down for the search and optionally mutated
+workload.py       the seeded workload, and the states allowed after a crash at each point
+crash_model.py    what a power cut may leave of unsynced operations
+states.py         which of those states are tried
+oracle.py         what recovery may return for a state
+search.py         the search, and the naming of states
+replay.py         rebuilds and explains a state from its name
+corruption.py     corruption of data at rest
+disk_errors.py    EIO and ENOSPC at each operation
+mutants.py        bugs that the searches must detect
 """

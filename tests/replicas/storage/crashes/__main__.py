@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The command: `python -m tests.replicas.storage.crashes --states 1000000 --seed 7`, to search deeper than continuous
-integration.
+"""Runs a deeper search than CI: `python -m tests.replicas.storage.crashes --states 1000000 --seed 7`.
 
---replay NAME   makes one state again and tells how it came about: the operations, what was afloat, what survived
---planted       plants each bug in turn and prints after how many states it was caught
---rot           damages settled directories, as many as --stories says, instead of crashing
---torn SHARE    of the cuts inside a sector, so many are tried (1 is all of them)
+--replay NAME   rebuilds one state and explains it: the operations, what was unsynced, what survived
+--planted       applies each mutant and prints how many states it took to detect
+--rot           corrupts directories at rest, as many as --stories says, instead of crashing
+--torn SHARE    the fraction of cuts inside a sector to try (1 is all)
 """
 
 from __future__ import annotations

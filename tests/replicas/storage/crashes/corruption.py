@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Damage at rest: every byte of a settled directory, every sector, and every file of it, changed in every usual way.
+"""Corruption at rest: damages every byte, sector and file of a fully synced directory in the common ways.
 
-Each damage is told (rot, or a refusal, in one sentence that names the file), or put in doubt where it lies in the
-newest batch, or it lies in bytes that nobody uses, and then nothing changes. Three things no disk alone can tell from
-what it was before, and they are exactly these: the newest batch with a sector of it zeroed is one that was never
-finished; the newest segment gone, or cut short behind any batch, is one that never was; all files of an earlier moment
-are that moment. A batch that a power cut took before it was acknowledged may come back where it belongs, as if it had
-survived. A snapshot that is gone is told as soon as the log does not hold everything from its first slot on.
+Each corruption must be reported (as corruption or a refusal, in a message naming the file), or make slots
+doubtful if it is in the newest batch, or change nothing if it is in unused bytes. Exactly three cases cannot be
+detected from one disk: a zeroed sector in the newest batch looks like an unfinished write; a newest segment that
+is missing or truncated after a batch looks as if the rest was never written; and a rollback of all files looks
+like that earlier state. An unacknowledged batch lost in a power cut may reappear in its place, as if it had
+survived. A missing snapshot is reported whenever the log does not hold everything from the first slot on.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a power cut may leave of operations that no sync covers: the rules of the crash, and nothing of which are tried.
+"""The crash model: what a power cut may leave of unsynced operations. states.py chooses which outcomes to try.
 
-After ALICE ("All File Systems Are Not Created Equal", Pillai and others, 2014): each change of a name and each sector
-of each write that is still afloat reaches the disk or does not, independently of all others. A write that makes its
-file grow may leave the size without the data. A sync that failed covers nothing, and neither does any later one: the
-system has forgotten what it could not write.
+Follows ALICE ("All File Systems Are Not Created Equal", Pillai and others, 2014): each directory change and each
+sector of each unsynced write reaches the disk or not, independently. A write that extends a file may leave the
+new size without the data. Neither a failed sync nor any later one covers the earlier writes, because the system
+has discarded what it could not write.
 """
 
 from __future__ import annotations

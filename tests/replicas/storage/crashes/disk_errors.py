@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A disk that fails: EIO or ENOSPC at each operation of a story, and what storage does from then on.
+"""Injects EIO or ENOSPC at each operation of a workload and checks what storage does next.
 
-It must fail as `StorageFailed`, acknowledge nothing more, and ask nothing more of the disk; what it had acknowledged is
-found after any crash, and so is, as a whole or not at all, what was under way.
+Storage must raise `StorageFailed`, acknowledge nothing more and do no more I/O. After any crash, acknowledged
+data must be recovered, and a step in progress must be recovered completely or not at all.
 """
 
 from __future__ import annotations

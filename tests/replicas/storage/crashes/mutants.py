@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bugs planted in copies of the storage package: each must be caught, or the searches prove nothing.
+"""Mutants of the storage package, each of which the searches must detect.
 
-Each is one mistake that a storage engine has really been shipped with. `hunt` runs the searches
-against it until one objects, and says after how many states.
+Each is a bug that a real storage engine has shipped with. `hunt` runs the searches against a mutant until one
+fails, and reports how many states that took.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What storage may say after a crash, and what it may not. The only judge of the crash search.
+"""The oracle of the crash search: decides whether the result of a recovery is allowed.
 
-After a lawful crash (each sector old or new) storage says exactly one of the things that are allowed at that moment,
-and neither doubt nor rot: a torn tail is cut off. Where a sector was torn it may also refuse, call it rot, or doubt
-slots of what was afloat; but what it says then is a part of the truth, and nothing that was acknowledged is missing
-from it.
+After a crash with atomic sectors (each old or new), recovery must return exactly one of the states allowed at
+that point, with no doubtful slots and no corruption; a torn tail is truncated. With a torn sector it may also
+refuse to open, report corruption, or mark unsynced slots doubtful. What it returns must still be correct and
+include everything acknowledged.
 """
 
 from __future__ import annotations

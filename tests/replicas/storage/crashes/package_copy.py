@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Copies of the storage package with small slices, and, where a planted bug is wanted, with a function made wrong.
+"""Loads copies of the storage package with small I/O slices and, for mutants, one altered function.
 
-The copies are what the crash search runs: the very source of `replicas.storage`, except that a slice of zeroing or of a
-snapshot is a few sectors instead of a megabyte, so that each is many operations.
+The crash search runs these copies. They are the source of `replicas.storage`, except that a slice of zeroing or
+of a snapshot is a few sectors instead of a megabyte, so each takes many operations.
 """
 
 from __future__ import annotations

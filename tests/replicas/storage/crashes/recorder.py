@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A disk in memory that writes down each operation asked of it: the run whose every crash is tried afterwards.
+"""An in-memory disk that records every operation, for the crash search.
 
-It promises nothing and loses nothing by itself; what a power cut may leave of the operations is told in afloat.py. One
-durable write counts as two operations, a write and a sync of that range, so that a crash may fall between them.
-`during` lets a story do something on another thread's behalf in the middle of an operation, without a thread.
+It loses nothing itself; crash_model.py defines what a power cut may leave. A durable write is recorded as a write
+and a sync of that range, so that a crash can fall between them. `during` lets a workload simulate another
+thread's action in the middle of an operation, without a thread.
 """
 
 from __future__ import annotations

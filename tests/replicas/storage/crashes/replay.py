@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A state made again from its name, and told so that somebody can follow it with a pencil."""
+"""Rebuilds a crash state from its name and prints how it arose, step by step."""
 
 from __future__ import annotations
 

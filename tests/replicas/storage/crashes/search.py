@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The crash search: story after story, prefix after prefix, each state opened, judged, and its own crashes tried too.
+"""The crash search: recovers and checks the crash states of each prefix of each workload.
 
-Two states with the same files are the same state; it is opened again only where something else is allowed there. What
-opening it writes is a run like any other, so its crashes are tried as well, and theirs, to a depth. A state is named by
-how it came about (seed, life, prefix, number; for a crash while opening it, a slash and the same again), and from that
-name alone it is made again: `python -m tests.replicas.storage.crashes --replay NAME`.
+States with identical files are opened again only where the allowed results differ. Recovery itself writes, so
+crashes during recovery are searched too, recursively to a fixed depth. A state's name gives its origin (seed,
+life, prefix, number; for a crash during recovery, a slash and the same again) and is enough to rebuild it:
+`python -m tests.replicas.storage.crashes --replay NAME`.
 """
 
 from __future__ import annotations

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which crash states are tried at one moment of a run, and in which order. What each leaves is afloat.py's business.
+"""Chooses and orders the crash states to try at one point of a run. crash_model.py computes their contents.
 
-Lawful states keep each sector whole, which is what storage asks of a disk: all subsets of the operations while there
-are few, else those that lose or keep up to two, all that lose a suffix, and a drawn sample; then, write by write, every
-subset of its sectors (up to eight; else every cut, every hole, and a sample). Torn states break the law: a sector cut
-at a byte, or filled with something else. Of them storage need only say that there is damage, never lose in silence.
+Lawful states keep each sector atomic, as storage requires of a disk. They are all subsets of the operations if
+there are few; otherwise those that lose or keep up to two, all that lose a suffix, and a random sample. Then, for
+each write, every subset of its sectors (up to eight; otherwise every cut, every hole, and a sample). Torn states
+have a sector cut at a byte or filled with other data. For those, storage may report damage but must never lose
+data silently.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The recorded run: a life of one storage, drawn from a seed, with everything in it that storage can be asked for.
+"""The recorded workload: a seeded run that uses every storage operation.
 
-Besides the operations it keeps, for each moment, what may be found after a crash there: what was acknowledged, with any
-of the steps that are under way, each as a whole. A story has several lives: after a power cut the next one begins on
-what that one left, after kill -9 on everything that was asked of the system. What another thread would do in the
-middle of a sync is done there, so that batches, slices of a snapshot and of the next segment are afloat together.
+For each point it also records what recovery may return: everything acknowledged, plus any of the steps in
+progress, each atomically. A workload spans several process lifetimes: after a power cut the next starts from what
+survived, after kill -9 from everything written. Other threads' work is simulated in the middle of syncs, so that
+batches, snapshot slices and slices of the next segment are unsynced at the same time.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""macOS or Windows, played on Linux: what the system in PLAYED_SYSTEM lacks is taken away before a program begins."""
+"""Imitates macOS or Windows on Linux: removes at startup the features that the system in PLAYED_SYSTEM lacks."""
 
 import multiprocessing.popen_spawn_posix  # noqa: F401 - the standard library still needs what Linux has
 import os

@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What each guest of a group may do, by what the documents say of secrets and grants (docs/security.md), and not by the
-product's code: who has no right is not served, who has it is never refused, and each refusal has its code.
+"""Checks each network client's access rights against docs/security.md, independently of the product's code.
+
+An unauthorized client is not served, an authorized one is never refused, and each refusal has the right code.
 """
 
 from __future__ import annotations

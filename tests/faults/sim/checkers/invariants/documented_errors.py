@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a program may hear of its calls: the table of docs/guarantees.md, in its own words, and how late it may hear it.
+"""Checks the errors that a program's calls raise, and their timing, against the table in docs/guarantees.md.
 
-A call that meets the end of its session raises what stands there, and nothing else does; nor is the loss of a session
-told to anybody who has lost none.
+A call whose session ends raises what the table says, and no other call does. A program that has not lost a
+session is never told that it has.
 """
 
 from __future__ import annotations

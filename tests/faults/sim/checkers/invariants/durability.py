@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a disk was told to keep, held against what is found on it: storage's whole promise, one replica at a time.
+"""Checks one replica's durability: compares what was written to a disk with what is found after a restart.
 
-What a sync has made durable is there at the next start, or something that was written over it later; a slot may be in
-doubt only on a disk that somebody has damaged, and stays so until it is written again. A snapshot that was put in place
-is there, and a fetched one's promise is kept as if the replica had made it.
+Synced data is there at the next start, unless it was overwritten later. A slot may be doubtful only on a damaged
+disk, and stays doubtful until it is rewritten. An installed snapshot is there, and a fetched snapshot's promise
+is kept as if the replica had made it.
 """
 
 from __future__ import annotations

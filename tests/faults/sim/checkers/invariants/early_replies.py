@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What an early answer promises: the call is in the order, ahead of all that begins after its thread has heard so.
+"""Checks early replies: the call is ordered before every call that starts after its thread got the reply.
 
-Other sessions may overtake it only under another leader than the one who has answered, its own session never. The log
-answers it as was foreseen, unless something else has happened to its object in between; then its client is told. And a
-client keeps it until the log has it, or its session is over.
+Other sessions may overtake it only under a leader other than the one that replied; its own session never may. The
+log gives the predicted result unless something else happened to the object in between, in which case the client
+is notified. A client keeps the call until it is in the log or the session ends.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Until when leaders may have acknowledged a session's keepalives, as the log shows it to everybody."""
+"""The latest time at which leaders may have acknowledged a session's keepalives, as derived from the log."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""While nothing is wrong between a client, its replica and the leader, its calls go on as fast as others' do.
+"""Checks that a client's calls complete as fast as others' while its path to the leader is healthy.
 
-A call is late when it was said, or its turn came, and after that a grace passed in which all was well on its way, and
-somebody else's call that began only then has been through the log already. So a group that decides nothing is late with
-nothing, and what is forgotten is found without a new connection, leader or peace that would heal it.
+A call is late if it was sent or became grantable, a grace period then passed with the path healthy, and another
+client's call that started only then is already through the log. So nothing is late in a group that decides
+nothing, and a dropped call is found before a reconnect, a new leader or the recovery phase hides it.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a client's line shows of its lease, and of the order of its words. The client's own clock is the only one.
+"""Checks a client's lease and message order from its connection's traffic, using only the client's clock.
 
-A lease lasts from when the last keepalive that was acknowledged has left, or from the first Open of its session. And on
-one connection no call stands behind the Detach of what it was made to.
+A lease runs from when the last acknowledged keepalive was sent, or from the session's first Open. On one
+connection, no call follows the Detach of its object.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Judges the changing of members: a roster of its own beside the log, and the words of leaders to operators.
+"""Checks membership changes, using its own roster derived from the log and the leaders' replies to operators.
 
-What is chosen was accepted by a quorum of the members of just that slot; only a member leads; an id is one replica's
-for ever, and one directory has one id. A change is reported when an entry beyond it is chosen, a refused request leaves
-nothing behind, and a leader makes no member of a replica that it has not heard to be near.
+A chosen value was accepted by a quorum of that slot's members; only a member leads; an id belongs to one replica
+for ever, and a directory has one id. A change is reported once a later entry is chosen, a refused request has no
+effect, and a leader promotes a replica only after hearing that it has nearly caught up.
 """
 
 from __future__ import annotations

@@ -1,13 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The order of words on each client's connection, in both directions. No clock is looked at.
+"""Checks the order of messages on each client's connection, in both directions, without using clocks.
 
-What a client says first on a connection that lasts stands in the log in the order in which it was said, and a read is
-answered from a state that has all of it. And before a replica acknowledges a keepalive it has told its client of every
-answer that it had applied by the time the keepalive left: nothing needs a new connection to be heard of.
+Messages first sent on a connection that lasts appear in the log in the order sent, and a read is answered from a
+state that includes them all. Before a replica acknowledges a keepalive, it has sent the client every reply that
+it had applied when the keepalive was sent: no reply needs a reconnect to be delivered.
 
-What is said again after a reconnect, up to the first keepalive, may overtake or be overtaken by its older copies. By
-then nothing is missing there that may have been lost with the former connection and still matters. (That an answer has
-arrived is no such word: the replica says it later, in words of its own. See `arrivals`.)
+Messages resent after a reconnect, up to the first keepalive, may be reordered with their older copies. By then
+everything that may have been lost with the old connection and still matters has been resent. (Acknowledgements of
+replies are exempt: the replica reports them later in its own commands. See redelivery.py.)
 """
 
 from __future__ import annotations

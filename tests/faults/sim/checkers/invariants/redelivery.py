@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a client has taken out of a queue and used does not come back to it, however the client ends.
+"""Checks that an item which a client has taken from a queue and used is not redelivered, however the client ends.
 
-The group knows of it from the client's next call, or from a word of its own that leaves before the item is used. So
-when a session ends, no item goes back that was used a moment ago or before, if all was well between its client, the
-replica and the leader by then, and has been since.
+The group learns of the delivery from the client's next call, or from a separate message sent before the item is
+used. So when a session ends, no item used a moment ago or earlier is requeued, provided that the path from the
+client through its replica to the leader was healthy then and has been since.
 """
 
 from __future__ import annotations

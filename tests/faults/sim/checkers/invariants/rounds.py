@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What replicas say to each other for their clients: rounds before an Alive, and streams of commands without a gap.
+"""Checks heartbeat rounds before an Alive, and that streams of forwarded commands have no gaps.
 
-Both are judged from the messages alone. A keepalive is acknowledged, and a read answered without the log, only when a
-quorum has answered a heartbeat that left after it had come. A leader takes from a follower only what follows on what it
-has taken before in the same reign; and a replica that begins anew begins other streams than in its former lives.
+Both are checked from messages alone. A keepalive is acknowledged, or a read is answered without the log, only
+after a quorum has answered a heartbeat sent after it arrived. Within one ballot a leader accepts a follower's
+commands only in sequence, and a restarted replica never reuses a stream of an earlier incarnation.
 """
 
 from __future__ import annotations

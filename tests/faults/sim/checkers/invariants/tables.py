@@ -1,8 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Whether the tables of one replica agree with each other: clients and their connections, sessions and their leases,
-and whom it takes itself and the others to be.
+"""Checks that one replica's tables are consistent: clients and connections, sessions and leases, and identities.
 
-As in `tests/faults/sim/consensus/invariants.py`, they are looked at between any two turns.
+As in consensus/invariants.py, they are checked between any two loop iterations.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What each object has to do, one call after the other: tiny sequential models, written from the standard library's
-documentation and from what a lease adds to it. They know nothing of `replicas.objects`.
+"""Base of the sequential object models, written from the standard library's documentation plus lease semantics.
 
-A call answers, raises `Raises`, or waits in a line. Whoever leaves a line is told or refused by the reference. A fence
-is not foretold: a grant pledges one, and the reference takes whatever the group gave, if it is greater than all others.
+The models know nothing of `replicas.objects`. A call returns, raises `Raises`, or waits in a queue. The reference
+replies to or refuses each call that leaves a queue. Fences are not predicted: a grant promises one, and the
+reference accepts whatever the group gave if it is greater than all earlier ones.
 """
 
 from __future__ import annotations

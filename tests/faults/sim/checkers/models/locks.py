@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The locks and Condition as models: who holds, who waits to hold, and who waits to be notified."""
+"""Models of the locks and Condition: the holder, the waiters for the lock, and the waiters for a notification."""
 
 from __future__ import annotations
 

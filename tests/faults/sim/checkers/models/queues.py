@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The four queues as models: what is in them, and what has been handed out and may come back."""
+"""Models of the four queues: their items, and the delivered items that may still be redelivered."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group as one sequential program: every entry of the log is done once more here, and each answer is compared.
+"""The group as one sequential program: re-executes every log entry and compares each reply.
 
-Sessions, call slots, handles and lifetimes as ARCHITECTURE.md tells of them, over the models of the objects. It shares
-nothing with `replicas` but the bytes of the log. So it is the witness that the log is an order in which every object
-behaves as one in a single process would, that no call is done twice, and that nobody waits for what is free: whoever
-can go on is told in the same entry, in the order of coming, or the answers differ.
+It implements sessions, call slots, handles and lifetimes as ARCHITECTURE.md describes them, on top of the object
+models, and shares only the log's bytes with `replicas`. So it shows that the log is an order in which every
+object behaves as it would in a single process, that no call runs twice, and that nobody waits for something free:
+every waiter that can proceed gets its reply in the same entry, in arrival order, or the replies differ.
 """
 
 from __future__ import annotations

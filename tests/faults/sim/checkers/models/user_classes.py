@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Objects of users' classes as models: the class itself, run plainly, with what its decorators promise.
+"""Models of objects of users' classes: the class itself, run directly, with the semantics of its decorators.
 
-Each call waits until an entry says what a host has done with it. The model does the same once more, and must come to
-the same: each call wholly or not at all; the oldest whose guard holds goes on first; nothing is done before it is due,
-nor at a time that has been; a new version takes the state over before anything else happens.
+Each call waits until an entry records a worker's result. The model repeats the call and must agree: calls are
+atomic; the oldest call whose guard holds runs first; nothing runs before it is due or at a time in the past; a
+new version takes over the state before anything else happens.
 """
 
 from __future__ import annotations
