@@ -99,7 +99,7 @@ def _parse() -> tuple[Options, argparse.Namespace]:
     parser.add_argument(
         "--base",
         metavar="REV",
-        help=f"instead: this working tree against that revision, in turns; NAMEs are of {', '.join(compare_revision.CELLS)}",
+        help=f"compare this working tree with that revision; NAMEs are of {', '.join(compare_revision.CELLS)}",
     )
     parser.add_argument("--commands", type=int, metavar="N", help="for `bounded` (200 000; quick: 40 000)")
     parser.add_argument("--seconds", type=float, metavar="N", help="of each measurement in `pair`, `rates` and --base")

@@ -21,8 +21,9 @@ import pytest
 import dthreading.asyncio
 from compat.stdlib.ledger import ledger
 from dthreading._client.calls import event_loops, runtime
+from dthreading._client.naming import names
 from dthreading._client.session.calls import CHANGE, Question, Target
-from dthreading.asyncio import classes
+from dthreading.asyncio._shareable import Shareable
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
@@ -107,9 +108,7 @@ def _swapped(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
             monkeypatch.setattr(
                 event_loops, "runtime", SimpleNamespace(client=lambda: client, has_group=runtime.has_group)
             )
-        monkeypatch.setattr(
-            classes._Shareable, "_proxy_choose_name", lambda made, _: classes.naming.private_name(made._proxy_kind)
-        )
+        monkeypatch.setattr(Shareable, "_proxy_choose_name", lambda made, _: names.private_name(made._proxy_kind))
     with mock.patch.object(asyncio.BaseEventLoop, "get_debug", return_value=False):  # or it tells of slow steps
         yield
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The methods of asyncio's locks and queues once they are shared. They override those in `classes`.
+"""The methods of asyncio's locks once they are shared. They override those in `classes`.
 
 Each object wraps the proxy that a thread would use, which has its name and lifetime and is what gets pickled. Only the
-calls differ: they go through `connection.event_loops`.
+calls differ: they go through `event_loops`.
 
 A grant belongs to the task that calls `acquire` or `get`, even if another task runs the coroutine, as under `wait_for`.
 So these two are plain functions that return a coroutine.
@@ -15,122 +15,30 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import functools
-import threading
 import types
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
+from typing import TYPE_CHECKING, Any, Final
 
-from dthreading import queue
-from dthreading._client.calls import event_loops, runtime
+from dthreading._client.calls import event_loops
 from dthreading._client.kinds import KINDS
-from dthreading._client.primitives import queue_items
 from dthreading._client.primitives.read_write_lock import without_last
 from dthreading._client.primitives.signals import CHANGE_IN_TURN
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies.permits_and_tasks import PARENTS
-from dthreading._client.proxies.process_records import record_of
 from dthreading._client.session import calls
 from dthreading._client.session.calls import Question
-from dthreading.asyncio.task_holds import Grant, Grants, new_ticket, task_token
-from dthreading.errors import LockLost
-from dthreading.wire.values import encode_item
-from dthreading.wire.vouchers import is_voucher
+from dthreading.asyncio._queue_proxy import Queue
+from dthreading.asyncio._shared import Shared, ask_with_fallback
+from dthreading.asyncio.task_holds import Grant, new_ticket, task_token
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Coroutine, Iterator
+    from collections.abc import Coroutine
 
     from dthreading._client.calls.event_loops import SentCall
     from dthreading._client.naming.names import Name
     from dthreading._client.process.thread_ids import Ticket
-    from dthreading._client.session.calls import Answer, CallPolicy, Target
+    from dthreading._client.session.calls import Answer
 
 __all__ = ["become", "proxy_for"]
-
-_ERRORS: Final[dict[type[Exception], type[Exception]]] = {
-    queue.Empty: asyncio.QueueEmpty,
-    queue.Full: asyncio.QueueFull,
-    queue.ShutDown: getattr(asyncio, "QueueShutDown", queue.ShutDown),
-    threading.BrokenBarrierError: asyncio.BrokenBarrierError,
-}
-"""asyncio's counterparts of the exceptions of `threading` and `queue`."""
-
-_NOT_PICKLED: Final = frozenset({
-    *vars(asyncio.Lock()), *vars(asyncio.BoundedSemaphore()), *vars(asyncio.Barrier(1)), *vars(asyncio.Queue()),
-    "_loop", "_proxy", "_proxy_conditions", "_proxy_loop", "_proxy_arguments", "_proxy_grants",
-})  # fmt: skip
-"""The attributes that belong to this process. The others are a Condition's lock, and what a subclass has added."""
-
-
-@contextlib.contextmanager
-def _as_asyncio() -> Iterator[None]:
-    try:
-        yield
-    except tuple(_ERRORS) as error:
-        raise _ERRORS[type(error)] from None
-
-
-class Shared:
-    """The base of all shared objects."""
-
-    _proxy: Any
-    _proxy_grants: tuple[Target, Grants] | None = None
-    _proxy_public: ClassVar[type[Any]]
-    """The class that the user instantiated."""
-    _proxy_moved_error: ClassVar[type[Exception]]
-
-    @property
-    def name(self) -> str:
-        """The name under which the group knows it."""
-        return str(self._proxy.name)
-
-    @property
-    def _shared_target(self) -> Target:
-        if not self._proxy._proxy_settled:
-            self._proxy._proxy_settle()
-        target: Target = self._proxy._proxy_target
-        return target
-
-    @property
-    def _proxy_granted(self) -> Grants:
-        target, known = self._shared_target, self._proxy_grants
-        if known is None or known[0] is not target:  # the pytest plugin gives a proxy a new object between tests
-            known = self._proxy_grants = target, record_of(Grants, target)
-        return known[1]
-
-    def _proxy_question(self, operation: str, policy: CallPolicy, *arguments: Any) -> Question:
-        return Question(self._shared_target, operation, arguments, policy)
-
-    def _proxy_read(self, operation: str) -> Any:
-        return event_loops.ask_now(self._proxy_question(operation, calls.READ)).value
-
-    def _proxy_change(self, operation: str, *arguments: Any) -> SentCall:
-        return event_loops.say(self._proxy_question(operation, calls.CHANGE, *arguments), self)
-
-    def _get_loop(self) -> NoReturn:
-        """Called by asyncio's own code just before it waits: a call that began before the move must go to the group."""
-        raise self._proxy_moved_error
-
-    def __repr__(self) -> str:
-        cls = type(self)
-        return f"<{cls.__module__}.{cls.__qualname__} object {self._proxy._proxy_place()}>"  # without a round trip
-
-    __str__ = __repr__
-
-    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
-        own = {name: value for name, value in vars(self).items() if name not in _NOT_PICKLED}
-        return _revive, (self._proxy_public, self._proxy), own or None
-
-
-async def _ask_with_fallback(
-    question: Question, fallback: Question, unheard: Callable[[Answer], object] | None = None
-) -> Answer:
-    """Asks `question`; or `fallback`, if the group is below machine version 3 and lacks that operation."""
-    with _as_asyncio():
-        try:
-            return await event_loops.ask(question, unheard)
-        except TypeError as error:
-            if question.operation not in str(error):
-                raise
-        return await event_loops.ask(fallback, unheard)
 
 
 class AsyncWithBlock(Shared):
@@ -372,7 +280,7 @@ class Barrier(Shared):
         ticket = new_ticket()
         meet = self._proxy_question("meet", calls.WAIT_BARRIER, ticket.token)
         wait = self._proxy_question("wait", calls.WAIT_BARRIER, False, ticket.token)
-        answer = await _ask_with_fallback(meet, wait, unheard=lambda _: None)
+        answer = await ask_with_fallback(meet, wait, unheard=lambda _: None)
         return int(answer.value[0])
 
     async def reset(self) -> None:
@@ -394,114 +302,14 @@ class Barrier(Shared):
         return bool(self._proxy_read("state")[2])
 
 
-class Queue(Shared):
-    """Queue, LifoQueue and PriorityQueue."""
-
-    async def put(self, item: Any) -> None:
-        ticket = new_ticket()
-        body, priority = self._proxy_encode(item)
-        packed, parts = queue_items.split(body)
-        with self._proxy_transfer(packed):
-            try:
-                for part in parts:
-                    await event_loops.ask(self._proxy_question("add_part", calls.CALL, *part))
-            except TypeError:
-                raise queue_items.too_large(body) from None
-            put = self._proxy_question("put", calls.PUT, True, packed, priority, ticket.token)
-            await _ask_with_fallback(self._proxy_question("offer", calls.OFFER, packed, priority, ticket.token), put)
-
-    def put_nowait(self, item: Any) -> None:
-        body, priority = self._proxy_encode(item)
-        with _as_asyncio():
-            packed = queue_items.send(self._proxy, body)
-        with self._proxy_transfer(packed):
-            event_loops.ask_now(self._proxy_question("put", calls.PUT_NOWAIT, False, packed, priority))
-
-    @contextlib.contextmanager
-    def _proxy_transfer(self, packed: bytes) -> Iterator[None]:
-        """Wraps the sending or fetching of an item. If that fails, a large item is not left half transferred."""
-        try:
-            with _as_asyncio():
-                yield
-        except BaseException:
-            if is_voucher(packed):
-                event_loops.say(self._proxy_question("give_up", calls.CHANGE, packed), self)
-            raise
-
-    def _proxy_encode(self, item: Any) -> tuple[bytes, Any]:
-        return encode_item(item, self._proxy._serializer), self._proxy._proxy_priority(item)
-
-    def get(self) -> Coroutine[Any, Any, Any]:
-        return self._get_for(task_token(), new_ticket())
-
-    async def _get_for(self, task: int, ticket: Ticket) -> Any:
-        while True:
-            with _as_asyncio():
-                answer = await event_loops.ask(self._proxy_question("get", calls.GET, True, ticket.token))
-            body = await self._proxy_receive(answer.value) if is_voucher(answer.value) else answer.value
-            if body is not None:
-                return self._proxy_decode(task, ticket, answer._replace(value=body))
-
-    async def _proxy_receive(self, voucher: bytes) -> bytes | None:
-        """As `queue_items.receive`. The confirmation blocks: a task that was cancelled there would lose the item."""
-        parts: list[bytes] = []
-        with contextlib.suppress(LockLost), self._proxy_transfer(voucher):
-            while (
-                part := (await event_loops.ask(self._proxy_question("part", calls.READ, voucher, len(parts)))).value
-            ) is not None:
-                parts.append(part)
-            if queue_items.has_arrived(self._proxy, voucher):
-                return b"".join(parts)
-        return None
-
-    def get_nowait(self) -> Any:
-        ticket = new_ticket()
-        while True:
-            with _as_asyncio():
-                answer = event_loops.ask_now(self._proxy_question("get", calls.GET_NOWAIT, False, ticket.token))
-            body = queue_items.receive(self._proxy, answer.value) if is_voucher(answer.value) else answer.value
-            if body is not None:
-                return self._proxy_decode(task_token(), ticket, answer._replace(value=body))
-
-    def _proxy_decode(self, task: int, ticket: Ticket, answer: Answer) -> Any:
-        self._proxy_granted.note(Grant(task, ticket, answer.session))
-        return queue_items.decode(self._proxy, answer.value, self._proxy._serializer)
-
-    def task_done(self) -> SentCall:
-        grant = self._proxy_granted.give_back(task_token())
-        if grant is None:
-            return event_loops.say_now(
-                self._proxy_question("task_done", calls.CHANGE)
-            )  # waits, since it may raise ValueError
-        if not runtime.client().holds_are_valid(grant.session):
-            raise LockLost(
-                f"{self._shared_target}: the item went back, or was lost, when session {grant.session} ended"
-            )
-        return self._proxy_change("task_done", grant.token, grant.session)
-
-    async def join(self) -> None:
-        ticket = new_ticket()
-        await event_loops.ask(self._proxy_question("join", calls.JOIN, ticket.token))
-
-    def shutdown(self, immediate: bool = False) -> SentCall:
-        return self._proxy_change("shutdown", bool(immediate))
-
-    def qsize(self) -> int:
-        return int(self._proxy_read("qsize"))
-
-    def empty(self) -> bool:
-        return not self.qsize()
-
-    def full(self) -> bool:
-        size, maxsize, _, _ = self._proxy_read("state")
-        return bool(0 < maxsize <= size)
-
-    @property
-    def maxsize(self) -> int:
-        return int(self._proxy_read("state")[1])
-
-
 # --- how an object gets these methods -------------------------------------------------------------------------------
+
+_NOT_PICKLED: Final = frozenset({
+    *vars(asyncio.Lock()), *vars(asyncio.BoundedSemaphore()), *vars(asyncio.Barrier(1)), *vars(asyncio.Queue()),
+    "_loop", "_proxy", "_proxy_conditions", "_proxy_loop", "_proxy_arguments", "_proxy_grants",
+})  # fmt: skip
+"""The attributes that belong to this process. The others are a Condition's lock, and what a subclass has added."""
+
 
 _METHODS: Final[dict[str, type[Shared]]] = {
     "Lock": Lock,
@@ -552,8 +360,13 @@ def _shared_class(cls: type[Any]) -> type[Any]:
         )
     body = {"__module__": cls.__module__, "__qualname__": cls.__qualname__, "__doc__": cls.__doc__}
     bases = (methods, cls) if cls is ours else (cls, _shared_class(ours))
-    known = {"_proxy_public": cls, "_proxy_methods": methods}
+    known = {"_proxy_public": cls, "_proxy_methods": methods, "_proxy_reduce": _reduce}
     return types.new_class(cls.__name__, bases, exec_body=lambda names: names.update(body, **known))
+
+
+def _reduce(instance: Any) -> tuple[Any, ...]:
+    own = {name: value for name, value in vars(instance).items() if name not in _NOT_PICKLED}
+    return _revive, (instance._proxy_public, instance._proxy), own or None
 
 
 def _revive(cls: Any, proxy: Any) -> Any:

@@ -128,8 +128,9 @@ def test_public_classes_report_dthreading_module(name):
 
 
 LIGHT = {
-    "__future__", "fcntl", "select", "dthreading", "dthreading._moved", "dthreading._system", "dthreading._system.os_calls",
-    "dthreading.errors", "dthreading._system.start_directory", "dthreading._system.platforms",
+    "__future__", "fcntl", "select", "dthreading", "dthreading._moved", "dthreading._system",
+    "dthreading._system.os_calls", "dthreading.errors", "dthreading._system.start_directory",
+    "dthreading._system.platforms",
 }  # fmt: skip
 """What an import brings besides `threading`, `queue` and a few that those need: none of it takes long."""
 

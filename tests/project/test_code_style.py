@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Code style checks: function length, SPDX line, module docstring, whitespace, and no outside references."""
+"""Code style checks: function length, SPDX line, module docstring, and whitespace."""
 
 from __future__ import annotations
 

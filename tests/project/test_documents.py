@@ -260,7 +260,7 @@ def test_reference_tables_match_code(heading: str) -> None:
 
 
 def rewrite_reference() -> None:
-    """Put the code's tables into the page: `python -m tests.project.test_documents`. Read what changed before you keep it."""
+    """Put the code's tables into the page: `python -m tests.project.test_documents`."""
     path = ROOT / "docs" / "reference.md"
     text = path.read_text(encoding="utf-8")
     for heading, expected in TABLES.items():

@@ -89,7 +89,8 @@ def _search(options: argparse.Namespace) -> int:
     if result.fault:
         planted = f" --bug {options.bug!r}" if options.bug else ""
         print(
-            f"again: python -m tests.faults.model_check {options.model} {options.what!r}{planted} --replay {result.replay}"
+            f"again: python -m tests.faults.model_check {options.model}"
+            f" {options.what!r}{planted} --replay {result.replay}"
         )
     return int(bool(result.fault))
 

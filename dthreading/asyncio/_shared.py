@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The base class of asyncio's shared objects, and how their calls fail."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import threading
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
+
+from dthreading import queue
+from dthreading._client.calls import event_loops
+from dthreading._client.proxies.process_records import record_of
+from dthreading._client.session import calls
+from dthreading._client.session.calls import Question
+from dthreading.asyncio.task_holds import Grants
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterator
+
+    from dthreading._client.calls.event_loops import SentCall
+    from dthreading._client.session.calls import Answer, CallPolicy, Target
+
+__all__ = ["Shared", "as_asyncio", "ask_with_fallback"]
+
+_ERRORS: Final[dict[type[Exception], type[Exception]]] = {
+    queue.Empty: asyncio.QueueEmpty,
+    queue.Full: asyncio.QueueFull,
+    queue.ShutDown: getattr(asyncio, "QueueShutDown", queue.ShutDown),
+    threading.BrokenBarrierError: asyncio.BrokenBarrierError,
+}
+"""asyncio's counterparts of the exceptions of `threading` and `queue`."""
+
+
+@contextlib.contextmanager
+def as_asyncio() -> Iterator[None]:
+    try:
+        yield
+    except tuple(_ERRORS) as error:
+        raise _ERRORS[type(error)] from None
+
+
+class Shared:
+    """The base of all shared objects."""
+
+    _proxy: Any
+    _proxy_grants: tuple[Target, Grants] | None = None
+    _proxy_public: ClassVar[type[Any]]
+    """The class that the user instantiated."""
+    _proxy_moved_error: ClassVar[type[Exception]]
+    _proxy_reduce: Callable[[], tuple[Any, ...]]
+
+    @property
+    def name(self) -> str:
+        """The name under which the group knows it."""
+        return str(self._proxy.name)
+
+    @property
+    def _shared_target(self) -> Target:
+        if not self._proxy._proxy_settled:
+            self._proxy._proxy_settle()
+        target: Target = self._proxy._proxy_target
+        return target
+
+    @property
+    def _proxy_granted(self) -> Grants:
+        target, known = self._shared_target, self._proxy_grants
+        if known is None or known[0] is not target:  # the pytest plugin gives a proxy a new object between tests
+            known = self._proxy_grants = target, record_of(Grants, target)
+        return known[1]
+
+    def _proxy_question(self, operation: str, policy: CallPolicy, *arguments: Any) -> Question:
+        return Question(self._shared_target, operation, arguments, policy)
+
+    def _proxy_read(self, operation: str) -> Any:
+        return event_loops.ask_now(self._proxy_question(operation, calls.READ)).value
+
+    def _proxy_change(self, operation: str, *arguments: Any) -> SentCall:
+        return event_loops.say(self._proxy_question(operation, calls.CHANGE, *arguments), self)
+
+    def _get_loop(self) -> NoReturn:
+        """Called by asyncio's own code just before it waits: a call that began before the move must go to the group."""
+        raise self._proxy_moved_error
+
+    def __repr__(self) -> str:
+        cls = type(self)
+        return f"<{cls.__module__}.{cls.__qualname__} object {self._proxy._proxy_place()}>"  # without a round trip
+
+    __str__ = __repr__
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        return self._proxy_reduce()
+
+
+async def ask_with_fallback(
+    question: Question, fallback: Question, unheard: Callable[[Answer], object] | None = None
+) -> Answer:
+    """Asks `question`; or `fallback`, if the group is below machine version 3 and lacks that operation."""
+    with as_asyncio():
+        try:
+            return await event_loops.ask(question, unheard)
+        except TypeError as error:
+            if question.operation not in str(error):
+                raise
+        return await event_loops.ask(fallback, unheard)
