@@ -101,15 +101,15 @@ def _offline(chosen: Options) -> int:
     return ExitCode.STOPPED
 
 
-def _refuse(sentence: str, code: int = ExitCode.REFUSED, *, to_stdout: bool = False) -> int:
+def _refuse(message: str, code: int = ExitCode.REFUSED, *, to_stdout: bool = False) -> int:
     """Prints the reason to standard error. `to_stdout`: also for the program that started us, since standard error may
     be on a full disk.
     """
     from replicas.daemon.process.log_output import say  # noqa: PLC0415
 
     if to_stdout:
-        say(f"dthreading-server: {sentence}", sys.stdout)
-    say(f"dthreading-server: {sentence}", sys.stderr)
+        say(f"dthreading-server: {message}", sys.stdout)
+    say(f"dthreading-server: {message}", sys.stderr)
     return code
 
 

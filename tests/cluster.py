@@ -36,16 +36,16 @@ class Node(Replica):
     def log_text(self) -> str:
         return self.log()
 
-    def ask(self, question: str, *arguments: object, timeout_s: float = 5.0) -> Any:
-        """An operator's question to this replica alone, whose refusal is raised."""
+    def ask(self, query_name: str, *arguments: object, timeout_s: float = 5.0) -> Any:
+        """An operator's query to this replica alone, whose refusal is raised."""
         with Raw(self.address, self.cluster.secret, Role.ADMIN, timeout_s) as raw:
-            answer = raw.ask(question, *arguments)
-        if question == "status":
+            answer = raw.ask(query_name, *arguments)
+        if query_name == "status":
             self.id_known = answer["replica"]
         return answer
 
     def listen(self) -> Self:
-        """Start it, until it answers: operators' commands wait for a newcomer for a few seconds only."""
+        """Start it, until it answers: operators' commands wait for a learner for a few seconds only."""
         self.start(wait=False)
         self.cluster.until(lambda: self.ask("status"))
         return self

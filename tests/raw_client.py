@@ -88,10 +88,10 @@ class Raw:
                 return message
             assert not isinstance(message, Ended), "the session has ended"
 
-    def ask(self, question: str, *arguments: object) -> object:
-        """A question of an operator."""
+    def ask(self, query_name: str, *arguments: object) -> object:
+        """A query of an operator."""
         self.number += 1
-        self.say(Query(self.number, question, arguments))
+        self.say(Query(self.number, query_name, arguments))
         answer = self.expect(Answer)  # a replica that is about to end tells everybody so first
         assert answer.number == self.number
         return answer.value

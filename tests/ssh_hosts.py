@@ -54,7 +54,7 @@ TOOLS = ("sh", "env", "install", "rm", "mv", "sync", "tail")
 """All that `up` may expect of a host, beside Python."""
 
 
-class World:
+class Simulation:
     """The user's machine, whose current folder is `folder`, and the hosts."""
 
     def __init__(self, network: Network, folder: Path) -> None:
@@ -155,13 +155,13 @@ def need_sshd() -> None:
 
 
 @contextlib.contextmanager
-def new_world() -> Iterator[World]:
+def new_simulation() -> Iterator[Simulation]:
     need_sshd()
     # Not in /tmp, which may be in memory: `up` would refuse that.
     with tempfile.TemporaryDirectory(dir="/var/tmp") as folder, Network() as network:
-        world = World(network, Path(folder))
+        simulation = Simulation(network, Path(folder))
         try:
-            yield world
+            yield simulation
         finally:
-            for name in list(world.running):
-                world.switch_off(name)
+            for name in list(simulation.running):
+                simulation.switch_off(name)

@@ -17,7 +17,7 @@ from types import FrameType
 from typing import Any
 
 import dthreading
-from tests.faults.mutants.import_hook import PLANTED
+from tests.faults.mutants.import_hook import MUTANT_MARK
 
 
 @contextlib.contextmanager
@@ -41,7 +41,7 @@ def calling_at(step: int, action: Callable[[str], Any], files: Collection[str | 
 
     def trace(frame: FrameType, event: str, _: Any) -> Any:
         nonlocal seen
-        file = frame.f_code.co_filename.partition(PLANTED)[0]  # the product's, whatever is planted in it
+        file = frame.f_code.co_filename.partition(MUTANT_MARK)[0]  # the product's, whatever is planted in it
         if file not in files:
             return None
         if event == "line":

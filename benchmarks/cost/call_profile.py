@@ -161,7 +161,7 @@ def _replica(number: int, configuration: Configuration) -> Replica:
         configuration=configuration,
         durable=Durable(),
         timing=Timing(),
-        luck=lambda: 0.0 if number == LEADER else 0.9,
+        rng=lambda: 0.0 if number == LEADER else 0.9,
         now_ms=0,
     )
     return Replica(paxos=paxos, machine=Machine(configuration), namespace_term_ms=10_000, now_ms=0, life=0)

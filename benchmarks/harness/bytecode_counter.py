@@ -276,7 +276,7 @@ def _replica() -> int:
 
     # Or the count would depend on what else uses the disk, and on how much slower everything is while it is counted.
     logwriter.SLOW_S = float("inf")  # type: ignore[misc]
-    core.DUTIES_MS *= SLOWER  # type: ignore[misc]
+    core.PERIODIC_TASKS_MS *= SLOWER  # type: ignore[misc]
 
     signal.signal(signal.SIGUSR1, _send_counts)
     watch()

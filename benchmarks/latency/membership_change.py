@@ -70,10 +70,10 @@ class _Steps:
         self._rows.append([what, took, self._busy.longest(), done / took])
 
     def grow(self, count: int) -> None:
-        self._members("add", *(node.address for node in [self._newcomer() for _ in range(count)]))
+        self._members("add", *(node.address for node in [self._learner() for _ in range(count)]))
 
     def replace(self, node: Node) -> None:
-        new = self._newcomer()
+        new = self._learner()
         self._members("replace", node.address, new.address)
         assert node.wait() == 6
         self._forget(node)
@@ -84,7 +84,7 @@ class _Steps:
         assert leader.wait() == 6
         self._forget(leader)
 
-    def _newcomer(self) -> Node:
+    def _learner(self) -> Node:
         node = self._cluster.newcomer()
         node.start(wait=False)
         self._cluster.until(lambda: node.ask("status"))

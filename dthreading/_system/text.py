@@ -20,7 +20,7 @@ def text_of(data: bytes, errors: str = "strict") -> str:
     """The text, without a byte-order mark; `errors` as for `bytes.decode`.
 
     Raises:
-        ValueError: it is not UTF-8; the sentence begins with a verb and says what to do.
+        ValueError: it is not UTF-8; the message begins with a verb and says what to do.
 
     """
     even, odd = data[:SNIFFED_BYTES:2], data[1:SNIFFED_BYTES:2]

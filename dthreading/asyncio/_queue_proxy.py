@@ -15,7 +15,7 @@ from dthreading.asyncio._shared import Shared, as_asyncio, ask_with_fallback
 from dthreading.asyncio.task_holds import Grant, new_ticket, task_token
 from dthreading.errors import LockLost
 from dthreading.wire.values import encode_item
-from dthreading.wire.vouchers import is_voucher
+from dthreading.wire.vouchers import is_item_ref
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine, Iterator
@@ -37,18 +37,18 @@ class Queue(Shared):
         with self._proxy_transfer(packed):
             try:
                 for part in parts:
-                    await event_loops.ask(self._proxy_question("add_part", calls.CALL, *part))
+                    await event_loops.ask(self._proxy_request("add_part", calls.CALL, *part))
             except TypeError:
                 raise queue_items.too_large(body) from None
-            put = self._proxy_question("put", calls.PUT, True, packed, priority, ticket.token)
-            await ask_with_fallback(self._proxy_question("offer", calls.OFFER, packed, priority, ticket.token), put)
+            put = self._proxy_request("put", calls.PUT, True, packed, priority, ticket.token)
+            await ask_with_fallback(self._proxy_request("offer", calls.OFFER, packed, priority, ticket.token), put)
 
     def put_nowait(self, item: Any) -> None:
         body, priority = self._proxy_encode(item)
         with as_asyncio():
             packed = queue_items.send(self._proxy, body)
         with self._proxy_transfer(packed):
-            event_loops.ask_now(self._proxy_question("put", calls.PUT_NOWAIT, False, packed, priority))
+            event_loops.ask_now(self._proxy_request("put", calls.PUT_NOWAIT, False, packed, priority))
 
     @contextlib.contextmanager
     def _proxy_transfer(self, packed: bytes) -> Iterator[None]:
@@ -57,8 +57,8 @@ class Queue(Shared):
             with as_asyncio():
                 yield
         except BaseException:
-            if is_voucher(packed):
-                event_loops.say(self._proxy_question("give_up", calls.CHANGE, packed), self)
+            if is_item_ref(packed):
+                event_loops.say(self._proxy_request("give_up", calls.CHANGE, packed), self)
             raise
 
     def _proxy_encode(self, item: Any) -> tuple[bytes, Any]:
@@ -70,20 +70,20 @@ class Queue(Shared):
     async def _get_for(self, task: int, ticket: Ticket) -> Any:
         while True:
             with as_asyncio():
-                answer = await event_loops.ask(self._proxy_question("get", calls.GET, True, ticket.token))
-            body = await self._proxy_receive(answer.value) if is_voucher(answer.value) else answer.value
+                answer = await event_loops.ask(self._proxy_request("get", calls.GET, True, ticket.token))
+            body = await self._proxy_receive(answer.value) if is_item_ref(answer.value) else answer.value
             if body is not None:
                 return self._proxy_decode(task, ticket, answer._replace(value=body))
 
-    async def _proxy_receive(self, voucher: bytes) -> bytes | None:
+    async def _proxy_receive(self, item_ref: bytes) -> bytes | None:
         """As `queue_items.receive`. The confirmation blocks: a task that was cancelled there would lose the item."""
         parts: list[bytes] = []
-        with contextlib.suppress(LockLost), self._proxy_transfer(voucher):
+        with contextlib.suppress(LockLost), self._proxy_transfer(item_ref):
             while (
-                part := (await event_loops.ask(self._proxy_question("part", calls.READ, voucher, len(parts)))).value
+                part := (await event_loops.ask(self._proxy_request("part", calls.READ, item_ref, len(parts)))).value
             ) is not None:
                 parts.append(part)
-            if queue_items.has_arrived(self._proxy, voucher):
+            if queue_items.has_arrived(self._proxy, item_ref):
                 return b"".join(parts)
         return None
 
@@ -91,8 +91,8 @@ class Queue(Shared):
         ticket = new_ticket()
         while True:
             with as_asyncio():
-                answer = event_loops.ask_now(self._proxy_question("get", calls.GET_NOWAIT, False, ticket.token))
-            body = queue_items.receive(self._proxy, answer.value) if is_voucher(answer.value) else answer.value
+                answer = event_loops.ask_now(self._proxy_request("get", calls.GET_NOWAIT, False, ticket.token))
+            body = queue_items.receive(self._proxy, answer.value) if is_item_ref(answer.value) else answer.value
             if body is not None:
                 return self._proxy_decode(task_token(), ticket, answer._replace(value=body))
 
@@ -104,7 +104,7 @@ class Queue(Shared):
         grant = self._proxy_granted.give_back(task_token())
         if grant is None:
             return event_loops.say_now(
-                self._proxy_question("task_done", calls.CHANGE)
+                self._proxy_request("task_done", calls.CHANGE)
             )  # waits, since it may raise ValueError
         if not runtime.client().holds_are_valid(grant.session):
             raise LockLost(
@@ -114,7 +114,7 @@ class Queue(Shared):
 
     async def join(self) -> None:
         ticket = new_ticket()
-        await event_loops.ask(self._proxy_question("join", calls.JOIN, ticket.token))
+        await event_loops.ask(self._proxy_request("join", calls.JOIN, ticket.token))
 
     def shutdown(self, immediate: bool = False) -> SentCall:
         return self._proxy_change("shutdown", bool(immediate))

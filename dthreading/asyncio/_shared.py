@@ -14,7 +14,7 @@ from dthreading import queue
 from dthreading._client.calls import event_loops
 from dthreading._client.proxies.process_records import record_of
 from dthreading._client.session import calls
-from dthreading._client.session.calls import Question
+from dthreading._client.session.calls import Request
 from dthreading.asyncio.task_holds import Grants
 
 if TYPE_CHECKING:
@@ -71,14 +71,14 @@ class Shared:
             known = self._proxy_grants = target, record_of(Grants, target)
         return known[1]
 
-    def _proxy_question(self, operation: str, policy: CallPolicy, *arguments: Any) -> Question:
-        return Question(self._shared_target, operation, arguments, policy)
+    def _proxy_request(self, operation: str, policy: CallPolicy, *arguments: Any) -> Request:
+        return Request(self._shared_target, operation, arguments, policy)
 
     def _proxy_read(self, operation: str) -> Any:
-        return event_loops.ask_now(self._proxy_question(operation, calls.READ)).value
+        return event_loops.ask_now(self._proxy_request(operation, calls.READ)).value
 
     def _proxy_change(self, operation: str, *arguments: Any) -> SentCall:
-        return event_loops.say(self._proxy_question(operation, calls.CHANGE, *arguments), self)
+        return event_loops.say(self._proxy_request(operation, calls.CHANGE, *arguments), self)
 
     def _get_loop(self) -> NoReturn:
         """Called by asyncio's own code just before it waits: a call that began before the move must go to the group."""
@@ -95,13 +95,13 @@ class Shared:
 
 
 async def ask_with_fallback(
-    question: Question, fallback: Question, unheard: Callable[[Answer], object] | None = None
+    request: Request, fallback: Request, unheard: Callable[[Answer], object] | None = None
 ) -> Answer:
-    """Asks `question`; or `fallback`, if the group is below machine version 3 and lacks that operation."""
+    """Asks `request`; or `fallback`, if the group is below machine version 3 and lacks that operation."""
     with as_asyncio():
         try:
-            return await event_loops.ask(question, unheard)
+            return await event_loops.ask(request, unheard)
         except TypeError as error:
-            if question.operation not in str(error):
+            if request.operation not in str(error):
                 raise
         return await event_loops.ask(fallback, unheard)

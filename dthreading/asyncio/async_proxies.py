@@ -25,7 +25,7 @@ from dthreading._client.primitives.signals import CHANGE_IN_TURN
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies.permits_and_tasks import PARENTS
 from dthreading._client.session import calls
-from dthreading._client.session.calls import Question
+from dthreading._client.session.calls import Request
 from dthreading.asyncio._queue_proxy import Queue
 from dthreading.asyncio._shared import Shared, ask_with_fallback
 from dthreading.asyncio.task_holds import Grant, new_ticket, task_token
@@ -66,7 +66,7 @@ class Lock(AsyncWithBlock):
         return self._proxy_acquire(task_token(), new_ticket())
 
     async def _proxy_acquire(self, task: int, ticket: Ticket) -> bool:
-        value, session = await event_loops.ask(self._proxy_question("acquire", calls.ACQUIRE, True, ticket.token))
+        value, session = await event_loops.ask(self._proxy_request("acquire", calls.ACQUIRE, True, ticket.token))
         self._proxy_granted.note(Grant(task, ticket, session, value if type(value) is int else value[0]))
         return True
 
@@ -82,7 +82,7 @@ class Lock(AsyncWithBlock):
     def _proxy_release(self, hold: Grant) -> SentCall:
         target = self._shared_target
         arguments = (hold.fence,) if target.kind == "Lock" else (hold.fence, hold.token)
-        return event_loops.say(Question(target, "release", arguments, calls.RELEASE, (), hold.session), self)
+        return event_loops.say(Request(target, "release", arguments, calls.RELEASE, (), hold.session), self)
 
     def locked(self) -> bool:
         return bool(self._proxy_read("locked"))
@@ -110,11 +110,9 @@ class Side(AsyncWithBlock):
         return self._proxy_acquire(task_token())
 
     async def _proxy_acquire(self, task: int) -> bool:
-        question = self._proxy._begin_acquire(task, self._writes, waits=True)
+        request = self._proxy._begin_acquire(task, self._writes, waits=True)
         try:
-            return question is None or bool(
-                self._proxy._note_answer(task, self._writes, await event_loops.ask(question))
-            )
+            return request is None or bool(self._proxy._note_answer(task, self._writes, await event_loops.ask(request)))
         except TypeError as error:
             self._proxy._explain_refusal(error)
             raise
@@ -125,8 +123,8 @@ class Side(AsyncWithBlock):
         level, rest = without_last(self._proxy._levels_of(task), self._writes)
         self._proxy._proxy_holds.note(task, rest)
         self._proxy._check_valid(level)
-        question = Question(self._shared_target, "release", (level.fence,), calls.RELEASE, (), level.session)
-        return event_loops.SentCall(question, None) if level in rest else event_loops.say(question, self)
+        request = Request(self._shared_target, "release", (level.fence,), calls.RELEASE, (), level.session)
+        return event_loops.SentCall(request, None) if level in rest else event_loops.say(request, self)
 
     def locked(self) -> bool:
         """Whether anybody holds this side, in any process."""
@@ -172,14 +170,14 @@ class Condition(AsyncWithBlock):
         hold = self._require_held("cannot wait on un-acquired lock")
         grants, lock = self._lock._proxy_granted, self._lock._shared_target
         arguments = (lock, hold.token, hold.fence)
-        question = Question(self._shared_target, "wait", arguments, calls.WAIT_CONDITION, (lock,), hold.session)
-        async_call = event_loops.AsyncCall(question, functools.partial(self._proxy_abandoned, hold))
+        request = Request(self._shared_target, "wait", arguments, calls.WAIT_CONDITION, (lock,), hold.session)
+        async_call = event_loops.AsyncCall(request, functools.partial(self._proxy_abandoned, hold))
         grants.forget(hold)
         try:
             grants.note(hold._replace(fence=(await async_call.answer()).value[1]))
         except asyncio.CancelledError:
             with contextlib.suppress(Exception):  # the hold is lost, which its release will report
-                if (answer := await async_call.verdict()) is not None:
+                if (answer := await async_call.outcome()) is not None:
                     hold = self._after_cancel(hold, answer)
             grants.note(hold)
             raise
@@ -216,7 +214,7 @@ class Condition(AsyncWithBlock):
         lock = self._lock._shared_target
         arguments = (lock, hold.token, n, hold.fence)
         return event_loops.say(
-            Question(self._shared_target, "notify", arguments, calls.RELEASE, (lock,), hold.session), self
+            Request(self._shared_target, "notify", arguments, calls.RELEASE, (lock,), hold.session), self
         )
 
     def _require_held(self, message: str) -> Grant:
@@ -234,7 +232,7 @@ class Semaphore(AsyncWithBlock):
         return self._proxy_acquire(task_token(), new_ticket())
 
     async def _proxy_acquire(self, task: int, ticket: Ticket) -> bool:
-        answer = await event_loops.ask(self._proxy_question("acquire", calls.ACQUIRE, True, ticket.token))
+        answer = await event_loops.ask(self._proxy_request("acquire", calls.ACQUIRE, True, ticket.token))
         self._proxy_granted.note(Grant(task, ticket, answer.session))
         return True
 
@@ -242,13 +240,13 @@ class Semaphore(AsyncWithBlock):
         task = task_token()
         permit = self._proxy_granted.give_back(task)
         if permit is not None:
-            return event_loops.say(self._proxy_question("release", calls.RELEASE_PERMITS, 1, permit.session), self)
+            return event_loops.say(self._proxy_request("release", calls.RELEASE_PERMITS, 1, permit.session), self)
         if task == self._proxy_granted.forker:
             return self._proxy_change("release", 1, PARENTS)  # refused, unless the semaphore is a counter
         if self._shared_target.kind == "Semaphore":
             return self._proxy_change("release", 1)
         return event_loops.say_now(
-            self._proxy_question("release", calls.CHANGE, 1)
+            self._proxy_request("release", calls.CHANGE, 1)
         )  # waits, since it may raise ValueError
 
     def locked(self) -> bool:
@@ -260,7 +258,7 @@ class Event(Shared):
 
     async def wait(self) -> bool:
         ticket = new_ticket()
-        await event_loops.ask(self._proxy_question("wait", calls.WAIT_EVENT, ticket.token))
+        await event_loops.ask(self._proxy_request("wait", calls.WAIT_EVENT, ticket.token))
         return True
 
     def is_set(self) -> bool:
@@ -278,16 +276,16 @@ class Barrier(Shared):
 
     async def wait(self) -> int:
         ticket = new_ticket()
-        meet = self._proxy_question("meet", calls.WAIT_BARRIER, ticket.token)
-        wait = self._proxy_question("wait", calls.WAIT_BARRIER, False, ticket.token)
+        meet = self._proxy_request("meet", calls.WAIT_BARRIER, ticket.token)
+        wait = self._proxy_request("wait", calls.WAIT_BARRIER, False, ticket.token)
         answer = await ask_with_fallback(meet, wait, unheard=lambda _: None)
         return int(answer.value[0])
 
     async def reset(self) -> None:
-        await event_loops.say(self._proxy_question("reset", CHANGE_IN_TURN), self)
+        await event_loops.say(self._proxy_request("reset", CHANGE_IN_TURN), self)
 
     async def abort(self) -> None:
-        await event_loops.say(self._proxy_question("abort", CHANGE_IN_TURN), self)
+        await event_loops.say(self._proxy_request("abort", CHANGE_IN_TURN), self)
 
     @property
     def parties(self) -> int:

@@ -128,7 +128,7 @@ def _ask_each(settings: Settings, servers: tuple[str, ...]) -> list[dict[str, An
         return list(pool.map(status_of, servers))
 
 
-def ask_one(settings: Settings, server: str, question: str, *about: object) -> Any:
+def ask_one(settings: Settings, server: str, query_name: str, *about: object) -> Any:
     """The answer of one replica.
 
     Raises:
@@ -136,7 +136,7 @@ def ask_one(settings: Settings, server: str, question: str, *about: object) -> A
 
     """
     try:
-        answer = admin_client.ask_server(settings, server, question, about)
+        answer = admin_client.ask_server(settings, server, query_name, about)
     except (OSError, DThreadingError) as error:
         absent = isinstance(error, FileNotFoundError | ConnectionRefusedError)
         if absent and settings.embedded and server == embedded.server_name():
@@ -147,12 +147,12 @@ def ask_one(settings: Settings, server: str, question: str, *about: object) -> A
     return answer
 
 
-def best_answer(settings: Settings, question: str, *about: object) -> tuple[dict[str, Any], list[dict[str, Any]]]:
-    """The status of the most up-to-date replica, and its answer to a question that lists things."""
+def best_answer(settings: Settings, query_name: str, *about: object) -> tuple[dict[str, Any], list[dict[str, Any]]]:
+    """The status of the most up-to-date replica, and its answer to a query that lists things."""
     statuses = ask_all(settings)
     for answer in most_current_first(statuses):
         try:
-            listed = ask_one(settings, answer["asked"], question, *about)
+            listed = ask_one(settings, answer["asked"], query_name, *about)
         except NoAnswer as error:
             print_error(str(NoAnswer(answer["address"], error.reason, is_denied=error.is_denied)))
             continue

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Objects of users' classes for coroutines: the same stubs, on a stand-in whose calls are awaited.
 
-What a method has done cannot be undone, so a cancelled call waits for the group's verdict. If it has not run, it is
+What a method has done cannot be undone, so a cancelled call waits for the group's outcome. If it has not run, it is
 cancelled. If it has, it returns, and the task is cancelled at its next await.
 """
 
@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from dthreading._client.calls import event_loops
 from dthreading._client.process.logger import logger
-from dthreading._client.session.calls import READ, Question
+from dthreading._client.session.calls import READ, Request
 from dthreading.errors import ClassMismatch, DThreadingError, OutcomeUnknown
 from dthreading.objects.class_proxy import NO_CLASSES, Method, Shared
 
@@ -64,15 +64,15 @@ class Caller:
     async def _ask(self, method: Method, arguments: tuple[Any, ...]) -> Any:
         owner = self._owner
         pin = owner._proxy_pin  # held to the end: another thread may re-attach the proxy during this call
-        question = Question(pin.target, method.operation, arguments, method.policy)
+        request = Request(pin.target, method.operation, arguments, method.policy)
         if method.policy is READ:
-            return (await event_loops.ask(question)).value
-        async_call, deferred = event_loops.AsyncCall(question), event_loops.DeferredCancel()
+            return (await event_loops.ask(request)).value
+        async_call, deferred = event_loops.AsyncCall(request), event_loops.DeferredCancel()
         try:
             return (await async_call.answer()).value
         except asyncio.CancelledError as cancelled:
             try:
-                answer = await async_call.verdict()
+                answer = await async_call.outcome()
             except (DThreadingError, TypeError) as error:
                 if isinstance(error, OutcomeUnknown):
                     logger.warning("a call that was cancelled: %s", error)
@@ -93,7 +93,7 @@ class _Leaving(NamedTuple):
     def _shared_call(self, method: Method, values: list[Any]) -> event_loops.SentCall:
         arguments = self.owner._shared_arguments(method, values)
         return event_loops.say(
-            Question(self.owner._proxy_target, method.operation, arguments, method.policy), self.owner
+            Request(self.owner._proxy_target, method.operation, arguments, method.policy), self.owner
         )
 
 

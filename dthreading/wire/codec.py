@@ -153,34 +153,36 @@ def _unpack(
 
 
 _Check: TypeAlias = Callable[[tuple[Any, ...]], Any]
-Flaw: TypeAlias = Callable[[Any], str | None]
+Validator: TypeAlias = Callable[[Any], str | None]
 """Says what is wrong with a message, or None."""
 
 
 class _Checks(dict[int, _Check]):
     """The compiled check of each tag's class, compiled when its first message comes."""
 
-    def __init__(self, table: Mapping[int, type], natural: Iterable[type], flaws: Mapping[type, Flaw]) -> None:
+    def __init__(
+        self, table: Mapping[int, type], natural: Iterable[type], validators: Mapping[type, Validator]
+    ) -> None:
         super().__init__()
         self.table = dict(table)
         self._natural = frozenset(natural)
-        self.flaws = dict(flaws)
+        self.validators = dict(validators)
 
     def __missing__(self, tag: int) -> _Check:
         cls = self.table.get(tag)
         if cls is None:
             raise ProtocolError(f"unknown tag {tag}")
         check = compiled(cls, natural=cls in self._natural)
-        if cls in self.flaws:
-            check = _with_flaw(check, self.flaws[cls])
+        if cls in self.validators:
+            check = _with_validator(check, self.validators[cls])
         self[tag] = check
         return check
 
 
-def _with_flaw(check: _Check, flaw: Flaw) -> _Check:
+def _with_validator(check: _Check, problem: Validator) -> _Check:
     def both(fields: tuple[Any, ...]) -> Any:
         message = check(fields)
-        wrong = flaw(message)
+        wrong = problem(message)
         if wrong is not None:
             raise ProtocolError(f"{type(message).__name__}: {wrong}")
         return message
@@ -194,16 +196,19 @@ class Codec(Generic[M]):
     Args:
         table: tag -> named-tuple class. Tags are small ints, and never change their meaning within a protocol version.
         natural: the classes whose ints are all from 0 to 2**63 - 1.
-        flaws: by class, a further check of its messages.
+        validators: by class, a further check of its messages.
 
     """
 
     def __init__(
-        self, table: Mapping[int, type], natural: Iterable[type] = (), flaws: Mapping[type, Flaw] | None = None
+        self,
+        table: Mapping[int, type],
+        natural: Iterable[type] = (),
+        validators: Mapping[type, Validator] | None = None,
     ) -> None:
         assert len(set(table.values())) == len(table), "one tag for each class"
         self._tags = {cls: (tag,) for tag, cls in table.items()}
-        self._checks = _Checks(table, natural, flaws or {})
+        self._checks = _Checks(table, natural, validators or {})
 
     def encode(self, message: M) -> bytes:
         """The frame body of `message`."""
@@ -256,7 +261,7 @@ TAGS: Final[dict[int, type]] = {
     20: messages.Keepalive,
     21: messages.CloseAtEnd,
     22: messages.Query,
-    23: messages.Stands,
+    23: messages.StackReply,
     24: messages.Waits,
     30: messages.Opened,
     31: messages.Resumed,
@@ -267,7 +272,7 @@ TAGS: Final[dict[int, type]] = {
     36: messages.MoveOn,
     37: messages.Answer,
     38: messages.Servers,
-    39: messages.Where,
+    39: messages.StackRequest,
     40: messages.Probe,
     41: messages.Deadlocked,
     42: messages.Recall,

@@ -9,7 +9,7 @@ FRAME_BYTES_MAX: Final = 16 * 1024 * 1024
 """A frame's body. Refused on the length prefix, before memory is taken: a prefix of 4 GB must cost nothing."""
 
 HANDSHAKE_FRAME_BYTES_MAX: Final = 4096
-"""A frame before authentication. A stranger gets no more of our memory than this."""
+"""A frame before authentication. An unauthenticated peer gets no more of our memory than this."""
 
 NESTING_MAX: Final = 16
 """Nesting depth in a frame. Ours nest four deep; the rest is room for plain values in arguments."""

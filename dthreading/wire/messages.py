@@ -184,7 +184,7 @@ class Call(NamedTuple):
 class Withdraw(NamedTuple):
     """The caller stopped waiting. Consumes the call's number, whether or not the call has arrived.
 
-    With `undo` whatever was granted is given back. Without it, the verdict (granted after all, or withdrawn) comes as
+    With `undo` whatever was granted is given back. Without it, the outcome (granted after all, or withdrawn) comes as
     the call's `Reply`.
     """
 
@@ -196,7 +196,7 @@ class Withdraw(NamedTuple):
 
 WITHDRAWN: Final = ("runtime", "withdrawn by its caller: it has not happened, or was undone", ())
 """The answer stored in a call slot whose call was withdrawn before its object answered. It is read only by the client's
-bookkeeping, and by a caller that asked for the verdict of a call that no replica had seen.
+bookkeeping, and by a caller that asked for the outcome of a call that no replica had seen.
 """
 
 
@@ -227,8 +227,10 @@ class CloseAtEnd(NamedTuple):
     session: int
 
 
-class Stands(NamedTuple):
-    """Answers `Where(number)`: each thread's stack as "file:line", innermost first; empty if the thread has exited."""
+class StackReply(NamedTuple):
+    """Answers `StackRequest(number)`: each thread's stack as "file:line", innermost first; empty if the thread has
+    exited.
+    """
 
     number: int
     places: tuple[tuple[str, ...], ...]
@@ -302,7 +304,7 @@ class Alive(NamedTuple):
     beat: int
 
 
-class Where(NamedTuple):
+class StackRequest(NamedTuple):
     """An operator asks for the stacks of these threads, by the client's own numbers for them. Not sent to clients of
     version 0.1.0, which do not know this message.
     """
@@ -375,9 +377,9 @@ Handshake: TypeAlias = Hello | Claim | Challenge | BoundChallenge | Proof | Welc
 Command: TypeAlias = Open | Resume | Close | Attach | Detach | Call | Withdraw | Acknowledge
 ToReplica: TypeAlias = Command | Keepalive | CloseAtEnd | Waits | Query
 ToClient: TypeAlias = (
-    Opened | Resumed | Ended | Reply | Alive | Where | Probe | Deadlocked | Recall
+    Opened | Resumed | Ended | Reply | Alive | StackRequest | Probe | Deadlocked | Recall
     | Leader | MoveOn | Servers | Answer | Rejected
 )  # fmt: skip
-Message: TypeAlias = Handshake | ToReplica | Stands | ToClient
+Message: TypeAlias = Handshake | ToReplica | StackReply | ToClient
 
 COMMANDS: Final = (Open, Resume, Close, Attach, Detach, Call, Withdraw, Acknowledge)

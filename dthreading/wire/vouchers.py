@@ -3,18 +3,18 @@
 
 from typing import Final
 
-__all__ = ["RANDOM_BYTES", "is_voucher", "voucher_of"]
+__all__ = ["RANDOM_BYTES", "is_item_ref", "item_ref_of"]
 
 RANDOM_BYTES: Final = 16
 
 _MARK: Final = b"large item "
 
 
-def voucher_of(fresh: bytes) -> bytes:
-    """A new voucher, made of RANDOM_BYTES random bytes."""
+def item_ref_of(fresh: bytes) -> bytes:
+    """A new item reference, made of RANDOM_BYTES random bytes."""
     return _MARK + fresh
 
 
-def is_voucher(item: bytes) -> bool:
-    """Whether that item is a voucher."""
+def is_item_ref(item: bytes) -> bool:
+    """Whether that item is an item reference."""
     return len(item) == len(_MARK) + RANDOM_BYTES and item.startswith(_MARK)

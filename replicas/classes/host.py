@@ -92,8 +92,8 @@ class Host:
         if instance is None:
             steps = [(run.refusal[0], one[1], run.refusal[1]) for one in run.pending if one[0] == Tag.CALL]
             run.pending.clear()
-            trouble = run.refusal[1][1] if run.refusal[0] == Step.REFUSED else ""
-            return Done(run.number, steps, b"", (), self._clock.time_ms(), None, False, False, trouble)
+            error = run.refusal[1][1] if run.refusal[0] == Step.REFUSED else ""
+            return Done(run.number, steps, b"", (), self._clock.time_ms(), None, False, False, error)
         loaded = instance.image.loaded
         loaded.enter()
         instance.begin()

@@ -15,10 +15,10 @@ if TYPE_CHECKING:
     from replicas.daemon.page.page_service import PageService
     from replicas.daemon.server import Daemon
 
-__all__ = ["AdminQueries", "flaw_of_address"]
+__all__ = ["AdminQueries", "validate_address"]
 
 ADDRESS_AT: Final = {"members.add": 0, "members.join": 0, "members.replace": 1}
-"""Which argument of these questions is an address. It is checked here, since it cannot be refused once it is in the
+"""Which argument of these queries is an address. It is checked here, since it cannot be refused once it is in the
 log.
 """
 
@@ -50,8 +50,8 @@ class AdminQueries:
             if not question.startswith(("members.", "objects.")):
                 raise ProtocolError("this replica is in no group yet")
             answer({"done": False, "say": f"{daemon.options.address} is in no group yet", "elsewhere": True})
-        elif flaw := flaw_of_address(query):
-            answer({"done": False, "refused": True, "say": flaw})
+        elif problem := validate_address(query):
+            answer({"done": False, "refused": True, "say": problem})
         elif question in {"page", "overview", "trace"}:
             self._page.asked(connection, query, core)
         elif question.startswith("backup."):
@@ -77,7 +77,7 @@ class AdminQueries:
         self._page.gone(connection)
 
 
-def flaw_of_address(query: Query) -> str:
+def validate_address(query: Query) -> str:
     """What is wrong with the address in the query; "" if it is valid, or there is none."""
     at = ADDRESS_AT.get(query.question, len(query.arguments))
     text = query.arguments[at] if at < len(query.arguments) else None

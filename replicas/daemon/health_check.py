@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gathers a replica's status. Once a second it logs new and ended worries (`worry_log.py`), notes events for the page,
+"""Gathers a replica's status. Once a second it logs new and ended problems (`worry_log.py`), notes events for the page,
 feeds systemd's watchdog, and triggers the garbage collector.
 """
 
@@ -10,10 +10,10 @@ import time
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.wire.admin.problems import Kind, worries_of
+from dthreading.wire.admin.problems import Kind, problems_of
 from replicas import __version__
 from replicas.daemon.disk.data_directory import disk_bytes, disk_free, is_gone
-from replicas.daemon.problem_log import WorryLog
+from replicas.daemon.problem_log import ProblemLog
 from replicas.daemon.process.garbage_collector import GarbageCollector
 from replicas.daemon.process.log_output import log, notify_supervisor
 from replicas.paxos.consensus import Role
@@ -45,7 +45,7 @@ class HealthCheck:
     def __init__(self, daemon: Daemon) -> None:
         self._daemon = daemon
         self._loop = loop = daemon.loop
-        self._worry_log = WorryLog()
+        self._problem_log = ProblemLog()
         self._collector = GarbageCollector(loop)
         self._timer: asyncio.TimerHandle | None = None
         self._leader: int | None = None
@@ -72,8 +72,8 @@ class HealthCheck:
             self._leader = facts["leader"]
             log.info("%s leads", "this replica" if self._leader == facts["replica"] else f"replica {self._leader}")
             self._note("election", f"replica {self._leader} leads")
-        worries = list(worries_of(facts, time.time()))
-        begun, over = self._worry_log.update(int(self._loop.time() * 1000), worries, facts.get("ids", ()))
+        problems = list(problems_of(facts, time.time()))
+        begun, over = self._problem_log.update(int(self._loop.time() * 1000), problems, facts.get("ids", ()))
         for line in begun:
             log.warning("%s", line)
             self._note("worry", line)
@@ -112,11 +112,11 @@ class HealthCheck:
         }
 
     def facts(self) -> dict[str, Any]:
-        """The facts behind the worries. A silent member counts only once it is logged, since every start has a short
+        """The facts behind the problems. A silent member counts only once it is logged, since every start has a short
         silence.
         """
         facts = self._facts()
-        logged = [member for member in facts["silent"] if self._worry_log.has_logged(Kind.MEMBER_SILENT, member)]
+        logged = [member for member in facts["silent"] if self._problem_log.has_logged(Kind.MEMBER_SILENT, member)]
         return {**facts, "silent": logged}
 
     def _facts(self) -> dict[str, Any]:

@@ -43,7 +43,7 @@ FLUSH_S: Final = 0.05
 """How long closed connections may take to flush, before the loop ends."""
 
 ALIVE_S: Final = 10.0
-"""How often a waiting newcomer extends systemd's start timeout."""
+"""How often a waiting learner extends systemd's start timeout."""
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
@@ -60,10 +60,10 @@ def run(options: Options) -> ExitCode:
     with exit_on_storage_error(), open_storage(options) as storage, contextlib.ExitStack() as stack:
         options = placed(options, storage)
         socket_ = stack.enter_context(_listening(options))
-        if options.flaw:
+        if options.problem:
             members = ", ".join(map(str, options.cluster))
             going_on = f"{options.data_dir} says that it is replica {options.replica} of {members}, and it goes on so"
-            log.warning("%s; the options say otherwise: %s", going_on, options.flaw)
+            log.warning("%s; the options say otherwise: %s", going_on, options.problem)
         if len(options.cluster) == 1:
             address = listener.known_address(options, socket_)
             options = replace(options, address=address, cluster=(address,))
@@ -165,7 +165,7 @@ async def _hand_over(daemon: Daemon, interrupt: asyncio.Event) -> None:
 
 
 def _extend_start_timeout(daemon: Daemon) -> None:
-    """Keeps systemd waiting while a newcomer waits, perhaps for an operator or for other members."""
+    """Keeps systemd waiting while a learner waits, perhaps for an operator or for other members."""
     if awaited := daemon.awaited:
         until = f"EXTEND_TIMEOUT_USEC={int(6 * ALIVE_S * 1_000_000)}"
         notify_supervisor(f"{until}\nSTATUS={awaited}")

@@ -8,7 +8,7 @@ import itertools
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.messages import Answer, Query, Stands, Where
+from dthreading.wire.messages import Answer, Query, StackReply, StackRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -61,9 +61,9 @@ class StackRequests:
         number = next(self._numbers)
         timer = asyncio.get_running_loop().call_later(ANSWER_S, self._answer, number, ())
         self._asked[number] = _Request(operator, query.number, program, timer)
-        self._send(program, Where(number, tuple(threads)))
+        self._send(program, StackRequest(number, tuple(threads)))
 
-    def answered(self, program: int, message: Stands) -> None:
+    def answered(self, program: int, message: StackReply) -> None:
         asked = self._asked.get(message.number)
         if asked is not None and asked.program == program:
             asked.timer.cancel()

@@ -24,11 +24,11 @@ from replicas.database.requests import (
     Append,
     Batch,
     Confirm,
+    DatabaseRequest,
     Doubt,
     Found,
     Load,
     Lost,
-    Question,
     Read,
     Save,
     SnapshotTask,
@@ -88,7 +88,7 @@ class DatabaseLog:
         promised: Ballot,
         raise_fence_floor: Callable[[bytes], bytes],
         timing: Timing,
-        luck: Callable[[], float],
+        rng: Callable[[], float],
         now_ms: int,
     ) -> None:
         self.replica = replica
@@ -103,26 +103,26 @@ class DatabaseLog:
         self.guides: tuple[int, ...] = ()
         self.idle_until_ms = 0
 
-        self.question: Question | None = None
-        """The next question. The daemon takes it, sends it, and passes the answer to `heard`."""
+        self.question: DatabaseRequest | None = None
+        """The next request. The daemon takes it, sends it, and passes the answer to `heard`."""
         self.snapshot_task: SnapshotTask | None = None
         """The next one. The daemon takes it, carries it out, and calls `finished`."""
         self.wants_snapshot = False
         """Whether the daemon is to make the replica write a snapshot."""
-        self.verdict = ""
+        self.outcome = ""
         """Why this replica has to be restarted. Once set, it asks nothing more."""
         self.is_damaged = False
-        """With the verdict: the log cannot be read after `chosen`, and a restart would find the same."""
+        """With the outcome: the log cannot be read after `chosen`, and a restart would find the same."""
 
-        self._address, self._raise_fence_floor, self._timing, self._luck = address, raise_fence_floor, timing, luck
+        self._address, self._raise_fence_floor, self._timing, self._rng = address, raise_fence_floor, timing, rng
         self._now_ms = self.wake_ms = self._asked_ms = now_ms
         self._output = Output()
-        self._asked: Question | None = None
-        self._planned: Question | None = None
+        self._asked: DatabaseRequest | None = None
+        self._planned: DatabaseRequest | None = None
         self._read_due = True
         self._task_running = False
         self._own_snapshot = self._stored_snapshot = slot  # slots of the newest snapshot here, and in the database
-        self._pending_verdict = ""  # the verdict, until the doubt is recorded
+        self._pending_outcome = ""  # the outcome, until the doubt is recorded
         self._was_disconnected = False  # a connection was lost, so the database may be another one
 
         self._term = 0  # the term, while it is this replica's
@@ -167,7 +167,7 @@ class DatabaseLog:
         return self._successor is not None
 
     def entries_after(self, slot: int) -> list[Entry]:
-        """Only needed before a newcomer is promoted, and this kind of group has no newcomers."""
+        """Only needed before a learner is promoted, and this kind of group has no learners."""
         raise NotImplementedError
 
     def present(self) -> frozenset[int]:
@@ -253,21 +253,21 @@ class DatabaseLog:
         return bool(has_work and self._asked is None) or not self._output.is_empty
 
     def take(self) -> Output:
-        if self._asked is None and not self.verdict:
+        if self._asked is None and not self.outcome:
             self._ask()
         output, self._output = self._output, Output()
         return output
 
     def _ask(self) -> None:
-        question, self._planned = self._planned, None
-        if question is None and self._read_due and not self.hands_over:
-            question = Read(self.chosen)
-        elif question is None and self.leads:
-            question = self._write()
-        self._asked = self.question = question
+        request, self._planned = self._planned, None
+        if request is None and self._read_due and not self.hands_over:
+            request = Read(self.chosen)
+        elif request is None and self.leads:
+            request = self._write()
+        self._asked = self.question = request
         self._asked_ms = self._now_ms
 
-    def _write(self) -> Question | None:
+    def _write(self) -> DatabaseRequest | None:
         """A leader's next write. Any write confirms the tokens that were given before it is sent."""
         if self._next:
             self._in_flight, self._next, self._next_bytes = self._next, [], 0
@@ -292,7 +292,7 @@ class DatabaseLog:
     # --- the database's answers
 
     def heard(self, answer: Answer) -> None:
-        """The answer to the last question."""
+        """The answer to the last request."""
         asked, self._asked = self._asked, None
         match asked, answer:
             case Append(batch=batch), Written(done=True):
@@ -313,8 +313,8 @@ class DatabaseLog:
                 self._last_sign, self._doubted_ms, self._was_disconnected = (), None, True
             case _:
                 raise AssertionError(asked, answer)
-        if self._pending_verdict and self._planned is None:
-            self.verdict = self._pending_verdict
+        if self._pending_outcome and self._planned is None:
+            self.outcome = self._pending_outcome
 
     def _on_appended(self, batch: Batch) -> None:
         if not self.leads:
@@ -352,7 +352,7 @@ class DatabaseLog:
     def _on_found(self, found: Found) -> None:
         ours = self.configuration.cluster
         if not (found.group == ours or descends(found.group, ours) or descends(ours, found.group)):
-            self.verdict = f"the database holds another group now, {found.group}, and not {ours}"
+            self.outcome = f"the database holds another group now, {found.group}, and not {ours}"
             return
         # Whether commits wait for a standby is noted with a term, so a change of that takes a new one.
         is_ours = (found.term, found.leader, found.synchronous) == (self._term, self.replica, found.waits)
@@ -416,7 +416,7 @@ class DatabaseLog:
         now_ms, sign = self._now_ms, (found.term, found.beat, found.last)
         if sign != self._last_sign or found.busy:
             # The leader's queries take as long as ours.
-            patience_ms = int(self._timing.election_ms * (1 + self._luck())) + 2 * (now_ms - self._asked_ms)
+            patience_ms = int(self._timing.election_ms * (1 + self._rng())) + 2 * (now_ms - self._asked_ms)
             if not self._last_sign:
                 self._reconnected_ms = now_ms + patience_ms
             self._last_sign, self._silent_ms = sign, now_ms + patience_ms
@@ -474,7 +474,7 @@ class DatabaseLog:
         self.is_damaged = bool(self._term) and not self._was_disconnected and found.snapshot <= self.chosen
         self._step_down()
         self._planned = Take(found.term, self.promised.round + 1, 0, max(self._doubt(found), Doubt.LOSS))
-        self._pending_verdict = f"the database has lost or changed entries of the log near slot {self.chosen}"
+        self._pending_outcome = f"the database has lost or changed entries of the log near slot {self.chosen}"
 
     # --- from taking the term to leading
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The questions that a replica sends to the database that keeps its log, and the answers. Values only.
+"""The requests that a replica sends to the database that keeps its log, and the answers. Values only.
 
-Questions go over one connection, and each is answered before the next is sent. So no answer can be mistaken for
+Requests go over one connection, and each is answered before the next is sent. So no answer can be mistaken for
 another's, and all answers between two `Lost` come from the same database.
 """
 
@@ -45,7 +45,7 @@ class Batch(NamedTuple):
     entries: bytes
 
 
-# --- questions
+# --- requests
 
 
 class Read(NamedTuple):
@@ -82,7 +82,7 @@ class Confirm(NamedTuple):
     term: int
 
 
-Question: TypeAlias = Read | Take | Append | Confirm
+DatabaseRequest: TypeAlias = Read | Take | Append | Confirm
 
 
 # --- answers
@@ -116,14 +116,14 @@ class Found(NamedTuple):
 
 
 class Written(NamedTuple):
-    """The answer to the other questions: the transaction has committed."""
+    """The answer to the other requests: the transaction has committed."""
 
     done: bool
     """False: its condition did not hold, and nothing is changed."""
 
 
 class Lost(NamedTuple):
-    """The connection has ended or was abandoned. The question may or may not have taken effect, or still may."""
+    """The connection has ended or was abandoned. The request may or may not have taken effect, or still may."""
 
     why: str
 
@@ -131,7 +131,7 @@ class Lost(NamedTuple):
 Answer: TypeAlias = Found | Written | Lost
 
 
-# --- snapshot tasks, one at a time beside the questions; `DatabaseLog.finished` follows each, even if it failed
+# --- snapshot tasks, one at a time beside the requests; `DatabaseLog.finished` follows each, even if it failed
 
 
 class Save(NamedTuple):

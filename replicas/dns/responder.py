@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Answers a DNS query, from packet to packet, without a socket or a clock. dnspython reads and writes the packets.
 
-A stranger may send anything. So the header's counts are checked before parsing (a packet that claims 800 questions
-takes milliseconds), responses are never answered (two servers might talk for ever), and answers are cached.
+An unauthenticated peer may send anything. So the header's counts are checked before parsing (a packet that claims 800
+questions takes milliseconds), responses are never answered (two servers might talk for ever), and answers are cached.
 """
 
 from __future__ import annotations

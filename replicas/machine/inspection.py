@@ -20,7 +20,7 @@ from replicas.objects.base import Replicated
 from replicas.objects.registry import GONE
 from replicas.objects.wait_queue import Waiter
 
-__all__ = ["QUESTIONS", "SHOWN_MAX", "holder_of", "waiter_of"]
+__all__ = ["QUERIES", "SHOWN_MAX", "holder_of", "waiter_of"]
 
 WAITERS_MAX: Final = 50
 """The most waiters listed for one object; their count is always exact."""
@@ -124,4 +124,4 @@ def _status(state: State, *_: Any) -> dict[str, Any]:
     }
 
 
-QUESTIONS: Final[dict[str, Callable[..., Any]]] = {"locks": _locks, "sessions": _sessions, "status": _status}
+QUERIES: Final[dict[str, Callable[..., Any]]] = {"locks": _locks, "sessions": _sessions, "status": _status}

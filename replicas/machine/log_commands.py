@@ -94,7 +94,7 @@ class Admit(NamedTuple):
 
 
 class Dismiss(NamedTuple):
-    """Cancels the admission of a newcomer."""
+    """Cancels the admission of a learner."""
 
     replica: int
 

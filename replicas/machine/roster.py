@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The group's membership as the log records it: members, newcomers, and the ids that are used up.
+"""The group's membership as the log records it: members, learners, and the ids that are used up.
 
 Only this module assigns replica ids. Each is one above the highest ever in the log, so none is used twice.
-Configuration entries alone decide who votes; a newcomer has only an id, an address, and a request to become a member.
+Configuration entries alone decide who votes; a learner has only an id, an address, and a request to become a member.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from typing import Any, Final, NamedTuple
 from replicas.machine.log_commands import Admit
 from replicas.paxos.values import Configuration, Member
 
-__all__ = ["NEWCOMERS_MAX", "Newcomer", "Roster"]
+__all__ = ["LEARNERS_MAX", "Learner", "Roster"]
 
-NEWCOMERS_MAX: Final = 16
-"""The most newcomers at one time. Replacing a whole group of seven needs seven."""
+LEARNERS_MAX: Final = 16
+"""The most learners at one time. Replacing a whole group of seven needs seven."""
 
 GONE_MAX: Final = 256
 """The most addresses of former members that are remembered, for operators only: `has_left` needs none."""
 
 
-class Newcomer(NamedTuple):
+class Learner(NamedTuple):
     """A learner that becomes a member once it has caught up."""
 
     id: int
@@ -38,7 +38,7 @@ class Roster:
         self.top = 0
         """The highest id ever assigned."""
         self.members: dict[int, Member] = {}
-        self.newcomers: dict[int, Newcomer] = {}
+        self.learners: dict[int, Learner] = {}
         self.unasked: dict[int, None] = {}
         """Members that joined by themselves and that no operator has named since."""
         self.gone: dict[int, str] = {}
@@ -53,9 +53,9 @@ class Roster:
         for former in self.members.values():
             if former.id not in members:
                 self._record_gone(former.id, former.address)
-        for newcomer in [self.newcomers.pop(replica) for replica in members if replica in self.newcomers]:
-            if not newcomer.asked:
-                self.unasked[newcomer.id] = None
+        for learner in [self.learners.pop(replica) for replica in members if replica in self.learners]:
+            if not learner.asked:
+                self.unasked[learner.id] = None
         self.unasked = {replica: None for replica in self.unasked if replica in members}
         self.members = members
         self.top = max((self.top, *members))
@@ -71,33 +71,33 @@ class Roster:
                 self.unasked.pop(known, None)
             return
         if known:
-            newcomer = self.newcomers[known]
-            replaces, asked = request.replaces or newcomer.replaces, request.asked or newcomer.asked
-            self.newcomers[known] = newcomer._replace(replaces=replaces, asked=asked)
+            learner = self.learners[known]
+            replaces, asked = request.replaces or learner.replaces, request.asked or learner.asked
+            self.learners[known] = learner._replace(replaces=replaces, asked=asked)
             return
-        for other in [other for other in self.newcomers.values() if other.address == request.address]:
-            # The directory at that address was replaced, so this newcomer will not come back.
+        for other in [other for other in self.learners.values() if other.address == request.address]:
+            # The directory at that address was replaced, so this learner will not come back.
             self.dismiss(other.id)
-        if len(self.newcomers) < NEWCOMERS_MAX:
+        if len(self.learners) < LEARNERS_MAX:
             self.top += 1
-            self.newcomers[self.top] = Newcomer(self.top, *request)
+            self.learners[self.top] = Learner(self.top, *request)
 
     def dismiss(self, replica: int) -> None:
-        """Removes a newcomer. Its id stays used up."""
-        newcomer = self.newcomers.pop(replica, None)
-        if newcomer is not None:
-            self._record_gone(replica, newcomer.address)
+        """Removes a learner. Its id stays used up."""
+        learner = self.learners.pop(replica, None)
+        if learner is not None:
+            self._record_gone(replica, learner.address)
             self.changes += 1
 
     def find(self, incarnation: bytes) -> int:
-        """The id of the member or newcomer with this directory; 0 when there is none."""
+        """The id of the member or learner with this directory; 0 when there is none."""
         members = {member.incarnation: member.id for member in self.members.values()}
-        newcomers = {newcomer.incarnation: newcomer.id for newcomer in self.newcomers.values()}
-        return {**newcomers, **members}.get(incarnation, 0)
+        learners = {learner.incarnation: learner.id for learner in self.learners.values()}
+        return {**learners, **members}.get(incarnation, 0)
 
     def has_left(self, replica: int) -> bool:
         """Whether this id was assigned once and is no longer in use. That is final."""
-        return 0 < replica <= self.top and replica not in self.members and replica not in self.newcomers
+        return 0 < replica <= self.top and replica not in self.members and replica not in self.learners
 
     def _record_gone(self, replica: int, address: str) -> None:
         self.gone[replica] = address
@@ -107,13 +107,13 @@ class Roster:
     # --- for snapshots
 
     def dump(self) -> tuple[Any, ...]:
-        members, newcomers = tuple(map(tuple, self.members.values())), tuple(map(tuple, self.newcomers.values()))
-        return self.top, members, newcomers, tuple(self.unasked), tuple(self.gone.items())
+        members, learners = tuple(map(tuple, self.members.values())), tuple(map(tuple, self.learners.values()))
+        return self.top, members, learners, tuple(self.unasked), tuple(self.gone.items())
 
-    def load(self, top: int, members: Any, newcomers: Any, unasked: Any, gone: Any) -> None:
+    def load(self, top: int, members: Any, learners: Any, unasked: Any, gone: Any) -> None:
         """The inverse of `dump`."""
         self.top = top
         self.members = {fields[0]: Member(*fields) for fields in members}
-        self.newcomers = {fields[0]: Newcomer(*fields) for fields in newcomers}
+        self.learners = {fields[0]: Learner(*fields) for fields in learners}
         self.unasked = dict.fromkeys(unasked)
         self.gone = dict(gone)

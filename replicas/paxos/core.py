@@ -60,7 +60,7 @@ class Paxos:
         configuration: Configuration,
         durable: Durable,
         timing: Timing,
-        luck: Callable[[], float],
+        rng: Callable[[], float],
         now_ms: int,
     ) -> None:
         assert replica > 0
@@ -71,7 +71,7 @@ class Paxos:
         self._now_ms = now_ms
         self._acceptor = Acceptor(durable)
         self._log = self._acceptor.log
-        self._election = Election(timing, luck, now_ms)
+        self._election = Election(timing, rng, now_ms)
         self._catch_up = CatchUp(2 * timing.heartbeat_ms)
         self._confirmations = Confirmations()
         self._following: Following | None = None

@@ -11,20 +11,20 @@ from replicas.paxos.consensus import Timing
 class Election:
     """The timing of elections; the votes are in candidate.py."""
 
-    __slots__ = ("_heard_ms", "_luck", "_timeout_ms", "_timing", "deadline_ms", "leader")
+    __slots__ = ("_heard_ms", "_rng", "_timeout_ms", "_timing", "deadline_ms", "leader")
 
-    def __init__(self, timing: Timing, luck: Callable[[], float], now_ms: int) -> None:
+    def __init__(self, timing: Timing, rng: Callable[[], float], now_ms: int) -> None:
         self._timing = timing
-        self._luck = luck
+        self._rng = rng
         self._heard_ms = now_ms
         self._timeout_ms = self.draw_timeout_ms()
         self.leader: int | None = None
         # A group that starts together has nobody to wait for; the pre-vote keeps a late one from disturbing.
-        self.deadline_ms = now_ms + int(timing.election_ms * luck())
+        self.deadline_ms = now_ms + int(timing.election_ms * rng())
 
     def draw_timeout_ms(self) -> int:
         """One to two election timeouts, at random, so that candidates rarely collide."""
-        return self._timing.election_ms + int(self._timing.election_ms * self._luck())
+        return self._timing.election_ms + int(self._timing.election_ms * self._rng())
 
     def heard(self, leader: int, now_ms: int) -> None:
         """An Accept of `leader` has arrived, and no promise of ours contradicts it."""

@@ -22,7 +22,7 @@ from replicas.machine.core import Machine
 from replicas.machine.log_commands import Audit, codec
 from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
-from replicas.replica.peer_messages import Account
+from replicas.replica.peer_messages import AuditDigests
 
 __all__ = ["AUDIT_MS", "Auditor", "Findings", "compare"]
 
@@ -122,14 +122,14 @@ class Auditor:
     def __init__(self, paxos: Consensus, audit_ms: int, now_ms: int) -> None:
         self.doubted = False
         """Whether this replica's state is known to be wrong: it must serve nobody."""
-        self._pending_verdict = ""  # the verdict from `_end_ms` on
+        self._pending_outcome = ""  # the outcome from `_end_ms` on
         self._is_found = False  # whether that names an object
         self._end_ms = 0
         self._unseen: dict[int, None] | None = None  # objects not audited since it is doubted
         self._hunt_until_ms = 0
         self.busy = False
         """Whether `work` may have anything to do."""
-        self._verdict = ""
+        self._outcome = ""
         self._notices: list[str] = []
         self._now_ms = now_ms
         self._paxos = paxos
@@ -154,7 +154,7 @@ class Auditor:
             return []
         self._next_ms = now_ms + (HUNT_STEP_MS if hunts else self._audit_ms)
         self._last = machine.applied
-        alone = len(self._paxos.configuration.members) == 1 and not machine.roster.newcomers
+        alone = len(self._paxos.configuration.members) == 1 and not machine.roster.learners
         return [] if alone else [codec.encode(self._round.next(machine, HUNT_PIECE if hunts else PIECE))]
 
     def start_leading(self, now_ms: int) -> None:
@@ -183,10 +183,10 @@ class Auditor:
 
     def work(self, output: ReplicaOutput, others: Iterable[int]) -> None:
         """Digests a slice, if an audit is open. A finished account is sent to all others."""
-        output.verdict = self._verdict  # the account behind it has been sent, so the others know as well
+        output.outcome = self._outcome  # the account behind it has been sent, so the others know as well
         if self._open and self._open[0].step(SLICE_BYTES):
             inventory = self._open.popleft()
-            account = Account(inventory.slot, FORM, inventory.parts)
+            account = AuditDigests(inventory.slot, FORM, inventory.parts)
             slot = self._slot(inventory.slot)
             slot.inventory, slot.due_ms = inventory, self._now_ms + PATIENCE_MS
             self.heard(self._paxos.replica, account)
@@ -194,9 +194,9 @@ class Auditor:
         if self._notices:
             output.notices += self._notices
             self._notices = []
-        self.busy = bool(self._open or self._verdict)
+        self.busy = bool(self._open or self._outcome)
 
-    def heard(self, source: int, account: Account) -> None:
+    def heard(self, source: int, account: AuditDigests) -> None:
         """Records the account of a replica, which may be this one."""
         if account.slot in self._slots or len(self._slots) < KEPT or account.slot > min(self._slots):
             slot = self._slot(account.slot)
@@ -204,10 +204,10 @@ class Auditor:
             self._judge(slot, final=False)
 
     def tick(self, now_ms: int) -> None:
-        """Gives the verdict when it is due, and judges audits whose missing accounts are overdue."""
+        """Gives the outcome when it is due, and judges audits whose missing accounts are overdue."""
         self._now_ms = now_ms
         if self.doubted and now_ms >= self._end_ms:
-            self._verdict, self.busy = self._pending_verdict, True
+            self._outcome, self.busy = self._pending_outcome, True
         for slot in self._slots.values():
             if slot.due_ms and now_ms >= slot.due_ms:
                 slot.due_ms = 0
@@ -261,9 +261,9 @@ class Auditor:
         if is_found and not self._is_found:
             self._is_found = True
             self._end_ms = self._now_ms + LEAVE_MS
-        elif self._pending_verdict:
+        elif self._pending_outcome:
             return
-        self._pending_verdict = _of_this(self._paxos.replica, names, slot)
+        self._pending_outcome = _of_this(self._paxos.replica, names, slot)
 
 
 def _named(parts: list[int], inventory: AuditDigester) -> str:

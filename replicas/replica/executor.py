@@ -385,16 +385,16 @@ class Executor:
         """Proposes the refusal of calls that no host may see. Returns whether there were any."""
         known, poison, run.poison = run.known, run.poison, {}
         steps: list[tuple[int, Key, Any]] = []
-        trouble = known.trouble
+        error = known.trouble
         for key, why in poison.items():
             if key in {MAKING, AT} or (key[:2] == LEFT and key[2] in known.missed):
                 steps.append((Step.UNCALLED, key, None))
-                trouble = why[1]
+                error = why[1]
             elif key in run.calls or known.waiting.find(*key) is not None:
                 steps.append((Step.REFUSED, key, why))
                 run.poison[key] = why  # until it is answered: this entry may not count
         if steps:
-            self._log(run, Done(0, steps, b"", (), self.now_ms, known.due_ms, False, False, trouble))
+            self._log(run, Done(0, steps, b"", (), self.now_ms, known.due_ms, False, False, error))
         return bool(steps)
 
     def _log(self, run: _Run, done: Done) -> None:

@@ -245,15 +245,15 @@ class Formation:
         status = self._status()
         self._output.send += [(other, status) for other in self._others()]
 
-    def _refuse(self, sentence: str) -> None:
+    def _refuse(self, message: str) -> None:
         self._refused = True
         self._output.send.clear()
-        self._output.refused = sentence
+        self._output.refused = message
 
-    def _notice(self, sentence: str) -> None:
-        if sentence != self._noticed:
-            self._noticed = sentence
-            self._output.notice = sentence
+    def _notice(self, message: str) -> None:
+        if message != self._noticed:
+            self._noticed = message
+            self._output.notice = message
 
 
 def data_gone(cluster: str, replica: int) -> str:

@@ -75,7 +75,7 @@ class ReplicaOutput:
     send_after_sync: list[tuple[int, PeerMessage]]
     to_clients: list[tuple[int, ToClient]]
     """(connection, message)."""
-    hang_up: list[tuple[int, str]]
+    disconnect: list[tuple[int, str]]
     """(connection, reason): to be closed after this output's messages to it are sent."""
     faults: list[Exception]
     """Exceptions from bugs in replicated objects, to be logged. Each object is quarantined already."""
@@ -90,7 +90,7 @@ class ReplicaOutput:
     """(host, message), before anything is written: see `Executor`."""
     notices: list[str]
     """Lines to be logged for operators."""
-    verdict: str
+    outcome: str
     """Why this replica's state cannot be right, as one sentence. Nothing else of this or any later output may be sent:
     the shell stores it in the directory (`CorruptionMark`), and exits.
     """
@@ -101,21 +101,21 @@ class ReplicaOutput:
         self.send_now = []
         self.send_after_sync = []
         self.to_clients = []
-        self.hang_up = []
+        self.disconnect = []
         self.faults = []
         self.snapshot = []
         self.links = None
         self.processes = {}
         self.to_hosts = []
         self.notices = []
-        self.verdict = ""
+        self.outcome = ""
 
     @property
     def is_plain(self) -> bool:
         """Whether there is nothing but messages and records, as in nearly every turn."""
-        if self.to_hosts or self.hang_up or self.snapshot or self.processes or self.notices or self.faults:
+        if self.to_hosts or self.disconnect or self.snapshot or self.processes or self.notices or self.faults:
             return False
-        return self.links is None and not self.verdict
+        return self.links is None and not self.outcome
 
     @property
     def is_empty(self) -> bool:

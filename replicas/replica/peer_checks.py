@@ -15,7 +15,7 @@ from replicas.paxos.messages import Accept, Chosen, Promise
 from replicas.paxos.values import COMMAND, Configuration, EntryKind, decode_ballot, decode_configuration
 from replicas.replica.formation import FormationStatus, Phase
 
-__all__ = ["FLAWS"]
+__all__ = ["VALIDATORS"]
 
 _ONE_COMMAND: Final = bytes([COMMAND])
 _KIND_MAX: Final = max(EntryKind)
@@ -73,7 +73,7 @@ def _status(message: FormationStatus) -> str | None:
     return f"phase {message.phase}" if message.phase > Phase.FORMED else _configuration(message.configuration)
 
 
-FLAWS: Final[dict[type, Callable[[Any], str | None]]] = {
+VALIDATORS: Final[dict[type, Callable[[Any], str | None]]] = {
     Accept: _page,
     Chosen: _page,
     Promise: _promise,

@@ -10,21 +10,21 @@ from dthreading.wire.messages import Waits
 from replicas.machine.audit import PART_BYTES
 from replicas.paxos import messages as paxos
 from replicas.replica.formation import FormationStatus
-from replicas.replica.peer_checks import FLAWS
+from replicas.replica.peer_checks import VALIDATORS
 
 __all__ = [
-    "Account",
-    "Ask",
+    "AuditDigests",
     "Blocked",
     "ConfirmKeepalive",
     "Forward",
     "KeepaliveConfirmed",
     "Learning",
+    "MemberQuery",
+    "MemberReply",
     "Missed",
     "PeerMessage",
     "SnapshotPart",
     "SnapshotRequest",
-    "Told",
     "codec",
 ]
 
@@ -83,7 +83,7 @@ class SnapshotPart(NamedTuple):
 
 
 class Learning(NamedTuple):
-    """A newcomer -> everybody, several times a second: its progress in the log, and in fetching a snapshot."""
+    """A learner -> everybody, several times a second: its progress in the log, and in fetching a snapshot."""
 
     applied: int
     snapshot_bytes: int
@@ -91,22 +91,22 @@ class Learning(NamedTuple):
     """How many bytes that snapshot has."""
 
 
-class Ask(NamedTuple):
-    """Any replica -> leader: an operator's question about the members. `number` is the asker's."""
+class MemberQuery(NamedTuple):
+    """Any replica -> leader: an operator's query about the members. `number` is the asker's."""
 
     number: int
     question: str
     arguments: tuple[Any, ...]
 
 
-class Told(NamedTuple):
-    """Leader -> the asker: the answer to `Ask(number)`."""
+class MemberReply(NamedTuple):
+    """Leader -> the asker: the answer to `MemberQuery(number)`."""
 
     number: int
     value: Any
 
 
-class Account(NamedTuple):
+class AuditDigests(NamedTuple):
     """Everybody to everybody: the digests of the parts of my state that the audit in `slot` has named."""
 
     slot: int
@@ -133,9 +133,9 @@ PeerMessage: TypeAlias = (
     | SnapshotRequest
     | SnapshotPart
     | Learning
-    | Ask
-    | Told
-    | Account
+    | MemberQuery
+    | MemberReply
+    | AuditDigests
     | Blocked
 )
 
@@ -148,21 +148,23 @@ _MESSAGES: Final[dict[int, type]] = {
     163: SnapshotRequest,
     164: SnapshotPart,
     165: Learning,
-    166: Ask,
-    167: Told,
-    168: Account,
+    166: MemberQuery,
+    167: MemberReply,
+    168: AuditDigests,
     169: Missed,
     170: Blocked,
 }
 
-_REPEATED: Final = frozenset({ConfirmKeepalive, KeepaliveConfirmed, Ask, Told, Blocked})
+_REPEATED: Final = frozenset({ConfirmKeepalive, KeepaliveConfirmed, MemberQuery, MemberReply, Blocked})
 """These relay numbers from clients and operators, which may be anything, and must not close a link between replicas."""
 
 
-def _account_flaw(account: Account) -> str | None:
+def _validate_audit_digests(account: AuditDigests) -> str | None:
     return f"{len(account.parts)} bytes of parts" if len(account.parts) % PART_BYTES else None
 
 
 codec: Final[Codec[PeerMessage]] = Codec(
-    _MESSAGES, natural={*_MESSAGES.values()} - _REPEATED, flaws={**FLAWS, Account: _account_flaw}
+    _MESSAGES,
+    natural={*_MESSAGES.values()} - _REPEATED,
+    validators={**VALIDATORS, AuditDigests: _validate_audit_digests},
 )

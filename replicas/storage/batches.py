@@ -80,7 +80,7 @@ class Batch(NamedTuple):
     body: bytes
 
 
-class Verdict(enum.Enum):
+class Outcome(enum.Enum):
     TORN = enum.auto()
     DOUBTFUL = enum.auto()
     ROT = enum.auto()
@@ -176,16 +176,16 @@ def stamp_at(data: bytes, position: int) -> int:
     return number if stamp - number == _STAMP_MARK else 0
 
 
-def judge(data: bytes, position: int, number: int) -> tuple[Verdict, Header | None]:
+def judge(data: bytes, position: int, number: int) -> tuple[Outcome, Header | None]:
     """Classifies batch `number`, which should begin at `position` and cannot be read. No later one exists."""
     header = _surviving_header(data, position, number)
     if header is not None:
         end = position + header.sectors * SECTOR
         torn = any(is_blank(data, at) for at in range(position, end, SECTOR))
-        return (Verdict.TORN if torn else Verdict.DOUBTFUL), header
+        return (Outcome.TORN if torn else Outcome.DOUBTFUL), header
     # If its first sector is blank it is torn, wherever it ended. Otherwise the first is damaged, and the last is blank
     # or damaged too: either way the promise is lost.
-    return (Verdict.TORN if is_blank(data, position) else Verdict.ROT), None
+    return (Outcome.TORN if is_blank(data, position) else Outcome.ROT), None
 
 
 def salvage(data: bytes, position: int, header: Header) -> bytes:

@@ -15,7 +15,7 @@ from typing import Final
 
 from replicas.paxos.values import Entry
 from replicas.storage import batches
-from replicas.storage.batches import CHAIN_START, Batch, Header, Verdict
+from replicas.storage.batches import CHAIN_START, Batch, Header, Outcome
 from replicas.storage.files import SECTOR, Disk
 from replicas.storage.records import Doubtful, Stored, decode_all
 from replicas.storage.segments import Segment, segment_name
@@ -212,16 +212,16 @@ class _Reader:
                 stamp = batches.stamp_at(place_data, at)
                 if stamp != wanted:
                     others.append((place_index, at, stamp))
-        verdict, header = batches.judge(reached[1], reached[2], wanted) if reached is not None else (Verdict.TORN, None)
+        outcome, header = batches.judge(reached[1], reached[2], wanted) if reached is not None else (Outcome.TORN, None)
         if header is not None and (reached is None or (header.previous, header.segment) != (state.chain, reached[0])):
             state.rot = f"{segment_name(index)} is followed by what another log holds"
         elif _was_durable(wanted, others, reached, header):
             state.rot = f"batch {wanted} of its log was durable and cannot be read in {segment_name(index)}"
-        elif verdict is Verdict.ROT:
+        elif outcome is Outcome.ROT:
             assert reached is not None
             where = f"number {wanted}, in {segment_name(reached[0])}"
             state.rot = f"the last batch of its log ({where}) does not even tell any more what it promised"
-        elif verdict is Verdict.DOUBTFUL:
+        elif outcome is Outcome.DOUBTFUL:
             assert reached is not None
             assert header is not None
             state.lost = self._salvage(reached[0], header, batches.salvage(reached[1], reached[2], header))

@@ -58,7 +58,7 @@ class Storage:
     def open(cls, disk: Disk, *, segment_bytes: int = SEGMENT_BYTES) -> Storage:
         """Locks the directory and reads all of it.
 
-        Raises `StorageRefused` (as `StorageLocked` when another process is in it) with a sentence for people, and
+        Raises `StorageRefused` (as `StorageLocked` when another process is in it) with a message for people, and
         `StorageFailed` when the disk itself does.
         """
         storage = cls(disk, segment_bytes)

@@ -81,8 +81,8 @@ def test_files_start_with_spdx_line_and_docstring() -> None:
     for path in PYTHON:
         text = TEXTS[path]
         docstring = ast.get_docstring(TREES[path]) or ""
-        sentence = docstring.partition("\n")[0].rstrip().endswith((".", ":", ";", ",")) or len(docstring) > 20
-        if text.splitlines()[text.startswith("#!") :][:1] != ["# SPDX-License-Identifier: Apache-2.0"] or not sentence:
+        message = docstring.partition("\n")[0].rstrip().endswith((".", ":", ";", ",")) or len(docstring) > 20
+        if text.splitlines()[text.startswith("#!") :][:1] != ["# SPDX-License-Identifier: Apache-2.0"] or not message:
             wrong.append(label(path))
     assert not wrong, wrong
 

@@ -359,9 +359,9 @@ def the_map() -> str:
         path.parent for top in ("dthreading", "replicas") for path in (ROOT / top).rglob("__init__.py")
     ):
         docstring = ast.get_docstring(ast.parse((folder / "__init__.py").read_text(encoding="utf-8"))) or ""
-        sentence = " ".join(docstring.split()).partition(". ")[0].rstrip(".")
+        message = " ".join(docstring.split()).partition(". ")[0].rstrip(".")
         name = "  " * (len(folder.relative_to(ROOT).parts) - 1) + f"{folder.name}/"
-        lines.append(f"{name:17}{sentence}\n")
+        lines.append(f"{name:17}{message}\n")
     return "".join(lines)
 
 

@@ -31,12 +31,12 @@ def serve(*arguments: str, python: tuple[str, ...] = (), **environment: str) -> 
     return run([*python, "-m", "replicas.cli", *arguments], environment)
 
 
-def refused(result: subprocess.CompletedProcess[str], code: int, sentence: str) -> None:
+def refused(result: subprocess.CompletedProcess[str], code: int, message: str) -> None:
     assert result.returncode == code, result.stderr
     assert result.stdout == ""
     (line,) = result.stderr.splitlines()
     assert line.startswith("dthreading-server: ") or " ERROR replica " in line
-    assert sentence in line
+    assert message in line
 
 
 def test_invalid_options_exit_with_one_line_error() -> None:

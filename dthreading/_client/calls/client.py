@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading._client.connection import long_waits, reader
 from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
 from dthreading._client.connection.service import Service
-from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Question, Target, turns
+from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Request, Target, turns
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.endings import OnLost
 from dthreading._client.session.lease import State
@@ -152,7 +152,7 @@ class Client:
                 self._begin(call)
                 if begun is not None:
                     begun()
-                if not self._wait(call, deadline) and not self._verdict(call, deadline):
+                if not self._wait(call, deadline) and not self._outcome(call, deadline):
                     return _TIMED_OUT
                 session = call.session
                 if call.status == _OK and not call.lost and session is not None and call.call_slot is not None:
@@ -241,9 +241,9 @@ class Client:
         service = self._service
         return service.session if self.settings.keep_locks and service.threaded and not self.closed else None
 
-    def add_duty(self, duty: Callable[[float], float | None]) -> None:
-        """See `Service.duties`."""
-        self._service.add_duty(duty)
+    def add_periodic_task(self, periodic_task: Callable[[float], float | None]) -> None:
+        """See `Service.periodic_tasks`."""
+        self._service.add_periodic_task(periodic_task)
 
     def sleep_on(self, wake: _thread.LockType, seconds: float) -> None:
         """Waits until another thread releases `wake`, for `seconds` at most."""
@@ -345,7 +345,7 @@ class Client:
             self._sleep(call, min(left, TIMEOUT_MAX))
         return True
 
-    def _verdict(self, call: PendingCall, deadline: Deadline | None) -> bool:
+    def _outcome(self, call: PendingCall, deadline: Deadline | None) -> bool:
         """Gets the final answer of a call that has timed out. False: none came, and its policy allows that."""
         assert deadline is not None
         session = call.session
@@ -406,10 +406,10 @@ class Client:
         return Deadline(self.settings.lease, 0.0, self._clock())
 
     def _unreachable(self, what: str) -> GroupUnreachable:
-        trouble = self._service.dialer.trouble
-        if trouble is not None and not isinstance(trouble, GroupUnreachable):
-            what = f"{what} ({type(trouble).__name__})"
-        reason = f": {trouble}" if trouble is not None else ""
+        error = self._service.dialer.trouble
+        if error is not None and not isinstance(error, GroupUnreachable):
+            what = f"{what} ({type(error).__name__})"
+        reason = f": {error}" if error is not None else ""
         return GroupUnreachable(f"{what}: no replica answered for one lease ({self.settings.lease:g} s){reason}")
 
     # --- calls that are not waited for at once
@@ -484,7 +484,7 @@ class Client:
             if timeout is not None:
                 call.parked_at = now = self._clock()
                 deadline = Deadline(timeout, self.settings.patience, now)
-            if not self._wait(call, deadline) and not self._verdict(call, deadline):
+            if not self._wait(call, deadline) and not self._outcome(call, deadline):
                 return _TIMED_OUT
             session = call.session
             if call.status == Status.OK and not call.lost and session is not None:
@@ -543,16 +543,16 @@ class Client:
 
     # --- for event loops
 
-    def launch(self, question: Question, wake: Any, former: PendingCall | None = None) -> PendingCall:
+    def launch(self, request: Request, wake: Any, former: PendingCall | None = None) -> PendingCall:
         """Begins a call without ever blocking. It must be passed to `collect` or `leave`.
 
         Args:
-            question: the request.
+            request: the request.
             wake: stands in for a thread's lock. The service thread releases it when the call is settled.
             former: the previous attempt, whose session has ended.
 
         """
-        call = self._begin_in_turn(question, wake, former)
+        call = self._begin_in_turn(request, wake, former)
         service = self._service
         if not service.threaded:
             self.leave(call)
@@ -585,7 +585,7 @@ class Client:
         """Whether the calling thread may block: another thread would read its answer."""
         return not self._service.is_served_here() and not sys.is_finalizing()
 
-    def call_in_turn(self, question: Question, seconds: float) -> Answer:
+    def call_in_turn(self, request: Request, seconds: float) -> Answer:
         """As `call`, but ordered behind all launched calls, and for `seconds` at most.
 
         Raises:
@@ -594,12 +594,12 @@ class Client:
 
         """
         if not self.may_wait():
-            return self.call(*question[:4], others=question.others, within=question.within)
+            return self.call(*request[:4], others=request.others, within=request.within)
         until = self._clock() + seconds
         while True:
             wake = _thread.allocate_lock()
             wake.acquire()
-            call = self._begin_in_turn(question, wake)
+            call = self._begin_in_turn(request, wake)
             try:
                 while not call.settled and (left := until - self._clock()) > 0:
                     self._sleep(call, left)
@@ -614,13 +614,13 @@ class Client:
         why = f"the group has not answered within {seconds:g} s, and an event loop is not held up for longer"
         if call.sent and call.policy.on_lost.during is not OnLost.RETRY:
             raise OutcomeUnknown(f"{call} may have happened, once, or not at all: {why}")
-        trouble = self._service.dialer.trouble
-        raise GroupUnreachable(f"{call}: {why}" + (f": {trouble}" if trouble is not None else ""))
+        error = self._service.dialer.trouble
+        raise GroupUnreachable(f"{call}: {why}" + (f": {error}" if error is not None else ""))
 
-    def _begin_in_turn(self, question: Question, wake: Any, former: PendingCall | None = None) -> PendingCall:
+    def _begin_in_turn(self, request: Request, wake: Any, former: PendingCall | None = None) -> PendingCall:
         if self.closed:
             raise GroupUnreachable(CLOSED)
-        call = PendingCall(*question[:5], wake=wake, within=question.within)
+        call = PendingCall(*request[:5], wake=wake, within=request.within)
         call.turn = next(turns)
         now = self._clock()
         if not call.policy.parks:

@@ -27,7 +27,7 @@ from dthreading.wire.limits import LANES_PER_SESSION_MAX
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Generator
 
-    from dthreading._client.session.calls import Answer, PendingCall, Question
+    from dthreading._client.session.calls import Answer, PendingCall, Request
 
 __all__ = [
     "AsyncCall",
@@ -59,12 +59,12 @@ class AsyncCall:
 
     """
 
-    __slots__ = ("_calls", "_client", "_process", "_question", "_sleeper", "_then", "_unheard")
+    __slots__ = ("_calls", "_client", "_process", "_request", "_sleeper", "_then", "_unheard")
 
-    def __init__(self, question: Question, unheard: Callable[[Answer], object] | None = None) -> None:
+    def __init__(self, question: Request, unheard: Callable[[Answer], object] | None = None) -> None:
         self._client = runtime.client()
         self._process = os.getpid()
-        self._question = question
+        self._request = question
         self._unheard = unheard
         self._sleeper: _Sleeper | None = None
         self._then: Callable[[Answer | Exception], object] | None = None
@@ -72,13 +72,13 @@ class AsyncCall:
         """The current attempt, if any. A list, so that exactly one thread can remove it, and then ends it."""
 
     async def answer(self) -> Answer:
-        """Makes the call and awaits its answer. A caller that is cancelled calls `leave`, or awaits `verdict`."""
+        """Makes the call and awaits its answer. A caller that is cancelled calls `leave`, or awaits `outcome`."""
         call = None
         while True:
             # Always suspend, even if the answer is there at once, so that tasks resume in the order of their answers.
             self._sleeper = sleeper = _Sleeper(self.leave)
             try:
-                call = self._client.launch(self._question, self, call)
+                call = self._client.launch(self._request, self, call)
                 self._calls.append(call)
                 await sleeper.future
             finally:
@@ -87,7 +87,7 @@ class AsyncCall:
             if answer is not None:
                 return answer
 
-    async def verdict(self) -> Answer | None:
+    async def outcome(self) -> Answer | None:
         """Withdraws the call and awaits its final answer, ignoring cancellations. None: it had no effect."""
         if not self._calls:
             return None
@@ -109,7 +109,7 @@ class AsyncCall:
         if self._unheard is None:
             self._client.leave(self._calls.pop())
             return
-        if not self._question.policy.interrupt_keeps:  # else it must be sent, to release its lock
+        if not self._request.policy.interrupt_keeps:  # else it must be sent, to release its lock
             self._client.withdraw(self._calls[0])
         self._then = self._hand_on
         self.release()
@@ -117,7 +117,7 @@ class AsyncCall:
     def run(self, then: Callable[[Answer | Exception], object], former: PendingCall | None = None) -> None:
         """Makes the call and returns at once. `then` is called with the outcome, in any thread."""
         self._then = then
-        call = self._client.launch(self._question, self, former)
+        call = self._client.launch(self._request, self, former)
         self._calls.append(call)
         if call.settled:  # the wake-up may have been missed
             self.release()
@@ -162,23 +162,23 @@ class AsyncCall:
             then(outcome)
 
 
-async def ask(question: Question, unheard: Callable[[Answer], object] | None = None) -> Answer:
+async def ask(request: Request, unheard: Callable[[Answer], object] | None = None) -> Answer:
     """`Client.call` for a coroutine, without a timeout. If it is cancelled it returns at once, and leaves the call."""
-    async_call = AsyncCall(question, unheard)
+    async_call = AsyncCall(request, unheard)
     try:
         return await async_call.answer()
     finally:
         async_call.leave()
 
 
-def ask_now(question: Question) -> Answer:
+def ask_now(request: Request) -> Answer:
     """`ask` for a plain function. It blocks an event loop for half of `patience` at most. Without a loop, or if the
     embedded group may have to start, it waits for a lease.
     """
     client = runtime.client()
     settings = client.settings
     is_patient = running_loop() is None or (settings.embedded and not runtime.has_group())
-    return client.call_in_turn(question, settings.lease if is_patient else settings.patience / 2)
+    return client.call_in_turn(request, settings.lease if is_patient else settings.patience / 2)
 
 
 # --- calls that need not be awaited ---
@@ -187,10 +187,10 @@ def ask_now(question: Question) -> Answer:
 class SentCall:
     """A call that takes effect whether or not it is awaited. A failure that nobody awaits is logged."""
 
-    __slots__ = ("_failure", "_is_reported", "_keeps", "_question", "_sleepers", "answer")
+    __slots__ = ("_failure", "_is_reported", "_keeps", "_request", "_sleepers", "answer")
 
-    def __init__(self, question: Question, keeps: object) -> None:
-        self._question = question
+    def __init__(self, question: Request, keeps: object) -> None:
+        self._request = question
         self._keeps = keeps
         self._sleepers: list[_Sleeper] = []
         self._failure: Exception | None = None
@@ -218,7 +218,7 @@ class SentCall:
             logger.error("%s failed, and nobody waits for it: %s", self, self._failure)
 
     def __str__(self) -> str:
-        return f"{self._question.operation} of {self._question.target}"
+        return f"{self._request.operation} of {self._request.target}"
 
     def over(self, outcome: Answer | Exception) -> None:
         """Records the outcome, and wakes the tasks that await it."""
@@ -234,31 +234,31 @@ class SentCall:
 _unanswered: Final[set[SentCall]] = set()
 
 
-def say(question: Question, keeps: object) -> SentCall:
+def say(request: Request, keeps: object) -> SentCall:
     """Sends a call that returns no value. Without a running loop it blocks until the call is answered.
 
     Args:
-        question: the request.
+        request: the request.
         keeps: the proxy, which must stay alive until the answer.
 
     """
-    said = SentCall(question, keeps)
+    said = SentCall(request, keeps)
     if (running_loop() is None or len(_unanswered) >= SENT_MAX) and (client := runtime.client()).may_wait():
-        said.over(client.call_in_turn(question, client.settings.lease))
+        said.over(client.call_in_turn(request, client.settings.lease))
         return said
     _unanswered.add(said)
     try:
-        AsyncCall(question).run(said.over)
+        AsyncCall(request).run(said.over)
     except BaseException:
         _unanswered.discard(said)
         raise
     return said
 
 
-def say_now(question: Question) -> SentCall:
+def say_now(request: Request) -> SentCall:
     """As `ask_now`, for a call whose error the caller must get at once. Returns a finished awaitable."""
-    ask_now(question)
-    return SentCall(question, None)
+    ask_now(request)
+    return SentCall(request, None)
 
 
 async def wait_at_exit(said: Awaitable[None], kind: type[BaseException] | None) -> bool:

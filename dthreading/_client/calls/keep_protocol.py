@@ -35,7 +35,7 @@ KEPT_MAX: Final = 100
 
 
 class KeepProtocol:
-    """One lock, from the request to keep it until it has gone back. `step` is a duty of the service thread."""
+    """One lock, from the request to keep it until it has gone back. `step` is a periodic task of the service thread."""
 
     def __init__(self, client: Client, session: ClientSession, target: Target) -> None:
         self.fence = 0
@@ -115,7 +115,7 @@ class KeepProtocol:
         # A recall may have been lost with a connection.
         is_safe = session.ready and session.runs(now) and dialer.link is self._link
         if not self._is_asked:
-            if not is_safe or len(self._service.duties) > KEPT_MAX or not self._begin():
+            if not is_safe or len(self._service.periodic_tasks) > KEPT_MAX or not self._begin():
                 return None
             self._is_asked, self._trusted_until = True, now
             self._service.closers.add(self.close)

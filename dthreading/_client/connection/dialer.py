@@ -281,7 +281,7 @@ class Dialer:
                 link.broken = f"{link.name} sends its clients on: {reason}"
             case wire.Recall(token=token):
                 self.recalled.add(token)
-            case wire.Where():
+            case wire.StackRequest():
                 link.outbox.append(frame(encode(locate(message))))
             case wire.Probe() if session is not None and session.ready:
                 link.outbox.append(frame(encode(deadlock_reports.answer(message, session))))

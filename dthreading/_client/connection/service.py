@@ -106,9 +106,9 @@ class Service:
         self._reader = reader.Reader()
         self._errors = ServiceErrors(self.dialer, clock)
         self._news: list[PendingCall] = []
-        self.duties: list[Callable[[float], float | None]] = []
+        self.periodic_tasks: list[Callable[[float], float | None]] = []
         """Called with the time in each turn. Each returns when it is next due, or None when it is done."""
-        self.duties_at = NEVER
+        self.periodic_tasks_at = NEVER
         self.closers: set[Callable[[], None]] = set()
         """Each gives a kept lock back."""
         self._opened: deque[Any] = deque()
@@ -174,9 +174,9 @@ class Service:
         """Releases `lock` once a session is open."""
         self._request(self._open, lock)
 
-    def add_duty(self, duty: Callable[[float], float | None]) -> None:
-        """Adds to `duties`."""
-        self._request(self.duties.append, duty)
+    def add_periodic_task(self, periodic_task: Callable[[float], float | None]) -> None:
+        """Adds to `periodic_tasks`."""
+        self._request(self.periodic_tasks.append, periodic_task)
 
     def _request(self, action: Callable[[Any], None], argument: Any) -> None:
         self._requests.append((action, argument))
@@ -333,8 +333,8 @@ class Service:
             self._reader.note_contention(now)
         if session is not None:
             session.tick(now)
-            if self.duties:
-                self._do_duties(now)
+            if self.periodic_tasks:
+                self._run_periodic_tasks(now)
             if not session.in_doubt(now):
                 self._reporter.report(session)
             self._reporter.report_silence(session, now, self.dialer.trouble)
@@ -342,14 +342,14 @@ class Service:
         self._flush(session)
         return session
 
-    def _do_duties(self, now: float) -> None:
-        self.duties_at = NEVER
-        for duty in self.duties.copy():
-            at = duty(now)
+    def _run_periodic_tasks(self, now: float) -> None:
+        self.periodic_tasks_at = NEVER
+        for periodic_task in self.periodic_tasks.copy():
+            at = periodic_task(now)
             if at is None:
-                self.duties.remove(duty)
+                self.periodic_tasks.remove(periodic_task)
             else:
-                self.duties_at = min(self.duties_at, at)
+                self.periodic_tasks_at = min(self.periodic_tasks_at, at)
         self.dialer.recalled.clear()
 
     def _poll(self, poll: select.poll, session: ClientSession | None, now: float, due: float) -> None:
@@ -380,7 +380,7 @@ class Service:
         link = self.dialer.current
         if self._requests or (link is not None and (link.broken is not None or link.inbox)):
             return 0.0
-        due = min(now + most_s, self.dialer.next_at(session), self._reporter.again_at, self.duties_at)
+        due = min(now + most_s, self.dialer.next_at(session), self._reporter.again_at, self.periodic_tasks_at)
         if session is not None:
             due = min(due, session.next_at(now))
         if self.inner_turn is not None:

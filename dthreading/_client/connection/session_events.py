@@ -116,7 +116,7 @@ class Reporter:
             or any(holds(session.id) for holds in holders)
         )
 
-    def report_silence(self, session: ClientSession, now: float, trouble: Exception | None) -> None:
+    def report_silence(self, session: ClientSession, now: float, error: Exception | None) -> None:
         """Warns once per outage that no replica answers, so that a program does not hang without explanation."""
         if now >= self.again_at:
             self._start_callbacks(now + AGAIN_S)
@@ -130,19 +130,19 @@ class Reporter:
             self._silent_since, self._silence_logged = None, False
         elif self._silent_since is None or now - over_at > PAUSE_S:
             self._silent_since, self._silence_logged = now, False
-        elif not self._silence_logged and self._is_long(now - self._silent_since, trouble):
+        elif not self._silence_logged and self._is_long(now - self._silent_since, error):
             if session.id and not session.pending:
                 return  # nobody waits yet
             self._silence_logged = True
             logger.warning(
                 "no replica has answered for %.0f s, and whatever may wait goes on waiting%s",
-                now - self._silent_since, f": {trouble}" if trouble is not None else "",
+                now - self._silent_since, f": {error}" if error is not None else "",
             )  # fmt: skip
 
-    def _is_long(self, silent_s: float, trouble: Exception | None) -> bool:
+    def _is_long(self, silent_s: float, error: Exception | None) -> bool:
         """The embedded group gets a whole lease: it may be starting, which is slow on a busy machine."""
         lease = self._settings.lease
-        return silent_s >= lease or (silent_s >= LONG_S and trouble is not None and not self._settings.embedded)
+        return silent_s >= lease or (silent_s >= LONG_S and error is not None and not self._settings.embedded)
 
     def _in_use(self, session: ClientSession) -> str:
         names = [repr(target) for target in list(session.handles)]

@@ -48,7 +48,7 @@ M = TypeVar("M")
 T = TypeVar("T")
 
 
-def ask_any(settings: Settings, question: str, arguments: tuple[Any, ...]) -> Any:
+def ask_any(settings: Settings, query_name: str, arguments: tuple[Any, ...]) -> Any:
     """Asks the replicas in turn until one answers.
 
     Raises:
@@ -56,23 +56,23 @@ def ask_any(settings: Settings, question: str, arguments: tuple[Any, ...]) -> An
         DThreadingError: a replica rejected us.
 
     """
-    trouble: Exception | None = None
+    failure: Exception | None = None
     servers = list(resolve.each(settings.servers or (embedded.server_name(),)))
     for at, server in enumerate(servers, 1):
         try:
-            return ask_server(settings, server, question, arguments)
+            return ask_server(settings, server, query_name, arguments)
         except (OSError, DThreadingError) as error:
             if isinstance(error, _NotLeader) and error.leader and error.leader not in servers[:at]:
                 servers.insert(at, error.leader)
-            if not isinstance(trouble, FINAL):  # another program may have the port of one
-                trouble = error
-    if isinstance(trouble, FINAL):
-        raise trouble
-    raise GroupUnreachable(f"no replica answered: {trouble}") from trouble
+            if not isinstance(failure, FINAL):  # another program may have the port of one
+                failure = error
+    if isinstance(failure, FINAL):
+        raise failure
+    raise GroupUnreachable(f"no replica answered: {failure}") from failure
 
 
 def ask_server(
-    settings: Settings, server: str, question: str, arguments: tuple[Any, ...], timeout_s: float = TIMEOUT_S
+    settings: Settings, server: str, query_name: str, arguments: tuple[Any, ...], timeout_s: float = TIMEOUT_S
 ) -> Any:
     """Sends one query to one replica.
 
@@ -81,7 +81,7 @@ def ask_server(
         DThreadingError: it rejects us, or cannot be trusted.
 
     """
-    return with_connection(settings, server, lambda ask: ask(question, *arguments), timeout_s)
+    return with_connection(settings, server, lambda ask: ask(query_name, *arguments), timeout_s)
 
 
 def with_connection(
@@ -154,9 +154,9 @@ class _Connection:
         self._tls = self._start_tls(identity, endpoint.host) if endpoint.encrypted else None
         self.welcome = self._handshake(Connector(role, identity, os.urandom(16)))
 
-    def ask(self, question: str, *arguments: Any) -> Any:
+    def ask(self, query_name: str, *arguments: Any) -> Any:
         """Sends one query, and returns its answer."""
-        self._send(Query(1, question, arguments))
+        self._send(Query(1, query_name, arguments))
         return self._expect(Answer).value
 
     def _start_tls(self, identity: Identity | None, host: str) -> Channel:

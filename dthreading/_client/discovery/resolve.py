@@ -118,16 +118,16 @@ def _of_group(domain: str) -> list[Endpoint]:
         except GroupUnreachable as error:
             raise GroupUnreachable(f"{error}; and {asked.trouble or 'the name has no SRV records'}") from None
     found: list[Endpoint] = []
-    trouble = GroupUnreachable(f"the SRV record of {domain} says that no group is there")
+    failure = GroupUnreachable(f"the SRV record of {domain} says that no group is there")
     for host, port, lives_s in services:
         try:
             known = _of_host(host, port, asked) if host != "." else []
         except GroupUnreachable as error:  # the records of a removed machine linger, and expire one by one
-            trouble = error
+            failure = error
         else:
             found += [endpoint._replace(lives_s=lives_s, target=f"{host}:{port}") for endpoint in known]
     if not found:
-        raise trouble
+        raise failure
     return found
 
 

@@ -3,10 +3,10 @@
 
 A notification is never spent on a thread that has stopped waiting. An interrupt is raised once the lock is held again.
 
-Before the lock moves, each waiter is queued in the group, in order and under its own token: the twin lock is acquired
-for it, and a `wait` there releases it again. Nobody else knows the twin yet, so this never blocks. The waiting threads
-then take over these calls, with the time that they have left. Meanwhile no local wait begins or ends and nobody
-notifies, since all of that takes the mutex of the lock's `LockGroup`.
+Before the lock moves, each waiter is queued in the group, in order and under its own token: the counterpart lock is
+acquired for it, and a `wait` there releases it again. Nobody else knows the counterpart yet, so this never blocks. The
+waiting threads then take over these calls, with the time that they have left. Meanwhile no local wait begins or ends
+and nobody notifies, since all of that takes the mutex of the lock's `LockGroup`.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -270,7 +270,7 @@ def wake_all(waiters: Iterable[Waiter]) -> None:
 class LockGroup:
     """All conditions over one private lock."""
 
-    __slots__ = ("calls", "is_held", "let_go", "members", "mutex", "twin")
+    __slots__ = ("calls", "counterpart", "is_held", "let_go", "members", "mutex")
 
     def __init__(self, lock: Any) -> None:
         local = lock._local_lock
@@ -281,8 +281,8 @@ class LockGroup:
         """Releases the lock completely, whatever its depth."""
         self.mutex: Any = _thread.RLock()  # a signal handler may notify in the middle of a notify
         self.members: set[weakref.ref[Any]] = set()
-        self.twin: Any = None
-        """The lock's twin, during a move with waiters."""
+        self.counterpart: Any = None
+        """The lock's counterpart, during a move with waiters."""
         self.calls: list[Any] = []
         """The calls that were begun for the waiters."""
 
@@ -304,13 +304,13 @@ class LockGroup:
             return
         if lock._local_name().lifetime != Lifetime.PRIVATE:  # others may hold it, and the move would wait for them
             raise RuntimeError("somebody waits for a private condition over this lock, so it cannot get a name now")
-        twin = lock._local_twin()
-        attach(twin)
-        self.twin = twin
-        lock._local_become(twin)
-        client, target = runtime.client(), twin._proxy_target
+        counterpart = lock._local_counterpart()
+        attach(counterpart)
+        self.counterpart = counterpart
+        lock._local_become(counterpart)
+        client, target = runtime.client(), counterpart._proxy_target
         for condition in dict.fromkeys(condition for condition, _ in waiting):
-            other = condition._local_twin()
+            other = condition._local_counterpart()
             other._proxy_call(*other._proxy_probe, READ)  # attaches
             condition._local_become(other)
         for condition, waiter in waiting:
@@ -331,7 +331,7 @@ class LockGroup:
     def moved(self, lock: Any) -> None:
         """Ends a move: the conditions follow their lock or, if it failed to move, the waiters stay local."""
         conditions, calls = self.local_conditions(), self.calls
-        self.calls, self.twin = [], None
+        self.calls, self.counterpart = [], None
         if not is_local(lock):
             for condition in conditions:
                 follow_lock(condition)
@@ -356,8 +356,8 @@ class GroupedOwnable(LocalOwnable):
         """The operation that acquires the lock for a thread, with its arguments and policy."""
         raise NotImplementedError
 
-    def _local_twin(self) -> Any:
-        return self._local.twin or super()._local_twin()
+    def _local_counterpart(self) -> Any:
+        return self._local.counterpart or super()._local_counterpart()
 
     def _local_move(self) -> None:
         lock_group = self._local

@@ -6,8 +6,8 @@ checks whether the object is still local. A move does the reverse: it sets up a 
 completes the closing. So either the move sees what the thread did, or the thread sees the closing. Only `release` and
 `__exit__` do not check, since they are C functions (see `interpreter`); a move first redirects them to Python.
 
-If the lock is free, the twin need not even exist in the group: its first user makes it. If it is held, the twin is
-acquired for the holder before the closing completes.
+If the lock is free, the counterpart need not even exist in the group: its first user makes it. If it is held, the
+counterpart is acquired for the holder before the closing completes.
 """
 
 # ruff: noqa: B007, PLR1704, SLF001 - `for taken in ...` acquires and assigns atomically; the underscore is for users
@@ -326,33 +326,33 @@ def _close_free(lock: LocalOwnable) -> bool:
 
 
 def _close_held(lock: LocalOwnable) -> None:
-    """Acquires the twin for the present holder and closes the local lock, unless that holder leaves meanwhile."""
+    """Acquires the counterpart for the present holder and closes the local lock, unless that holder leaves meanwhile."""
     owner, depth = _holder(lock)
     if not depth:
         return
-    twin, token = lock._local_twin(), token_of(owner) if owner else token_of_unknown_holder()
+    counterpart, token = lock._local_counterpart(), token_of(owner) if owner else token_of_unknown_holder()
     if isinstance(lock, RLock):
-        fence, session = twin._proxy_call("acquire_restore", (token, 1), RESTORE, share_timeout_s())
+        fence, session = counterpart._proxy_call("acquire_restore", (token, 1), RESTORE, share_timeout_s())
         release: tuple[str, tuple[int, ...]] = "release_save", (token, fence)
     else:
-        fence, session = twin._proxy_call("acquire", (True, token), ACQUIRE, share_timeout_s())
+        fence, session = counterpart._proxy_call("acquire", (True, token), ACQUIRE, share_timeout_s())
         release = "release", (fence,)
     if not session or fence is False:
         raise GroupUnreachable(f"{lock!r} is held, and to share it the group has to answer")
     try:
-        lock._local_become(twin)
+        lock._local_become(counterpart)
         lock._proxy_holds.anybody = 0 if owner else token
         while is_local(lock):
             closing = lock._local_closing = Closing()
             inside = _holder(lock)
             if inside is NOBODY or inside.ident != owner:
                 break
-            twin._proxy_holds.note(token, Hold(fence, session, 1, inner=inside.depth - 1))
+            counterpart._proxy_holds.note(token, Hold(fence, session, 1, inner=inside.depth - 1))
             closing.close(inside)
     finally:
         if is_local(lock):
-            twin._proxy_holds.forget_all()
-            twin._proxy_call(*release, RELEASE)
+            counterpart._proxy_holds.forget_all()
+            counterpart._proxy_call(*release, RELEASE)
 
 
 def _wait_for_turn(lock: LocalOwnable) -> None:

@@ -30,7 +30,7 @@ from dthreading._client.proxies.local import (
     has_warning,
     local_objects,
     moving,
-    moving_twin,
+    moving_counterpart,
     share_timeout_s,
     sharing,
 )
@@ -252,10 +252,10 @@ class Monitored(Local):
         if has_warning(self):
             self._local_first_use()
         try:
-            twin = self._local_twin()
-            attach(twin)
-            self._local_become(twin)
-            moving[id(self)] = twin
+            counterpart = self._local_counterpart()
+            attach(counterpart)
+            self._local_become(counterpart)
+            moving[id(self)] = counterpart
             self._local_close()
             self._local_fill()
             self.__class__ = self._local_shared
@@ -293,9 +293,9 @@ def _wait_for_others(lock: Any) -> None:
         time.sleep(POLL_S)
 
 
-def attach(twin: Any) -> None:
-    if not twin._proxy_call(*twin._proxy_probe, WAIT_EVENT, share_timeout_s()).session:
-        raise GroupUnreachable(f"{twin._proxy_target} cannot be shared: the group does not answer")
+def attach(counterpart: Any) -> None:
+    if not counterpart._proxy_call(*counterpart._proxy_probe, WAIT_EVENT, share_timeout_s()).session:
+        raise GroupUnreachable(f"{counterpart._proxy_target} cannot be shared: the group does not answer")
 
 
 def moved_to(proxy: Any) -> Any:
@@ -306,7 +306,9 @@ def moved_to(proxy: Any) -> Any:
         if isinstance(proxy, Monitored):
             if has_warning(proxy):
                 proxy._local_first_use()
-            elif moving_twin(proxy) is not None:  # by a finalizer or signal handler, while this very thread moves it
+            elif (
+                moving_counterpart(proxy) is not None
+            ):  # by a finalizer or signal handler, while this very thread moves it
                 return _SharedMethods(proxy)
         return proxy
 

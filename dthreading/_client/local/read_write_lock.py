@@ -112,7 +112,7 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
         return not self._local.levels and not self._local.line
 
     def _local_fill(self) -> None:
-        """Acquires each hold under its thread's token. Nobody else knows the twin yet."""
+        """Acquires each hold under its thread's token. Nobody else knows the counterpart yet."""
         for ident, levels in self._local.levels.items():
             thread, granted = token_of(ident), {}
             for writes in sorted({level.writes for level in levels}, reverse=True):

@@ -21,7 +21,7 @@ from dthreading._client.local.monitor import Monitored, Moved, moved_to
 from dthreading._client.primitives import queue_items
 from dthreading._client.primitives.arguments import timeout_in_seconds
 from dthreading._client.process.interpreter import run_uninterrupted
-from dthreading._client.proxies.local import moving_twin, sharing
+from dthreading._client.proxies.local import moving_counterpart, sharing
 from dthreading._client.session.calls import PUT_SIMPLE
 from dthreading._system.os_calls import monotonic
 from dthreading.wire.values import encode_item
@@ -207,7 +207,7 @@ def _retry_target(queue: Any, line: Line) -> Any:
 def _takes_back(queue: Any, line: Line, item: Any) -> bool:
     """Takes back an item that was just put into a closed line. False: the move has sent it, or will."""
     with sharing:
-        if moving_twin(queue) is not None:
+        if moving_counterpart(queue) is not None:
             return False  # this very thread is moving the queue, and checks for late items last
         rest: deque[Any] = deque()
         move_all(line.items, rest)

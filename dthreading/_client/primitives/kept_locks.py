@@ -77,7 +77,7 @@ class Kept(KeepProtocol):
         self._pin: Pin | None = pin
         """Keeps the attachment alive even if its proxy is collected."""
         self._line = [_OPENING]
-        self._verdict = Decisions()
+        self._outcome = Decisions()
         """The outcome of closing, which exactly one thread decides."""
 
     @classmethod
@@ -94,7 +94,7 @@ class Kept(KeepProtocol):
             record.counted_since - since <= record.uses_needed * GAP_S
             and (session := client.session_for_keeping()) is not None
         ):
-            client.add_duty(cls(client, session, record, pin).step)
+            client.add_periodic_task(cls(client, session, record, pin).step)
 
     # --- what locks and semaphores differ in
 
@@ -213,11 +213,11 @@ class Kept(KeepProtocol):
     def hands_over(self, turn: Turn) -> bool:
         """Closes the line, and returns whether that turn has become a hold in the group."""
         self.close()
-        return turn in self._verdict["holder"][0]
+        return turn in self._outcome["holder"][0]
 
     def close(self) -> None:
         self.is_closed = True
-        turns, held, unrecorded = self._verdict.decide("holder", self._holds_in(list(self._line)))
+        turns, held, unrecorded = self._outcome.decide("holder", self._holds_in(list(self._line)))
         self._give_back(held)
         self._record.note_once(unrecorded)  # after `give_back`, which a holder's release must not overtake
         for turn in turns:

@@ -1,9 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """How an item is put into a shared queue and taken out. One that is too large for one call is sent ahead in parts, and
-a voucher is put in its place.
+an item reference is put in its place.
 
-The getter of a voucher fetches the parts, and then confirms that the item has arrived. If it is interrupted or its
-session ends before that, the voucher goes back to the head of its queue, like any other item.
+The getter of an item reference fetches the parts, and then confirms that the item has arrived. If it is interrupted or
+its session ends before that, the item reference goes back to the head of its queue, like any other item.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -20,7 +20,7 @@ from dthreading._system.os_calls import monotonic
 from dthreading.errors import DThreadingError, ItemUnreadable, LimitExceeded, LockLost, OutcomeUnknown
 from dthreading.wire.limits import ITEM_BYTES_MAX, PART_BYTES
 from dthreading.wire.values import decode_item
-from dthreading.wire.vouchers import RANDOM_BYTES, is_voucher, voucher_of
+from dthreading.wire.vouchers import RANDOM_BYTES, is_item_ref, item_ref_of
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -50,7 +50,7 @@ def get(queue: Proxy, seconds: float | None) -> Answer:
         answer = queue._proxy_call(
             "get", (waits, runtime.thread_token()), GET if waits else GET_NOWAIT, seconds or None
         )
-        if not is_voucher(answer.value):
+        if not is_item_ref(answer.value):
             return answer
         if (body := receive(queue, answer.value)) is not None:
             return Answer(body, answer.session)
@@ -74,8 +74,8 @@ def split(body: bytes) -> tuple[bytes, Iterator[tuple[bytes, int, bytes]]]:
     """The bytes to put for this item, and the arguments of the `add_part` calls that must come first."""
     if len(body) <= ITEM_BYTES_MAX:
         return body, iter(())
-    voucher, starts = voucher_of(os.urandom(RANDOM_BYTES)), range(0, len(body), PART_BYTES)
-    return voucher, ((voucher, index, body[start : start + PART_BYTES]) for index, start in enumerate(starts))
+    item_ref, starts = item_ref_of(os.urandom(RANDOM_BYTES)), range(0, len(body), PART_BYTES)
+    return item_ref, ((item_ref, index, body[start : start + PART_BYTES]) for index, start in enumerate(starts))
 
 
 def too_large(body: bytes) -> LimitExceeded:
@@ -87,7 +87,7 @@ def too_large(body: bytes) -> LimitExceeded:
 
 
 def send(queue: Proxy, body: bytes) -> bytes:
-    """Returns the bytes to put: the item itself or, after sending its parts, their voucher."""
+    """Returns the bytes to put: the item itself or, after sending its parts, their item reference."""
     item, parts = split(body)
     try:
         for part in parts:
@@ -101,32 +101,34 @@ def send(queue: Proxy, body: bytes) -> bytes:
 
 
 def _give_up(queue: Proxy, item: bytes) -> None:
-    """Cleans up after a failed put or get: drops parts that were not put, or returns the voucher to its queue."""
-    if is_voucher(item):
+    """Cleans up after a failed put or get: drops parts that were not put, or returns the item reference to its queue."""
+    if is_item_ref(item):
         with suppress(DThreadingError):  # then the end of the session does it
             queue._proxy_call("give_up", (item,), CALL)
 
 
-def receive(queue: Proxy, voucher: bytes) -> bytes | None:
-    """Fetches the item of a voucher. None: the session has ended, and the voucher has gone back to the queue."""
+def receive(queue: Proxy, item_ref: bytes) -> bytes | None:
+    """Fetches the item of an item reference. None: the session has ended, and the item reference has gone back to the
+    queue.
+    """
     parts: list[bytes] = []
     try:
-        while (part := queue._proxy_call("part", (voucher, len(parts)), READ).value) is not None:
+        while (part := queue._proxy_call("part", (item_ref, len(parts)), READ).value) is not None:
             parts.append(part)
         body = b"".join(parts)
-        return body if has_arrived(queue, voucher) else None
+        return body if has_arrived(queue, item_ref) else None
     except LockLost:
         return None
     except BaseException:
-        _give_up(queue, voucher)
+        _give_up(queue, item_ref)
         raise
 
 
-def has_arrived(queue: Proxy, voucher: bytes) -> bool:
-    """Confirms the arrival. False: the voucher has already gone back to the queue."""
+def has_arrived(queue: Proxy, item_ref: bytes) -> bool:
+    """Confirms the arrival. False: the item reference has already gone back to the queue."""
     try:
         with suppress(OutcomeUnknown):  # deliver twice rather than never, as for a small item
-            queue._proxy_call("arrived", (voucher,), CALL)
+            queue._proxy_call("arrived", (item_ref,), CALL)
     except LockLost:
         return False
     return True

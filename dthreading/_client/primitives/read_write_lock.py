@@ -16,7 +16,7 @@ from dthreading._client.process.logger import logger
 from dthreading._client.proxies.holds import is_in_fork
 from dthreading._client.proxies.process_records import Record, outliving, record_of
 from dthreading._client.proxies.proxy import Proxy
-from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Question
+from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Request
 from dthreading._system.os_calls import monotonic
 from dthreading.errors import DThreadingError, LockLost
 
@@ -198,12 +198,12 @@ class ReadWriteLock(Proxy):
     def _acquire_side(self, writes: bool, seconds: float | None) -> bool:
         """Acquires one level. A grant is recorded even if this raises."""
         thread, answer = runtime.thread_token(), None
-        question = self._begin_acquire(thread, writes, waits=seconds != 0)
-        if question is None:
+        request = self._begin_acquire(thread, writes, waits=seconds != 0)
+        if request is None:
             return True
         try:
             answer = self._proxy_call(
-                "acquire", question.arguments, question.policy, seconds or None, within=question.within
+                "acquire", request.arguments, request.policy, seconds or None, within=request.within
             )
             return self._note_answer(thread, writes, answer)
         except BaseException:
@@ -263,8 +263,8 @@ class ReadWriteLock(Proxy):
             self._proxy_settle()
         return self._proxy_holds.by_thread.get(thread, ())
 
-    def _begin_acquire(self, thread: int, writes: bool, *, waits: bool) -> Question | None:
-        """The question for the group. None: the thread holds that side already, and is now one level deeper."""
+    def _begin_acquire(self, thread: int, writes: bool, *, waits: bool) -> Request | None:
+        """The request for the group. None: the thread holds that side already, and is now one level deeper."""
         levels = self._levels_of(thread)
         if levels:
             self._check_valid(levels[0])
@@ -275,7 +275,7 @@ class ReadWriteLock(Proxy):
                 return None
         within = levels[0].session if levels else 0
         policy = (REENTER if waits else TRY_REENTER) if within else (ACQUIRE if waits else TRY_ACQUIRE)
-        return Question(self._proxy_target, "acquire", (waits, thread, writes), policy, (), within)
+        return Request(self._proxy_target, "acquire", (waits, thread, writes), policy, (), within)
 
     def _note_answer(self, thread: int, writes: bool, answer: Answer) -> bool:
         """Returns whether the answer is a grant, and if so records it. Idempotent."""

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading._system.modules.module_names import readable
 from dthreading._system.modules.project_root import PACKAGE_FOLDER
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
-from dthreading.wire.messages import Stands, Where
+from dthreading.wire.messages import StackReply, StackRequest
 
 if TYPE_CHECKING:
     from asyncio import Task
@@ -133,10 +133,10 @@ def renumber() -> int:
     return former
 
 
-def locate(asked: Where) -> Stands:
+def locate(asked: StackRequest) -> StackReply:
     """Answers where those threads are: files and lines only, none of the program's data."""
     frames = sys._current_frames()  # noqa: SLF001 - there is no other way to see other threads
-    return Stands(asked.number, tuple([places(frames_of(token, frames)) for token in asked.threads]))
+    return StackReply(asked.number, tuple([places(frames_of(token, frames)) for token in asked.threads]))
 
 
 def task_of(token: int) -> Task[Any] | None:

@@ -3,8 +3,9 @@
 Until then no other process can reach them, so they wrap the interpreter's own primitives and cost about the same.
 
 Each class that supports this has a subclass, derived from `Local`, which its private objects have while they are local.
-To share an object (a *move*), a *twin* is made in the group and given the object's state, holders and waiters. The
-object then takes over the twin's name and gets its ordinary class back, so shared objects pay nothing for any of this.
+To share an object (a *move*), a *counterpart* is made in the group and given the object's state, holders and waiters.
+The object then takes over the counterpart's name and gets its ordinary class back, so shared objects pay nothing for
+any of this.
 
 A call that is under way during the move finds the local object closed, and continues in the group.
 """
@@ -36,7 +37,7 @@ __all__ = [
     "has_warning",
     "local_objects",
     "moving",
-    "moving_twin",
+    "moving_counterpart",
     "share",
     "share_timeout_s",
     "sharing",
@@ -51,16 +52,29 @@ local_objects: Final[set[weakref.ref[Local]]] = set()
 forget: Final = local_objects.discard
 
 moving: Final[dict[int, Proxy]] = {}
-"""The twins of the objects that are moving, by id. Needed because an item of a queue may refer to that queue."""
+"""The counterparts of the objects that are moving, by id. Needed because an item of a queue may refer to that queue."""
 
-_TWINS: Final = ("_proxy_target", "_proxy_pin", "_proxy_settled", "_proxy_holds", "_proxy_taken", "_proxy_generation")
+_COUNTERPARTS: Final = (
+    "_proxy_target",
+    "_proxy_pin",
+    "_proxy_settled",
+    "_proxy_holds",
+    "_proxy_taken",
+    "_proxy_generation",
+)
 """The attributes that tie a proxy to its object in the group."""
 
 
-def moving_twin(proxy: Local) -> Proxy | None:
-    """The proxy's twin, if it is moving. Ignores an entry left by an interrupt for an earlier object with that id."""
-    twin = moving.get(id(proxy))
-    return twin if twin is not None and twin._proxy_target is getattr(proxy, "_proxy_target", None) else None
+def moving_counterpart(proxy: Local) -> Proxy | None:
+    """The proxy's counterpart, if it is moving. Ignores an entry left by an interrupt for an earlier object with that
+    id.
+    """
+    counterpart = moving.get(id(proxy))
+    return (
+        counterpart
+        if counterpart is not None and counterpart._proxy_target is getattr(proxy, "_proxy_target", None)
+        else None
+    )
 
 
 def has_warning(proxy: Proxy) -> bool:
@@ -91,7 +105,7 @@ class Local(Proxy, metaclass=LocalClass):
                 setattr(cls, name, getattr(cls._local_shared, name))
 
     def _local_arguments(self) -> tuple[Any, ...]:
-        """The arguments with which the twin is made."""
+        """The arguments with which the counterpart is made."""
         return ()
 
     def _local_move(self) -> None:
@@ -125,7 +139,7 @@ class Local(Proxy, metaclass=LocalClass):
         """Renames the object, which is possible while the group does not know it."""
         self._local_site = None
         self._proxy_named = named
-        for name in _TWINS:
+        for name in _COUNTERPARTS:
             with contextlib.suppress(AttributeError):
                 delattr(self, name)
         self._proxy_settled = False
@@ -150,27 +164,27 @@ class Local(Proxy, metaclass=LocalClass):
 
     # --- the moment in which it is shared
 
-    def _local_twin(self) -> Any:
-        """Makes the proxy of the twin, which only the caller knows so far."""
-        twin = self._local_shared._proxy_with_name(self._local_name(), self._local_arguments())
-        twin._proxy_revived(self._proxy_state())
-        return twin
+    def _local_counterpart(self) -> Any:
+        """Makes the proxy of the counterpart, which only the caller knows so far."""
+        counterpart = self._local_shared._proxy_with_name(self._local_name(), self._local_arguments())
+        counterpart._proxy_revived(self._proxy_state())
+        return counterpart
 
-    def _local_become(self, twin: Proxy) -> None:
-        """Copies the twin's target and records. The local state is still the valid one."""
-        for name in _TWINS:
-            if hasattr(twin, name):
-                setattr(self, name, getattr(twin, name))
+    def _local_become(self, counterpart: Proxy) -> None:
+        """Copies the counterpart's target and records. The local state is still the valid one."""
+        for name in _COUNTERPARTS:
+            if hasattr(counterpart, name):
+                setattr(self, name, getattr(counterpart, name))
         remember(self)
 
     def _local_abort_move(self) -> None:
-        """After a failed move, takes a new name: the group may still know the old twin."""
+        """After a failed move, takes a new name: the group may still know the old counterpart."""
         self._local_rename(self._local_name()._replace(text=mint("private"), lifetime=Lifetime.PRIVATE))
 
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
-        twin = moving_twin(self)
-        if twin is not None:
-            return twin.__reduce_ex__(protocol)
+        counterpart = moving_counterpart(self)
+        if counterpart is not None:
+            return counterpart.__reduce_ex__(protocol)
         share(self)
         return self.__reduce_ex__(protocol)
 

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from dthreading._client.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
 from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
-__all__ = ["Answer", "CallPolicy", "CallSession", "CallSlot", "PendingCall", "Question", "Target", "turns"]
+__all__ = ["Answer", "CallPolicy", "CallSession", "CallSlot", "PendingCall", "Request", "Target", "turns"]
 
 _NONE: Final = -1
 _ERROR: Final = int(Status.ERROR)
@@ -115,7 +115,7 @@ class Answer(NamedTuple):
     session: int
 
 
-class Question(NamedTuple):
+class Request(NamedTuple):
     """A request, which may be retried in several sessions. The fields are the arguments of `Client.call`."""
 
     target: Target

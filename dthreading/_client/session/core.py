@@ -62,7 +62,8 @@ class ClientSession:
         ttl_ms: the requested lease.
         news: collects the calls whose callers are to be woken, settled or parked. The one who wakes them clears it.
         former: the client's previous session, which is over. The group ends it before it opens this one.
-        doubt_s: how long a process that was suspended past its lease waits to learn whether its session was spared.
+        doubt_s: how long a process that was suspended past its lease waits to learn whether its session was given a
+        grace period.
 
     """
 

@@ -28,7 +28,7 @@ POLL_S: Final = 0.1
 """The interval of polling while the group works on a change."""
 
 STARTING_S: Final = 5.0
-"""How long a newcomer may take to listen: its process was started a moment ago, perhaps by the same script."""
+"""How long a learner may take to listen: its process was started a moment ago, perhaps by the same script."""
 
 TIMEOUT_S: Final = 15.0
 """How long no replica may answer before the command gives up: several elections, and every address tried."""
@@ -119,11 +119,11 @@ def _list(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
 
 
 def _add(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
-    newcomers = [group.newcomer(address) for address in dict.fromkeys(arguments.addresses)]
+    learners = [group.newcomer(address) for address in dict.fromkeys(arguments.addresses)]
     # Request all before waiting for any, so that they can join together.
-    for newcomer in newcomers:
-        group.ask("add", *newcomer, once=True)
-    answers = [group.ask("add", *newcomer) for newcomer in newcomers]
+    for learner in learners:
+        group.ask("add", *learner, once=True)
+    answers = [group.ask("add", *learner) for learner in learners]
     return {**answers[-1], "say": "\n".join(answer["say"] for answer in answers)}
 
 
@@ -237,7 +237,7 @@ class _Group:
         return about["address"], about["incarnation"]
 
     def _status_when_started(self, address: str) -> Any:
-        """The status of a newcomer, which may not listen yet."""
+        """The status of a learner, which may not listen yet."""
         deadline = time.monotonic() + STARTING_S
         while True:
             try:
@@ -261,7 +261,7 @@ class _Group:
                     return str(cluster)
         return ""
 
-    def _report_progress(self, sentence: str) -> None:
-        if self._is_change and sentence != self._last_progress:
-            self._last_progress = sentence
-            print_error(f"waiting: {sentence}")
+    def _report_progress(self, message: str) -> None:
+        if self._is_change and message != self._last_progress:
+            self._last_progress = message
+            print_error(f"waiting: {message}")

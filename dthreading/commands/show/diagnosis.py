@@ -14,10 +14,10 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
-from dthreading.wire.admin.problems import UNKNOWN_ID, Kind, Worry, worries_of
+from dthreading.wire.admin.problems import UNKNOWN_ID, Kind, Problem, problems_of
 from dthreading.wire.group_ids import descends
 
-__all__ = ["ids_of", "is_stray", "worries", "zone_warning"]
+__all__ = ["ids_of", "is_stray", "problems", "zone_warning"]
 
 ADVICE: Final = {
     os.strerror(errno.ECONNREFUSED): ". Nothing listens there: start the replica, or correct the address",
@@ -29,8 +29,8 @@ OF_MEMBERS: Final = frozenset({Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT
 """Worries that do not apply to a replica that is no member."""
 
 
-def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: float) -> Iterator[str]:
-    """All worries. `configured`: the servers as the settings name them."""
+def problems(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: float) -> Iterator[str]:
+    """All problems. `configured`: the servers as the settings name them."""
     formed = [answer for answer in answers if answer.get("cluster")]
     group = max(formed, key=lambda answer: (answer["member"], len(answer["servers"])))["cluster"] if formed else ""
     unnamed = [
@@ -47,12 +47,12 @@ def worries(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: f
     absent = {answer["address"] for answer in answers if answer.get("cluster") != group}
     texts = []
     for answer, own in found:
-        for worry in own:
-            if worry.kind is Kind.NO_LEADER and (leader := leaders.get(answer["cluster"])):
+        for problem in own:
+            if problem.kind is Kind.NO_LEADER and (leader := leaders.get(answer["cluster"])):
                 why = "it has just started, or is cut off, which its log says then"
                 texts.append(f"{answer['address']} does not hear the leader, {leader}: {why}")
-            elif worry.about[1] not in absent:
-                texts.append(worry.text)
+            elif problem.about[1] not in absent:
+                texts.append(problem.text)
     yield from dict.fromkeys(texts)
     how = (
         "with the same --database"
@@ -107,17 +107,17 @@ def _of_unreachable(answers: list[dict[str, Any]]) -> Iterator[str]:
         yield f"no access to {who}: {why}" if refused else f"{who} did not answer: {why}{ADVICE.get(why, '')}"
 
 
-def _of_replica(answer: dict[str, Any], group: str, now_s: float) -> Iterator[Worry]:
-    """A replica's own worries, completed with what only the others know of it."""
+def _of_replica(answer: dict[str, Any], group: str, now_s: float) -> Iterator[Problem]:
+    """A replica's own problems, completed with what only the others know of it."""
     if answer.get("member") and answer["role"] == "joining":
         answer = {**answer, "disk_lost": answer.get("disk_lost") or UNKNOWN_ID}
     elif answer.get("member") and answer["cluster"] not in {"", group}:
         answer = {**answer, "sought": answer.get("sought") or (group, UNKNOWN_ID)}
     elif answer["role"] == "joining" and not group:
         answer = {**answer, "hindrance": answer.get("hindrance") or "nobody else that was asked is in one"}
-    for worry in worries_of(answer, now_s):
-        if not (is_stray(answer) and worry.kind in OF_MEMBERS):
-            yield worry
+    for problem in problems_of(answer, now_s):
+        if not (is_stray(answer) and problem.kind in OF_MEMBERS):
+            yield problem
 
 
 def is_stray(answer: dict[str, Any]) -> bool:

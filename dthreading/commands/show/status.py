@@ -10,7 +10,7 @@ from typing import Any, Final
 from dthreading._client.discovery import resolve
 from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
 from dthreading.commands.queries import ask_all, settings_of
-from dthreading.commands.show.diagnosis import ids_of, is_stray, worries, zone_warning
+from dthreading.commands.show.diagnosis import ids_of, is_stray, problems, zone_warning
 
 __all__ = ["add_parser"]
 
@@ -30,10 +30,10 @@ def _run(arguments: argparse.Namespace) -> int:
     """Prints each replica's status, then the problems. Exit code 1 if there are any."""
     settings = settings_of(arguments)
     answers = _with_lag(ask_all(settings))
-    troubles = list(worries(answers, tuple(resolve.each(settings.servers)), time.time()))
+    errors = list(problems(answers, tuple(resolve.each(settings.servers)), time.time()))
     if arguments.json:
-        print_json({"replicas": answers, "worries": troubles})
-        return 1 if troubles else 0
+        print_json({"replicas": answers, "worries": errors})
+        return 1 if errors else 0
     columns = STATUS_COLUMNS + _optional_columns(answers)
     ids = ids_of(answers)
     print_table(columns, (_status_row(answer, columns, ids) for answer in answers))
@@ -41,13 +41,13 @@ def _run(arguments: argparse.Namespace) -> int:
     for answer in database_leaders:
         waits = "wait for a standby" if answer["database_synchronous"] else "wait for no standby"
         say(escaped(f"the log is in the database {answer['database']}, whose commits {waits}"))
-    for trouble in troubles:
-        print_error(trouble)
+    for error in errors:
+        print_error(error)
     if why := zone_warning(answers):
         print_error(why)
     for forced in dict.fromkeys(answer["forced"] for answer in answers if answer.get("forced")):
         print_error(escaped(f"within the last hour, {forced}"))
-    return 1 if troubles else 0
+    return 1 if errors else 0
 
 
 def _optional_columns(answers: list[dict[str, Any]]) -> tuple[str, ...]:

@@ -55,12 +55,12 @@ def _run(arguments: argparse.Namespace) -> int:
         with contextlib.suppress(KeyboardInterrupt), _screen() as is_ended:
             _draw(_lines_of(overview, EVENTS_SHOWN))
             while not is_ended():
-                trouble = []
+                failure = []
                 try:
                     overview = overviews.fetch()
                 except Failed as error:
-                    trouble = [(RED, escaped(f"This is what was last known. {error}"))]
-                _draw([*trouble, *_lines_of(overview, EVENTS_SHOWN)])
+                    failure = [(RED, escaped(f"This is what was last known. {error}"))]
+                _draw([*failure, *_lines_of(overview, EVENTS_SHOWN)])
     return 0
 
 
@@ -126,7 +126,7 @@ def _lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[L
     for deadlock in overview["deadlocks"]:
         head, *waits = format_deadlock(deadlock)
         lines += [(RED, f"Deadlock: {head}"), *((PLAIN, f"  {wait}") for wait in waits)]
-    lines += [(YELLOW, worry) for worry in overview["worries"]]
+    lines += [(YELLOW, problem) for problem in overview["worries"]]
     for silent in overview["endangered"]:
         has = f"; it holds {', '.join(silent['holds'])}" if silent["holds"] else ""
         lines.append((YELLOW, f"{silent['label']} is silent: its lease ends in {silent['lease_left_s']:.0f} s{has}"))

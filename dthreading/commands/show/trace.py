@@ -40,7 +40,7 @@ def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], a
     if not replica.get("shows"):
         raise Refused(f"{server} has an older dthreading, which records nothing")
     trace: _Trace | None = None
-    trouble: NoAnswer | None = None
+    failure: NoAnswer | None = None
 
     def follow(ask: Callable[..., Any]) -> None:
         nonlocal trace
@@ -67,7 +67,7 @@ def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], a
     try:
         admin_client.with_connection(settings, server, follow)
     except (OSError, DThreadingError) as error:
-        trouble = NoAnswer.of(server, error)
+        failure = NoAnswer.of(server, error)
     if trace is not None:
         trace.close()
         if arguments.json:
@@ -76,8 +76,8 @@ def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], a
             say(escaped(f"wrote {arguments.trace} (holds: {trace.holds}, waits: {trace.waits}) for ui.perfetto.dev"))
         if trace.gaps:
             print_error("More has happened than was taken in time: the trace has marks where something is missing")
-    if trouble:
-        raise trouble
+    if failure:
+        raise failure
 
 
 class _Trace:

@@ -289,22 +289,22 @@ class Group:
         others = [other for other in self.replicas if other is not former]
         if not others:
             raise NotHere("the only replica of a group is not replaced: start a group of 3")
-        leaves = former.alive  # read now: it may exit before the newcomer is ready
+        leaves = former.alive  # read now: it may exit before the learner is ready
         site = self._free_site() if leaves else former.site
-        newcomer = self._replica(next(self._numbers), site, _addresses_of(others))
-        newcomer.options = ("--replace", former.address)
-        self.replicas[self.replicas.index(former)] = newcomer
-        self.deeds.append(f"replace {former.name} by {newcomer.name}")
+        learner = self._replica(next(self._numbers), site, _addresses_of(others))
+        learner.options = ("--replace", former.address)
+        self.replicas[self.replicas.index(former)] = learner
+        self.deeds.append(f"replace {former.name} by {learner.name}")
         try:
-            newcomer.start()
-            newcomer.options = ()  # by its next start, another replica may have that address
+            learner.start()
+            learner.options = ()  # by its next start, another replica may have that address
             if leaves:
                 former.signal(signal.SIGCONT)
                 former.wait()
         finally:
             if leaves:
                 self._retire(former)
-        return newcomer
+        return learner
 
     def slow_disk(self, replica: Replica | str, seconds: float) -> None:
         """Delays each write of that replica by `seconds` from now on; 0 ends that."""
@@ -420,5 +420,5 @@ class Group:
 
 
 def _addresses_of(replicas: Sequence[Any]) -> str:
-    """The addresses of the running replicas, for a newcomer's `--join`."""
+    """The addresses of the running replicas, for a learner's `--join`."""
     return ",".join(replica.address for replica in replicas if replica.alive)

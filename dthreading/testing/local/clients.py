@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Protocol
 
 from dthreading._client.connection.unused_objects import UnusedObjects
 from dthreading._client.process.thread_ids import rename, thread_token
-from dthreading._client.session.calls import Answer, CallPolicy, Question, Target
+from dthreading._client.session.calls import Answer, CallPolicy, Request, Target
 from dthreading._client.session.endings import OnLost, loss
 from dthreading._client.settings import config
 from dthreading.errors import GroupUnreachable, from_wire
@@ -94,12 +94,12 @@ class LocalClient:
         within: int = 0,
         begun: None = None,  # noqa: ARG002 - for kept locks, and this client keeps none
     ) -> Answer:
-        question = Question(target, operation, arguments, manner, others, within)
+        request = Request(target, operation, arguments, manner, others, within)
         if self._group.is_here():
-            return self._send_without_waiting(question)
+            return self._send_without_waiting(request)
         until = self._deadline(timeout if manner.parks else None)
         while True:
-            call = self._send(self._session_for(question), question, kept)
+            call = self._send(self._session_for(request), request, kept)
             if (answer := self._wait(call, until, kept)) is not None:
                 target.known = True
                 self._acknowledge(call)
@@ -110,8 +110,8 @@ class LocalClient:
         return False
 
     def begin(self, target: Target, operation: str, arguments: Any, manner: CallPolicy, others: Any = ()) -> Call:
-        question = Question(target, operation, arguments, manner, others)
-        return self._send(self._session_for(question), question)
+        request = Request(target, operation, arguments, manner, others)
+        return self._send(self._session_for(request), request)
 
     def is_parked(self, call: Call) -> bool:
         self._group.catch_up()
@@ -134,9 +134,9 @@ class LocalClient:
         for arguments in each:
             self.call(target, operation, arguments, manner)
 
-    def launch(self, question: Question, wake: Any, _former: object = None) -> Call:
-        call = self._send(self._session_for(question), question, wake=wake)
-        question.target.known = True
+    def launch(self, request: Request, wake: Any, _former: object = None) -> Call:
+        call = self._send(self._session_for(request), request, wake=wake)
+        request.target.known = True
         return call
 
     def collect(self, call: Call) -> Answer | None:
@@ -150,9 +150,9 @@ class LocalClient:
     def may_wait(self) -> bool:
         return not self._group.is_here()
 
-    def call_in_turn(self, question: Question, _seconds: float) -> Answer:
+    def call_in_turn(self, request: Request, _seconds: float) -> Answer:
         """The same as `call`: this group is always reachable."""
-        return self.call(*question[:4], others=question.others, within=question.within)
+        return self.call(*request[:4], others=request.others, within=request.within)
 
     def holds_are_valid(self, session: int) -> bool:
         return session == self.session != 0
@@ -207,11 +207,11 @@ class LocalClient:
     def _deadline(self, timeout: float | None) -> float | None:
         return None if timeout is None else self._group.clock.now() + timeout
 
-    def _session_for(self, question: Question) -> Session:
-        """The current session, opened if there is none. Raises if the question belongs to an earlier one."""
-        if question.within and question.within != self.session:
-            what = f"{question.operation} of {question.target}"
-            raise loss(question.policy.on_lost.before, what, "the group has ended it")
+    def _session_for(self, request: Request) -> Session:
+        """The current session, opened if there is none. Raises if the request belongs to an earlier one."""
+        if request.within and request.within != self.session:
+            what = f"{request.operation} of {request.target}"
+            raise loss(request.policy.on_lost.before, what, "the group has ended it")
         while not (current := self._current).id:
             with self._opening:
                 if not self.session:
@@ -221,27 +221,27 @@ class LocalClient:
                     self._current = Session(opened)
         return current
 
-    def _send_without_waiting(self, question: Question) -> Answer:
+    def _send_without_waiting(self, request: Request) -> Answer:
         """Sends without waiting. The applying thread cannot wait for a reply, which it would have to make itself."""
         current = self._current
-        if not question.policy.silent or not current.id:
+        if not request.policy.silent or not current.id:
             raise GroupUnreachable(
-                f"{question.operation} of {question.target}: it was asked by a finalizer that the collector ran in the"
+                f"{request.operation} of {request.target}: it was asked by a finalizer that the collector ran in the"
                 " thread of the local group, where nothing can be waited for"
             )
-        self._send(current, question, unwaited=True)
+        self._send(current, request, unwaited=True)
         return Answer(None, current.id)
 
     def _send(
         self,
         session: Session,
-        question: Question,
+        request: Request,
         kept: Callable[[Answer], object] | None = None,
         *,
         unwaited: bool = False,
         wake: Any = None,
     ) -> Call:
-        target, operation, arguments, policy, others, _ = question
+        target, operation, arguments, policy, others, _ = request
         self._detach_unused()
         self.silent_s = 0.0
         for one in (target, *others):

@@ -39,7 +39,7 @@ class Waits:
         self.present: Wait | None = None
         self.counts: Counter[str] = Counter()
         self._judges: list[Callable[[Wait], Exception | None]] = []
-        self._verdict: tuple[Wait, Exception] | None = None
+        self._outcome: tuple[Wait, Exception] | None = None
         self._watched = 0
         """The id of the process in which the polling thread runs; a forked child needs its own."""
 
@@ -72,10 +72,10 @@ class Waits:
                 time.sleep(POLL_S)
                 for judge in list(self._judges):
                     if wait is not None and wait is self.present and (error := judge(wait)):
-                        self._verdict = wait, error
+                        self._outcome = wait, error
                         signal.pthread_kill(threading.main_thread().ident or 0, WAKE)
 
     def _wake(self, *_: object) -> None:
-        verdict, self._verdict = self._verdict, None
-        if verdict is not None and verdict[0] is self.present:
-            raise verdict[1]
+        outcome, self._outcome = self._outcome, None
+        if outcome is not None and outcome[0] is self.present:
+            raise outcome[1]

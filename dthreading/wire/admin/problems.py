@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The problems of a replica that need an operator's attention, each with what to do about it.
 
-It is derived from a replica's status. `dthreading status` prints it, the replica logs each worry when it begins and
+It is derived from a replica's status. `dthreading status` prints it, the replica logs each problem when it begins and
 ends, and its metrics count them by kind, for one alert each. Older replicas report less, and so have fewer.
 """
 
@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from dthreading.wire.admin.deadlocks import format_deadlock
 from dthreading.wire.group_ids import descends
 
-__all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Worry", "worries_of"]
+__all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Problem", "problems_of"]
 
 ENDS_SOON_S: Final = 14 * 86400
 """How long before it expires a certificate or a grant is warned about."""
@@ -31,7 +31,7 @@ UNKNOWN_ID: Final = "ID"
 
 
 class Kind(StrEnum):
-    """The kinds of worries, as metrics and alerts name them."""
+    """The kinds of problems, as metrics and alerts name them."""
 
     NO_GROUP = auto()
     NO_LEADER = auto()
@@ -46,7 +46,7 @@ class Kind(StrEnum):
     DEADLOCK = auto()
 
 
-class Worry(NamedTuple):
+class Problem(NamedTuple):
     """One problem."""
 
     kind: Kind
@@ -58,24 +58,24 @@ class Worry(NamedTuple):
     """The id and address of the other member that it is about; or 0, and what tells it from others of its kind."""
 
 
-def worries_of(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
-    """The worries of the replica with this status."""
+def problems_of(status: dict[str, Any], now_s: float) -> Iterator[Problem]:
+    """The problems of the replica with this status."""
     yield from _of_group(status) if status["cluster"] else _of_outsider(status)
     yield from _of_machine(status, now_s)
     if broken := status.get("broken"):
         what = "1 object is" if broken == 1 else f"{broken} objects are"
         text = f"{what} broken, by an error of ours: `dthreading locks` shows which and why. Please report it"
-        yield Worry(Kind.OBJECTS_BROKEN, text, "no object is broken any more")
+        yield Problem(Kind.OBJECTS_BROKEN, text, "no object is broken any more")
     for deadlock in status.get("deadlocks", ()):
         head, *waits = map(str.strip, format_deadlock(deadlock))
         text = f"deadlock: {head}: {' '.join(waits)}. End one of these programs, or use `dthreading release --force`"
         first = deadlock["waits"][0]
         over = f"the deadlock of session {first['session']} at {first['name']!r} is over"
-        yield Worry(Kind.DEADLOCK, text, over, (0, f"{first['session']}/{first['thread']}"))
+        yield Problem(Kind.DEADLOCK, text, over, (0, f"{first['session']}/{first['thread']}"))
 
 
-def _of_outsider(status: dict[str, Any]) -> Iterator[Worry]:
-    """The worries of a replica that is in no group."""
+def _of_outsider(status: dict[str, Any]) -> Iterator[Problem]:
+    """The problems of a replica that is in no group."""
     address = status["address"]
     over = f"{address} has its place in the group"
     if replica := status.get("disk_lost"):
@@ -83,32 +83,32 @@ def _of_outsider(status: dict[str, Any]) -> Iterator[Worry]:
             f"{address} has lost its disk: the group has a member there, and this directory is new. It takes no part"
             f" until it is replaced: run `dthreading members replace {replica} {address}`"
         )
-        yield Worry(Kind.DISK_LOST, text, over)
+        yield Problem(Kind.DISK_LOST, text, over)
     elif status["role"] == "forming":
         there = {status["replica"], *status["linked"]}
         missing = [other for replica, other in enumerate(status["servers"], 1) if replica not in there]
         why = "the others do not form one with it. If they are one already, start it with --join; else see its log"
         if missing:
             why = f"it has no link to {' and '.join(missing)}. Start all members, with the same --cluster and secret"
-        yield Worry(Kind.NO_GROUP, f"{address} is in no group yet: {why}", over)
+        yield Problem(Kind.NO_GROUP, f"{address} is in no group yet: {why}", over)
     elif status.get("hindrance"):
-        yield Worry(Kind.NO_GROUP, f"{address} is in no group yet: {status['hindrance']}", over)
+        yield Problem(Kind.NO_GROUP, f"{address} is in no group yet: {status['hindrance']}", over)
 
 
-def _of_group(status: dict[str, Any]) -> Iterator[Worry]:
+def _of_group(status: dict[str, Any]) -> Iterator[Problem]:
     address = status["address"]
     for replica, other in status.get("silent", ()):
         text = (
             f"{address} does not hear replica {replica} at {other}: start it, mend the way there, or replace it if it"
             " is lost (`dthreading members replace`)"
         )
-        yield Worry(Kind.MEMBER_SILENT, text, f"replica {replica} at {other} is back", (replica, other))
-    if trouble := status.get("database_trouble"):
-        text = f"{address} cannot use the database {status['database']}, and decides nothing meanwhile: {trouble}"
-        yield Worry(Kind.DATABASE_AWAY, text, f"{address} has its database again")
+        yield Problem(Kind.MEMBER_SILENT, text, f"replica {replica} at {other} is back", (replica, other))
+    if error := status.get("database_trouble"):
+        text = f"{address} cannot use the database {status['database']}, and decides nothing meanwhile: {error}"
+        yield Problem(Kind.DATABASE_AWAY, text, f"{address} has its database again")
     elif status["leader"] is None and status["role"] != "newcomer":
         text = f"{address} hears no leader: {_why_leaderless(status)}"
-        yield Worry(Kind.NO_LEADER, text, f"{address} hears a leader again")
+        yield Problem(Kind.NO_LEADER, text, f"{address} hears a leader again")
     group, replica = status.get("sought") or (status["cluster"], 0)
     if group != status["cluster"] and not descends(status["cluster"], group):
         text = (
@@ -116,7 +116,7 @@ def _of_group(status: dict[str, Any]) -> Iterator[Worry]:
             " that one has lost its disk, this one hands out locks of its own: stop it, and start it on an empty"
             f" directory with --join and --replace {replica}. Else remove that member from the group {group}"
         )
-        yield Worry(Kind.TWO_GROUPS, text, f"the group {group} looks for no member at {address} any more")
+        yield Problem(Kind.TWO_GROUPS, text, f"the group {group} looks for no member at {address} any more")
 
 
 def _why_leaderless(status: dict[str, Any]) -> str:
@@ -131,23 +131,23 @@ def _why_leaderless(status: dict[str, Any]) -> str:
     return f"the majority is lost. {count}, and nothing is decided until there are {members // 2 + 1}: start the others"
 
 
-def _of_machine(status: dict[str, Any], now_s: float) -> Iterator[Worry]:
+def _of_machine(status: dict[str, Any], now_s: float) -> Iterator[Problem]:
     """Worries about the replica's certificate and disk."""
     address = status["address"]
     if (ends_s := status.get("certificate_ends")) is not None and ends_s < now_s + ENDS_SOON_S:
         when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(ends_s))
         text = f"{address} has a certificate that ends on {when}: put a new one in its file"
-        yield Worry(Kind.CERTIFICATE_ENDS, text, f"{address} has a new certificate")
+        yield Problem(Kind.CERTIFICATE_ENDS, text, f"{address} has a new certificate")
     over = f"the disk of {address} is in order again"
     if status.get("directory_gone"):
         text = (
             f"{address} runs without its data directory, {status['directory']}, which was removed, moved or replaced:"
             " it cannot be started again. Replace it (`dthreading members replace`) while the others run"
         )
-        yield Worry(Kind.DIRECTORY_GONE, text, over)
+        yield Problem(Kind.DIRECTORY_GONE, text, over)
     elif (free := status.get("disk_free")) is not None and free < LOG_BYTES + SNAPSHOTS * status["snapshot_bytes"]:
         text = (
             f"{address} has {free // 1_000_000} MB left on its disk, and ends when that is full: make room where"
             f" {status['directory']} is"
         )
-        yield Worry(Kind.DISK_FULL, text, over)
+        yield Problem(Kind.DISK_FULL, text, over)

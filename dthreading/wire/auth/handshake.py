@@ -7,11 +7,11 @@
     Proof(MAC("connector", a, b, binding)) ->
                                     <-     Welcome | Rejected
 
-Both prove that they know the secret and neither sends it. The acceptor proves first, so a client gives nothing to a
-stranger on its server's port. The *binding* is a property of the connection that a relay cannot make the same for both
-ends: the certificate that the acceptor showed or, without encryption, the address that was dialed. This exposes a relay
-that takes the port of a stopped replica and passes the handshake on to a live one. On a Unix socket in a folder that
-only its user can enter, the kernel has checked already, and neither side uses a key.
+Both prove that they know the secret and neither sends it. The acceptor proves first, so a client gives nothing to an
+unauthenticated peer on its server's port. The *binding* is a property of the connection that a relay cannot make the
+same for both ends: the certificate that the acceptor showed or, without encryption, the address that was dialed. This
+exposes a relay that takes the port of a stopped replica and passes the handshake on to a live one. On a Unix socket in
+a folder that only its user can enter, the kernel has checked already, and neither side uses a key.
 
 A connector with a grant instead of the secret sends Claim, with the grant's text, instead of Hello, and proves that it
 knows the grant's key. It has to see the certificate that the grant names, so it always encrypts.

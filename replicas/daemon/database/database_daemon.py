@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 __all__ = ["DatabaseDaemon"]
 
 PATIENCE_ELECTIONS: Final = 5
-"""A question that has no answer after this many election timeouts is given up, with its connection."""
+"""A request that has no answer after this many election timeouts is given up, with its connection."""
 
 POLL_S: Final = 0.25
 """How often that timeout is checked."""
@@ -61,14 +61,14 @@ class DatabaseDaemon(Daemon):
                 settings, self.core.machine.fence if self.core else 0
             ),
             timing=options.timing,
-            luck=self.luck,
+            rng=self.rng,
             now_ms=now_ms(),
         )
         self._link = PostgresLink(
             self.loop, self.replica, lambda: tables.connect_log(self.replica, address), self._answered, self._give_up
         )
         self._appends = False
-        self._trouble = ""
+        self._last_error = ""
         self._found: Found | None = None
         self._given_back = self._renewed = 0
         self._noted: tuple[int, str] | None = None  # the term and secret last recorded in the database
@@ -91,7 +91,7 @@ class DatabaseDaemon(Daemon):
     def about_database(self) -> dict[str, Any]:
         return {
             "database": self._tables.name,
-            "database_trouble": self._trouble,
+            "database_trouble": self._last_error,
             "database_synchronous": self._found is not None and self._found.synchronous,
             "database_given_back": self._given_back,
             "database_renewed": self._renewed,
@@ -107,24 +107,24 @@ class DatabaseDaemon(Daemon):
         super().close()
         self._link.close()
 
-    # --- questions
+    # --- requests
 
     def _turn(self) -> None:
         super()._turn()
         consensus = self._database
         if self._halted or self.core is None:
             return
-        if consensus.verdict and consensus.is_damaged:
-            sentence = (
+        if consensus.outcome and consensus.is_damaged:
+            message = (
                 f"the log in {self._tables.name} is damaged behind slot {consensus.chosen}: a row of dthreading_log is"  # noqa: S608 - a sentence
                 " missing or was changed. A server that still runs mends that. If none does, restore a backup, or give"
                 f" up the slots from {consensus.chosen + 1} to {consensus.told}, which ends all sessions: `DELETE FROM"
                 f" dthreading_log WHERE last > {consensus.chosen}; UPDATE dthreading_group SET system = 'restored',"
                 " leader = 0`"
             )
-            self._give_up(FatalError(ExitCode.REFUSED, sentence))
-        elif consensus.verdict:
-            self._give_up(FatalError(ExitCode.FAILED, f"{consensus.verdict}: start this replica again"))
+            self._give_up(FatalError(ExitCode.REFUSED, message))
+        elif consensus.outcome:
+            self._give_up(FatalError(ExitCode.FAILED, f"{consensus.outcome}: start this replica again"))
         self._ask()
         if consensus.wants_snapshot:
             consensus.wants_snapshot = False
@@ -136,10 +136,10 @@ class DatabaseDaemon(Daemon):
             self.snapshots.run_then(lambda: self._run_task(task), lambda done: self._task_done(task, done, gives_back))
 
     def _ask(self) -> None:
-        question, self._database.question = self._database.question, None
-        if question is not None:
-            self._appends = type(question) is Append
-            self._link.ask(question)
+        request, self._database.question = self._database.question, None
+        if request is not None:
+            self._appends = type(request) is Append
+            self._link.ask(request)
 
     def _answered(self, answer: Answer) -> None:
         core, consensus = self.woken(), self._database
@@ -147,17 +147,17 @@ class DatabaseDaemon(Daemon):
             return
         consensus.heard(answer)
         if type(answer) is Lost:
-            if not self._trouble:
+            if not self._last_error:
                 log.info("the connection to the database is lost: %s", answer.why)
-            self._trouble = answer.why
+            self._last_error = answer.why
         elif self._appends:
             self.log.took.add(self.loop.time() - self._link.asked_s)
         elif type(answer) is Found:
             self._found = answer
             for member, version in answer.servers:
                 core.upgrading.knows(member.id, version)
-        if self._trouble and (consensus.ready or consensus.follows):  # reads prove nothing: commits may still hang
-            self._trouble = ""
+        if self._last_error and (consensus.ready or consensus.follows):  # reads prove nothing: commits may still hang
+            self._last_error = ""
         self._ask()
         core.check_leader()
 

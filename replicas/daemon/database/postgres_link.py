@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The one connection that carries the log's questions. The daemon's loop drives it through libpq's non-blocking calls,
+"""The one connection that carries the log's requests. The daemon's loop drives it through libpq's non-blocking calls,
 so no thread stands between a command and its commit.
 """
 
@@ -22,11 +22,11 @@ from replicas.database.requests import (
     Append,
     Batch,
     Confirm,
+    DatabaseRequest,
     Doubt,
     Found,
     Location,
     Lost,
-    Question,
     Read,
     Take,
     Written,
@@ -41,7 +41,7 @@ if TYPE_CHECKING:
 __all__ = ["PostgresLink"]
 
 CANCEL_S: Final = 1.0
-"""How long it may take to cancel a question, before the next connection is made."""
+"""How long it may take to cancel a request, before the next connection is made."""
 
 _GOOD: Final = frozenset({pq.ExecStatus.TUPLES_OK, pq.ExecStatus.COMMAND_OK})
 
@@ -52,7 +52,7 @@ class PostgresLink:
     Args:
         replica: who asks.
         connect: makes the connection, and blocks.
-        answered: called in the loop with the answer to each question, never before `ask` has returned.
+        answered: called in the loop with the answer to each request, never before `ask` has returned.
         refused: called instead, when this process must not go on.
 
     """
@@ -76,16 +76,16 @@ class PostgresLink:
         self._given_up: Connection | None = None
         self._location = Location("", "")
         self._descriptor = -1
-        self._question: Question | None = None
+        self._question: DatabaseRequest | None = None
         self._result: PGresult | None = None
-        self._error = ""  # why the question, or the next one, is lost
+        self._error = ""  # why the request, or the next one, is lost
         self.asked_s = 0.0
-        """When the last question was sent."""
+        """When the last request was sent."""
 
-    def ask(self, question: Question) -> None:
-        """Sends a question. The previous one must have been answered."""
+    def ask(self, request: DatabaseRequest) -> None:
+        """Sends a request. The previous one must have been answered."""
         assert self._question is None
-        self._question = question
+        self._question = request
         if self._connection is not None:
             self._send(self._connection)
         elif self._error:  # the next connection may lead to another database
@@ -94,7 +94,7 @@ class PostgresLink:
             threading.Thread(target=self._dial, name="dthreading-database", daemon=True).start()
 
     def check_timeout(self, patience_s: float) -> None:
-        """Gives up a question that has had no answer for `patience_s`. Called periodically."""
+        """Gives up a request that has had no answer for `patience_s`. Called periodically."""
         if self._connection is not None and self._question is not None:
             self._ready(select.EPOLLIN)  # read first: it may be this process that stalled
         if (
@@ -106,7 +106,7 @@ class PostgresLink:
             self._break(f"it has not answered within {patience_s:g} s: is a standby down that commits wait for?")
 
     def close(self) -> None:
-        """Closes the connection; a pending question gets no answer."""
+        """Closes the connection; a pending request gets no answer."""
         self._question = None
         self._break("")
         if self._given_up is not None:
@@ -139,7 +139,7 @@ class PostgresLink:
             self._send(connection)
 
     def _warned(self, warning: psycopg.errors.Diagnostic) -> None:
-        """Any warning fails the question, such as that a commit "might not have been replicated to the standby"."""
+        """Any warning fails the request, such as that a commit "might not have been replicated to the standby"."""
         self._error = warning.message_primary or "it gave a warning"
 
     def _break(self, why: str) -> None:
@@ -160,7 +160,7 @@ class PostgresLink:
             self._question = None
             self._answered(Lost(why))
 
-    # --- a question
+    # --- a request
 
     def _send(self, connection: Connection) -> None:
         values: tuple[int | str | bytes, ...]

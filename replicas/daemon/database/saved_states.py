@@ -71,8 +71,8 @@ def restore(url: str, machine: Machine, former: str, fence: int) -> str:
     with _exit_on_database_error():
         header = move_to_new_group(machine, descendant(former, secrets.token_hex(8)), (), fence)
         if tables.make() or not tables.found(*_sealed(header, machine)):
-            sentence = f"{tables.name} holds a group already: name another schema or database, or drop its tables"
-            raise FatalError(ExitCode.REFUSED, sentence)
+            message = f"{tables.name} holds a group already: name another schema or database, or drop its tables"
+            raise FatalError(ExitCode.REFUSED, message)
     return tables.name
 
 

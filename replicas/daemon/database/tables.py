@@ -148,7 +148,7 @@ STATEMENTS: Final = {
         ) l WHERE before < {READ_BYTES}
         ORDER BY 1, place""",
 }
-"""The questions of `replicas.database.requests`: each is one statement, and so one transaction."""
+"""The requests of `replicas.database.requests`: each is one statement, and so one transaction."""
 
 
 class Connection(psycopg.Connection[tuple[Any, ...]]):
@@ -214,13 +214,13 @@ class Tables:
     def __init__(self, url: str) -> None:
         self._process = f"dthreading-server {secrets.token_hex(8)}"
         if _UNESCAPED_PASSWORD.match(url):
-            sentence = "--database has an @ behind its host: in names and passwords write / as %2F and @ as %40"
-            raise FatalError(ExitCode.REFUSED, sentence)
+            message = "--database has an @ behind its host: in names and passwords write / as %2F and @ as %40"
+            raise FatalError(ExitCode.REFUSED, message)
         try:
             given = conninfo_to_dict(url)
         except (psycopg.Error, UnicodeError):  # whose text may have the password
-            sentence = "--database is no connection string of PostgreSQL's: write postgresql://USER@HOST/DATABASE"
-            raise FatalError(ExitCode.REFUSED, sentence) from None
+            message = "--database is no connection string of PostgreSQL's: write postgresql://USER@HOST/DATABASE"
+            raise FatalError(ExitCode.REFUSED, message) from None
         fixed = {"target_session_attrs": "read-write", "application_name": self._process, "client_encoding": "utf8"}
         self._parameters: dict[str, Any] = {**DEFAULTS, **given, **fixed}
         self.name = ""
@@ -251,8 +251,8 @@ class Tables:
             if info.server_version < OLDEST_POSTGRESQL * 10_000:
                 raise FatalError(ExitCode.REFUSED, f"{self.name} is older than PostgreSQL {OLDEST_POSTGRESQL}")
             if _row(connection, "SELECT pg_backend_pid()") != (info.backend_pid,):
-                sentence = f"{self.name} is a pooler, whose connections are not ours alone: name the database itself"
-                raise FatalError(ExitCode.REFUSED, sentence)
+                message = f"{self.name} is a pooler, whose connections are not ours alone: name the database itself"
+                raise FatalError(ExitCode.REFUSED, message)
             connection.execute("".join(f"SET {name} = '{value}';" for name, value in SETTINGS.items()))
         return connection
 
@@ -322,8 +322,8 @@ class Tables:
         connection = self._connect()
         with _closing_on_error(connection):
             if not connection.execute(statement, (replica, self._process, address, MACHINE_VERSION)).rowcount:
-                sentence = f"the database has forgotten replica {replica}, and has given its id to another one"
-                raise FatalError(ExitCode.FAILED, f"{sentence}: start this one again")
+                message = f"the database has forgotten replica {replica}, and has given its id to another one"
+                raise FatalError(ExitCode.FAILED, f"{message}: start this one again")
             connection.execute(
                 "SET synchronous_commit = on; SET lock_timeout = 0; SET plan_cache_mode = force_generic_plan"
             )

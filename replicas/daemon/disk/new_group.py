@@ -52,7 +52,7 @@ def fence_floor(last: int, now_s: int) -> int:
 def check_new(new: Path) -> None:
     """Refuses a directory that is not empty. It is checked at the outset, and again before it is written."""
     try:
-        full = bool(os.listdir(new))  # noqa: PTH208 - whether there are any is the question
+        full = bool(os.listdir(new))  # noqa: PTH208 - whether there are any is the query
     except (FileNotFoundError, NotADirectoryError) as error:
         full = isinstance(error, NotADirectoryError)
     if full:
@@ -74,8 +74,8 @@ def move_to_new_group(
     value = encode_configuration(configuration)
     machine.applied += SLOT_LEAP
     machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.CONFIGURATION), value))
-    for newcomer in list(machine.roster.newcomers):
-        machine.roster.dismiss(newcomer)
+    for learner in list(machine.roster.learners):
+        machine.roster.dismiss(learner)
     promised = max(promised, Ballot(*machine.ballot_in_force))
     return SnapshotHeader(machine.applied, configuration, 0, machine.digest, promised)
 

@@ -40,7 +40,7 @@ PART_BYTES: Final = 1024 * 1024
 T = TypeVar("T")
 
 
-class SnapshotHost(Protocol):
+class SnapshotHandler(Protocol):
     """Receives the results, in the loop."""
 
     def snapshot_saved(self, slot: int, chain: int) -> None: ...
@@ -52,7 +52,9 @@ class SnapshotHost(Protocol):
 class SnapshotKeeper:
     """Does the replica's snapshot work."""
 
-    def __init__(self, storage: Storage | MemoryStorage, loop: asyncio.AbstractEventLoop, host: SnapshotHost) -> None:
+    def __init__(
+        self, storage: Storage | MemoryStorage, loop: asyncio.AbstractEventLoop, host: SnapshotHandler
+    ) -> None:
         self._storage = storage
         self._loop = loop
         self._host = host

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.admin.problems import Kind, worries_of
+from dthreading.wire.admin.problems import Kind, problems_of
 from replicas.daemon.disk.data_directory import disk_bytes
 from replicas.daemon.process.distribution import version
 from replicas.daemon.process.timing import Durations
@@ -101,9 +101,9 @@ class FigureReader:
     def _of_daemon(self) -> Figures:
         daemon, options = self._daemon, self._daemon.options
         facts = self._health.facts()
-        worries = Counter(worry.kind for worry in worries_of(facts, time.time()))
+        problems = Counter(problem.kind for problem in problems_of(facts, time.time()))
         found: Figures = {
-            "worries": {(kind,): worries[kind] for kind in Kind},
+            "worries": {(kind,): problems[kind] for kind in Kind},
             "info": {(version(), str(daemon.replica), options.zone): 1},
             "command_seconds": daemon.stopwatch.took,
             "command_waits_seconds": daemon.stopwatch.lasts_s,

@@ -2,7 +2,7 @@
 """Builds the JSON document that the page and `dthreading top` show, from the same queries that `dthreading status`,
 `locks` and `why` send to the members.
 
-Work is done in rounds. Within one, each question is asked and each document is made only once, however many viewers
+Work is done in rounds. Within one, each query is asked and each document is made only once, however many viewers
 there are.
 """
 
@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.wire.admin.listing import by_urgency, chain_of, holders_of, state_of
-from dthreading.wire.admin.problems import Kind, worries_of
+from dthreading.wire.admin.problems import Kind, problems_of
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from replicas.daemon.sockets.admin_client import MemberClient
@@ -36,7 +36,7 @@ ROUND_S_MAX: Final = 20.0
 """The bounds of a round's length, which grows with the last round's work: viewers wait, so that clients do not."""
 
 WORK_PER_S: Final = 20
-"""The budget, in questions a second; a document counts as `DOCUMENT_WORK`. That is below a hundredth of a core."""
+"""The budget, in queries a second; a document counts as `DOCUMENT_WORK`. That is below a hundredth of a core."""
 
 DOCUMENT_WORK: Final = 10
 
@@ -161,7 +161,7 @@ class Overview:
             "totals": {} if view.namespaces else {key: best[key] for key in ("sessions", "objects", "waiting")},
             "members": list(_members(own, statuses, self._health.silent())),
             "deadlocks": deadlocks,
-            "worries": _worries(statuses, now_s),
+            "worries": _problems(statuses, now_s),
             "objects": objects,
             "is_cut": len(objects) == LISTED_MAX,
             # What a session holds may be of any namespace.
@@ -256,13 +256,13 @@ def _copy(known: dict[str, Any], waiters: int | None) -> dict[str, Any]:
     }
 
 
-def _worries(statuses: dict[str, Any], now_s: float) -> list[str]:
-    """The worries of all members. A missing member is reported once, and deadlocks separately."""
+def _problems(statuses: dict[str, Any], now_s: float) -> list[str]:
+    """The problems of all members. A missing member is reported once, and deadlocks separately."""
     texts: dict[object, str] = {}
     for status in statuses.values():
-        for worry in worries_of(status, now_s):
-            if worry.kind is not Kind.DEADLOCK:
-                texts.setdefault(worry.about[0] or worry.text, worry.text)
+        for problem in problems_of(status, now_s):
+            if problem.kind is not Kind.DEADLOCK:
+                texts.setdefault(problem.about[0] or problem.text, problem.text)
     return list(texts.values())
 
 

@@ -131,7 +131,7 @@ class PageService:
             self._daemon.clients.send(connection, Answer(number, await self._overview.document(view)))
         except Exception:  # noqa: BLE001 - it must not end the replica
             log.exception("the overview cannot be made")
-            self._daemon.clients.hang_up(connection, "")
+            self._daemon.clients.disconnect(connection, "")
 
     def _record(self, connection: int, core: Replica, namespace: str, name: str) -> dict[str, Any]:
         """A connection's first query starts the recording; each query returns what was recorded since the last."""

@@ -31,8 +31,8 @@ class ExitCode(IntEnum):
 class FatalError(Exception):
     """The process has to exit with `code`; the text is one sentence for the operator."""
 
-    def __init__(self, code: ExitCode, sentence: str) -> None:
-        super().__init__(sentence)
+    def __init__(self, code: ExitCode, message: str) -> None:
+        super().__init__(message)
         self.code = code
 
 

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica's output: log lines (plain or JSON) on standard error, and sd_notify messages to systemd.
 
-The only place that formats a log record. Strangers can make a replica log, so lines about them pass `LogLimiter`: bad
-bytes arriving a thousand times a second must not fill a disk.
+The only place that formats a log record. Unauthenticated peers can make a replica log, so lines about them pass
+`LogLimiter`: bad bytes arriving a thousand times a second must not fill a disk.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ __all__ = ["LogLimiter", "configure_logging", "log", "notify_supervisor", "say"]
 log: Final = logging.getLogger("dthreading.server")
 
 LIMITED_BURST: Final = 10
-"""Lines about strangers that are written in full within one `LIMITED_PERIOD_S`."""
+"""Lines about unauthenticated peers that are written in full within one `LIMITED_PERIOD_S`."""
 
 LIMITED_PERIOD_S: Final = 10.0
 """After this the next line says how many were left out."""
@@ -182,8 +182,8 @@ class _Writer:
             try:
                 while rest:
                     rest = rest[os.write(self._descriptor, rest) :]
-            except OSError as trouble:
-                error = trouble
+            except OSError as failure:
+                error = failure
             with self._changed:
                 self._waiting -= 1
                 self._error = error

@@ -70,7 +70,7 @@ class Options:
     """The member, by id or address, whose place it takes; "" for none."""
     has_explicit_address: bool
     """Whether `address` or `listen` was given explicitly, not derived from a list or a default."""
-    flaw: str
+    problem: str
     """What is wrong with the options that place it. That is fatal unless its directory says where it belongs."""
     stored_id: int = 0
     """Its id, as its directory has it."""
@@ -168,7 +168,7 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
             raise BadOptions(f"--embedded is one durable replica in its own directory: it goes without --{name}")
     database = values.get("database", "")
     data_dir = Path(os.devnull if database else values.get("data_dir") or default_data_dir(environment)).absolute()
-    place, flaw = _located(values, data_dir)
+    place, problem = _located(values, data_dir)
     recover = values.get("recover_unsafe")
     if recover is not None and not values.get("data_dir"):
         raise BadOptions(f"--recover-unsafe {recover} leaves that directory as it is: name the new one with --data-dir")
@@ -185,7 +185,7 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
         join=place.join,
         replace=str(values.get("replace") or ""),
         has_explicit_address=explicit_place(values) is not None,
-        flaw=flaw,
+        problem=problem,
         data_dir=data_dir,
         memory=bool(values.get("memory") or database),
         database=database,
@@ -216,7 +216,7 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
 
 
 def _located(values: dict[str, Any], data_dir: Path) -> tuple[Place, str]:
-    """Its place, and the flaw in the options. If the directory was used before, a flaw is not raised yet: see
+    """Its place, and the problem in the options. If the directory was used before, a problem is not raised yet: see
     `start_mode`.
     """
     try:

@@ -56,14 +56,14 @@ class AdminConnection(Connection):
             raise self.error
         return self._welcome
 
-    async def ask(self, question: str, *arguments: Any) -> Any:
+    async def ask(self, query_name: str, *arguments: Any) -> Any:
         await self.welcome()
         async with self._in_flight:
             if self.error is not None:
                 raise self.error
             number = next(self._numbers)
             answer = self._answers[number] = asyncio.get_running_loop().create_future()
-            self.send(encode(Query(number, question, arguments)))
+            self.send(encode(Query(number, query_name, arguments)))
             return await answer
 
     def opened(self) -> None:
@@ -77,7 +77,7 @@ class AdminConnection(Connection):
 
     def _fail(self, error: DThreadingError) -> None:
         self.error = self.error or error
-        self.hang_up()
+        self.disconnect()
         self._handshake_over.set()
         while self._answers:
             if not (answer := self._answers.popitem()[1]).done():
@@ -117,7 +117,7 @@ class MemberClient:
         self._relayed: set[str] = set()
         """Members behind a relay, which are dialed with TLS from now on."""
 
-    async def ask(self, server: str, question: str, *arguments: Any) -> Any:
+    async def ask(self, server: str, query_name: str, *arguments: Any) -> Any:
         """The member's answer; None if it gives none."""
         connection = self._connections.get(server)
         if connection is not None and isinstance(connection.error, Relayed):
@@ -130,7 +130,7 @@ class MemberClient:
                     connection = AdminConnection(self._clients.outgoing, identity, server)
                     self._connections[server] = connection
                     await self._dial(server, connection, identity)
-                return await connection.ask(question, *arguments)
+                return await connection.ask(query_name, *arguments)
         except (OSError, DThreadingError):
             assert connection is not None
             connection.abort()

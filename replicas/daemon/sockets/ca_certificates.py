@@ -77,7 +77,7 @@ class CertificateFiles:
         choose: see `server_context`.
 
     Raises:
-        NotAuthenticated: one of them cannot be used; the sentence says which and why.
+        NotAuthenticated: one of them cannot be used; the message says which and why.
 
     """
 

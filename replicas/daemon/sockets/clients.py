@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Accepted connections: strangers until their handshake is done, then clients, operators or other replicas.
+"""Accepted connections: unauthenticated peers until their handshake is done, then clients, operators or other replicas.
 
-The only place that limits what a stranger may cost in descriptors, bytes and seconds. Clients' frames go to the sans-IO
-replica unchanged; replicas' connections are handed to `Peers`.
+The only place that limits what an unauthenticated peer may cost in descriptors, bytes and seconds. Clients' frames go
+to the sans-IO replica unchanged; replicas' connections are handed to `Peers`.
 """
 
 from __future__ import annotations
@@ -31,13 +31,13 @@ from dthreading.wire.messages import (
     Rejected,
     Reply,
     Role,
-    Stands,
+    StackReply,
+    StackRequest,
     Status,
     ToClient,
     ToReplica,
     Waits,
     Welcome,
-    Where,
 )
 from dthreading.wire.sockets import dead_peers
 from replicas.daemon.sockets.connections import Connection, Outgoing
@@ -52,10 +52,12 @@ if TYPE_CHECKING:
     from replicas.daemon.process.log_output import LogLimiter
     from replicas.daemon.sockets.credentials import Credentials
 
-__all__ = ["Clients", "ClientsHost"]
+__all__ = ["Clients", "ClientsHandler"]
 
 HANDSHAKE_S: Final = 5.0
-"""From accept to the end of the handshake. A stranger that sends nothing, or half a frame, is then dropped."""
+"""From accept to the end of the handshake. An unauthenticated peer that sends nothing, or half a frame, is then
+dropped.
+"""
 
 PROBE_S: Final = 15.0
 """The interval of TCP keepalive probes to a silent client: short enough for NAT mappings, long enough for ten thousand
@@ -76,7 +78,7 @@ Our own commands ask one at a time.
 FROM_CLIENT: Final = frozenset({*COMMANDS, Keepalive, CloseAtEnd, Waits})
 
 
-class ClientsHost(Protocol):
+class ClientsHandler(Protocol):
     """What the connections need of the daemon around them."""
 
     def now_s(self) -> float: ...
@@ -93,7 +95,7 @@ class Clients:
     """All accepted connections. `accept` makes one for each socket; `sweep` drops those whose handshake times out."""
 
     def __init__(
-        self, host: ClientsHost, outgoing: Outgoing, credentials: Credentials, limiter: LogLimiter, most: int
+        self, host: ClientsHandler, outgoing: Outgoing, credentials: Credentials, limiter: LogLimiter, most: int
     ) -> None:
         self.host = host
         self.outgoing = outgoing
@@ -126,7 +128,7 @@ class Clients:
     def send_all(self, messages: list[tuple[int, ToClient]]) -> None:
         for number, message in messages:
             connection = self._clients.get(number)
-            if connection is None or (connection.is_old and type(message) is Where):
+            if connection is None or (connection.is_old and type(message) is StackRequest):
                 continue
             if type(message) is Answer:
                 connection.questions -= 1
@@ -148,13 +150,13 @@ class Clients:
         connection = self._clients[number]
         return connection.key, connection.grant, connection.name
 
-    def hang_up(self, number: int, reason: str) -> None:
+    def disconnect(self, number: int, reason: str) -> None:
         """Closes the connection, and logs the reason if there is one."""
         connection = self._clients.get(number)
         if connection is not None:
             if reason:
                 self.complain(connection, reason)
-            connection.hang_up()
+            connection.disconnect()
 
     def move_on(self, reason: str) -> None:
         """Tell every client to go to another replica: this one is stopping."""
@@ -165,10 +167,12 @@ class Clients:
     def close(self) -> None:
         """End every connection."""
         for connection in list(self._all):
-            connection.hang_up()
+            connection.disconnect()
 
     def sweep(self) -> float | None:
-        """Drops the strangers whose time is up. Returns when to sweep again; None if no stranger is left."""
+        """Drops the unauthenticated peers whose time is up. Returns when to sweep again; None if no unauthenticated
+        peer is left.
+        """
         now = self.host.now_s()
         while self._unauthenticated:
             connection, deadline = next(iter(self._unauthenticated.items()))
@@ -204,7 +208,7 @@ class Clients:
         else:
             return False
         self.complain(connection, why, logging.INFO)  # an operator intended it; a failed reconnect is a warning
-        connection.hang_up()
+        connection.disconnect()
         return True
 
     def complain(self, connection: Connection, why: str, level: int = logging.WARNING) -> None:
@@ -225,7 +229,7 @@ class Clients:
         self.host.on_connection_accepted()
         if len(self._all) <= self.most:
             return
-        # Strangers are evicted; authenticated connections never are.
+        # Unauthenticated peers are evicted; authenticated connections never are.
         self.times_full += 1
         oldest = next(iter(self._unauthenticated))
         if oldest is connection:
@@ -241,7 +245,7 @@ class Clients:
         if connection.role is Role.CLIENT:
             connection.send(encode(Rejected("limit", why)))
         self.complain(connection, why)
-        connection.hang_up()
+        connection.disconnect()
         return True
 
     def _drop_unauthenticated(self, connection: _Accepted, why: str) -> None:
@@ -290,7 +294,7 @@ class _Accepted(Connection):
         self.rights = Rights()
         self.grant: Grant | None = None
         self.is_surplus = False
-        """Whether the limit was reached when it came, and there was no other stranger to evict."""
+        """Whether the limit was reached when it came, and there was no other unauthenticated peer to evict."""
         self.questions = 0
         """An operator's unanswered queries."""
         self.on_frame = self._handshake
@@ -330,7 +334,7 @@ class _Accepted(Connection):
             self.send(encode(answer))
             if isinstance(answer, Rejected):
                 self._clients.complain(self, answer.reason)
-                self.hang_up()
+                self.disconnect()
             return
         self._acceptor = None
         self._welcome(acceptor)
@@ -370,7 +374,7 @@ class _Accepted(Connection):
     def _from_client(self, body: bytes) -> None:
         message = decode(body)
         if type(message) not in FROM_CLIENT:
-            if isinstance(message, Stands):
+            if isinstance(message, StackReply):
                 self._clients.stack_requests.answered(self.number, message)
                 return
             raise ProtocolError(f"{type(message).__name__} from a client")

@@ -110,7 +110,7 @@ class Connection(asyncio.BufferedProtocol):
         assert self._transport is not None
         self._transport.write(frames[0] if len(frames) == 1 else b"".join(frames))
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         """Closes the connection once all that was sent has left."""
         if self.closed:
             return
@@ -180,7 +180,7 @@ class Connection(asyncio.BufferedProtocol):
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast("asyncio.Transport", transport)
-        if self.closed:  # hung up while it was being connected
+        if self.closed:  # disconnected while it was being connected
             transport.close()
         else:
             self.opened()
@@ -192,7 +192,7 @@ class Connection(asyncio.BufferedProtocol):
         self.lost()
 
     def eof_received(self) -> bool:
-        self.hang_up()  # the peer may still read what was sent so far, for LINGER_S
+        self.disconnect()  # the peer may still read what was sent so far, for LINGER_S
         return False
 
     def get_buffer(self, sizehint: int) -> memoryview:

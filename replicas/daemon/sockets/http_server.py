@@ -83,9 +83,9 @@ class Response(NamedTuple):
     """
 
     @classmethod
-    def of(cls, status: HTTPStatus, sentence: str) -> Response:
+    def of(cls, status: HTTPStatus, message: str) -> Response:
         """A line of text."""
-        return cls(status, f"{sentence}\n".encode())
+        return cls(status, f"{message}\n".encode())
 
 
 class HttpServer:

@@ -33,7 +33,7 @@ def _too_long(introduction: Introduction) -> str | None:
 
 
 introductions: Final[Codec[Introduction]] = Codec(
-    {100: Introduction}, natural=[Introduction], flaws={Introduction: _too_long}
+    {100: Introduction}, natural=[Introduction], validators={Introduction: _too_long}
 )
 
 
@@ -51,8 +51,8 @@ def admit_peer(introduction: Introduction, own: int, core: Replica | None, *, is
     if not own:
         return PeerRefusal(LATER, "this replica is being admitted")
     group = core.paxos.configuration.cluster if core is not None else ""
-    if group and introduction.cluster and (sentence := given_up(source, introduction.cluster, group)):
-        return PeerRefusal(GIVEN_UP, sentence)
+    if group and introduction.cluster and (message := given_up(source, introduction.cluster, group)):
+        return PeerRefusal(GIVEN_UP, message)
     if group and introduction.cluster not in {"", group}:
         reason = f"replica {source} belongs to the group {introduction.cluster}, this one to {group}"
     elif introduction.to < own and introduction.cluster and not is_founder:

@@ -55,7 +55,8 @@ DIAL_S_MAX: Final = 1.0
 CLOSED: Final = "it closed the connection during the handshake"
 
 RESTARTING: Final = frozenset({os.strerror(errno.ECONNREFUSED), CLOSED})
-"""The failures of a peer that is restarting or not started yet. They are no warnings: a lasting silence is a worry."""
+"""The failures of a peer that is restarting or not started yet. They are no warnings: a lasting silence is a problem.
+"""
 
 SETTLED_S: Final = 1.0
 """A link to a peer that has refused us before is logged only after this long, since it may refuse us again."""
@@ -82,18 +83,18 @@ def dialable(addresses: dict[int, str]) -> dict[int, Address]:
     return others
 
 
-class PeersHost(Protocol):
+class PeersHandler(Protocol):
     """What the links need of the daemon around them."""
 
     def introduction(self, to: int) -> Introduction: ...
-    def removed(self, sentence: str) -> None:
+    def removed(self, message: str) -> None:
         """A member reports that this replica was removed from the group."""
 
-    def given_up(self, sentence: str) -> None:
+    def given_up(self, message: str) -> None:
         """A peer reports that its group has replaced ours."""
 
     def link_up(self, replica: int) -> None: ...
-    def luck(self) -> float: ...
+    def rng(self) -> float: ...
     def introduced(self, introduction: Introduction) -> PeerRefusal | None:
         """A peer has dialed us. Returns why its link is refused; None if it is accepted."""
 
@@ -105,7 +106,7 @@ class Peers:
 
     def __init__(
         self,
-        host: PeersHost,
+        host: PeersHandler,
         outgoing: Outgoing,
         limiter: LogLimiter,
         loop: Loop,
@@ -134,7 +135,7 @@ class Peers:
             if replica not in others:
                 # If it was removed from the group, it is told so when it dials again.
                 del self._incoming[replica]
-                connection.hang_up()
+                connection.disconnect()
         for replica, address in others.items():
             if replica not in self._dialers:
                 self._dialers[replica] = dialer = _Dialer(self, replica, address, self._loop)
@@ -175,7 +176,7 @@ class Peers:
         for dialer in self._dialers.values():
             dialer.stop()
         for connection in list(self._incoming.values()):
-            connection.hang_up()
+            connection.disconnect()
 
     def introduce_again(self) -> None:
         """The group was formed: redials all links, so that both ends of each are checked against its members."""
@@ -183,7 +184,7 @@ class Peers:
             dialer.redial()
         incoming, self._incoming = self._incoming, {}
         for connection in incoming.values():
-            connection.hang_up()
+            connection.disconnect()
 
     @property
     def linked(self) -> tuple[int, ...]:
@@ -223,14 +224,14 @@ class Peers:
                 self._logged_refusals.add(refusal.reason)
                 self.complain(f"refused the link from {connection.peer_name}", refusal.reason)
             connection.send(encode(Rejected(*refusal)))
-            connection.hang_up()
+            connection.disconnect()
             return
         source = introduction.replica
         former = self._incoming.get(source)
         self._incoming[source] = connection
         if former is not None and former is not connection:
             # The peer has dialed again, so its old connection is dead.
-            former.hang_up()
+            former.disconnect()
         dialer = self._dialers.get(source)
         if dialer is not None:
             dialer.skip_backoff()
@@ -290,13 +291,13 @@ class _Dialer:
         if self._task is not None:
             self._task.cancel()
         if self._current is not None:
-            self._current.hang_up()
+            self._current.disconnect()
 
     def redial(self) -> None:
         """Drop the connection, if there is one, for a new one at once."""
         self._pause_s = 0.0
         if self._current is not None:
-            self._current.hang_up()
+            self._current.disconnect()
 
     def skip_backoff(self) -> None:
         """The peer has just dialed us, so it is up: skips the pause before the next attempt."""
@@ -346,7 +347,7 @@ class _Dialer:
             log.log(level, "no link to replica %d at %s: %s", self.replica, self.address, why)
         if self._stopped:
             return
-        self._timer = self._loop.call_later(self._pause_s * (0.5 + self.peers.host.luck()), self.dial)
+        self._timer = self._loop.call_later(self._pause_s * (0.5 + self.peers.host.rng()), self.dial)
         self._pause_s = min(max(self._pause_s, DIAL_S_MIN) * 2, DIAL_S_MAX)
 
     async def _connect(self) -> None:
@@ -452,7 +453,7 @@ class _Dialed(Connection):
                 self._dialer.peers.host.given_up(message.reason)
             if message.code == LATER:
                 self._dialer.was_refused = True  # the pauses keep growing, since "later" may be tomorrow
-                self.hang_up()
+                self.disconnect()
                 return
             if message.code == ENCRYPT:
                 self._dialer.relayed = True

@@ -19,11 +19,11 @@ if TYPE_CHECKING:
 __all__ = ["Bootstrap"]
 
 
-class BootstrapHost(Protocol):
+class BootstrapHandler(Protocol):
     """Receives the outcome."""
 
     def formed(self, configuration: Configuration) -> None: ...
-    def refused(self, sentence: str) -> None: ...
+    def refused(self, message: str) -> None: ...
     def disk_failed(self, error: StorageFailed) -> None: ...
 
 
@@ -36,7 +36,7 @@ class Bootstrap:
         storage: Storage | MemoryStorage,
         peers: Peers,
         loop: asyncio.AbstractEventLoop,
-        host: BootstrapHost,
+        host: BootstrapHandler,
     ) -> None:
         self.formation = formation
         self._storage = storage

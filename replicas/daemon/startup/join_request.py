@@ -2,7 +2,7 @@
 """A replica started with `--join` asks to be admitted: at each address in turn, until one lets it in.
 
 It asks as an operator would (`members.join`), and repeats the request, which is idempotent. A problem that an operator
-can fix is reported as a worry and waited out; one that nobody can fix ends the process.
+can fix is reported as a problem and waited out; one that nobody can fix ends the process.
 
 A replica that is already admitted asks as well, to learn the others' present addresses. It goes on whether or not it
 gets an answer.
@@ -47,11 +47,11 @@ ANSWER_S: Final = 5.0
 NOT_SHARED: Final = "it does not share this replica's secret; give both the same file (--secret-file)"
 
 
-class JoinRequestHost(Protocol):
+class JoinRequestHandler(Protocol):
     """Receives the outcome."""
 
     def admitted(self, admission: Admission) -> None: ...
-    def fail(self, code: ExitCode, sentence: str) -> None: ...
+    def fail(self, code: ExitCode, message: str) -> None: ...
     def has_leader(self) -> bool: ...
 
 
@@ -77,7 +77,7 @@ class JoinRequest:
         credentials: Credentials,
         outgoing: Outgoing,
         loop: Loop,
-        host: JoinRequestHost,
+        host: JoinRequestHandler,
     ) -> None:
         self._servers = list(options.join)
         self._cluster = cluster
@@ -146,8 +146,8 @@ class JoinRequest:
             except OSError as error:
                 what = "is the address right, and does that replica run?"
                 self._note_hindrance(server, f"cannot join by way of {server} ({failure_text(error)}): {what}")
-            except _NotAdmitted as trouble:
-                self._note_hindrance(server, str(trouble))
+            except _NotAdmitted as failure:
+                self._note_hindrance(server, str(failure))
             else:
                 if self._take_answer(answer, server):
                     return
@@ -194,7 +194,7 @@ class JoinRequest:
             except DThreadingError as error:
                 raise _NotAdmitted(str(error)) from None
             finally:
-                connection.hang_up()
+                connection.disconnect()
         if not isinstance(answer, dict):
             raise _NotAdmitted(f"{server} does not know how to let a replica in: is it an older version?")
         return answer
@@ -221,22 +221,22 @@ class JoinRequest:
         if durable is not self._memory:
             return
         if durable:
-            sentence = (
+            message = (
                 f"{server} and its group keep their state on disk, and this replica was started with --memory: it would"
                 " forget its promises with each restart; give it a --data-dir"
             )
         else:
-            sentence = (
+            message = (
                 f"{server} and its group keep nothing on disk (--memory), and this replica was started with a data"
                 f" directory, {self._directory}, which would promise what the group does not keep: start it with"
                 " --memory, or join a group that is durable"
             )
-        raise _OtherGroup(sentence)
+        raise _OtherGroup(message)
 
-    def _note_hindrance(self, server: Address, sentence: str) -> None:
-        if self._replica and server in self._incompatible and sentence != self._hindrances.get(server):
-            log.warning("%s. This replica goes on as its directory says", sentence)
-        self._hindrances[server] = sentence
+    def _note_hindrance(self, server: Address, message: str) -> None:
+        if self._replica and server in self._incompatible and message != self._hindrances.get(server):
+            log.warning("%s. This replica goes on as its directory says", message)
+        self._hindrances[server] = message
 
 
 class _NotAdmitted(Exception):

@@ -28,31 +28,32 @@ __all__ = ["beginning", "placed"]
 
 
 def placed(options: Options, storage: Storage | MemoryStorage) -> Options:
-    """The options, corrected by what the directory knows. Their `flaw` then says what was overridden.
+    """The options, corrected by what the directory knows. Their `problem` then says what was overridden.
 
     Raises:
-        BadOptions: they have a flaw and the directory is new; or they name another address than the directory, which is
+        BadOptions: they have a problem and the directory is new; or they name another address than the directory, which
+        is
             then the wrong one, or a copy.
 
     """
     replica, history = _history(storage)
     known = [member.address for configuration in history for member in configuration.members if member.id == replica]
-    if not known:  # it is new, or a newcomer that has not learned of itself yet
-        if options.flaw and not (replica and options.has_explicit_address and not is_wildcard(options.address)):
-            raise BadOptions(options.flaw)
+    if not known:  # it is new, or a learner that has not learned of itself yet
+        if options.problem and not (replica and options.has_explicit_address and not is_wildcard(options.address)):
+            raise BadOptions(options.problem)
         return replace(options, stored_id=replica)
     members = dialable({member.id: member.address for member in history[-1].members if member.id != replica})
-    is_meant = options.has_explicit_address or not (options.flaw or options.join)
+    is_meant = options.has_explicit_address or not (options.problem or options.join)
     if not members and is_meant and not is_wildcard(options.address):
         address = options.address  # a group of one may move: no peer has to find it
     else:
         address = Address.parse(known[-1])
     cluster = tuple(place for _, place in sorted({**members, replica: address}.items()))
     lists = [{member.address for member in configuration.members} for configuration in history]
-    flaw = options.flaw
+    problem = options.problem
     if len(options.cluster) > 1 and set(map(str, options.cluster)) not in lists:
-        flaw = f"--cluster names {', '.join(map(str, options.cluster))}, which it has never known as its group"
-    return replace(_relocated(address, replica, options), cluster=cluster, stored_id=replica, flaw=flaw)
+        problem = f"--cluster names {', '.join(map(str, options.cluster))}, which it has never known as its group"
+    return replace(_relocated(address, replica, options), cluster=cluster, stored_id=replica, problem=problem)
 
 
 def _history(storage: Storage | MemoryStorage) -> tuple[int, list[Configuration]]:
@@ -67,7 +68,7 @@ def _history(storage: Storage | MemoryStorage) -> tuple[int, list[Configuration]
 
 
 def _relocated(address: Address, replica: int, options: Options) -> Options:
-    if address == options.address and (options.has_explicit_address or not options.flaw):
+    if address == options.address and (options.has_explicit_address or not options.problem):
         return options
     listen = listening_for(address, options.listen if options.has_explicit_address else None)
     if listen is None:

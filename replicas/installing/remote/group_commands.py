@@ -45,7 +45,7 @@ class View(NamedTuple):
 
     answers: dict[str, dict[str, Any]]
     """The statuses of the replicas that answered, by address."""
-    worries: list[str]
+    problems: list[str]
 
     @property
     def members(self) -> dict[str, int]:
@@ -289,7 +289,7 @@ class Group:
         _in_parallel(RemoteHost.start, hosts)
 
     def _change_members(self, members: Iterable[str], new: list[RemoteHost], *words: str) -> None:
-        """Runs `dthreading members` with these words and the newcomers' addresses."""
+        """Runs `dthreading members` with these words and the learners' addresses."""
         addresses = [host.address for host in new]
         self._until(addresses, lambda view: view.answers.keys() >= {*addresses}, needed=new)
         servers = ",".join([*members, *addresses])
@@ -442,7 +442,7 @@ class Group:
                     raise StepFailed(f"{host.name}: {host.error}")
                 if not host.facts.is_running:
                     raise StepFailed(f"the replica of {host.name} has ended:\n{host.log(EXIT_LOG_LINES)}")
-        raise StepFailed("\n".join([f"the group is not well after {TIMEOUT_S:.0f} s; see `logs`", *view.worries]))
+        raise StepFailed("\n".join([f"the group is not well after {TIMEOUT_S:.0f} s; see `logs`", *view.problems]))
 
     @staticmethod
     def _report_errors(hosts: list[RemoteHost]) -> int:

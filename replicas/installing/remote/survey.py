@@ -111,7 +111,7 @@ def problems(folder: str, ports: list[tuple[str, int]], peers: list[tuple[str, i
         return {"problems": [f"it runs {platform.system()}, and `up` sets up Linux only"], "time": time.time()}
     with ThreadPoolExecutor() as pool:
         found = [*_disk_problems(Path(folder)), *map(_port_problem, ports), *pool.map(_route_problem, peers)]
-    return {"problems": [sentence for sentence in found if sentence], "time": time.time()}
+    return {"problems": [message for message in found if message], "time": time.time()}
 
 
 def _properties(*command: str) -> dict[str, str]:

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """The large items of one queue. Each is sent and fetched in parts, so that no log entry, answer or snapshot row is
-large; the queue itself holds only the item's *voucher*.
+large; the queue itself holds only the item's *item reference*.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, PART_BYTES
-from dthreading.wire.vouchers import is_voucher
+from dthreading.wire.vouchers import is_item_ref
 from replicas.objects.base import Refused
 
 __all__ = ["LargeItem", "LargeItems"]
@@ -19,7 +19,7 @@ __all__ = ["LargeItem", "LargeItems"]
 @dataclass(slots=True)
 class LargeItem:
     holder: int
-    """The session that is sending it, or that got its voucher; 0 while the voucher is in the queue."""
+    """The session that is sending it, or that got its item reference; 0 while the item reference is in the queue."""
     putter: int
     """The session whose quota it counts against. Not in snapshots, as with other items."""
     is_put: bool = False
@@ -27,7 +27,7 @@ class LargeItem:
 
 
 class LargeItems(dict[bytes, LargeItem]):
-    """The large items by voucher.
+    """The large items by item reference.
 
     Args:
         add_bytes: called with a session and the change in the bytes that it has put.
@@ -38,34 +38,34 @@ class LargeItems(dict[bytes, LargeItem]):
         super().__init__()
         self._add_bytes = add_bytes
 
-    def add(self, session: int, voucher: bytes, index: int, part: bytes) -> None:
+    def add(self, session: int, item_ref: bytes, index: int, part: bytes) -> None:
         """Appends the next part of an item that is not put yet."""
-        large = self.get(voucher) or LargeItem(session, session)
+        large = self.get(item_ref) or LargeItem(session, session)
         if (large.holder, large.is_put, len(large.parts)) != (session, False, index):
             raise Refused("outcome_unknown", "a large item was not put: its session ended while it was sent")
         if len(part) > PART_BYTES or index * PART_BYTES >= LARGE_ITEM_BYTES_MAX:
             raise Refused("limit", f"an item of more than {LARGE_ITEM_BYTES_MAX} bytes (LARGE_ITEM_BYTES_MAX)")
-        self[voucher] = large
+        self[item_ref] = large
         large.parts.append(part)
         self._add_bytes(large.putter, len(part))
 
     def find(self, item: bytes) -> LargeItem | None:
-        """The large item, if `item` is its voucher."""
-        return self.get(item) if self and is_voucher(item) else None
+        """The large item, if `item` is its item reference."""
+        return self.get(item) if self and is_item_ref(item) else None
 
-    def handed(self, session: int, voucher: bytes) -> LargeItem:
+    def handed(self, session: int, item_ref: bytes) -> LargeItem:
         """The large item that this session is fetching; raises Refused if it is no longer the holder."""
-        large = self.find(voucher)
+        large = self.find(item_ref)
         if large is None or large.holder != session or not large.is_put:
             raise Refused("lock_lost", "a large item has gone back to its queue")
         return large
 
     def held_by(self, session: int) -> list[bytes]:
-        """The vouchers of that holder."""
-        return [voucher for voucher, large in self.items() if large.holder == session]
+        """The item references of that holder."""
+        return [item_ref for item_ref, large in self.items() if large.holder == session]
 
     def drop(self, *items: bytes) -> None:
-        """Removes the large items of those `items` that are vouchers."""
+        """Removes the large items of those `items` that are item references."""
         for item in items:
             if (large := self.find(item)) is not None:
                 del self[item]
@@ -73,9 +73,9 @@ class LargeItems(dict[bytes, LargeItem]):
 
     def dump_rows(self) -> list[tuple[Any, ...]]:
         """A row for each part."""
-        return [(voucher, one.holder, one.is_put, part) for voucher, one in self.items() for part in one.parts]
+        return [(item_ref, one.holder, one.is_put, part) for item_ref, one in self.items() for part in one.parts]
 
     def load_row(self, row: tuple[Any, ...]) -> None:
-        voucher, holder, is_put, part = row
-        self.setdefault(voucher, LargeItem(holder, 0, is_put)).parts.append(part)
+        item_ref, holder, is_put, part = row
+        self.setdefault(item_ref, LargeItem(holder, 0, is_put)).parts.append(part)
         self._add_bytes(0, len(part))

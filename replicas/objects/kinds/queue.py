@@ -15,7 +15,7 @@ from itertools import chain
 from typing import Any, ClassVar, Final, cast
 
 from dthreading.wire.limits import NESTING_MAX
-from dthreading.wire.vouchers import is_voucher
+from dthreading.wire.vouchers import is_item_ref
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
 from replicas.objects.kinds.deliveries import COUNT, FORGET, KEEP, Deliveries
 from replicas.objects.kinds.large_items import LargeItems
@@ -33,11 +33,11 @@ LARGE_ITEMS_SINCE: Final = 3
 """The machine version that added large items."""
 
 
-def _call_slot_of(voucher: bytes) -> int:
-    """The call slot under which a voucher is delivered. No client has it, so acknowledging the `get` does not
+def _call_slot_of(item_ref: bytes) -> int:
+    """The call slot under which an item reference is delivered. No client has it, so acknowledging the `get` does not
     acknowledge the item.
     """
-    return -1 - int.from_bytes(voucher[-7:])
+    return -1 - int.from_bytes(item_ref[-7:])
 
 
 class _Putters(WaitQueue):
@@ -138,47 +138,47 @@ class SimpleQueue(Replicated):
     # --- large items
 
     @operation(takes=True, since=LARGE_ITEMS_SINCE)
-    def add_part(self, call: Caller, voucher: bytes, index: int, part: bytes) -> None:
-        """Adds a part to a large item, whose voucher is put afterwards."""
+    def add_part(self, call: Caller, item_ref: bytes, index: int, part: bytes) -> None:
+        """Adds a part to a large item, whose item reference is put afterwards."""
         if self.is_shutdown:
             raise Refused("shutdown")
-        if not is_voucher(voucher):
+        if not is_item_ref(item_ref):
             raise Refused("value", "that is no voucher")
-        self.large_items.add(call.session, voucher, index, part)
+        self.large_items.add(call.session, item_ref, index, part)
         self.machine.add_holder(call.session, self)
 
     @operation(reads=True, since=LARGE_ITEMS_SINCE)
-    def part(self, call: Caller, voucher: bytes, index: int) -> bytes | None:
-        """One part of the item whose voucher the caller got; None after the last."""
-        parts = self.large_items.handed(call.session, voucher).parts
+    def part(self, call: Caller, item_ref: bytes, index: int) -> bytes | None:
+        """One part of the item whose item reference the caller got; None after the last."""
+        parts = self.large_items.handed(call.session, item_ref).parts
         return parts[index] if 0 <= index < len(parts) else None
 
     @operation(since=LARGE_ITEMS_SINCE)
-    def arrived(self, call: Caller, voucher: bytes) -> None:
+    def arrived(self, call: Caller, item_ref: bytes) -> None:
         """Acknowledges a large item: the caller has all its parts."""
-        self.large_items.handed(call.session, voucher)
+        self.large_items.handed(call.session, item_ref)
         if not self.redelivers:
-            self.large_items.drop(voucher)
-        self.acknowledged(call.session, _call_slot_of(voucher))
+            self.large_items.drop(item_ref)
+        self.acknowledged(call.session, _call_slot_of(item_ref))
 
     @operation(since=LARGE_ITEMS_SINCE)
-    def give_up(self, call: Caller, voucher: bytes) -> None:
+    def give_up(self, call: Caller, item_ref: bytes) -> None:
         """The caller abandons sending or fetching a large item."""
-        large = self.large_items.find(voucher)
+        large = self.large_items.find(item_ref)
         if large is not None and large.holder == call.session:
             if not large.is_put:
-                self.large_items.drop(voucher)
-            self.undo("get", call.session, 0, voucher)
+                self.large_items.drop(item_ref)
+            self.undo("get", call.session, 0, item_ref)
 
     def _check_parts(self, item: bytes) -> None:
-        """A voucher is put only once, and after its parts."""
-        if is_voucher(item) and self.machine.limits.machine_version >= LARGE_ITEMS_SINCE:
+        """An item reference is put only once, and after its parts."""
+        if is_item_ref(item) and self.machine.limits.machine_version >= LARGE_ITEMS_SINCE:
             large = self.large_items.find(item)
             if large is None or large.is_put:
                 raise Refused("outcome_unknown", "a large item was not put: its session ended while it was sent")
 
     def _set_holder(self, item: bytes, holder: int) -> None:
-        """If `item` is a voucher, that session holds it from now on; 0: the queue."""
+        """If `item` is an item reference, that session holds it from now on; 0: the queue."""
         if (large := self.large_items.find(item)) is not None:
             former, large.holder, large.is_put = large.holder, holder, True
             self._remove_if_done(former)
@@ -292,7 +292,7 @@ class SimpleQueue(Replicated):
         if operation == "offer":
             self._take_out(*answer)
             return
-        if is_voucher(answer) and self.machine.limits.machine_version >= LARGE_ITEMS_SINCE:
+        if is_item_ref(answer) and self.machine.limits.machine_version >= LARGE_ITEMS_SINCE:
             call_slot = _call_slot_of(answer)
         entries = self.deliveries.taken_back(session, call_slot)
         self._uncount_kept(entries)

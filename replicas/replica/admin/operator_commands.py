@@ -19,9 +19,9 @@ from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Delete, Forced, Logged
 from replicas.objects.base import Release, Replicated
 
-__all__ = ["QUESTIONS", "OperatorCommands", "log_line"]
+__all__ = ["QUERIES", "OperatorCommands", "log_line"]
 
-QUESTIONS: Final = frozenset({"delete", "release", "end"})
+QUERIES: Final = frozenset({"delete", "release", "end"})
 
 CALL_SLOT: Final = 2**32
 """The call slot on which replicas call in a session's name: no client has that many."""

@@ -16,7 +16,7 @@ from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.paxos.consensus import Consensus, Role
 from replicas.replica.admin.ages import Ages
 from replicas.replica.clients.client_table import ClientTable
-from replicas.replica.leases.leader_duties import LeaderDuties
+from replicas.replica.leases.leader_duties import LeaderTasks
 
 __all__ = ["Observer", "add_slow", "answer", "role_of", "status"]
 
@@ -48,10 +48,10 @@ def status(paxos: Consensus, machine: Machine, clients: ClientTable, snapshot_sl
 
 
 def answer(machine: Machine, query: Query, observer: Observer) -> Answer:
-    """The answer to a question about the replicated state.
+    """The answer to a query about the replicated state.
 
     Raises:
-        ProtocolError: there is no such question.
+        ProtocolError: there is no such query.
 
     """
     try:
@@ -80,11 +80,11 @@ class Observer:
     Args:
         ages: its samples of the state.
         leadership: None while it does not lead.
-        now_ms: the time of the question.
+        now_ms: the time of the query.
 
     """
 
-    def __init__(self, ages: Ages, leadership: LeaderDuties | None, now_ms: int) -> None:
+    def __init__(self, ages: Ages, leadership: LeaderTasks | None, now_ms: int) -> None:
         self._ages = ages
         self._leadership = leadership
         self._now_ms = now_ms

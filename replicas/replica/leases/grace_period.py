@@ -17,16 +17,17 @@ from replicas.machine.core import Machine
 from replicas.machine.sessions import Session
 from replicas.objects.base import Replicated
 
-__all__ = ["LOOK_MS", "SPARED_MS_MAX", "GracePeriod"]
+__all__ = ["GRACE_PERIOD_MS_MAX", "LOOK_MS", "GracePeriod"]
 
-SPARED_MS_MAX: Final = 24 * 3600 * 1000
-"""The longest that a session is spared: more than a night. A machine without power looks the same, and never returns.
+GRACE_PERIOD_MS_MAX: Final = 24 * 3600 * 1000
+"""The longest that a session is in its grace period: more than a night. A machine without power looks the same, and
+never returns.
 """
 
 LOOK_MS: Final = 200
-"""How often a spared session is checked again, for calls that were in flight when its lease ran out."""
+"""How often a session in its grace period is checked again, for calls that were in flight when its lease ran out."""
 
-SPARED_MAX: Final = 100
+IN_GRACE_PERIOD_MAX: Final = 100
 """The most sessions spared at a time, and the most objects of each: checking them all must not make a long turn."""
 
 
@@ -35,11 +36,11 @@ class GracePeriod:
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine
-        self.spared: dict[int, tuple[int, set[tuple[str, str]]]] = {}
+        self.in_grace_period: dict[int, tuple[int, set[tuple[str, str]]]] = {}
         """By session: since when, and the names of its objects."""
 
     def spares(self, session: Session, now_ms: int, *, is_here: bool) -> bool:
-        """Its lease has run out: whether it is spared for another `LOOK_MS`.
+        """Its lease has run out: whether it is in its grace period for another `LOOK_MS`.
 
         Args:
             session: whose.
@@ -47,25 +48,25 @@ class GracePeriod:
             is_here: whether its connection is open, and to this replica. That of a killed process is not.
 
         """
-        before = self.spared.pop(session.id, None)
+        before = self.in_grace_period.pop(session.id, None)
         since_ms = now_ms if before is None else before[0]
         if before is None and not (is_here and is_marked(session.nonce)):
             return False  # clients of version 0.1.0 never ask whether they were spared
-        if max(len(self.spared), len(session.holdings) + len(session.waits)) >= SPARED_MAX:
+        if max(len(self.in_grace_period), len(session.holdings) + len(session.waits)) >= IN_GRACE_PERIOD_MAX:
             return False
         objects = [*session.holdings.values()]
-        if now_ms - since_ms >= SPARED_MS_MAX or not any(one.excludes for one in objects):
+        if now_ms - since_ms >= GRACE_PERIOD_MS_MAX or not any(one.excludes for one in objects):
             return False
         for waiter in session.waits.values():
             assert waiter.queue is not None
             objects += (waiter.owner, waiter.queue.owner)
         if any(waiter.session != session.id for one in objects for queue in one.queues for waiter in queue):
             return False
-        self.spared[session.id] = since_ms, {(one.namespace, one.name) for one in objects}
+        self.in_grace_period[session.id] = since_ms, {(one.namespace, one.name) for one in objects}
         return True
 
     def blockers_of_command(self, command: object) -> list[int]:
-        """The spared sessions that have to end before that is applied."""
+        """The sessions in their grace period that have to end before that is applied."""
         if isinstance(command, Attach):
             wanted = command.namespace, command.name
         elif isinstance(command, Call) and command.session in self._machine.sessions:
@@ -76,5 +77,7 @@ class GracePeriod:
         else:
             return []
         return [
-            session for session, (_, names) in self.spared.items() if wanted in names and session != command.session
+            session
+            for session, (_, names) in self.in_grace_period.items()
+            if wanted in names and session != command.session
         ]

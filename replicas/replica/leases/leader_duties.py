@@ -21,7 +21,7 @@ from replicas.replica.leases.deadlines import LATE_MS, Leases
 from replicas.replica.leases.grace_period import LOOK_MS, GracePeriod
 from replicas.replica.leases.last_heard import LastHeard
 
-__all__ = ["ENDED_AT_ONCE", "LeaderDuties", "PendingKeepalive", "Reading"]
+__all__ = ["ENDED_AT_ONCE", "LeaderTasks", "PendingKeepalive", "Reading"]
 
 ENDED_AT_ONCE: Final = 200
 """The most leases that one check ends. After a change of leader, or a power cut at a site, a hundred thousand may run
@@ -52,8 +52,8 @@ class Reading(NamedTuple):
     """The last slot proposed before it came, so that a thread sees its own earlier calls, a pending undo included."""
 
 
-class LeaderDuties:
-    """The duties of one leader under one ballot.
+class LeaderTasks:
+    """The periodic tasks of one leader under one ballot.
 
     Args:
         machine: the state in which this replica's LEADS was just applied; a leader never replaces it.
@@ -99,7 +99,7 @@ class LeaderDuties:
         for session in effects.ended:
             self._expiring.discard(session)
             self._sessions.drop(session)
-            self.grace.spared.pop(session, None)
+            self.grace.in_grace_period.pop(session, None)
         for namespace in effects.idle:
             self._namespaces.renew(namespace, now_ms, self._namespace_term_ms)
         logged = [self._unlogged.pop(session, None) for session in effects.heard or ()]
@@ -170,7 +170,9 @@ class LeaderDuties:
         return proposals
 
     def ahead_of(self, bodies: Iterable[bytes]) -> list[bytes]:
-        """The `Expire` entries to propose before these commands, for spared sessions that are in their way."""
+        """The `Expire` entries to propose before these commands, for sessions in their grace period that are in their
+        way.
+        """
         ends: list[bytes] = []
         for body in bodies:
             with suppress(ProtocolError):  # apply ignores it too
@@ -185,7 +187,7 @@ class LeaderDuties:
     def _expire(self, session: int) -> bytes:
         self._expiring.add(session)
         self._sessions.drop(session)
-        self.grace.spared.pop(session, None)
+        self.grace.in_grace_period.pop(session, None)
         return log_commands.codec.encode(
             log_commands.Expire(session, self._machine.sessions[session].epoch, *self._ballot)
         )
@@ -200,7 +202,7 @@ class LeaderDuties:
         self._renew(session, now_ms)
 
     def _renew(self, session: int, heard_ms: int) -> None:
-        self.grace.spared.pop(session, None)
+        self.grace.in_grace_period.pop(session, None)
         known = self._machine.sessions.get(session)
         if known is not None:
             self._sessions.renew(session, heard_ms, known.ttl_ms)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What a newcomer receives on admission and stores in its directory: its id, the first configuration, and seeds.
+"""What a learner receives on admission and stores in its directory: its id, the first configuration, and seeds.
 
 It learns the log from the first slot (or a snapshot) on, so it starts with the configuration that the group was formed
 with, and finds every later one in the log. The first members may be long gone, so it also stores the addresses of the

@@ -15,13 +15,13 @@ from dthreading.wire.limits import NAME_BYTES_MAX
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import HOSTS_SINCE
-from replicas.replica.members.member_requests import Answer, done, refuse, unknown_question, wait
+from replicas.replica.members.member_requests import Answer, done, refuse, unknown_query, wait
 from replicas.replica.members.version_upgrade import VersionUpgrade
 
 __all__ = ["PREFIX", "ClassRequests"]
 
 PREFIX: Final = "objects."
-"""What the questions begin with."""
+"""What the queries begin with."""
 
 VERSION_MAX: Final = 2**31
 """The highest version of a class."""
@@ -42,14 +42,14 @@ class ClassRequests:
         self._machine = machine
         self._submit = submit
 
-    def answer(self, question: str, arguments: tuple[Any, ...]) -> Answer:
+    def answer(self, query_name: str, arguments: tuple[Any, ...]) -> Answer:
         """The answer to `objects.<something>`.
 
         Raises:
-            ProtocolError: the question or its arguments are unknown.
+            ProtocolError: the query or its arguments are unknown.
 
         """
-        match question.removeprefix(PREFIX), arguments:
+        match query_name.removeprefix(PREFIX), arguments:
             case "add", (str(namespace), int(version), bytes(program), bool(replaces), *more):
                 origins = [one for one in more if type(one) is bytes]  # beside numbers, which older leaders need
                 return self._add(namespace, version, program, replaces, origins)
@@ -60,7 +60,7 @@ class ClassRequests:
                     return done(f"the group knows no class {name}")
                 self._submit(log_commands.Forget(namespace, name))
                 return wait(f"the class {name} is being removed")
-        raise unknown_question(question, arguments)
+        raise unknown_query(query_name, arguments)
 
     def _add(self, namespace: str, version: int, program: bytes, replaces: bool, origins: list[bytes]) -> Answer:
         if len(program) > PROGRAM_BYTES_MAX:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The replicas that this one links with and lets in: members and newcomers from the log, and those that are ahead.
+"""The replicas that this one links with and lets in: members and learners from the log, and those that are ahead.
 
 A replica that was away knows only old members, of which none may be left. So it accepts a peer whose id has not been
 assigned as far as it knows: that peer comes from a part of the log that this replica is about to learn.
@@ -25,7 +25,7 @@ LATER: Final = "later"
 """The code of a transient refusal, which is not worth a log line."""
 
 MET_MAX: Final = 64
-"""The most replicas known only from their introductions; each is a link to dial. All members and newcomers of a group
+"""The most replicas known only from their introductions; each is a link to dial. All members and learners of a group
 are less than half as many.
 """
 
@@ -42,7 +42,7 @@ class KnownPeers:
 
     Args:
         paxos: knows the configuration, perhaps a moment before the machine does.
-        seeds: (id, address) of members that a newcomer was told of.
+        seeds: (id, address) of members that a learner was told of.
 
     """
 
@@ -58,7 +58,7 @@ class KnownPeers:
     def met(self, replica: int, address: str, machine: Machine) -> None:
         """A replica that `refusal_reason` has let in has given its address."""
         roster = machine.roster
-        if replica not in roster.members and replica not in roster.newcomers and self._met.get(replica) != address:
+        if replica not in roster.members and replica not in roster.learners and self._met.get(replica) != address:
             self._met[replica] = address
             if len(self._met) > MET_MAX:
                 del self._met[next(iter(self._met))]
@@ -83,8 +83,8 @@ class KnownPeers:
         for replica in [replica for replica in self._met if self._is_past(replica, machine)]:
             del self._met[replica]
         own, roster = self._paxos.replica, machine.roster
-        # Newcomers last: one that was as new as this replica when it went away may be all that is left of the group.
-        known = (*self._met, *roster.members, *roster.newcomers)
+        # Learners last: one that was as new as this replica when it went away may be all that is left of the group.
+        known = (*self._met, *roster.members, *roster.learners)
         self._paxos.guides = tuple(replica for replica in known if replica != own)
 
     def links(self, machine: Machine) -> dict[int, str]:
@@ -92,7 +92,7 @@ class KnownPeers:
         if not self._paxos.has_peers:
             return {}
         roster = machine.roster
-        links = {newcomer.id: newcomer.address for newcomer in roster.newcomers.values()}
+        links = {learner.id: learner.address for learner in roster.learners.values()}
         links |= self._paxos.configuration.addresses
         links |= self._met
         links.pop(self._paxos.replica, None)
@@ -103,15 +103,15 @@ class KnownPeers:
         roster = machine.roster
         if roster.has_left(replica):
             return True
-        # What a newcomer was told of a member is newer than what it has read so far.
+        # What a learner was told of a member is newer than what it has read so far.
         learns = self._paxos.replica not in roster.members
-        return not learns and (replica in roster.members or replica in roster.newcomers)
+        return not learns and (replica in roster.members or replica in roster.learners)
 
     def refusal_reason(self, replica: int, incarnation: bytes, machine: Machine) -> PeerRefusal | None:
         """Why that replica is refused, if it is."""
         roster, configuration = machine.roster, self._paxos.configuration
         group = configuration.cluster
-        known = roster.newcomers.get(replica) or roster.members.get(replica)
+        known = roster.learners.get(replica) or roster.members.get(replica)
         for member in configuration.members:
             if member.id == replica:
                 known = member

@@ -20,10 +20,10 @@ from replicas.replica.members.admission import Admission
 from replicas.replica.members.known_peers import removed
 from replicas.replica.members.reconfiguration import MEMBERS_MAX, Reconfiguration
 
-__all__ = ["PREFIX", "Answer", "MemberRequests", "done", "refuse", "unknown_question", "wait"]
+__all__ = ["PREFIX", "Answer", "MemberRequests", "done", "refuse", "unknown_query", "wait"]
 
 PREFIX: Final = "members."
-"""What the questions begin with that only a leader can answer."""
+"""What the queries begin with that only a leader can answer."""
 
 DIGITS_MAX: Final = 20
 """No id has more digits, and `int` raises ValueError for some thousands."""
@@ -42,7 +42,7 @@ def wait(say: str) -> Answer:
 
 
 BEGUN: Final[Answer] = {**wait("this replica is being admitted"), "begun": True}
-"""The answer to a newcomer whose admission needs no operator."""
+"""The answer to a learner whose admission needs no operator."""
 
 
 def refuse(say: str) -> Answer:
@@ -50,8 +50,8 @@ def refuse(say: str) -> Answer:
     return {"done": False, "refused": True, "say": say}
 
 
-def unknown_question(question: str, arguments: tuple[Any, ...]) -> ProtocolError:
-    return ProtocolError(f"no question {question[:OP_BYTES_MAX]!r} with {len(arguments)} arguments is known")
+def unknown_query(query_name: str, arguments: tuple[Any, ...]) -> ProtocolError:
+    return ProtocolError(f"no question {query_name[:OP_BYTES_MAX]!r} with {len(arguments)} arguments is known")
 
 
 def _longest(words: tuple[Any, ...]) -> int:
@@ -83,14 +83,14 @@ class MemberRequests:
         self._genesis = genesis
         self._submit = submit
 
-    def answer(self, question: str, arguments: tuple[Any, ...], now_ms: int) -> Answer:
+    def answer(self, query_name: str, arguments: tuple[Any, ...], now_ms: int) -> Answer:
         """The answer to `members.<something>`.
 
         Raises:
-            ProtocolError: the question or its arguments are unknown.
+            ProtocolError: the query or its arguments are unknown.
 
         """
-        match question.removeprefix(PREFIX), arguments:
+        match query_name.removeprefix(PREFIX), arguments:
             case "add" | "replace" | "join" | "remove", _ if not self._paxos.has_peers:
                 answer = refuse(
                     "a database keeps this group's log, and its members are the servers that run: start one with the"
@@ -111,7 +111,7 @@ class MemberRequests:
             case "join", (str(address), bytes(incarnation), str(replaces), int(replica)) if incarnation:
                 answer = self._join(address, incarnation, replaces, replica)
             case _:
-                raise unknown_question(question, arguments)
+                raise unknown_query(query_name, arguments)
         return {**answer, "servers": list(self._paxos.configuration.addresses.values()), "leader": self._paxos.replica}
 
     # --- listing and finding
@@ -124,10 +124,10 @@ class MemberRequests:
             role = "leader" if member.id == leader else "member"
             state = "up" if member.id in present else "not reached, or far behind"
             rows.append({"replica": member.id, "address": member.address, "role": role, "state": state})
-        for newcomer in self._roster.newcomers.values():
-            state = self._state_of(newcomer.id, now_ms)
-            replaces = {"replaces": newcomer.replaces} if newcomer.replaces else {}
-            row = {"replica": newcomer.id, "address": newcomer.address, "role": "newcomer", "state": state, **replaces}
+        for learner in self._roster.learners.values():
+            state = self._state_of(learner.id, now_ms)
+            replaces = {"replaces": learner.replaces} if learner.replaces else {}
+            row = {"replica": learner.id, "address": learner.address, "role": "newcomer", "state": state, **replaces}
             rows.append(row)
         return {
             **done(f"{len(present)} of {len(self._paxos.configuration.members)} members are up"),
@@ -137,10 +137,10 @@ class MemberRequests:
             "members": rows,
         }
 
-    def _state_of(self, newcomer: int, now_ms: int) -> str:
-        if not self._reconfiguration.is_here(newcomer, now_ms):
+    def _state_of(self, learner: int, now_ms: int) -> str:
+        if not self._reconfiguration.is_here(learner, now_ms):
             return "not reached"
-        return self._reconfiguration.learners[newcomer].describe(self._paxos.chosen)
+        return self._reconfiguration.learners[learner].describe(self._paxos.chosen)
 
     def _members(self) -> str:
         return ", ".join(f"{member.id} at {member.address}" for member in self._paxos.configuration.members)
@@ -151,13 +151,13 @@ class MemberRequests:
             number = int(target[:DIGITS_MAX])
             return number if 0 < number <= self._roster.top else None
         known = {replica: address for replica, address in self._roster.gone.items() if address == target}
-        known |= {newcomer.id: newcomer.address for newcomer in self._roster.newcomers.values()}
+        known |= {learner.id: learner.address for learner in self._roster.learners.values()}
         known |= self._paxos.configuration.addresses
         return next((replica for replica, address in reversed(known.items()) if address == target), None)
 
     def _address_of(self, replica: int) -> str:
-        newcomers = {newcomer.id: newcomer.address for newcomer in self._roster.newcomers.values()}
-        return (newcomers | self._paxos.configuration.addresses).get(replica, "")
+        learners = {learner.id: learner.address for learner in self._roster.learners.values()}
+        return (learners | self._paxos.configuration.addresses).get(replica, "")
 
     def _unknown(self, target: str) -> Answer:
         return refuse(f"there is no replica {target} in this group: its members are {self._members()}")
@@ -171,15 +171,15 @@ class MemberRequests:
             if known in self._roster.unasked:
                 self._submit(log_commands.Admit(address, incarnation, 0, True))
             return done(f"{address} is a member: replica {known}")
-        newcomer = self._roster.newcomers.get(known)
-        refusal = self._refusal_of_address(address, replaces) if newcomer is None else None
+        learner = self._roster.learners.get(known)
+        refusal = self._refusal_of_address(address, replaces) if learner is None else None
         refusal = refusal or self._refusal_of_replacement(replaces, known)
         if refusal is not None:
             return refusal
-        if newcomer is None or not newcomer.asked or (replaces and newcomer.replaces != replaces):
+        if learner is None or not learner.asked or (replaces and learner.replaces != replaces):
             self._submit(log_commands.Admit(address, incarnation, replaces, True))
             return wait(f"{address} is being admitted")
-        return self._progress(newcomer.id, address, now_ms)
+        return self._progress(learner.id, address, now_ms)
 
     def _progress(self, replica: int, address: str, now_ms: int) -> Answer:
         if self._reconfiguration.is_near(replica, now_ms) and self._reconfiguration.hindrance:
@@ -197,7 +197,7 @@ class MemberRequests:
                     f"{address} is the address of replica {member}, which is a member, but not the one that answers"
                     f" there: if its data is gone, run `dthreading members replace {member} {address}`"
                 )
-        coming = [newcomer for newcomer in self._roster.newcomers.values() if newcomer.replaces not in members]
+        coming = [learner for learner in self._roster.learners.values() if learner.replaces not in members]
         if replaces not in members and len(members) + len(coming) >= MEMBERS_MAX:
             return refuse(
                 f"the group has {len(members)} members and {len(coming)} newcomers, and {MEMBERS_MAX} are the most:"
@@ -207,7 +207,7 @@ class MemberRequests:
 
     def _refusal_of_replacement(self, place: int, known: int) -> Answer | None:
         """Two operators may replace the same member at once. `known` is the id of this replacement, or 0."""
-        for other in self._roster.newcomers.values():
+        for other in self._roster.learners.values():
             if place and other.replaces == place and other.id != known and (not known or other.id < known):
                 return refuse(
                     f"replica {other.id} at {other.address} is about to take the place of replica {place}: wait for it,"
@@ -216,7 +216,7 @@ class MemberRequests:
         return None
 
     def _join(self, address: str, incarnation: bytes, replaces: str, replica: int) -> Answer:
-        """A newcomer asks to join; or a replica that already has an id asks for the members' addresses."""
+        """A learner asks to join; or a replica that already has an id asks for the members' addresses."""
         if self._roster.has_left(replica):
             return {**refuse(removed(replica, self._paxos.configuration.cluster)), "removed": True}
         known = self._roster.find(incarnation)
@@ -245,7 +245,7 @@ class MemberRequests:
         replica = self._find(target)
         if replica is None:
             return self._unknown(target)
-        if replica in self._roster.newcomers:
+        if replica in self._roster.learners:
             self._submit(log_commands.Dismiss(replica))
             return wait(f"replica {replica}, which is not a member yet, is being dismissed")
         return self._take_out(replica, now_ms)
@@ -272,10 +272,10 @@ class MemberRequests:
         if place is None:
             return self._unknown(old)
         known = self._roster.find(incarnation)
-        if place in self._roster.newcomers:
+        if place in self._roster.learners:
             return refuse(f"replica {place} is not a member yet: run `dthreading members remove {place}`")
         if place not in self._paxos.configuration.ids:
-            if known in self._roster.members or known in self._roster.newcomers:
+            if known in self._roster.members or known in self._roster.learners:
                 return self._add(address, incarnation, now_ms)
             return refuse(
                 f"replica {place} is no member any more, so nobody can take its place:"

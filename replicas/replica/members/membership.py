@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Membership changes as one replica sees them, whether it is leader, follower or newcomer.
+"""Membership changes as one replica sees them, whether it is leader, follower or learner.
 
-A leader answers operators and promotes newcomers; a follower relays questions to the leader and answers back; a
-newcomer reports its progress to everybody.
+A leader answers operators and promotes learners; a follower relays queries to the leader and answers back; a
+learner reports its progress to everybody.
 """
 
 from __future__ import annotations
@@ -21,29 +21,29 @@ from replicas.replica.members import class_requests
 from replicas.replica.members.class_requests import ClassRequests
 from replicas.replica.members.known_peers import KnownPeers
 from replicas.replica.members.member_requests import PREFIX, Answer, MemberRequests, refuse, wait
-from replicas.replica.members.reconfiguration import Learner, Reconfiguration
+from replicas.replica.members.reconfiguration import LearnerProgress, Reconfiguration
 from replicas.replica.members.version_upgrade import KNOWS, VersionUpgrade
 from replicas.replica.output import ReplicaOutput
-from replicas.replica.peer_messages import Ask, Learning, Told, codec
+from replicas.replica.peer_messages import Learning, MemberQuery, MemberReply, codec
 
 __all__ = ["Membership"]
 
 REPORT_MS: Final = 100
-"""How often a newcomer reports its progress."""
+"""How often a learner reports its progress."""
 
 SAY_MS: Final = 2000
-"""How often a newcomer logs it."""
+"""How often a learner logs it."""
 
 ASKED_MAX: Final = 1000
-"""The most relayed questions without an answer. The oldest are dropped, and their senders retry."""
+"""The most relayed queries without an answer. The oldest are dropped, and their senders retry."""
 
 
 class Membership:
-    """Routes questions about members and classes, and drives changes of members.
+    """Routes queries about members and classes, and drives changes of members.
 
     Args:
         genesis: the configuration that the group was formed with.
-        seeds: (id, address) of members, as a newcomer was told of them.
+        seeds: (id, address) of members, as a learner was told of them.
         submit: puts a command of ours into the log.
 
     """
@@ -64,12 +64,12 @@ class Membership:
         self.upgrading = VersionUpgrade(paxos, submit)
         self._requests: MemberRequests | None = None  # while this replica leads
         self._reconfiguration: Reconfiguration | None = None  # likewise
-        self._asked: dict[int, tuple[int, int]] = {}  # number -> (connection, number there) of questions passed on
+        self._asked: dict[int, tuple[int, int]] = {}  # number -> (connection, number there) of queries passed on
         self._number = 0
         self._epoch = 0
         self._report_ms = self._say_ms = 0
         self._said: Learning | None = None  # the progress that was logged last
-        self._progress = Learner(Learning(machine.applied, 0), 0)
+        self._progress = LearnerProgress(Learning(machine.applied, 0), 0)
 
     # --- changes of role
 
@@ -95,7 +95,7 @@ class Membership:
     # --- input
 
     def asked(self, connection: int, query: wire.Query, now_ms: int, output: ReplicaOutput) -> None:
-        """An operator, or a newcomer, asks something that only the leader may answer."""
+        """An operator, or a learner, asks something that only the leader may answer."""
         value = self._decide(query.question, query.arguments, now_ms)
         if value is not None:
             output.to_clients.append((connection, wire.Answer(query.number, value)))
@@ -111,19 +111,21 @@ class Membership:
         self._asked[self._number] = (connection, query.number)
         if len(self._asked) > ASKED_MAX:
             del self._asked[next(iter(self._asked))]
-        output.send_now.append((leader, Ask(self._number, query.question, query.arguments)))
+        output.send_now.append((leader, MemberQuery(self._number, query.question, query.arguments)))
 
-    def said(self, source: int, message: Ask | Told | Learning, now_ms: int, output: ReplicaOutput) -> None:
+    def said(
+        self, source: int, message: MemberQuery | MemberReply | Learning, now_ms: int, output: ReplicaOutput
+    ) -> None:
         """Handles a peer's message about members."""
         match message:
-            case Ask() if message.question == KNOWS:
+            case MemberQuery() if message.question == KNOWS:
                 self.upgrading.knows(source, *message.arguments)
-            case Ask(number=number, question=question, arguments=arguments):
-                told = Told(number, self._answer(question, arguments, now_ms))
+            case MemberQuery(number=number, question=query_name, arguments=arguments):
+                told = MemberReply(number, self._answer(query_name, arguments, now_ms))
                 if len(codec.encode(told)) > FRAME_BYTES_MAX:
-                    told = Told(number, refuse("what there is to say about it is too long to be sent"))
+                    told = MemberReply(number, refuse("what there is to say about it is too long to be sent"))
                 output.send_now.append((source, told))
-            case Told(number=number, value=value):
+            case MemberReply(number=number, value=value):
                 connection, asked = self._asked.pop(number, (0, 0))
                 if connection:
                     output.to_clients.append((connection, wire.Answer(asked, value)))
@@ -131,19 +133,19 @@ class Membership:
                 if self._reconfiguration is not None:
                     self._reconfiguration.heard(source, message, now_ms)
 
-    def _answer(self, question: str, arguments: tuple[Any, ...], now_ms: int) -> Answer:
+    def _answer(self, query_name: str, arguments: tuple[Any, ...], now_ms: int) -> Answer:
         try:
-            return self._decide(question, arguments, now_ms) or wait("the group is changing its leader")
+            return self._decide(query_name, arguments, now_ms) or wait("the group is changing its leader")
         except ProtocolError as error:  # what the asker's own replica would have told it
             return refuse(str(error))
 
-    def _decide(self, question: str, arguments: tuple[Any, ...], now_ms: int) -> Answer | None:
-        """None unless this replica leads. A question can make it hand over a turn before `stop_leading` is called."""
+    def _decide(self, query_name: str, arguments: tuple[Any, ...], now_ms: int) -> Answer | None:
+        """None unless this replica leads. A query can make it hand over a turn before `stop_leading` is called."""
         if self._requests is None or not self._paxos.ready:
             return None
-        if question.startswith(class_requests.PREFIX):
-            return ClassRequests(self._machine, self.upgrading, self._submit).answer(question, arguments)
-        return self._requests.answer(question, arguments, now_ms)
+        if query_name.startswith(class_requests.PREFIX):
+            return ClassRequests(self._machine, self.upgrading, self._submit).answer(query_name, arguments)
+        return self._requests.answer(query_name, arguments, now_ms)
 
     # --- time
 
@@ -172,6 +174,6 @@ class Membership:
                 output.notices.append(f"not a member yet: {progress}")
             self._say_ms, self._said = now_ms + SAY_MS, learning
 
-    def is_question(self, question: str) -> bool:
+    def is_question(self, query_name: str) -> bool:
         """Whether this is for `asked`."""
-        return question.startswith((PREFIX, class_requests.PREFIX))
+        return query_name.startswith((PREFIX, class_requests.PREFIX))

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """A leader's changes of members: promotes caught-up learners, and refuses what would lose the quorum.
 
-A newcomer's request is in the log, so any leader continues it, whether or not the requester is still there. Changes are
+A learner's request is in the log, so any leader continues it, whether or not the requester is still there. Changes are
 made one at a time, each by one configuration entry, and only if the reachable members form a new quorum.
 """
 
@@ -14,27 +14,27 @@ from typing import Final
 from dthreading.errors import ProtocolError
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Admit, Dismiss, codec
-from replicas.machine.roster import Newcomer
+from replicas.machine.roster import Learner
 from replicas.paxos.consensus import Consensus
 from replicas.paxos.values import EntryKind, Member
 from replicas.replica.peer_messages import Learning
 
-__all__ = ["Learner", "Reconfiguration"]
+__all__ = ["LearnerProgress", "Reconfiguration"]
 
 NEAR_ENTRIES: Final = 4096
-"""A newcomer that lacks no more than this (one page) votes at once: what is left is there within a few milliseconds."""
+"""A learner that lacks no more than this (one page) votes at once: what is left is there within a few milliseconds."""
 
 SILENT_MS: Final = 1500
-"""A newcomer that was not heard for so long counts as absent: it is neither waited for nor promoted."""
+"""A learner that was not heard for so long counts as absent: it is neither waited for nor promoted."""
 
 ABSENT_MS: Final = 10_000
 """One that an operator has asked for was running a moment ago, and may only be restarting: it is awaited so long."""
 
 PARTNER_MS: Final = 2000
-"""How long a newcomer that joined on its own, and would make the group even, waits for another or for an operator."""
+"""How long a learner that joined on its own, and would make the group even, waits for another or for an operator."""
 
 RATE_MS: Final = 500
-"""Over at least so long a newcomer's pace is measured."""
+"""Over at least so long a learner's pace is measured."""
 
 YOUNG_MS: Final = 1000
 """A leader elected more recently may not have heard every live member yet, and refuses no change for that."""
@@ -43,8 +43,8 @@ MEMBERS_MAX: Final = 7
 """The most voting members. Beyond it every call waits for more replicas, and nothing is gained by that."""
 
 
-class Learner:
-    """What the leader has heard of one newcomer."""
+class LearnerProgress:
+    """What the leader has heard of one learner."""
 
     __slots__ = ("_from", "_from_ms", "heard_ms", "learning", "near_since_ms", "rate", "snapshot_rate")
 
@@ -96,16 +96,16 @@ class Reconfiguration:
         self._paxos = paxos
         self._machine = machine
         self._since_ms = now_ms
-        self.learners: dict[int, Learner] = {}
-        self._missed_ms: dict[int, int] = {}  # newcomer that was never heard -> since when it is looked for
+        self.learners: dict[int, LearnerProgress] = {}
+        self._missed_ms: dict[int, int] = {}  # learner that was never heard -> since when it is looked for
         self.hindrance = ""
-        """Why caught-up newcomers are not promoted; "" if nothing prevents it."""
+        """Why caught-up learners are not promoted; "" if nothing prevents it."""
 
     def heard(self, source: int, learning: Learning, now_ms: int) -> None:
-        """Records a newcomer's report."""
+        """Records a learner's report."""
         learner = self.learners.get(source)
         if learner is None:
-            learner = self.learners[source] = Learner(learning, now_ms)
+            learner = self.learners[source] = LearnerProgress(learning, now_ms)
         else:
             learner.heard(learning, now_ms)
         is_near = not learning.snapshot_bytes and learning.applied + NEAR_ENTRIES >= self._paxos.chosen
@@ -119,18 +119,18 @@ class Reconfiguration:
         return now_ms - self._since_ms < YOUNG_MS
 
     def is_here(self, replica: int, now_ms: int) -> bool:
-        """Whether that newcomer is heard."""
+        """Whether that learner is heard."""
         learner = self.learners.get(replica)
         return learner is not None and now_ms - learner.heard_ms < SILENT_MS
 
     # --- what comes next
 
     def promote(self, now_ms: int) -> None:
-        """Makes caught-up newcomers members, unless there is a reason to wait."""
-        newcomers = self._machine.roster.newcomers
-        if not newcomers or self._paxos.changing:
+        """Makes caught-up learners members, unless there is a reason to wait."""
+        learners = self._machine.roster.learners
+        if not learners or self._paxos.changing:
             return
-        near = [newcomer for newcomer in newcomers.values() if self.is_near(newcomer.id, now_ms)]
+        near = [learner for learner in learners.values() if self.is_near(learner.id, now_ms)]
         new = self._with(near)
         if near and new.keys() == set(self._paxos.configuration.ids):
             self.hindrance = f"{MEMBERS_MAX} members are the most: remove one first"
@@ -145,7 +145,7 @@ class Reconfiguration:
             self.propose(new)
 
     def _is_roster_changing(self) -> bool:
-        """Whether an entry that is not applied yet may dismiss a newcomer: that one exits, and must not become a
+        """Whether an entry that is not applied yet may dismiss a learner: that one exits, and must not become a
         member.
         """
         for entry in self._paxos.entries_after(self._machine.applied):
@@ -155,45 +155,45 @@ class Reconfiguration:
         return False
 
     def is_near(self, replica: int, now_ms: int) -> bool:
-        """Whether that newcomer is heard, and could vote at once."""
+        """Whether that learner is heard, and could vote at once."""
         return self.is_here(replica, now_ms) and self.learners[replica].near_since_ms is not None
 
-    def _reason_to_wait(self, near: list[Newcomer], now_ms: int) -> str:
-        """Why to wait for another newcomer, or "". A group of four survives no more failures than one of three."""
-        if len(self._with(near)) % 2 or all(newcomer.replaces in self._machine.roster.members for newcomer in near):
+    def _reason_to_wait(self, near: list[Learner], now_ms: int) -> str:
+        """Why to wait for another learner, or "". A group of four survives no more failures than one of three."""
+        if len(self._with(near)) % 2 or all(learner.replaces in self._machine.roster.members for learner in near):
             return ""
-        ids = {newcomer.id for newcomer in near}
-        for other in self._machine.roster.newcomers.values():
+        ids = {learner.id for learner in near}
+        for other in self._machine.roster.learners.values():
             if other.id not in ids and (self.is_here(other.id, now_ms) or self._is_expected(other, now_ms)):
                 return (
                     f"replica {other.id} at {other.address} is to come in with it, so that the number of members"
                     f" stays odd; `dthreading members remove {other.id}` takes that back"
                 )
-        if all(newcomer.asked for newcomer in near):
+        if all(learner.asked for learner in near):
             return ""
-        since_ms = max(self.learners[newcomer.id].near_since_ms or 0 for newcomer in near)
+        since_ms = max(self.learners[learner.id].near_since_ms or 0 for learner in near)
         if now_ms - since_ms < PARTNER_MS:
             return "the number of members would be even, so it waits a moment for one more"
         return ""
 
-    def _is_expected(self, newcomer: Newcomer, now_ms: int) -> bool:
-        """Whether a silent newcomer is still awaited."""
-        learner = self.learners.get(newcomer.id)
-        heard_ms = learner.heard_ms if learner is not None else self._missed_ms.setdefault(newcomer.id, now_ms)
-        return newcomer.asked and now_ms - heard_ms < ABSENT_MS
+    def _is_expected(self, new_member: Learner, now_ms: int) -> bool:
+        """Whether a silent learner is still awaited."""
+        learner = self.learners.get(new_member.id)
+        heard_ms = learner.heard_ms if learner is not None else self._missed_ms.setdefault(new_member.id, now_ms)
+        return new_member.asked and now_ms - heard_ms < ABSENT_MS
 
-    def _with(self, near: list[Newcomer]) -> dict[int, Member]:
+    def _with(self, near: list[Learner]) -> dict[int, Member]:
         members = {member.id: member for member in self._paxos.configuration.members}
         taken: list[int] = []
-        for newcomer in near:
-            if newcomer.replaces in taken:
+        for learner in near:
+            if learner.replaces in taken:
                 continue  # two were admitted to replace one member: the first wins
-            if newcomer.replaces not in members and len(members) >= MEMBERS_MAX:
+            if learner.replaces not in members and len(members) >= MEMBERS_MAX:
                 continue  # each was admitted while there was room for one
-            if newcomer.replaces:
-                taken.append(newcomer.replaces)
-            members.pop(newcomer.replaces, None)
-            members[newcomer.id] = Member(newcomer.id, newcomer.address, newcomer.incarnation)
+            if learner.replaces:
+                taken.append(learner.replaces)
+            members.pop(learner.replaces, None)
+            members[learner.id] = Member(learner.id, learner.address, learner.incarnation)
         return members
 
     # --- carrying it out

@@ -16,12 +16,12 @@ from replicas.objects import KINDS
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
-from replicas.replica.peer_messages import Ask
+from replicas.replica.peer_messages import MemberQuery
 
 __all__ = ["KNOWS", "VersionUpgrade", "needs_newest_version"]
 
 KNOWS: Final = "objects.knows"
-"""A follower's report to its leader. It has the form of a question, since leaders of all versions tolerate those."""
+"""A follower's report to its leader. It has the form of a query, since leaders of all versions tolerate those."""
 
 SAY_MS: Final = 250
 """How often it is sent."""
@@ -62,7 +62,7 @@ class VersionUpgrade:
     def missing(self, machine: Machine) -> list[int]:
         """The replicas that a leader waits for."""
         others = [
-            one for one in (*self._paxos.configuration.ids, *machine.roster.newcomers) if one != self._paxos.replica
+            one for one in (*self._paxos.configuration.ids, *machine.roster.learners) if one != self._paxos.replica
         ]
         return [one for one in others if one not in self._heard or self._now_ms - self._heard[one] > 4 * SAY_MS]
 
@@ -72,11 +72,11 @@ class VersionUpgrade:
         if paxos.leader not in {None, paxos.replica} and now_ms >= self._say_ms:
             assert paxos.leader is not None
             self._say_ms = now_ms + SAY_MS
-            output.send_now.append((paxos.leader, Ask(0, KNOWS, (MACHINE_VERSION,))))
+            output.send_now.append((paxos.leader, MemberQuery(0, KNOWS, (MACHINE_VERSION,))))
         present = paxos.configuration
         if not paxos.ready or paxos.changing or present.epoch != machine.configuration_epoch or self.missing(machine):
             return
-        alone = len(present.members) == 1 and not machine.roster.newcomers
+        alone = len(present.members) == 1 and not machine.roster.learners
         if machine.limits.machine_version == CLASSES_SINCE and not alone and not self._is_adopted(machine, output):
             return
         settings = replace(machine.limits, machine_version=MACHINE_VERSION).to_settings()

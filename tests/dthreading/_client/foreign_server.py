@@ -19,7 +19,7 @@ SORTS = {
 
 
 class Stranger:
-    """Answers each connection with what its sort says, and hangs up; "silent" never says a word."""
+    """Answers each connection with what its sort says, and disconnects; "silent" never says a word."""
 
     def __init__(self, sort: str) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))

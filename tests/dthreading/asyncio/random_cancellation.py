@@ -23,7 +23,7 @@ Work = Coroutine[Any, Any, Any]
 
 async def upgraded() -> None:
     """Until a group that was formed a moment ago has gone on to the machine version for which all this is promised."""
-    meet = asyncio.Barrier(1, name="upgraded")._proxy_question("meet", WAIT_BARRIER, 0)
+    meet = asyncio.Barrier(1, name="upgraded")._proxy_request("meet", WAIT_BARRIER, 0)
     while True:
         with contextlib.suppress(TypeError):
             await event_loops.ask(meet)
@@ -36,23 +36,23 @@ class Rounds:
 
     Args:
         prefix: of all names.
-        luck: draws everything.
+        rng: draws everything.
         trip_s: about how long a call takes.
         stall: blocks the loop for so many seconds, while answers come that nobody reads.
 
     """
 
-    def __init__(self, prefix: str, luck: random.Random, trip_s: float, stall: Callable[[float], object]) -> None:
+    def __init__(self, prefix: str, rng: random.Random, trip_s: float, stall: Callable[[float], object]) -> None:
         self.seen: Counter[str] = Counter()
         self._prefix = prefix
-        self._luck = luck
+        self._rng = rng
         self._trip_s = trip_s
         self._stall = stall
         self._name = prefix
 
     async def one(self) -> None:
         """Any round. One that a session has not outlasted says nothing: the loss has given things back by itself."""
-        play = self._luck.choice((self.lock, self.semaphore, self.items, self.puts, self.notify, self.party, self.flag))
+        play = self._rng.choice((self.lock, self.semaphore, self.items, self.puts, self.notify, self.party, self.flag))
         self.seen["rounds"] += 1
         self._name = f"{self._prefix} {self.seen['rounds']}"
         client = runtime.client()
@@ -71,12 +71,12 @@ class Rounds:
 
     async def pause(self, trips: float = 3.0) -> None:
         """For no time at all, for some turns of the loop, for some calls' time, or with the loop blocked."""
-        way = self._luck.random()
+        way = self._rng.random()
         if way < 0.25:
-            for _ in range(self._luck.randrange(3)):
+            for _ in range(self._rng.randrange(3)):
                 await asyncio.sleep(0)
         else:
-            await asyncio.sleep(self._luck.uniform(0, trips * self._trip_s))
+            await asyncio.sleep(self._rng.uniform(0, trips * self._trip_s))
             if way < 0.5:
                 self._stall(2 * self._trip_s)
 
@@ -84,12 +84,12 @@ class Rounds:
         """Runs them, and cancels that share of them, some twice. Returns when all have ended."""
 
         async def strike(task: asyncio.Task[Any]) -> None:
-            for _ in range(self._luck.choice((1, 1, 2))):
+            for _ in range(self._rng.choice((1, 1, 2))):
                 await self.pause(6.0)
                 self.seen["cancelled"] += task.cancel()
 
         tasks = [asyncio.create_task(work) for work in works]
-        strikes = [strike(task) for task in tasks if self._luck.random() < share]
+        strikes = [strike(task) for task in tasks if self._rng.random() < share]
         for outcome in await asyncio.gather(*tasks, *strikes, return_exceptions=True):
             if isinstance(outcome, Exception):
                 raise outcome
@@ -114,7 +114,7 @@ class Rounds:
 
     async def lock(self) -> None:
         """Nothing is held. (A Condition's own lock is of another kind.)"""
-        lock = self._luck.choice((asyncio.Lock, asyncio.Condition))(name=self._name)
+        lock = self._rng.choice((asyncio.Lock, asyncio.Condition))(name=self._name)
         await self.crowd(lock, 1)
         assert not lock.locked(), "a lock is held for a task that has ended"
 
@@ -125,8 +125,8 @@ class Rounds:
         assert permits._proxy_read("value") == 2, "permits were lost, or made"
 
     def queue(self) -> Any:
-        kind = self._luck.choice((asyncio.Queue, asyncio.LifoQueue, asyncio.PriorityQueue))
-        return kind(self._luck.choice((0, 1, 3)), name=self._name, redeliver=self._luck.random() < 0.5)
+        kind = self._rng.choice((asyncio.Queue, asyncio.LifoQueue, asyncio.PriorityQueue))
+        return kind(self._rng.choice((0, 1, 3)), name=self._name, redeliver=self._rng.random() < 0.5)
 
     def drained(self, queue: Any) -> list[int]:
         """All that is left. Then no task is unfinished."""
@@ -247,11 +247,11 @@ class Rounds:
         """What returns at once happens, and in its order, whatever becomes of who awaits it."""
         event, is_up = asyncio.Event(name=self._name), False
         for _ in range(4):
-            is_up = not is_up if self._luck.random() < 0.8 else is_up
+            is_up = not is_up if self._rng.random() < 0.8 else is_up
             said = event.set() if is_up else event.clear()
-            if self._luck.random() < 0.3:
+            if self._rng.random() < 0.3:
                 await self.struck([_awaiting(said)])
-            elif self._luck.random() < 0.5:
+            elif self._rng.random() < 0.5:
                 await self.pause(1.0)
         assert event.is_set() == is_up, "a call has overtaken another"
         await event.clear()

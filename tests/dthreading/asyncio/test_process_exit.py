@@ -8,7 +8,7 @@ from types import SimpleNamespace
 import pytest
 
 from dthreading._client.calls import event_loops
-from dthreading._client.session.calls import CHANGE, Question
+from dthreading._client.session.calls import CHANGE, Request
 from dthreading.errors import GroupUnreachable
 
 
@@ -16,7 +16,7 @@ def test_call_failing_at_exit_is_reported_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     """The service thread may still have it in hand then, so its finalizer would come too late."""
-    in_hand = [event_loops.SentCall(Question("Event 'left'", "set", (), CHANGE), None)]
+    in_hand = [event_loops.SentCall(Request("Event 'left'", "set", (), CHANGE), None)]
     client = SimpleNamespace(settings=SimpleNamespace(lease=600))
     monkeypatch.setattr(event_loops, "runtime", SimpleNamespace(client=lambda: client))
     monkeypatch.setattr(event_loops, "_unanswered", set(in_hand))

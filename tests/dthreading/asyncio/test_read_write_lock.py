@@ -9,7 +9,7 @@ import dthreading
 from dthreading import asyncio
 from dthreading._client.process.thread_ids import locate
 from dthreading.errors import LockLost
-from dthreading.wire.messages import Where
+from dthreading.wire.messages import StackRequest
 
 
 async def enter(side):
@@ -72,7 +72,7 @@ async def test_stack_request_locates_holding_task():
 
     holder = asyncio.create_task(hold())
     await inside
-    (places,) = locate(Where(1, tuple(lock._proxy._proxy_holds.by_thread)))[1]
+    (places,) = locate(StackRequest(1, tuple(lock._proxy._proxy_holds.by_thread)))[1]
     assert places[0].endswith(f"test_read_write_lock.py:{holder.get_coro().cr_frame.f_lineno}")
     holder.cancel()
 

@@ -37,7 +37,7 @@ class Story:
             self.done(call, gives)
 
     def holds(self, **how: bool) -> bool:
-        """The verdict."""
+        """The outcome."""
         try:
             self.history.check(**how)
         except AssertionError:

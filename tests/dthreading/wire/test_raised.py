@@ -198,7 +198,7 @@ def test_cyclic_causes_round_trip() -> None:
     ids=lambda error: type(error).__name__,
 )
 def test_unloadable_exception_is_refused_on_encode(error: BaseException) -> None:
-    """At `put`, where somebody can mend it, and not in the process that takes it out."""
+    """At `put`, where somebody can repair it, and not in the process that takes it out."""
     with pytest.raises(TypeError, match="cannot be put into a distributed queue"):
         encode_item(error)
 

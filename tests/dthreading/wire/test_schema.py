@@ -20,7 +20,7 @@ from replicas.machine.log_commands import Audit, Delete, Expire, Reset
 from replicas.paxos.messages import MESSAGES
 from replicas.replica.formation import FormationStatus
 from replicas.replica.peer_messages import (
-    Account,
+    AuditDigests,
     ConfirmKeepalive,
     Forward,
     KeepaliveConfirmed,
@@ -57,11 +57,11 @@ class Empty(NamedTuple):
 
 CLASSES: list[Any] = [
     *TAGS.values(), *MESSAGES.values(), FormationStatus, Forward, Missed, ConfirmKeepalive, KeepaliveConfirmed,
-    SnapshotRequest, SnapshotPart, Expire, Reset, Delete, Account, Audit, Introduction, Pair, Odd, Empty,
+    SnapshotRequest, SnapshotPart, Expire, Reset, Delete, AuditDigests, Audit, Introduction, Pair, Odd, Empty,
 ]  # fmt: skip
 
 
-def verdict(judge: Any, *arguments: Any) -> tuple[Any, ...]:
+def outcome(judge: Any, *arguments: Any) -> tuple[Any, ...]:
     try:
         made = judge(*arguments)
     except ProtocolError as error:
@@ -71,15 +71,15 @@ def verdict(judge: Any, *arguments: Any) -> tuple[Any, ...]:
 
 @pytest.mark.parametrize("cls", CLASSES, ids=lambda cls: cls.__name__)
 def test_compiled_and_reference_checks_agree(cls: Any) -> None:
-    luck = random.Random(cls.__name__)
+    rng = random.Random(cls.__name__)
     accept = compiled(cls)
     seen = set()
     for _ in range(CASES):
-        fields = as_unpacked(words.message(luck, cls))
-        if luck.random() < 0.6:
-            fields = as_unpacked(words.misfit(luck, fields))
-        expected = verdict(reference_schema.check, cls, fields)
-        assert verdict(accept, (1, *fields)) == expected, fields
+        fields = as_unpacked(words.message(rng, cls))
+        if rng.random() < 0.6:
+            fields = as_unpacked(words.misfit(rng, fields))
+        expected = outcome(reference_schema.check, cls, fields)
+        assert outcome(accept, (1, *fields)) == expected, fields
         seen.add(expected[0])
     assert seen == {"taken", "refused"}, "both must have been tried"
 

@@ -21,7 +21,7 @@ from typing import Any
 from tests.faults.model_check.explorer import Explorer
 from tests.faults.model_check.lock import invariants, mutants
 from tests.faults.model_check.lock.clients import LockScope
-from tests.faults.model_check.mutation import Bug
+from tests.faults.model_check.mutation import Mutant
 from tests.faults.model_check.paxos import agreement
 from tests.faults.model_check.paxos import mutants as paxos_bugs
 from tests.faults.model_check.paxos.definitions import Scope
@@ -30,7 +30,7 @@ MODELS: dict[str, tuple[type, Callable[[Any], Explorer]]] = {
     "paxos": (Scope, agreement.explorer),
     "lock": (LockScope, invariants.explorer),
 }
-BUGS: dict[str, tuple[Bug, ...]] = {"paxos": paxos_bugs.BUGS, "lock": mutants.BUGS}
+BUGS: dict[str, tuple[Mutant, ...]] = {"paxos": paxos_bugs.BUGS, "lock": mutants.BUGS}
 
 
 def scope_of(kind: type, text: str) -> Any:
@@ -43,21 +43,21 @@ def scope_of(kind: type, text: str) -> Any:
 def show_bugs(model: str, part: str) -> int:
     """A table of all bugs, and how many were not found."""
     missed = 0
-    for bug in BUGS[model]:
-        if part not in bug.name:
+    for mutant in BUGS[model]:
+        if part not in mutant.name:
             continue
-        with bug.planted():
-            result = MODELS[model][1](bug.scope).run()
+        with mutant.planted():
+            result = MODELS[model][1](mutant.scope).run()
         missed += not result.fault
         found = f"{result.states:>8,} states, {len(result.trace):>3} steps, {result.seconds:5.1f} s: {result.fault}"
-        print(f"{bug.name}\n    {found if result.fault else 'NOT FOUND'}", flush=True)
+        print(f"{mutant.name}\n    {found if result.fault else 'NOT FOUND'}", flush=True)
         if part:
             print(*result.trace, sep="\n")
     return missed
 
 
 def main() -> int:
-    """Exit code 1: a fault was found, or a planted bug was not."""
+    """Exit code 1: a fault was found, or a mutant was not."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.model_check", description=__doc__)
     parser.add_argument("model", choices=MODELS)
     parser.add_argument("what", metavar="scope", help='fields of the scope as name=value, or "bugs"')
@@ -69,10 +69,10 @@ def main() -> int:
     if options.what == "bugs":
         return int(show_bugs(options.model, options.bug) > 0)
     with contextlib.ExitStack() as stack:
-        for bug in BUGS[options.model]:
-            if options.bug and options.bug in bug.name:
-                stack.enter_context(bug.planted())
-                print(f"planted: {bug.name}")
+        for mutant in BUGS[options.model]:
+            if options.bug and options.bug in mutant.name:
+                stack.enter_context(mutant.planted())
+                print(f"planted: {mutant.name}")
                 break
         return _search(options)
 

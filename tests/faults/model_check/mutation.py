@@ -17,7 +17,7 @@ from tests.faults.mutants.catalogue import ROOT, spoil
 
 
 @dataclass(frozen=True, slots=True)
-class Bug:
+class Mutant:
     """What is planted where, as in tests/faults/mutants, and the scope in which it must be found."""
 
     name: str

@@ -18,60 +18,60 @@ from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor, as_completed
 
 from tests.faults.mutants import records
-from tests.faults.mutants.catalogue import Bug, load
+from tests.faults.mutants.catalogue import Mutant, load
 from tests.faults.mutants.records import Recorded
 from tests.faults.mutants.search import Found, search
 from tests.faults.mutants.trial import SIMULATIONS
 
 SEEDS = 200
-"""Within so many worlds of a simulation every bug is to be caught."""
+"""Within so many simulations of a simulation every bug is to be caught."""
 
 
-def chosen(bugs: dict[str, Bug], names: Sequence[str]) -> list[Bug]:
+def chosen(mutants: dict[str, Mutant], names: Sequence[str]) -> list[Mutant]:
     """The bugs of these names and areas; all, when none is named."""
-    areas = {bug.area for bug in bugs.values()}
-    unknown = [name for name in names if name not in bugs and name not in areas]
+    areas = {mutant.area for mutant in mutants.values()}
+    unknown = [name for name in names if name not in mutants and name not in areas]
     if unknown:
         raise SystemExit(f"no bug and no area is called {unknown[0]!r}; areas are {', '.join(sorted(areas))}")
-    return [bug for bug in bugs.values() if not names or bug.name in names or bug.area in names]
+    return [mutant for mutant in mutants.values() if not names or mutant.name in names or mutant.area in names]
 
 
-def rows(bug: Bug, seeds: range, only: str | None, known: Recorded | None) -> list[list[str]]:
-    """The worlds in which a bug is looked for: the known one, then one row for each simulation."""
-    simulations = bug.simulations if only is None else (only,)
-    worlds = [[f"{simulation}:{seed}" for seed in seeds] for simulation in simulations]
-    return worlds if known is None or known.world is None else [[known.world.name], *worlds]
+def rows(mutant: Mutant, seeds: range, only: str | None, known: Recorded | None) -> list[list[str]]:
+    """The simulations in which a bug is looked for: the known one, then one row for each simulation."""
+    simulations = mutant.simulations if only is None else (only,)
+    sims = [[f"{simulation}:{seed}" for seed in seeds] for simulation in simulations]
+    return sims if known is None or known.simulation is None else [[known.simulation.name], *sims]
 
 
 def row(found: Found) -> str:
     """One line of the table."""
-    bug, (tried, world), cpu_s, trouble = found
-    start = f"{bug.name:40} {bug.area:9}"
+    mutant, (tried, simulation), cpu_s, trouble = found
+    start = f"{mutant.name:40} {mutant.area:9}"
     if trouble:
         return f"{start} unfit   {trouble}"
-    if world is None:
-        return f"{start} {'by test' if bug.unit else 'escapes'} {tried:4} {'':14} {cpu_s:7.1f} s  {bug.unit}"
-    return f"{start} caught  {tried:4} {world.name:14} {cpu_s:7.1f} s  {world.check}"
+    if simulation is None:
+        return f"{start} {'by test' if mutant.unit else 'escapes'} {tried:4} {'':14} {cpu_s:7.1f} s  {mutant.unit}"
+    return f"{start} caught  {tried:4} {simulation.name:14} {cpu_s:7.1f} s  {simulation.check}"
 
 
-def catcher(bug: Bug) -> str:
+def catcher(mutant: Mutant) -> str:
     """What is recorded of it, for people."""
-    known = records.read().get(bug.name)
-    if known is not None and known.world is not None:
-        return f"caught by {known.world.name}, {known.tried} worlds from the first: {known.world.check}"
-    return f"caught by no world of {known.tried if known else 0}" + (f", but by {bug.unit}" if bug.unit else "")
+    known = records.read().get(mutant.name)
+    if known is not None and known.simulation is not None:
+        return f"caught by {known.simulation.name}, {known.tried} worlds from the first: {known.simulation.check}"
+    return f"caught by no world of {known.tried if known else 0}" + (f", but by {mutant.unit}" if mutant.unit else "")
 
 
 def report(found: list[Found]) -> bool:
-    """The table, and what it comes to; whether all bugs are caught by a world, or by a test as recorded."""
+    """The table, and what it comes to; whether all bugs are caught by a simulation, or by a test as recorded."""
     print(f"{'bug':40} {'area':9} worlds until {'':13} processor  check")
     print(*map(row, found), sep="\n")
     unfit = [one for one in found if one.trouble]
-    no_world = [one for one in found if one.recorded.world is None and not one.trouble]
-    escaped = [one for one in no_world if not one.bug.unit]
-    caught = len(found) - len(unfit) - len(no_world)
+    no_simulation = [one for one in found if one.recorded.simulation is None and not one.trouble]
+    escaped = [one for one in no_simulation if not one.bug.unit]
+    caught = len(found) - len(unfit) - len(no_simulation)
     print(f"\n{len(found)} bugs:", end=" ")
-    print(f"{caught} caught by worlds, {len(no_world) - len(escaped)} by a test alone, {len(escaped)} escape")
+    print(f"{caught} caught by worlds, {len(no_simulation) - len(escaped)} by a test alone, {len(escaped)} escape")
     print(*[f"    {one.bug.name}: {one.bug.wrong}" for one in escaped], sep="\n")
     if unfit:
         print(f"{len(unfit)} must be written anew:", *[one.bug.name for one in unfit])
@@ -89,18 +89,20 @@ def main(argv: list[str] | None = None) -> int:
     parser.add_argument("--again", action="store_true", help="try the recorded world of each bug before all others")
     parser.add_argument("--list", action="store_true", help="say what each bug is, and run nothing")
     options = parser.parse_args(argv)
-    bugs = chosen(load(), options.names)
+    mutants = chosen(load(), options.names)
     if options.list:
-        for bug in bugs:
-            print(f"{bug.area}: {bug.name}\n    {bug.wrong}\n    {catcher(bug)}")
+        for mutant in mutants:
+            print(f"{mutant.area}: {mutant.name}\n    {mutant.wrong}\n    {catcher(mutant)}")
         return 0
     seeds = range(options.first, options.first + options.seeds)
     known = records.read() if options.again else {}
     found: dict[str, Found] = {}
     with ThreadPoolExecutor(options.jobs) as pool:
         searches = [
-            pool.submit(search, bug, rows(bug, seeds, options.only, known.get(bug.name)), compare=options.record)
-            for bug in bugs
+            pool.submit(
+                search, mutant, rows(mutant, seeds, options.only, known.get(mutant.name)), compare=options.record
+            )
+            for mutant in mutants
         ]
         for one in as_completed(searches):
             ended = one.result()
@@ -108,10 +110,10 @@ def main(argv: list[str] | None = None) -> int:
             print(row(ended), file=sys.stderr, flush=True)
             if options.record and not ended.trouble:
                 before = known.get(ended.bug.name)
-                again = before is not None and before.world is not None and ended.recorded.tried == 1
+                again = before is not None and before.simulation is not None and ended.recorded.tried == 1
                 recorded = ended.recorded._replace(tried=before.tried) if again and before else ended.recorded
                 records.write(records.read() | {ended.bug.name: recorded})
-    return 0 if report([found[bug.name] for bug in bugs]) else 1
+    return 0 if report([found[mutant.name] for mutant in mutants]) else 1
 
 
 if __name__ == "__main__":

@@ -40,9 +40,9 @@ SIMULATIONS: Final = {
     "keeping": ("keeping",),
     "endings": ("programs",),
     "transport": ("guests",),
-    "naming": (),  # no world has name servers
+    "naming": (),  # no simulation has name servers
     "private": (),  # whatever simulated clients have is the group's
-    "page": (),  # no world has browsers
+    "page": (),  # no simulation has browsers
 }
 """Which simulations look for the bugs of an area, the cheap one first. Where nothing is said it is whole groups."""
 
@@ -52,8 +52,8 @@ class DoesNotApplyError(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Bug:
-    """One deliberate bug."""
+class Mutant:
+    """One mutant."""
 
     name: str
     area: str
@@ -62,7 +62,7 @@ class Bug:
     fault: tuple[str, str]
     """A key of FAULTS, and what it is given."""
     unit: str = ""
-    """A test that catches it, whether a world does or not; "" where none is known. See units.py."""
+    """A test that catches it, whether a simulation does or not; "" where none is known. See units.py."""
 
     @property
     def simulations(self) -> tuple[str, ...]:
@@ -76,7 +76,7 @@ class Bug:
         return path, trees[path]
 
 
-def spoil(bug: str, trees: dict[Path, ast.Module], function: str, fault: str, given: str) -> tuple[Path, Function]:
+def spoil(mutant: str, trees: dict[Path, ast.Module], function: str, fault: str, given: str) -> tuple[Path, Function]:
     """Makes a function wrong, in the tree of its file. `trees` has what was read so far, so that faults add up."""
     folder, name = function.split()
     owner, _, short = name.rpartition(".")
@@ -88,7 +88,7 @@ def spoil(bug: str, trees: dict[Path, ast.Module], function: str, fault: str, gi
             found += [(path, one) for one in _functions(tree, owner, short) if FAULTS[fault](one, given)]
     if len(found) != 1:
         raise DoesNotApplyError(
-            f"the bug {bug!r} does not apply any more: {len(found)} functions of {folder}/ are called {name}"
+            f"the bug {mutant!r} does not apply any more: {len(found)} functions of {folder}/ are called {name}"
             f" and have a place for `{fault} = {given!r}`"
         )
     ast.fix_missing_locations(found[0][1])
@@ -108,12 +108,12 @@ def _functions(scope: ast.Module | ast.ClassDef, owner: str, name: str) -> Itera
             yield node
 
 
-def load() -> dict[str, Bug]:
+def load() -> dict[str, Mutant]:
     """All bugs by name, area by area."""
-    bugs: dict[str, Bug] = {}
+    mutants: dict[str, Mutant] = {}
     for path in sorted(BUGS.glob("*.toml")):
         for name, table in tomllib.loads(path.read_text(encoding="utf-8")).items():
-            assert name not in bugs, f"two bugs are called {name!r}"
+            assert name not in mutants, f"two bugs are called {name!r}"
             (fault,) = [(key, table.pop(key)) for key in FAULTS if key in table]
-            bugs[name] = Bug(name, path.stem, fault=fault, **table)
-    return bugs
+            mutants[name] = Mutant(name, path.stem, fault=fault, **table)
+    return mutants

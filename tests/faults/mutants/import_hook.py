@@ -15,26 +15,26 @@ from pathlib import Path
 from types import CodeType, ModuleType
 from typing import Final
 
-from tests.faults.mutants.catalogue import ROOT, Bug
+from tests.faults.mutants.catalogue import ROOT, Mutant
 
-PLANTED: Final = " with the bug "
+MUTANT_MARK: Final = " with the bug "
 """In the file names of changed modules, for tracebacks; before it stands the file that was changed."""
 
 
-class Planter(importlib.abc.MetaPathFinder, importlib.abc.Loader):
+class MutantImporter(importlib.abc.MetaPathFinder, importlib.abc.Loader):
     """Finds and loads these modules, before anybody else is asked for them."""
 
     def __init__(self, name: str, modules: Mapping[Path, ast.Module]) -> None:
         self._code: dict[str, CodeType] = {}
         self._files: dict[str, str] = {}
-        self.unplanted: set[str] = set()
+        self.unmutated: set[str] = set()
         """Those that nobody has imported yet."""
         for path, tree in modules.items():
             module = ".".join(path.relative_to(ROOT).with_suffix("").parts)
             assert module not in sys.modules, f"{module} is imported already, without its bug"
             self._files[module] = str(path)
-            self._code[module] = compile(tree, f"{path}{PLANTED}{name}", "exec")
-            self.unplanted.add(module)
+            self._code[module] = compile(tree, f"{path}{MUTANT_MARK}{name}", "exec")
+            self.unmutated.add(module)
 
     def find_spec(
         self, fullname: str, path: Sequence[str] | None, target: ModuleType | None = None
@@ -46,20 +46,20 @@ class Planter(importlib.abc.MetaPathFinder, importlib.abc.Loader):
     def exec_module(self, module: ModuleType) -> None:
         module.__file__ = self._files[module.__name__]
         exec(self._code[module.__name__], module.__dict__)
-        self.unplanted.discard(module.__name__)
+        self.unmutated.discard(module.__name__)
 
 
-def plant(bug: Bug) -> Planter:
+def install_mutant(mutant: Mutant) -> MutantImporter:
     """From now on the product has this bug, in this process."""
-    return _install(Planter(bug.name, dict([bug.module()])))
+    return _install(MutantImporter(mutant.name, dict([mutant.module()])))
 
 
-def plant_nothing(bugs: Sequence[Bug]) -> Planter:
+def install_control(mutants: Sequence[Mutant]) -> MutantImporter:
     """Loads the modules that these bugs would change in the same way, and as they are."""
-    paths = {bug.module()[0] for bug in bugs}
-    return _install(Planter("control", {path: ast.parse(path.read_bytes()) for path in paths}))
+    paths = {mutant.module()[0] for mutant in mutants}
+    return _install(MutantImporter("control", {path: ast.parse(path.read_bytes()) for path in paths}))
 
 
-def _install(planter: Planter) -> Planter:
-    sys.meta_path.insert(0, planter)
-    return planter
+def _install(importer: MutantImporter) -> MutantImporter:
+    sys.meta_path.insert(0, importer)
+    return importer

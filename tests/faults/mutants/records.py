@@ -14,8 +14,8 @@ from typing import Any, Final, NamedTuple
 RECORDED: Final = Path(__file__).resolve().parent / "recorded.json"
 
 
-class World(NamedTuple):
-    """One world that was run, and how it ended; as trial.py prints it."""
+class SimulationRun(NamedTuple):
+    """One simulation that was run, and how it ended; as trial.py prints it."""
 
     simulation: str
     seed: int
@@ -33,7 +33,7 @@ class Recorded(NamedTuple):
 
     tried: int
     """Worlds run until the first that failed, that one included; or all, when none did."""
-    world: World | None
+    simulation: SimulationRun | None
     """The cheapest that failed of those that were looked at. None: the bug escapes."""
 
 
@@ -43,7 +43,7 @@ def read() -> dict[str, Recorded]:
         return {}
     records: dict[str, dict[str, Any]] = json.loads(RECORDED.read_text(encoding="utf-8"))
     return {
-        name: Recorded(record["tried"], World(**record["world"]) if record["world"] else None)
+        name: Recorded(record["tried"], SimulationRun(**record["world"]) if record["world"] else None)
         for name, record in records.items()
     }
 
@@ -52,6 +52,8 @@ def write(recorded: dict[str, Recorded]) -> None:
     """One bug a line, in the order of their names, so that a change reads well."""
     lines = []
     for name, record in sorted(recorded.items()):
-        world = record.world._asdict() if record.world is not None else None
-        lines.append(f"{json.dumps(name)}: {json.dumps({'tried': record.tried, 'world': world}, ensure_ascii=False)}")
+        simulation = record.simulation._asdict() if record.simulation is not None else None
+        lines.append(
+            f"{json.dumps(name)}: {json.dumps({'tried': record.tried, 'world': simulation}, ensure_ascii=False)}"
+        )
     RECORDED.write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")

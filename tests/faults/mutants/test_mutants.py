@@ -16,17 +16,17 @@ from typing import Any, Final
 import pytest
 
 from tests.faults.mutants import records, search, trial
-from tests.faults.mutants.catalogue import Bug, DoesNotApplyError, load
-from tests.faults.mutants.import_hook import PLANTED
+from tests.faults.mutants.catalogue import DoesNotApplyError, Mutant, load
+from tests.faults.mutants.import_hook import MUTANTS
 from tests.faults.mutants.mutations import FAULTS
-from tests.faults.mutants.records import Recorded, World
+from tests.faults.mutants.records import Recorded, SimulationRun
 from tests.faults.mutants.trial import BROKEN, CHANGING, NO_BUG, SIMULATIONS
 from tests.faults.mutants.unit_runner import FirstFailure
 from tests.faults.sim.conftest import CONSENSUS_SEEDS, GROUP_SEEDS, PROGRAM_SEEDS
 
 BUGS = load()
 RECORDED = records.read()
-CAUGHT = {name: record.world for name, record in RECORDED.items() if record.world is not None}
+CAUGHT = {name: record.simulation for name, record in RECORDED.items() if record.simulation is not None}
 
 FURTHER: Final = 20
 """Worlds that are tried where the recorded one has become another: any change of the product shifts what follows from a
@@ -37,7 +37,7 @@ SEARCH_AGAIN = "record it again with: python -m tests.faults.mutants --record "
 
 
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS.keys())
-def test_mutant_applies_to_current_source(bug: Bug) -> None:
+def test_mutant_applies_to_current_source(bug: Mutant) -> None:
     """One function has its name and a place for its fault, and becomes another program by it."""
     assert bug.wrong.endswith(".")
     assert set(SIMULATIONS) >= set(bug.simulations)
@@ -53,17 +53,19 @@ def test_every_mutant_has_a_recorded_result() -> None:
 @pytest.mark.deep
 @pytest.mark.parametrize("name", CAUGHT)
 def test_mutant_is_caught_by_recorded_simulation(name: str) -> None:
-    """Deterministic: the same seeds, the same worlds, the same ends. Where the recorded world has become another, the
-    test has to catch it that is named in the bug's entry; or some more worlds, where none is.
+    """Deterministic: the same seeds, the same simulations, the same ends. Where the recorded simulation has become
+    another, the test has to catch it that is named in the bug's entry; or some more simulations, where none is.
     """
-    world, unit = CAUGHT[name], BUGS[name].unit
-    further = [f"{world.simulation}:{seed}" for seed in range(RECORDED[name].tried + FURTHER) if seed != world.seed]
-    ran = search.trial(name, [world.name, *([] if unit else further)])[-1]
+    simulation, unit = CAUGHT[name], BUGS[name].unit
+    further = [
+        f"{simulation.simulation}:{seed}" for seed in range(RECORDED[name].tried + FURTHER) if seed != simulation.seed
+    ]
+    ran = search.trial(name, [simulation.name, *([] if unit else further)])[-1]
     if ran.check is None and unit:
         _are_caught_by_tests([(name, unit)])
         return
     assert ran.check is not None, (
-        f"neither {world.name} nor the first {len(further)} catch {name}; {SEARCH_AGAIN}{name}"
+        f"neither {simulation.name} nor the first {len(further)} catch {name}; {SEARCH_AGAIN}{name}"
     )
     assert not ran.check.startswith(BROKEN), f"{name} must be written anew: {ran.check}"
 
@@ -80,12 +82,12 @@ def _are_caught_by_tests(pairs: list[tuple[str, str]]) -> None:
 
 
 TOGETHER = 8
-"""So many worlds, or tests, are run by one process: enough to be worth its start, and few enough to end soon on a busy
-machine."""
+"""So many simulations, or tests, are run by one process: enough to be worth its start, and few enough to end soon on a
+busy machine."""
 
 
 ONLY_UNITS = [(bug.name, bug.unit) for bug in BUGS.values() if bug.unit and bug.name not in CAUGHT]
-"""What no world catches and a test does."""
+"""What no simulation catches and a test does."""
 
 
 @pytest.mark.deep
@@ -111,16 +113,22 @@ TESTED_ANYWAY: Final = {
     "members": CHANGING,
     "programs": PROGRAM_SEEDS,
 }
-"""So many first worlds of these simulations are tests of their own, which fail by themselves."""
+"""So many first simulations of these simulations are tests of their own, which fail by themselves."""
 
-WORLDS = sorted({world.name for world in CAUGHT.values() if world.seed >= TESTED_ANYWAY.get(world.simulation, 0)})
+SIMULATION_RUNS = sorted(
+    {
+        simulation.name
+        for simulation in CAUGHT.values()
+        if simulation.seed >= TESTED_ANYWAY.get(simulation.simulation, 0)
+    }
+)
 
 
 @pytest.mark.deep
-@pytest.mark.parametrize("first", range(0, len(WORLDS), TOGETHER))
+@pytest.mark.parametrize("first", range(0, len(SIMULATION_RUNS), TOGETHER))
 def test_recorded_simulations_pass_without_mutants(first: int) -> None:
-    """Else it would be the worlds that fail, and not the bugs that are caught."""
-    assert not search.passes(WORLDS[first : first + TOGETHER])
+    """Else it would be the simulations that fail, and not the bugs that are caught."""
+    assert not search.passes(SIMULATION_RUNS[first : first + TOGETHER])
 
 
 # --- the gate itself
@@ -132,10 +140,10 @@ def test_broken_test_or_mutant_does_not_count_as_caught() -> None:
     (nothing_ran,) = search.run_units([(name, unit.partition("::")[0] + "::test_that_is_not_there")])
     assert not nothing_ran.caught
     assert nothing_ran.broken is not None
-    planted = compile("x()", f"log.py{PLANTED}strange", "exec")
+    mutant = compile("x()", f"log.py{MUTANTS}strange", "exec")
     seen = FirstFailure()
     with pytest.raises(NameError) as failure:
-        exec(planted, {})
+        exec(mutant, {})
     seen.pytest_exception_interact(SimpleNamespace(excinfo=failure), SimpleNamespace(nodeid="a test"))
     assert (seen.test, seen.broken) == ("a test", "NameError: name 'x' is not defined")
 
@@ -146,7 +154,7 @@ def test_broken_test_or_mutant_does_not_count_as_caught() -> None:
 def test_inapplicable_mutant_raises(function: str, name: str) -> None:
     """A function that is gone, one without a place for the fault, and a name that several have plant nothing."""
     with pytest.raises(DoesNotApplyError, match="'strange' does not apply any more"):
-        Bug("strange", "paxos", "It is.", f"replicas/paxos {function}", ("skips", name)).module()
+        Mutant("strange", "paxos", "It is.", f"replicas/paxos {function}", ("skips", name)).module()
 
 
 @pytest.mark.parametrize(
@@ -173,11 +181,11 @@ def test_mutation_changes_only_its_target(fault: str, given: str, before: str, a
 
 def test_mutant_affects_only_its_own_process() -> None:
     """The tree is left as it was, so any number of bugs can be tried at one time, and whoever edits it is not met."""
-    name, world = next(iter(CAUGHT.items()))
+    name, simulation = next(iter(CAUGHT.items()))
     path, _ = BUGS[name].module()
     before = path.read_bytes()
-    (with_it,) = search.trial(name, [world.name])
-    (without,) = search.trial(NO_BUG, [world.name])
+    (with_it,) = search.trial(name, [simulation.name])
+    (without,) = search.trial(NO_BUG, [simulation.name])
     assert with_it.check is not None
     assert without.check is None
     assert path.read_bytes() == before
@@ -190,11 +198,11 @@ def test_trial_that_cannot_start_raises() -> None:
 
 
 def test_mutant_using_undefined_name_does_not_count_as_caught() -> None:
-    """It would be caught by any world, and prove nothing: the product has changed under it, at the other end."""
-    bug = Bug("strange", "paxos", "It is.", "replicas/paxos Log.__init__", ("returns", "gone"))
+    """It would be caught by any simulation, and prove nothing: the product has changed under it, at the other end."""
+    bug = Mutant("strange", "paxos", "It is.", "replicas/paxos Log.__init__", ("returns", "gone"))
     path, tree = bug.module()
     names: dict[str, Any] = {"__name__": "replicas.paxos.strange"}
-    exec(compile(tree, f"{path}{PLANTED}{bug.name}", "exec"), names)
+    exec(compile(tree, f"{path}{MUTANTS}{bug.name}", "exec"), names)
     with pytest.raises(NameError) as failure:
         names["Log"](0, 0, [])
     assert trial._said(failure.value).startswith(BROKEN)
@@ -204,28 +212,31 @@ def test_simulation_failing_without_mutant_does_not_count(monkeypatch: pytest.Mo
     """Else one fault of the product, or of the simulator, would make every bug look caught."""
     fails = {"any bug": {"group:1", "group:2"}, NO_BUG: {"group:1"}}
 
-    def trial(bug: str, worlds: list[str], catches: int = 1) -> list[World]:
+    def trial(bug: str, simulations: list[str], catches: int = 1) -> list[SimulationRun]:
         ran = []
-        for world in worlds:
-            simulation, _, seed = world.partition(":")
-            ran.append(World(simulation, int(seed), "it fails" if world in fails[bug] else None, 0.1))
+        for sim in simulations:
+            simulation, _, seed = sim.partition(":")
+            ran.append(SimulationRun(simulation, int(seed), "it fails" if sim in fails[bug] else None, 0.1))
             if ran[-1].check:
                 break
         return ran
 
     monkeypatch.setattr(search, "trial", trial)
     search.unsound.cache_clear()
-    bug = Bug("any bug", "objects", "It is.", function="", fault=("", ""))
+    bug = Mutant("any bug", "objects", "It is.", function="", fault=("", ""))
     found = search.search(bug, [[f"group:{seed}" for seed in range(5)]])
     search.unsound.cache_clear()
-    assert found.recorded == Recorded(3, World("group", 2, "it fails", 0.1))
+    assert found.recorded == Recorded(3, SimulationRun("group", 2, "it fails", 0.1))
 
 
 def test_interpreter_crash_counts_as_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some bugs end in the interpreter's own death: the world that was under way when it happened is named."""
+    """Some bugs end in the interpreter's own death: the simulation that was under way when it happened is named."""
     ended = subprocess.CompletedProcess(
         [], -6, '{"simulation": "group", "seed": 0, "check": null, "cpu_s": 0.1}\n', "x"
     )
     monkeypatch.setattr(subprocess, "run", lambda *_, **__: ended)
     ran = search.trial("any", ["group:0", "group:1", "group:2"])
-    assert [(world.seed, world.check) for world in ran] == [(0, None), (1, "the process ended with -6: x")]
+    assert [(simulation.seed, simulation.check) for simulation in ran] == [
+        (0, None),
+        (1, "the process ended with -6: x"),
+    ]

@@ -22,7 +22,7 @@ import hypothesis  # noqa: F401 - with pytest itself, what is most of a short te
 import pytest
 
 from tests.faults.mutants.catalogue import load
-from tests.faults.mutants.import_hook import PLANTED, Planter, plant, plant_nothing
+from tests.faults.mutants.import_hook import MUTANT_MARK, MutantImporter, install_control, install_mutant
 from tests.faults.mutants.search import Outcome
 
 TEST_S = 60
@@ -44,7 +44,7 @@ class FirstFailure:
         """A test, or the import of its file, has raised."""
         error = call.excinfo.value
         frames = traceback.extract_tb(error.__traceback__)
-        if isinstance(error, NameError | AttributeError) and frames and PLANTED in frames[-1].filename:
+        if isinstance(error, NameError | AttributeError) and frames and MUTANT_MARK in frames[-1].filename:
             self.broken = f"{type(error).__name__}: {error}"
         self.test = self.test or report.nodeid
 
@@ -54,19 +54,19 @@ class FirstFailure:
             self.test = self.test or report.nodeid
 
 
-def run(name: str, planter: Planter, tests: Sequence[str]) -> Outcome:
+def run(name: str, importer: MutantImporter, tests: Sequence[str]) -> Outcome:
     """In this process, which nobody uses for anything else."""
     seen = FirstFailure()
     options = ["-x", "-q", "-p", "no:cacheprovider", f"--timeout={TEST_S}", "-W", IMPORTED_BEFORE]
     code = pytest.main([*options, *tests], plugins=[seen])
-    if planter.unplanted:
-        return Outcome(name, None, seen.ran, f"nobody has imported {sorted(planter.unplanted)}")
+    if importer.unmutated:
+        return Outcome(name, None, seen.ran, f"nobody has imported {sorted(importer.unmutated)}")
     if code not in {pytest.ExitCode.OK, pytest.ExitCode.TESTS_FAILED} or not seen.ran:
         return Outcome(name, None, seen.ran, f"pytest ended with {code!r}")
     return Outcome(name, seen.test, seen.ran, seen.broken)
 
 
-def run_apart(name: str, planting: Callable[[], Planter], tests: Sequence[str]) -> Outcome:
+def run_apart(name: str, planting: Callable[[], MutantImporter], tests: Sequence[str]) -> Outcome:
     """In a process that is forked for it, and says nothing else."""
     reading, writing = os.pipe()
     child = os.fork()
@@ -96,10 +96,10 @@ def main(argv: list[str] | None = None) -> int:
     options = parser.parse_args(argv)
     known = load()
     pairs = [pair.partition("=") for pair in options.pairs]
-    runs = [(name, partial(plant, known[name]), tests.split(",")) for name, _, tests in pairs]
+    runs = [(name, partial(install_mutant, known[name]), tests.split(",")) for name, _, tests in pairs]
     if options.control:
         together = [*dict.fromkeys(test for _, _, tests in runs for test in tests)]
-        runs = [("control", partial(plant_nothing, [known[name] for name, _, _ in runs]), together)]
+        runs = [("control", partial(install_control, [known[name] for name, _, _ in runs]), together)]
     for one in runs:
         print(json.dumps(run_apart(*one)._asdict()), flush=True)
     return 0

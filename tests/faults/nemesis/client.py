@@ -160,62 +160,62 @@ class Client:
     # --- the work
 
     def work(self) -> None:
-        luck = random.Random(f"{self.seed} {self.label} {plain.current_thread().name}")
+        rng = random.Random(f"{self.seed} {self.label} {plain.current_thread().name}")
         actions = [
             self.count, self.count, self.enter, self.enter_twice, self.try_to_enter, self.tell_changes,
             self.take_permits, self.take_permits, self.raise_flags, self.meet, self.send, self.send, self.send,
             self.finish_jobs, self.use_objects, self.lead,
         ]  # fmt: skip
         while not self.ending.is_set():
-            action = luck.choice(actions)
+            action = rng.choice(actions)
             # Those are what tells of the group; of the objects, the history judges whether they may say this.
             with contextlib.suppress(DThreadingError):
-                action(luck.choice(self.round(present_round()).tables), luck)
+                action(rng.choice(self.round(present_round()).tables), rng)
 
-    def count(self, now: Table, luck: random.Random) -> None:
+    def count(self, now: Table, rng: random.Random) -> None:
         """A counter that is guarded by a fence: the resource notices whoever comes too late."""
         with contextlib.suppress(Outdated), now.lock:
             fence = now.lock.fence
             value = now.store.read(fence)
-            self.linger(luck)
+            self.linger(rng)
             now.store.write(value + 1, fence)
 
-    def linger(self, luck: random.Random) -> None:
+    def linger(self, rng: random.Random) -> None:
         """Now and then whoever has something keeps it for a while, and may die with it."""
-        if luck.random() < LINGERS:
-            time.sleep(luck.random())
+        if rng.random() < LINGERS:
+            time.sleep(rng.random())
 
-    def enter(self, now: Table, luck: random.Random) -> None:
+    def enter(self, now: Table, rng: random.Random) -> None:
         with now.lock:
-            self.linger(luck)
+            self.linger(rng)
 
-    def enter_twice(self, now: Table, luck: random.Random) -> None:
+    def enter_twice(self, now: Table, rng: random.Random) -> None:
         with now.rlock:
-            self.linger(luck)
+            self.linger(rng)
             with now.rlock:
                 pass
 
-    def try_to_enter(self, now: Table, luck: random.Random) -> None:
-        lock = luck.choice((now.lock, now.rlock, now.permits, now.bounded))
-        if lock.acquire(False) if luck.random() < 0.3 else lock.acquire(timeout=luck.random()):
+    def try_to_enter(self, now: Table, rng: random.Random) -> None:
+        lock = rng.choice((now.lock, now.rlock, now.permits, now.bounded))
+        if lock.acquire(False) if rng.random() < 0.3 else lock.acquire(timeout=rng.random()):
             lock.release()
 
-    def tell_changes(self, now: Table, luck: random.Random) -> None:
+    def tell_changes(self, now: Table, rng: random.Random) -> None:
         with now.changed:
-            match luck.randrange(4):
+            match rng.randrange(4):
                 case 0:
                     now.changed.notify_all()
                 case 1:
                     now.changed.notify()
                 case _:
-                    now.changed.wait(luck.random() * 0.5)
+                    now.changed.wait(rng.random() * 0.5)
 
-    def take_permits(self, now: Table, luck: random.Random) -> None:
-        with luck.choice((now.permits, now.bounded)):
-            self.linger(luck)
+    def take_permits(self, now: Table, rng: random.Random) -> None:
+        with rng.choice((now.permits, now.bounded)):
+            self.linger(rng)
 
-    def raise_flags(self, now: Table, luck: random.Random) -> None:
-        match luck.randrange(4):
+    def raise_flags(self, now: Table, rng: random.Random) -> None:
+        match rng.randrange(4):
             case 0:
                 now.event.set()
             case 1:
@@ -223,36 +223,36 @@ class Client:
             case 2:
                 now.event.is_set()
             case _:
-                now.event.wait(luck.random() * 0.3)
+                now.event.wait(rng.random() * 0.3)
 
-    def meet(self, now: Table, luck: random.Random) -> None:
+    def meet(self, now: Table, rng: random.Random) -> None:
         try:
-            now.meeting.wait(0.1 + luck.random())
+            now.meeting.wait(0.1 + rng.random())
         except plain.BrokenBarrierError:
             now.meeting.reset()
 
-    def send(self, now: Table, luck: random.Random) -> None:
+    def send(self, now: Table, rng: random.Random) -> None:
         """Whoever takes one has put one: there is always something to take."""
-        line = luck.choice(now.queues)
-        self.surely(lambda: line.put(self.item(luck)))
-        if luck.random() < 0.2:
+        line = rng.choice(now.queues)
+        self.surely(lambda: line.put(self.item(rng)))
+        if rng.random() < 0.2:
             with contextlib.suppress(plain_queue.Empty):
-                line.get(False) if luck.random() < 0.5 else line.get(timeout=luck.random())
+                line.get(False) if rng.random() < 0.5 else line.get(timeout=rng.random())
                 self.done(line)
         else:
             line.get()
-            self.linger(luck)
+            self.linger(rng)
             self.done(line)
 
     def done(self, line: Any) -> None:
         if type(line.watched) is not queue.SimpleQueue:
             line.task_done()
 
-    def item(self, luck: random.Random) -> list[Any]:
+    def item(self, rng: random.Random) -> list[Any]:
         self.items += 1
-        return [luck.randrange(5), f"{self.label} {plain.current_thread().name} {self.items}"]
+        return [rng.randrange(5), f"{self.label} {plain.current_thread().name} {self.items}"]
 
-    def finish_jobs(self, now: Table, luck: random.Random) -> None:
+    def finish_jobs(self, now: Table, rng: random.Random) -> None:
         """A queue of one's own: all its tasks are done, or lost with a session. Whoever cannot say how many there are
         does not wait for them.
         """
@@ -260,7 +260,7 @@ class Client:
         name = f"jobs {now.number} {self.label} {plain.current_thread().name} {self.items}"
         jobs: Any = self.history.watch(queue.Queue(name=name), made_with=(0, False))
         for _ in range(2):
-            jobs.put(self.item(luck))
+            jobs.put(self.item(rng))
         for _ in range(2):
             jobs.get()
             with contextlib.suppress(LockLost, OutcomeUnknown):  # it is not this session's any more
@@ -271,23 +271,23 @@ class Client:
         finally:
             del self.joined[name]
 
-    def use_objects(self, now: Table, luck: random.Random) -> None:
-        match luck.randrange(3):
+    def use_objects(self, now: Table, rng: random.Random) -> None:
+        match rng.randrange(3):
             case 0:
-                now.counter.add(luck.randrange(1, 9))
+                now.counter.add(rng.randrange(1, 9))
             case 1:
                 now.counter.value()
             case _:
-                self.surely(lambda: now.stack.push(self.item(luck)))
-                if luck.random() < 0.3:
+                self.surely(lambda: now.stack.push(self.item(rng)))
+                if rng.random() < 0.3:
                     with contextlib.suppress(TimeoutError):
-                        within(luck.random(), now.stack.pop)
+                        within(rng.random(), now.stack.pop)
                 else:
                     now.stack.pop()
 
-    def lead(self, now: Table, luck: random.Random) -> None:
+    def lead(self, now: Table, rng: random.Random) -> None:
         now.election.lead(self.label)
-        self.linger(luck)
+        self.linger(rng)
         self.surely(now.election.resign)
 
 

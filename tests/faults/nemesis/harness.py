@@ -149,18 +149,18 @@ class Fire:
 
     def burn(self, seconds: float) -> None:
         """The group is struck by its nemesis, and the clients by another hand."""
-        luck = random.Random(self.seed)
+        rng = random.Random(self.seed)
         ends = time.monotonic() + seconds
         with self.make_nemesis() as nemesis:
             while (left := ends - time.monotonic()) > 0:
-                time.sleep(min(left, luck.random() * LEASE_S))
-                self.strike(luck.choice(self.clients), luck)
+                time.sleep(min(left, rng.random() * LEASE_S))
+                self.strike(rng.choice(self.clients), rng)
         self.story = str(nemesis)
 
-    def strike(self, client: Client, luck: random.Random) -> None:
-        how = luck.choice(("killed", "stopped", "cut off") if self.machines else ("killed", "stopped"))
+    def strike(self, client: Client, rng: random.Random) -> None:
+        how = rng.choice(("killed", "stopped", "cut off") if self.machines else ("killed", "stopped"))
         self.struck[how] += 1
-        seconds = luck.random() * 3 * LEASE_S
+        seconds = rng.random() * 3 * LEASE_S
         assert client.process is not None
         if how == "killed":
             client.kill()

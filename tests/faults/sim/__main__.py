@@ -16,11 +16,11 @@ from collections import deque
 from collections.abc import Iterator
 from concurrent.futures import Future, ProcessPoolExecutor
 
-from tests.faults.sim.batch import worlds
+from tests.faults.sim.batch import simulations
 from tests.faults.sim.runner import DRAWN, PROGRAMS, shrunk
 from tests.faults.sim.summary import NOTHING, Tally
 
-WORLDS_A_TASK = 5
+SIMULATIONS_A_TASK = 5
 PROGRESS_S = 60.0
 """So often somebody who looks on is told how far it is."""
 SHRINK_AT_MOST = 10
@@ -31,7 +31,7 @@ def _tasks(options: argparse.Namespace) -> Iterator[range]:
     end = time.monotonic() + options.minutes * 60
     first = options.first
     while (time.monotonic() < end) if options.minutes else (first < options.first + options.worlds):
-        last = first + WORLDS_A_TASK
+        last = first + SIMULATIONS_A_TASK
         yield range(first, last if options.minutes else min(last, options.first + options.worlds))
         first = last
 
@@ -42,7 +42,7 @@ def _results(options: argparse.Namespace) -> Iterator[tuple[Tally, list[tuple[in
         pending = deque[Future[tuple[Tally, list[tuple[int, str]]]]]()
         try:
             for task in _tasks(options):
-                pending.append(pool.submit(worlds, task, PROGRAMS if options.programs else DRAWN))
+                pending.append(pool.submit(simulations, task, PROGRAMS if options.programs else DRAWN))
                 if len(pending) > 2 * options.jobs:
                     yield pending.popleft().result()
             for result in pending:
@@ -76,7 +76,7 @@ def main(argv: list[str] | None = None) -> int:
         if time.monotonic() - told_s >= PROGRESS_S:
             told_s = time.monotonic()
             print(
-                f"after {(told_s - begun_s) / 60:.0f} minutes: {total.worlds} worlds, {len(failures)} failed",
+                f"after {(told_s - begun_s) / 60:.0f} minutes: {total.simulations} worlds, {len(failures)} failed",
                 file=sys.stderr,
                 flush=True,
             )
@@ -85,7 +85,7 @@ def main(argv: list[str] | None = None) -> int:
         print(f"seed {seed}: {what}")
         if count < SHRINK_AT_MOST:
             print("the smallest world that fails like this:", shrunk(seed, chosen).command(seed))
-    # What should be met in a long run is said of all other worlds.
+    # What should be met in a long run is said of all other simulations.
     print(*(line for line in total.lines() if not (options.programs and line.endswith("NEVER"))), sep="\n")
     print(f"{len(failures)} failed" if failures else "none failed")
     return int(bool(failures))

@@ -10,19 +10,19 @@ from tests.faults.sim.runner import DRAWN, Options, run_group
 from tests.faults.sim.summary import NOTHING, Tally
 
 
-def worlds(seeds: range, options: Options = DRAWN) -> tuple[Tally, list[tuple[int, str]]]:
+def simulations(seeds: range, options: Options = DRAWN) -> tuple[Tally, list[tuple[int, str]]]:
     """Run these one after another; what they came to, and the failures."""
     tally = NOTHING
     failures: list[tuple[int, str]] = []
     for seed in seeds:
         before = time.process_time()
         try:
-            world = run_group(seed, options)
+            simulation = run_group(seed, options)
         except Exception:
             failures.append((seed, traceback.format_exc()))
             continue
-        kernel = world.kernel
-        calls = sum(client.calls for client in world.everyone)
+        kernel = simulation.kernel
+        calls = sum(client.calls for client in simulation.everyone)
         cpu_s = time.process_time() - before
         tally = tally.plus(Tally(1, kernel.now_us / 1e6, cpu_s, calls, kernel.seen))
     return tally, failures

@@ -15,8 +15,8 @@ from collections.abc import Callable
 from typing import Any
 
 from tests.faults.sim.consensus.simulation import SIZES, ConsensusSimulation
-from tests.faults.sim.group.simulation import World
-from tests.faults.sim.runner import Options, shrunk, world_of
+from tests.faults.sim.group.simulation import Simulation
+from tests.faults.sim.runner import Options, shrunk, simulation_of
 from tests.faults.sim.trace_format import Narrowed
 
 
@@ -61,28 +61,28 @@ def main(argv: list[str] | None = None) -> int:
     options = _parser().parse_args(argv)
     story: deque[str] = deque(maxlen=options.lines)
     tell = Narrowed(story.append, options.object, options.session)
-    world: Any
+    simulation: Any
     if options.what == "consensus":
-        world = ConsensusSimulation(
+        simulation = ConsensusSimulation(
             options.seed, replicas=options.replicas or SIZES[options.seed % len(SIZES)], story=tell
         )
-        print(world.faults)
+        print(simulation.faults)
     else:
-        world = _group(options, tell)
-        print(*world.plan.clients, *world.plan.mishaps, *world.plan.actions, sep="\n")
+        simulation = _group(options, tell)
+        print(*simulation.plan.clients, *simulation.plan.mishaps, *simulation.plan.actions, sep="\n")
     failed = False
     try:
-        world.run()
+        simulation.run()
     except Exception:
         failed = True
         traceback.print_exc(file=sys.stdout)
     print(*story, sep="\n")
-    print(world.describe())
-    print("trace", world.kernel.trace)
+    print(simulation.describe())
+    print("trace", simulation.kernel.trace)
     return int(failed)
 
 
-def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> World:
+def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> Simulation:
     chosen = Options(
         replicas=options.replicas,
         clients=options.clients,
@@ -99,7 +99,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> World:
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))
         print(chosen.command(options.seed))
-    return world_of(chosen.plan(options.seed), tell)
+    return simulation_of(chosen.plan(options.seed), tell)
 
 
 if __name__ == "__main__":

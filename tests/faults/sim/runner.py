@@ -10,16 +10,16 @@ from tests.faults.sim import injectors, workloads
 from tests.faults.sim.classes import VERSIONS
 from tests.faults.sim.clients.network_clients import KINDS
 from tests.faults.sim.group import operator_actions
-from tests.faults.sim.group.plan import TROUBLE_US, Menu, Plan, drawn
-from tests.faults.sim.group.simulation import World
+from tests.faults.sim.group.plan import FAULTS_US, Menu, Plan, drawn
+from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.scenarios import coroutines as coroutines_world
 from tests.faults.sim.scenarios import database as database_world
 from tests.faults.sim.scenarios import deadlocks as deadlocks_world
 from tests.faults.sim.scenarios import kept_locks, read_write_lock
-from tests.faults.sim.scenarios.authentication import GuardedWorld
-from tests.faults.sim.scenarios.membership import MovingWorld
-from tests.faults.sim.scenarios.user_classes import ClassesWorld
-from tests.faults.sim.scenarios.user_programs import ProgramsWorld, plan_of
+from tests.faults.sim.scenarios.authentication import GuardedSimulation
+from tests.faults.sim.scenarios.membership import MovingSimulation
+from tests.faults.sim.scenarios.user_classes import ClassesSimulation
+from tests.faults.sim.scenarios.user_programs import ProgramsSimulation, plan_of
 
 _ACTIONS = {kind: weight for kind, (weight, _) in operator_actions.ACTIONS.items()}
 MENU = Menu(
@@ -35,11 +35,11 @@ MENU = Menu(
 
 
 class Options(NamedTuple):
-    """What a world is drawn with besides its seed. None: it is drawn, too."""
+    """What a simulation is drawn with besides its seed. None: it is drawn, too."""
 
     replicas: int | None = None
     clients: int | None = None
-    trouble_s: float = TROUBLE_US / 1e6
+    trouble_s: float = FAULTS_US / 1e6
     core_only: bool | None = None
     without: tuple[str, ...] = ()
     programs: bool = False
@@ -51,12 +51,12 @@ class Options(NamedTuple):
     deadlocks: bool = False
     """And for those that deadlock."""
     database: bool = False
-    """The same for worlds whose log a database keeps."""
+    """The same for simulations whose log a database keeps."""
     keeping: bool = False
     """The same for programs that keep their locks."""
 
     def plan(self, seed: int) -> Plan:
-        """The world of a seed."""
+        """The simulation of a seed."""
         if self.database:
             return database_world.plan_of(seed).without(self.without)
         if self.read_write:
@@ -79,13 +79,13 @@ class Options(NamedTuple):
         ).without(self.without)
 
     def command(self, seed: int) -> str:
-        """What to type to see this world again."""
+        """What to type to see this simulation again."""
         kinds = ("read_write", "deadlocks", "database", "keeping", "coroutines", "programs")
         what = next((kind for kind in kinds if getattr(self, kind)), "group")
         words = [f"python -m tests.faults.sim.replay {what.replace('_', '-')} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
         words += [f"--clients {self.clients}"] if self.clients is not None else []
-        words += [f"--seconds {self.trouble_s:g}"] if self.trouble_s != TROUBLE_US / 1e6 else []
+        words += [f"--seconds {self.trouble_s:g}"] if self.trouble_s != FAULTS_US / 1e6 else []
         words += [["--whole", "--core-only"][self.core_only]] if self.core_only is not None else []
         words += [f"--without {','.join(self.without)}"] if self.without else []
         return " ".join(words)
@@ -100,42 +100,42 @@ DEADLOCKS = Options(deadlocks=True)
 KEEPING = Options(keeping=True)
 
 
-def world_of(plan: Plan, story: Callable[[str], None] | None = None) -> World:
-    """The world of that plan, of the kind that it needs."""
+def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Simulation:
+    """The simulation of that plan, of the kind that it needs."""
     if plan.database:
-        return database_world.DatabaseWorld(plan, story)
+        return database_world.DatabaseSimulation(plan, story)
     if plan.read_write:
-        return read_write_lock.ReadWriteWorld(plan, story)
+        return read_write_lock.ReadWriteSimulation(plan, story)
     if plan.deadlocks:
-        return deadlocks_world.DeadlocksWorld(plan, story)
+        return deadlocks_world.DeadlocksSimulation(plan, story)
     if plan.keeping:
-        return kept_locks.KeepingWorld(plan, story)
+        return kept_locks.KeepingSimulation(plan, story)
     if plan.coroutines:
-        return coroutines_world.CoroutinesWorld(plan, story)
+        return coroutines_world.CoroutinesSimulation(plan, story)
     if plan.programs:
-        return ProgramsWorld(plan, story)
+        return ProgramsSimulation(plan, story)
     if plan.brings:
-        return ClassesWorld(plan, story)
+        return ClassesSimulation(plan, story)
     if plan.visits:
-        return GuardedWorld(plan, story)
-    return MovingWorld(plan, story) if plan.actions else World(plan, story)
+        return GuardedSimulation(plan, story)
+    return MovingSimulation(plan, story) if plan.actions else Simulation(plan, story)
 
 
-def run_group(seed: int, options: Options = DRAWN, story: Callable[[str], None] | None = None) -> World:
-    """Run a world to its end; whatever is raised tells how to see it again."""
-    world = world_of(options.plan(seed), story)
+def run_group(seed: int, options: Options = DRAWN, story: Callable[[str], None] | None = None) -> Simulation:
+    """Run a simulation to its end; whatever is raised tells how to see it again."""
+    simulation = simulation_of(options.plan(seed), story)
     try:
-        world.run()
+        simulation.run()
     except Exception as error:
-        error.add_note(f"\n{world.describe()}\n\nsee it again with: {options.command(seed)}")
+        error.add_note(f"\n{simulation.describe()}\n\nsee it again with: {options.command(seed)}")
         raise
-    return world
+    return simulation
 
 
 def fails(seed: int, options: Options) -> tuple[str, ...] | None:
-    """Where a world fails: the kind of the error and the place that raised it. None: it does not."""
+    """Where a simulation fails: the kind of the error and the place that raised it. None: it does not."""
     try:
-        world_of(options.plan(seed)).run()
+        simulation_of(options.plan(seed)).run()
     except Exception as error:
         trace = error.__traceback__
         assert trace is not None

@@ -21,7 +21,7 @@ from tests.faults.sim.group.operator_actions import ACTIONS
 from tests.faults.sim.injectors import MISHAPS, UPSETS
 
 _NOT_SIMULATED = frozenset({"Challenge", "CloseAtEnd", "Query", "Answer"})
-"""Of version 0.1.0's handshake and of people's questions: the daemon's tests have these."""
+"""Of version 0.1.0's handshake and of people's queries: the daemon's tests have these."""
 
 
 def _kinds(module: object) -> Iterable[str]:
@@ -45,9 +45,9 @@ def expected() -> list[str]:
 
 
 class Tally(NamedTuple):
-    """What one or many worlds came to."""
+    """What one or many simulations came to."""
 
-    worlds: int
+    simulations: int
     simulated_s: float
     cpu_s: float
     calls: int
@@ -56,7 +56,7 @@ class Tally(NamedTuple):
     def plus(self, other: Tally) -> Tally:
         """Both together."""
         return Tally(
-            self.worlds + other.worlds,
+            self.simulations + other.simulations,
             self.simulated_s + other.simulated_s,
             self.cpu_s + other.cpu_s,
             self.calls + other.calls,
@@ -65,7 +65,7 @@ class Tally(NamedTuple):
 
     def lines(self) -> Iterable[str]:
         """For people."""
-        yield f"{self.worlds} worlds, {self.simulated_s / 3600:.1f} simulated hours, {self.calls} calls checked"
+        yield f"{self.simulations} worlds, {self.simulated_s / 3600:.1f} simulated hours, {self.calls} calls checked"
         if self.simulated_s:
             yield f"{self.cpu_s:.0f} s of CPU, {self.cpu_s / self.simulated_s * 1000:.1f} ms for a simulated second"
         yield "met, and how often:"

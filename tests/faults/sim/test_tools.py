@@ -15,7 +15,7 @@ import pytest
 from tests.faults.sim import __main__ as searching
 from tests.faults.sim import injectors, runner, summary
 from tests.faults.sim.__main__ import main as search
-from tests.faults.sim.group.simulation import World
+from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.replay import main as replay
 from tests.faults.sim.runner import Options
 from tests.faults.sim.summary import NOTHING
@@ -52,12 +52,12 @@ SHORT = Options(replicas=3, trouble_s=20)
 
 @pytest.fixture
 def seed(monkeypatch: pytest.MonkeyPatch) -> int:
-    """Of a world that fails: with a planted fault that takes one kind of mishap after another kind."""
+    """Of a simulation that fails: with a planted fault that takes one kind of mishap after another kind."""
     before = injectors.strike
 
-    def strike(world: World, kind: str, luck: random.Random) -> None:
-        before(world, kind, luck)
-        assert kind != "mend" or not world.kernel.seen["mishap: cut"], "it was cut and mended"
+    def strike(simulation: Simulation, kind: str, rng: random.Random) -> None:
+        before(simulation, kind, rng)
+        assert kind != "mend" or not simulation.kernel.seen["mishap: cut"], "it was cut and mended"
 
     monkeypatch.setattr(injectors, "strike", strike)
     return next(seed for seed in range(100) if runner.fails(seed, SHORT))

@@ -27,14 +27,14 @@ OURS = SimpleNamespace(
     **{name: getattr(dthreading.queue, name) for name in ("Queue", "LifoQueue", "PriorityQueue", "SimpleQueue")},
 )
 
-Work = Callable[[dict[str, Any], "World"], Any]
+Work = Callable[[dict[str, Any], "Simulation"], Any]
 
 compared = [0]
 """How many steps have been compared, in all duels of this process."""
 
 
-class World:
-    """What a program can reach besides the primitives, in either world; an action may wait at the gate."""
+class Simulation:
+    """What a program can reach besides the primitives, in either simulation; an action may wait at the gate."""
 
     def __init__(self, baton: Baton) -> None:
         self.gate = BatonLock(baton)
@@ -50,8 +50,8 @@ class World:
             raise ZeroDivisionError("the action failed")
 
 
-Make = Callable[[Any, World, Callable[[str], dict[str, Any]]], dict[str, Any]]
-"""Given the module, the world and what gives an object's name: the objects, by what the steps call them."""
+Make = Callable[[Any, Simulation, Callable[[str], dict[str, Any]]], dict[str, Any]]
+"""Given the module, the simulation and what gives an object's name: the objects, by what the steps call them."""
 
 
 class Side:
@@ -59,12 +59,12 @@ class Side:
 
     def __init__(self, threads: int) -> None:
         self.baton = Baton(threads)
-        self.world = World(self.baton)
+        self.simulation = Simulation(self.baton)
         self.objects: list[dict[str, Any]] = []
         """For each thread what its process has."""
 
-    def begin(self, thread: int, work: Callable[[dict[str, Any], World], Any]) -> None:
-        self.baton.begin(self.baton.workers[thread], lambda: work(self.objects[thread], self.world))
+    def begin(self, thread: int, work: Callable[[dict[str, Any], Simulation], Any]) -> None:
+        self.baton.begin(self.baton.workers[thread], lambda: work(self.objects[thread], self.simulation))
 
     def state(self, thread: int) -> tuple[Any, ...]:
         worker = self.baton.workers[thread]
@@ -79,7 +79,7 @@ class Duel:
         self._reads = reads
         self._stack = ExitStack()
         self.theirs = Side(threads)
-        self.theirs.objects = [make(reference(self.theirs.baton), self.theirs.world, lambda _: {})] * threads
+        self.theirs.objects = [make(reference(self.theirs.baton), self.theirs.simulation, lambda _: {})] * threads
         self._stack.callback(self.theirs.baton.end)
         self.ours = Side(threads)
         self._stack.enter_context(self._surroundings())
@@ -97,7 +97,7 @@ class Duel:
     def _make_ours(self, make: Make, process_count: int) -> list[dict[str, Any]]:
         """What each process has."""
         return [
-            self.processes.make(process, lambda: make(OURS, self.ours.world, lambda name: {"name": name}))
+            self.processes.make(process, lambda: make(OURS, self.ours.simulation, lambda name: {"name": name}))
             for process in range(process_count)
         ]
 
@@ -129,21 +129,21 @@ class Duel:
     @property
     def may_act_for_long(self) -> bool:
         """Whether a barrier's action would wait at the gate: there it keeps out whom an interrupt has just struck."""
-        return self.theirs.world.gate.locked()
+        return self.theirs.simulation.gate.locked()
 
     @property
     def idle(self) -> list[int]:
         """The threads that may be given something to do."""
         return [thread for thread in self.threads if self.theirs.state(thread) != ("waits",)]
 
-    def step(self, thread: int, text: str, work: Callable[[dict[str, Any], World], Any]) -> None:
-        """The thread does that in both worlds."""
+    def step(self, thread: int, text: str, work: Callable[[dict[str, Any], Simulation], Any]) -> None:
+        """The thread does that in both simulations."""
         for side in self.sides:
             side.begin(thread, work)
         self._compare(f"thread {thread}: {text}")
 
     def everywhere(self, text: str, act: Callable[[Side], Any]) -> None:
-        """Something happens to both worlds."""
+        """Something happens to both simulations."""
         for side in self.sides:
             act(side)
             side.baton.settle()
@@ -171,7 +171,7 @@ class Duel:
 
         Args:
             struck: waits.
-            thread: does `work` in both worlds, before anybody has heard of the interrupt.
+            thread: does `work` in both simulations, before anybody has heard of the interrupt.
             text: says what.
             work: that.
             on_the_way: `struck` has left, and the group has not heard so; else it has not had its turn yet.
@@ -214,7 +214,7 @@ class Duel:
         compared[0] += 1
         self.processes.enter(0)
         seen = [
-            ([side.state(thread) for thread in self.threads], self._reads(side.objects[0]), side.world.actions)
+            ([side.state(thread) for thread in self.threads], self._reads(side.objects[0]), side.simulation.actions)
             for side in self.sides
         ]
         self.story.append(f"{text}: {seen[1]}")

@@ -68,7 +68,7 @@ class MovingDuel(Duel):
 
     def _make_ours(self, make: Make, process_count: int) -> list[dict[str, Any]]:
         self.processes.enter(0)
-        made = make(OURS, self.ours.world, lambda _: {})
+        made = make(OURS, self.ours.simulation, lambda _: {})
         self.original = made["it"]
         assert isinstance(self.original, Local)
         return [made, *[{}] * (process_count - 1)]
@@ -154,7 +154,7 @@ class MovingDuel(Duel):
         return not isinstance(it, Local) and it._proxy_settled and super().has_stale_hold(thread)
 
     def is_acting(self) -> bool:
-        return bool(self.theirs.world.gate._line)
+        return bool(self.theirs.simulation.gate._line)
 
     def race_interrupt(self, struck: int, thread: int, text: str, work: Work, *, on_the_way: bool) -> None:
         super().race_interrupt(struck, thread, text, work, on_the_way=on_the_way and not self.is_private)

@@ -11,9 +11,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from tests.faults.stateful.comparison import Duel, Make, World
+from tests.faults.stateful.comparison import Duel, Make, Simulation
 
-Work = Callable[[dict[str, Any], World], Any]
+Work = Callable[[dict[str, Any], Simulation], Any]
 Operation = tuple[str, Work]
 
 
@@ -53,9 +53,9 @@ def assign(name: str, attribute: str, value: Any) -> Operation:
     return f"{name}.{attribute} = {value!r}", lambda objects, _: setattr(objects[name], attribute, value)
 
 
-def in_world(attribute: str, value: Any) -> Operation:
+def in_simulation(attribute: str, value: Any) -> Operation:
     """Something that only this process knows."""
-    return f"{attribute} = {value!r}", lambda _, world: setattr(world, attribute, value)
+    return f"{attribute} = {value!r}", lambda _, simulation: setattr(simulation, attribute, value)
 
 
 ACQUIRES = (
@@ -85,7 +85,7 @@ RLOCK = Spec(
 def within(name: str, method: str, *arguments: Any) -> Operation:
     """`with lock: condition.method()`, which most programs do."""
 
-    def work(objects: dict[str, Any], _: World) -> Any:
+    def work(objects: dict[str, Any], _: Simulation) -> Any:
         with objects[name]:
             return getattr(objects[name], method)(*arguments)
 
@@ -98,7 +98,7 @@ def waiters(condition: Any) -> int:
 
 
 def two_conditions(kind: str) -> Make:
-    def make(module: Any, _: World, name: Callable[[str], dict[str, Any]]) -> dict[str, Any]:
+    def make(module: Any, _: Simulation, name: Callable[[str], dict[str, Any]]) -> dict[str, Any]:
         lock = getattr(module, kind)(**name("it"))
         return {"it": lock, **{one: module.Condition(lock, **name(one)) for one in ("full", "empty")}}
 
@@ -106,8 +106,8 @@ def two_conditions(kind: str) -> Make:
 
 
 def wait_for(name: str, timeout: float | None) -> Operation:
-    return f"{name}.wait_for(flag, {timeout})", lambda objects, world: objects[name].wait_for(
-        lambda: world.flag, timeout
+    return f"{name}.wait_for(flag, {timeout})", lambda objects, simulation: objects[name].wait_for(
+        lambda: simulation.flag, timeout
     )
 
 
@@ -134,7 +134,7 @@ def conditions(kind: str) -> Spec:
     return Spec(
         f"Condition over {kind}",
         two_conditions(kind),
-        (*each, *usual, *lock, in_world("flag", True), in_world("flag", False)),
+        (*each, *usual, *lock, in_simulation("flag", True), in_simulation("flag", False)),
         lambda objects: (objects["it"].locked(), waiters(objects["full"]), waiters(objects["empty"])),
     )
 
@@ -167,17 +167,17 @@ EVENT = Spec(
 
 
 def barrier(parties: int, *, action: bool, timeout: float | None = None) -> Spec:
-    def make(module: Any, world: World, name: Callable[[str], dict[str, Any]]) -> dict[str, Any]:
-        return {"it": module.Barrier(parties, world.action if action else None, timeout, **name("it"))}
+    def make(module: Any, simulation: Simulation, name: Callable[[str], dict[str, Any]]) -> dict[str, Any]:
+        return {"it": module.Barrier(parties, simulation.action if action else None, timeout, **name("it"))}
 
     waits = (call("it", "wait"),) * 6
     timed = (call("it", "wait", 1), call("it", "wait", timeout=2.5), call("it", "wait", 0))
     of_action = (
-        *(("the gate is closed", lambda _, world: world.gate.acquire(False)),) * 4,
-        ("the gate is opened", lambda _, world: world.gate.locked() and world.gate.release()),
-        ("the gate is opened", lambda _, world: world.gate.locked() and world.gate.release()),
-        in_world("action_fails", True),
-        in_world("action_fails", False),
+        *(("the gate is closed", lambda _, simulation: simulation.gate.acquire(False)),) * 4,
+        ("the gate is opened", lambda _, simulation: simulation.gate.locked() and simulation.gate.release()),
+        ("the gate is opened", lambda _, simulation: simulation.gate.locked() and simulation.gate.release()),
+        in_simulation("action_fails", True),
+        in_simulation("action_fails", False),
     )
 
     return Spec(

@@ -31,15 +31,15 @@ from tests.faults.stateful.test_stateful import try_all
 EXAMPLES = 400
 """Most faults are found in the first sixty; it takes more to come to a wait that is granted and struck."""
 
-Plant = Callable[[pytest.MonkeyPatch], None]
+InstallMutant = Callable[[pytest.MonkeyPatch], None]
 
 
-def method(cls: type, name: str, function: Callable[..., Any]) -> Plant:
+def method(cls: type, name: str, function: Callable[..., Any]) -> InstallMutant:
     """A method of the object is another."""
     return lambda patch: patch.setattr(cls, name, function)
 
 
-def operation(cls: type[Replicated], name: str, function: Callable[..., Any]) -> Plant:
+def operation(cls: type[Replicated], name: str, function: Callable[..., Any]) -> InstallMutant:
     """An operation is another, for the wire."""
     return lambda patch: patch.setitem(cls.operations, name, replace(cls.operations[name], function=function))
 
@@ -189,7 +189,7 @@ def forget_the_undo(self: ClientSession, call_slot: Any, call: Any) -> None:
 honest_undo = ClientSession._undo
 
 
-FAULTS: tuple[tuple[str, Spec, Plant], ...] = (
+FAULTS: tuple[tuple[str, Spec, InstallMutant], ...] = (
     ("a lock goes to who came last", LOCK, method(WaitQueue, "unpark", unpark_last)),
     ("who is notified is not let back to the lock", conditions("Lock"), method(Ownable, "readmit", forget_waiter)),
     ("an RLock is free at the first release", RLOCK, method(dthreading.RLock, "_leave_inner", leave_all_levels)),
@@ -219,10 +219,12 @@ FAULTS: tuple[tuple[str, Spec, Plant], ...] = (
 )  # fmt: skip
 
 
-@pytest.mark.parametrize(("spec", "plant"), [fault[1:] for fault in FAULTS], ids=[fault[0] for fault in FAULTS])
-def test_comparison_finds_mutant(spec: Spec, plant: Plant, monkeypatch: pytest.MonkeyPatch) -> None:
+@pytest.mark.parametrize(
+    ("spec", "install_mutant"), [fault[1:] for fault in FAULTS], ids=[fault[0] for fault in FAULTS]
+)
+def test_comparison_finds_mutant(spec: Spec, install_mutant: InstallMutant, monkeypatch: pytest.MonkeyPatch) -> None:
     """In the first programs that are tried: the search is not the thing here, so nothing is made shorter."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
-    plant(monkeypatch)
+    install_mutant(monkeypatch)
     with pytest.raises(AssertionError):
         try_all((spec,), EXAMPLES, phases=[Phase.generate])

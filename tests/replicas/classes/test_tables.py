@@ -61,17 +61,17 @@ class Store:
 @pytest.mark.parametrize("seed", range(6))
 def test_large_dicts_match_plain_dicts(tmp_path: Path, seed: int) -> None:
     """Whoever shares their entries, whatever fails half way, and whenever another host goes on."""
-    cls, luck = module_of(STORE, tmp_path).Store, random.Random(seed)
+    cls, rng = module_of(STORE, tmp_path).Store, random.Random(seed)
     plain, replica = Plain(cls, 300), Replica(cls, 300)
     names = [name[1:] for name in vars(cls) if name[0] == "_" != name[1]]
     for turn in range(150):
-        steps = [(luck.choice(names), luck.choice((luck.randrange(8), luck.randrange(400)))) for _ in range(3)]
-        fails = luck.random() < 0.3
+        steps = [(rng.choice(names), rng.choice((rng.randrange(8), rng.randrange(400)))) for _ in range(3)]
+        fails = rng.random() < 0.3
         expected = "LookupError" if fails else copy.deepcopy(outcome_of(plain, ("do", steps, False)))
         assert outcome_of(replica, ("do", steps, fails)) == expected, (turn, steps)
-        if luck.random() < 0.1:
+        if rng.random() < 0.1:
             replica.again()
-        if luck.random() < 0.2:
+        if rng.random() < 0.2:
             assert replica.call("all") == plain.call("all"), turn
     replica.again()
     assert replica.call("all") == plain.call("all")

@@ -121,11 +121,11 @@ def test_recover_unsafe_creates_new_group_from_survivor(three: Cluster, tmp_path
     assert status["role"] == "leader"
     assert status["replica"] == 4
 
-    newcomer = three.newcomer(lone.address)
-    newcomer.start(wait=False)
-    newcomer.wait_ready()
+    learner = three.newcomer(lone.address)
+    learner.start(wait=False)
+    learner.wait_ready()
     newest = lone.ask("status")["chosen"]
-    three.until(lambda: newcomer.ask("status")["applied"] >= newest)
+    three.until(lambda: learner.ask("status")["applied"] >= newest)
 
     # Those of the old group that come back find the new one at the survivor's address, and end with one sentence.
     addresses = ",".join(node.address for node in (old, survivor, three.nodes[2]))

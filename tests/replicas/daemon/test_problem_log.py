@@ -5,26 +5,26 @@ from __future__ import annotations
 
 from typing import Any
 
-from dthreading.wire.admin.problems import worries_of
-from replicas.daemon.problem_log import WorryLog
+from dthreading.wire.admin.problems import problems_of
+from replicas.daemon.problem_log import ProblemLog
 
 MEMBERS = ("one:1", "two:1", "three:1")
 WELL = {"address": "one:1", "cluster": "g", "role": "follower", "leader": 2, "servers": MEMBERS, "in_reach": 3}
 OUTSIDE = {"cluster": "", "role": "joining", "leader": None}
 
 
-def told(outages: WorryLog, seconds: range, **facts: Any) -> list[str]:
+def told(outages: ProblemLog, seconds: range, **facts: Any) -> list[str]:
     """All lines of these seconds, in which that is otherwise than well."""
     status = {**WELL, "ids": (1, 2, 3), "directory": "/data", "snapshot_bytes": 0, **facts}
     lines = []
     for second in seconds:
-        begun, over = outages.update(second * 1000, list(worries_of(status, 0)), status["ids"])
+        begun, over = outages.update(second * 1000, list(problems_of(status, 0)), status["ids"])
         lines += [*begun, *over]
     return lines
 
 
 def test_lost_majority_is_logged_at_start_and_at_recovery() -> None:
-    outages, two, three = WorryLog(), (2, "two:1"), (3, "three:1")
+    outages, two, three = ProblemLog(), (2, "two:1"), (3, "three:1")
     assert told(outages, range(10)) == []
     (line,) = told(outages, range(10, 20), silent=[two], leader=1)
     assert line.startswith("one:1 does not hear replica 2 at two:1: start it, ")
@@ -39,26 +39,26 @@ def test_lost_majority_is_logged_at_start_and_at_recovery() -> None:
 
 def test_brief_outage_is_not_logged() -> None:
     """Nobody is to get up for a restart."""
-    outages = WorryLog()
+    outages = ProblemLog()
     assert told(outages, range(3), silent=[(2, "two:1")], leader=None) == []
     assert told(outages, range(3, 20)) == []
 
 
 def test_no_leader_with_all_members_reachable_is_logged() -> None:
     """It is said as it is: whoever looks for a dead machine would look in vain."""
-    (line,) = told(WorryLog(), range(5), leader=None)
+    (line,) = told(ProblemLog(), range(5), leader=None)
     assert "3 of the 3 members are in reach, and have not agreed on one" in line
 
 
 def test_replaced_member_is_logged_as_removed_not_recovered() -> None:
     """Though somebody answers at its address."""
-    outages = WorryLog()
+    outages = ProblemLog()
     told(outages, range(5), silent=[(3, "three:1")])
     assert told(outages, range(6, 8), ids=(1, 2, 4)) == ["replica 3 at three:1 is no member any more, after 6 s"]
 
 
 def test_low_disk_space_is_logged_immediately_and_once() -> None:
-    outages = WorryLog()
+    outages = ProblemLog()
     (line,) = told(outages, range(1), disk_free=90_000_000)
     assert line.endswith("make room where /data is")
     assert told(outages, range(1, 9), disk_free=20_000_000) == []
@@ -66,7 +66,7 @@ def test_low_disk_space_is_logged_immediately_and_once() -> None:
 
 
 def test_superseded_problem_is_not_logged_as_resolved() -> None:
-    outages = WorryLog()
+    outages = ProblemLog()
     (line,) = told(outages, range(5), hindrance="nobody listens", **OUTSIDE)
     assert line == "one:1 is in no group yet: nobody listens"
     (line,) = told(outages, range(5, 10), hindrance="the group is full", **OUTSIDE)

@@ -47,14 +47,14 @@ def without_its_disk(node: Node) -> None:
 
 def grown(cluster: Cluster) -> list[Node]:
     """One has become three."""
-    newcomers = [cluster.newcomer(cluster.nodes[0].address).listen() for _ in range(2)]
-    assert cluster.members("add", *(node.address for node in newcomers)).returncode == 0
+    learners = [cluster.newcomer(cluster.nodes[0].address).listen() for _ in range(2)]
+    assert cluster.members("add", *(node.address for node in learners)).returncode == 0
     return cluster.nodes
 
 
 @pytest.mark.parametrize("whom_it_joined", ["runs", "is gone"])
 def test_data_loss_of_joined_member_is_reported_with_working_fix(whom_it_joined: str, nobody: str) -> None:
-    """It is told everywhere, once, and what is told mends it; a second time as well."""
+    """It is told everywhere, once, and what is told repairs it; a second time as well."""
     with Cluster(1) as cluster:
         first, _, victim = grown(cluster)
         victim.joins = victim.joins if whom_it_joined == "runs" else nobody

@@ -54,25 +54,25 @@ def until_cut(stranger: socket.socket) -> None:
 
 
 def test_random_bytes_do_not_affect_other_clients(cluster: Cluster, healthy: Raw) -> None:
-    luck = random.Random(7)
+    rng = random.Random(7)
     for _ in range(200):
         with connect(cluster.nodes[0].address) as stranger, contextlib.suppress(ConnectionError):
-            stranger.sendall(luck.randbytes(luck.randrange(1, 5000)))
+            stranger.sendall(rng.randbytes(rng.randrange(1, 5000)))
     assert is_served(healthy)
 
 
 def test_random_frames_after_handshake_disconnect_sender(cluster: Cluster, healthy: Raw) -> None:
     """Whoever knows the secret may still be broken: he is cut, and nobody else notices."""
-    luck = random.Random(8)
+    rng = random.Random(8)
     for _ in range(100):
         with cluster.client(cluster.nodes[0]) as client, contextlib.suppress(ConnectionError):
-            client.socket.sendall(frame(luck.randbytes(luck.randrange(1, 200))))
+            client.socket.sendall(frame(rng.randbytes(rng.randrange(1, 200))))
             until_cut(client.socket)
     assert is_served(healthy)
 
 
 def test_mutated_messages_do_not_affect_other_clients(cluster: Cluster, healthy: Raw) -> None:
-    luck = random.Random(9)
+    rng = random.Random(9)
     messages = [
         Call(1, 0, 1, 1, "acquire", (True, 1), False),
         Attach(1, 1, "n", "name", "Lock", (), Lifetime.NAMED, True),
@@ -81,9 +81,9 @@ def test_mutated_messages_do_not_affect_other_clients(cluster: Cluster, healthy:
         Proof(b"p" * 32),
     ]
     for _ in range(300):
-        body = bytearray(encode(luck.choice(messages)))
-        for _ in range(luck.randrange(1, 4)):
-            body[luck.randrange(len(body))] = luck.randrange(256)
+        body = bytearray(encode(rng.choice(messages)))
+        for _ in range(rng.randrange(1, 4)):
+            body[rng.randrange(len(body))] = rng.randrange(256)
         with cluster.client(cluster.nodes[0]) as client, contextlib.suppress(ConnectionError):
             client.open(1000)
             client.socket.sendall(frame(bytes(body)))
@@ -162,7 +162,7 @@ def test_partial_frames_time_out_at_handshake_deadline(cluster: Cluster, healthy
 
 
 def test_using_another_clients_session_is_refused(cluster: Cluster, healthy: Raw) -> None:
-    """A client that names the session of another is hung up, and that session does not notice."""
+    """A client that names the session of another is disconnected, and that session does not notice."""
     with cluster.client() as thief:
         thief.open()
         thief.say(Call(healthy.session, 0, 10**6, 1, "acquire", (True, 1), False))
@@ -175,7 +175,7 @@ def test_using_another_clients_session_is_refused(cluster: Cluster, healthy: Raw
 
 
 @pytest.mark.parametrize(
-    ("question", "before", "after"),
+    ("query_name", "before", "after"),
     [("add", (), (b"i" * 16,)), ("join", (), (b"j" * 16, "", 0)), ("replace", ("1",), (b"k" * 16,))],
 )
 @pytest.mark.parametrize(
@@ -184,10 +184,10 @@ def test_using_another_clients_session_is_refused(cluster: Cluster, healthy: Raw
     ids=lambda address: address[:10],
 )
 def test_member_request_with_invalid_address_is_refused(
-    cluster: Cluster, healthy: Raw, question: str, before: tuple[str, ...], address: str, after: tuple[object, ...]
+    cluster: Cluster, healthy: Raw, query_name: str, before: tuple[str, ...], address: str, after: tuple[object, ...]
 ) -> None:
     """Every replica dials whoever is admitted, now and after each start: none could live with such an entry."""
-    answer = cluster.nodes[0].ask(f"members.{question}", *before, address, *after)
+    answer = cluster.nodes[0].ask(f"members.{query_name}", *before, address, *after)
     assert answer["refused"]
     assert "is not an address" in answer["say"]
     assert len(answer["say"]) < 2000
@@ -195,10 +195,10 @@ def test_member_request_with_invalid_address_is_refused(
     assert [row["replica"] for row in cluster.nodes[0].ask("members.list")["members"]] == [1]
 
 
-@pytest.mark.parametrize("question", ["remove", "transfer"])
-def test_member_id_of_5000_digits_is_reported_as_unknown(cluster: Cluster, healthy: Raw, question: str) -> None:
+@pytest.mark.parametrize("query_name", ["remove", "transfer"])
+def test_member_id_of_5000_digits_is_reported_as_unknown(cluster: Cluster, healthy: Raw, query_name: str) -> None:
     """More digits than Python turns into a number."""
-    answer = cluster.nodes[0].ask(f"members.{question}", "9" * 5000, *([0] if question == "transfer" else []))
+    answer = cluster.nodes[0].ask(f"members.{query_name}", "9" * 5000, *([0] if query_name == "transfer" else []))
     assert "there is no replica 999" in answer["say"]
     assert is_served(healthy)
 

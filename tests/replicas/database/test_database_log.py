@@ -38,7 +38,7 @@ class Server:
             promised=header.promised,
             raise_fence_floor=lambda settings: settings + b"leap",
             timing=Timing(),
-            luck=lambda: 0.5,
+            rng=lambda: 0.5,
             now_ms=bench.now_ms,
         )
         self.confirmed: list[object] = []
@@ -394,7 +394,7 @@ def test_diverged_log_ends_all_sessions(bench: Bench, more: int) -> None:
         bench.commit(b"other")
     bench.follower.stands_still = False
     bench.wait(6000)
-    assert "has lost or changed entries" in bench.follower.log.verdict
+    assert "has lost or changed entries" in bench.follower.log.outcome
     bench.kill(bench.follower)
     assert bench.leading().state == [b"first", *[b"other"] * more, RENEWAL]
 
@@ -411,7 +411,7 @@ def test_corrupt_batch_is_not_applied(bench: Bench, entries: bytes) -> None:
     assert type(question) is Append
     bench.leader.log.question = question._replace(batch=question.batch._replace(entries=entries))
     bench.wait(200)
-    assert bench.follower.log.verdict
+    assert bench.follower.log.outcome
     assert bench.follower.state == [b"first"]
 
 
@@ -437,7 +437,7 @@ def test_lone_server_reports_position_of_corruption(bench: Bench, damage: dict[s
     bench.database.rows = replace(bench.database.rows, log=(*sound, *damaged, third))
     log = bench.start().log
     bench.wait(2000)
-    assert (bool(log.verdict), log.is_damaged, log.chosen) == (True, True, sound[-1].last)
+    assert (bool(log.outcome), log.is_damaged, log.chosen) == (True, True, sound[-1].last)
 
 
 def test_diverged_log_after_reconnect_is_not_reported_corrupt(bench: Bench) -> None:
@@ -451,25 +451,25 @@ def test_diverged_log_after_reconnect_is_not_reported_corrupt(bench: Bench) -> N
     bench.kill(bench.commit(b"other"))
     bench.follower.stands_still = False
     bench.wait(2000)
-    assert (bool(bench.follower.log.verdict), bench.follower.log.is_damaged) == (True, False)
+    assert (bool(bench.follower.log.outcome), bench.follower.log.is_damaged) == (True, False)
 
 
 def test_server_of_other_group_leaves_tables_unchanged(bench: Bench) -> None:
     rows = bench.database.rows = Rows(SnapshotHeader(1, Configuration("other", 1, (), b""), 0, b""), [])
     bench.wait(10_000)
     assert bench.database.rows == rows
-    assert all("another group" in server.log.verdict for server in bench.servers)
+    assert all("another group" in server.log.outcome for server in bench.servers)
 
 
 @pytest.mark.parametrize("seed", range(20))
 def test_random_faults_keep_answered_entries_or_end_all_sessions(seed: int) -> None:
     """Servers die and stand still at any moment, also in the midst of seeing to a loss."""
-    bench, luck = Bench(), random.Random(seed)
+    bench, rng = Bench(), random.Random(seed)
     answered: list[bytes] = []
     past: list[Rows] = []
     for step in range(300):
-        server = luck.choice(bench.servers)
-        match luck.randrange(10):
+        server = rng.choice(bench.servers)
+        match rng.randrange(10):
             case 0:
                 bench.kill(server)
                 bench.start()
@@ -478,17 +478,17 @@ def test_random_faults_keep_answered_entries_or_end_all_sessions(seed: int) -> N
             case 2:
                 server.ask(hears=False)
             case 3 if past:
-                bench.fail_over(luck.choice(past))
+                bench.fail_over(rng.choice(past))
                 past.clear()
             case 4:
                 server.take()
                 server.cut()
             case _:
                 server.log.propose_all(deque([b"%d" % step]))
-        bench.wait(luck.choice((50, 50, 200, 3000)))
+        bench.wait(rng.choice((50, 50, 200, 3000)))
         # A standby that lacks a whole change of leader is what docs/postgres.md says nobody can see.
         past = [rows for rows in (*past, bench.database.rows) if rows.term == bench.database.rows.term]
-        assert not any(server.log.verdict for server in bench.servers) or RENEWAL in bench.leading().state
+        assert not any(server.log.outcome for server in bench.servers) or RENEWAL in bench.leading().state
         for server in bench.servers:
             if server.log.ready and not server.is_cut and server.log.ballot.round == bench.database.rows.term:
                 kept = 0

@@ -163,7 +163,7 @@ def test_name_with_too_many_labels_is_refused() -> None:
 
 
 def test_replica_without_zone_answers_servfail() -> None:
-    """A newcomer knows members of before; that there are none would be remembered by everybody."""
+    """A learner knows members of before; that there are none would be remembered by everybody."""
     assert ask(Responder(DOMAIN, None), SERVICE, "SRV").rcode() == dns.rcode.SERVFAIL
     assert ask(Responder(DOMAIN, None), "example.com", "SRV").rcode() == dns.rcode.REFUSED
 

@@ -33,13 +33,13 @@ def whole(machine: Machine) -> dict[int, bytes]:
 def test_restored_state_has_same_digests(seed: int) -> None:
     """Else a replica that was restarted would be taken for one that is wrong."""
     chaos = Chaos(seed)
-    luck = random.Random(seed)
+    rng = random.Random(seed)
     copy = Machine()
     for entry in chaos.entries(1000):
         copy.apply(entry)
-        if luck.random() < 0.02:
+        if rng.random() < 0.02:
             copy = Machine.restore([copy.dump()])
-        if luck.random() < 0.05:
+        if rng.random() < 0.05:
             assert whole(copy) == whole(chaos.machine)
     assert len(whole(copy)) > 5
 

@@ -232,16 +232,16 @@ def test_memory_error_propagates_without_quarantine(bench: LoudBench, ann: Clien
 
 def test_quarantine_is_deterministic(bench: LoudBench) -> None:
     """Two machines, one log, one quarantine."""
-    twin = LoudBench()
-    twin.leads()
-    for one in (bench, twin):
+    counterpart = LoudBench()
+    counterpart.leads()
+    for one in (bench, counterpart):
         ann = one.open()
         glass = ann.attach("Glass", "g")
         glass.parked("call", "", True)
         with pytest.raises(InternalError):
             glass.call("call", True)
-    assert bench.machine.digest == twin.machine.digest
-    assert bench.machine.dump() == twin.machine.dump()
+    assert bench.machine.digest == counterpart.machine.digest
+    assert bench.machine.dump() == counterpart.machine.dump()
 
 
 def test_quarantined_lock_fails_condition_waiters(bench: LoudBench, ann: Client, bob: Client) -> None:

@@ -96,11 +96,11 @@ def test_ballot_in_force_never_decreases(bench: Bench, ann: Client) -> None:
 def test_apply_ignores_ballot_of_entry(ann: Client, bench: Bench) -> None:
     """Replicas that learn an entry late have it at another ballot; only its value is the same everywhere."""
     value = log_commands.codec.encode(log_commands.Expire(ann.id, 1, 1, 1))
-    twin = Machine.restore([bench.machine.dump()])
+    counterpart = Machine.restore([bench.machine.dump()])
     slot = bench.machine.applied + 1
-    for machine, ballot in ((bench.machine, Ballot(1, 1)), (twin, Ballot(9, 2))):
+    for machine, ballot in ((bench.machine, Ballot(1, 1)), (counterpart, Ballot(9, 2))):
         assert list(machine.apply(Entry(slot, ballot, EntryKind.COMMAND, value)).ended) == [ann.id]
-    assert twin.digest == bench.machine.digest
+    assert counterpart.digest == bench.machine.digest
 
 
 # --- numbers ---------------------------------------------------------------------------------------------------------

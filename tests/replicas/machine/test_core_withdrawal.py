@@ -47,7 +47,7 @@ def test_withdraw_of_parked_acquire_leaves_wait_queue(
 def test_granted_acquire_survives_withdraw_but_not_undo(
     bench: Bench, ann: Client, bob: Client, kind: str, arguments: Any, call: Any
 ) -> None:
-    """Given back, the next in line is granted. Who asks for the verdict instead hears of the grant and keeps it."""
+    """Given back, the next in line is granted. Who asks for the outcome instead hears of the grant and keeps it."""
     holding, other = ann.attach(kind, "x", *arguments), bob.attach(kind, "x", *arguments)
     answer = holding.acquire(*call)
     held = ann.last
@@ -113,7 +113,7 @@ def test_withdraw_of_parked_condition_wait_reacquires_lock(bench: Bench) -> None
 
 
 def test_withdraw_of_granted_condition_wait_keeps_lock(bench: Bench) -> None:
-    """Kept, whether the caller waits for the verdict or not: it returns with the lock held."""
+    """Kept, whether the caller waits for the outcome or not: it returns with the lock held."""
     waiting = Waiting(bench)
     waiting.notify()
     answer = waiting.wait.outcome()

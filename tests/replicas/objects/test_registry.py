@@ -162,12 +162,12 @@ def test_held_private_lock_is_dropped_on_detach(bench: Bench, ann: Client) -> No
     lock.detach()
     assert bench.object("p") is None
     assert not bench.machine.sessions[ann.id].holdings
-    twin = Machine.restore([bench.machine.dump()])
-    assert twin.dump() == bench.machine.dump()
+    counterpart = Machine.restore([bench.machine.dump()])
+    assert counterpart.dump() == bench.machine.dump()
     with pytest.raises(RuntimeError, match="withdrawn"):
         ann.withdraw(taken, undo=True)
-    assert Bench(twin).apply(bench.log[-1].value).replies == bench.last.replies
-    assert twin.dump() == bench.machine.dump()
+    assert Bench(counterpart).apply(bench.log[-1].value).replies == bench.last.replies
+    assert counterpart.dump() == bench.machine.dump()
     ann.close()
 
 

@@ -35,13 +35,13 @@ def accept(
 
 
 def core(replica: int = 1, ids: Iterable[int] = (1, 2, 3), durable: Durable | None = None) -> Paxos:
-    """One replica alone; its luck is always the middle."""
+    """One replica alone; its rng is always the middle."""
     return Paxos(
         replica=replica,
         configuration=configuration(ids),
         durable=durable or Durable(),
         timing=TIMING,
-        luck=lambda: 0.5,
+        rng=lambda: 0.5,
         now_ms=0,
     )
 
@@ -78,7 +78,7 @@ class Node:
             configuration=self.members,
             durable=durable,
             timing=TIMING,
-            luck=lambda: 0.5,
+            rng=lambda: 0.5,
             now_ms=now_ms,
         )
 

@@ -30,7 +30,7 @@ def proposed(paxos):
 
 
 def leads(slot: int, ballot: tuple[int, int]) -> Entry:
-    """The beginning of a reign, as its own leader proposed it."""
+    """The beginning of a ballot in force, as its own leader proposed it."""
     return Entry(slot, Ballot(*ballot), EntryKind.LEADS, encode_ballot(Ballot(*ballot)))
 
 
@@ -100,16 +100,20 @@ def test_older_ballot_after_leads_entry_is_not_reproposed() -> None:
     """
     stale = (entry(1, (11, 1), b"call"), entry(2, (11, 1), b"attach"), entry(3, (11, 1), b"call on that"))
     paxos, prepare = candidate(Durable(promised=Ballot(12, 2), entries=stale))
-    reign = leads(2, (12, 2))
-    paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (12, 2), b"call"), reign), 0, (), 0))
+    ballot_in_force = leads(2, (12, 2))
+    paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (12, 2), b"call"), ballot_in_force), 0, (), 0))
     assert paxos.role is Role.LEADER
-    assert proposed(paxos)[:3] == [(EntryKind.COMMAND, b"call"), (EntryKind.LEADS, reign.value), (EntryKind.NOOP, b"")]
+    assert proposed(paxos)[:3] == [
+        (EntryKind.COMMAND, b"call"),
+        (EntryKind.LEADS, ballot_in_force.value),
+        (EntryKind.NOOP, b""),
+    ]
 
 
 def test_older_ballot_after_chosen_leads_entry_is_not_reproposed() -> None:
     """The same when LEADS is known to be chosen: what it was chosen before is behind the floor."""
-    reign = leads(1, (12, 2))
-    kept = (reign, entry(2, (11, 1), b"call on what was lost"))
+    ballot_in_force = leads(1, (12, 2))
+    kept = (ballot_in_force, entry(2, (11, 1), b"call on what was lost"))
     paxos, prepare = candidate(Durable(promised=Ballot(12, 2), entries=kept, chosen=1))
     paxos.step(2, Promise(prepare.ballot, 2, (), 1, (), 0))
     assert paxos.role is Role.LEADER
@@ -118,8 +122,8 @@ def test_older_ballot_after_chosen_leads_entry_is_not_reproposed() -> None:
 
 def test_same_or_later_ballot_after_leads_entry_is_reproposed() -> None:
     """Behind LEADS, and under its ballot or a later one, a value may have been chosen."""
-    reign = leads(1, (12, 2))
-    kept = (reign, entry(2, (12, 2), b"own"), entry(3, (13, 3), b"later"))
+    ballot_in_force = leads(1, (12, 2))
+    kept = (ballot_in_force, entry(2, (12, 2), b"own"), entry(3, (13, 3), b"later"))
     paxos, prepare = candidate(Durable(promised=Ballot(13, 3), entries=kept))
     paxos.step(2, Promise(prepare.ballot, 1, (), 0, (), 0))
     assert [value for _, value in proposed(paxos)][1:3] == [b"own", b"later"]

@@ -97,32 +97,34 @@ class Group:
             for entry in self.proposals[ballot][:upto]:
                 value = (entry.kind, entry.value)
                 assert self.chosen.setdefault(entry.slot, value) == value, f"slot {entry.slot} at {ballot}"
-        reign = NO_BALLOT
+        ballot_in_force = NO_BALLOT
         for _, (kind, value) in sorted(self.chosen.items()):
             if kind != EntryKind.NOOP:
                 proposer = decode_ballot(value)
-                assert proposer >= reign or kind == EntryKind.LEADS, f"a command of {proposer} is chosen behind {reign}"
-                reign = max(reign, proposer)
+                assert proposer >= ballot_in_force or kind == EntryKind.LEADS, (
+                    f"a command of {proposer} is chosen behind {ballot_in_force}"
+                )
+                ballot_in_force = max(ballot_in_force, proposer)
 
-    def step(self, luck: random.Random) -> None:
+    def step(self, rng: random.Random) -> None:
         """Something that can happen now: the lowest ballots first, or there would soon be nothing left to happen."""
-        replica, count = luck.choice(REPLICAS), luck.randint(1, 4)
-        kind = luck.choice(("lead", "lead", "accept", "accept", "accept", "doubt"))
+        replica, count = rng.choice(REPLICAS), rng.randint(1, 4)
+        kind = rng.choice(("lead", "lead", "accept", "accept", "accept", "doubt"))
         if kind == "lead":
             free = [ballot for ballot in BALLOTS if ballot > self.acceptors[ballot.replica].promised]
             if free:
-                self.lead(luck.choice(free[:2]), replica, count)
+                self.lead(rng.choice(free[:2]), replica, count)
         elif kind == "accept" and self.proposals:
-            self.accept(luck.choice([*self.proposals]), replica, count)
+            self.accept(rng.choice([*self.proposals]), replica, count)
         elif kind == "doubt" and count == 1:
-            self.doubt(replica, luck.randint(1, 3))
+            self.doubt(replica, rng.randint(1, 3))
 
 
 def test_later_candidates_find_every_value_accepted_by_quorum() -> None:
     """Also where the two ballots that a candidate finds in a slot, or around a LEADS, are of one round."""
     for seed in range(HISTORIES):
-        luck = random.Random(seed)
+        rng = random.Random(seed)
         group = Group()
         for _ in range(STEPS):
-            group.step(luck)
+            group.step(rng)
             group.check()

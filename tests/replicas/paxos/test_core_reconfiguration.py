@@ -44,7 +44,7 @@ def test_no_proposals_beyond_unchosen_configuration() -> None:
 def test_new_configuration_starts_with_fresh_phase_1() -> None:
     """The new configuration rules from i + 1: its members have promised nobody anything, so phase 1 runs anew in it.
 
-    A leader that went on with its old ballot could meet newcomers that have let another, lower ballot choose there.
+    A leader that went on with its old ballot could meet learners that have let another, lower ballot choose there.
     """
     bench = Bench(3, learners=2)
     paxos = bench.elect(1)
@@ -157,7 +157,7 @@ def test_removed_leader_becomes_learner() -> None:
 
 
 def test_all_members_can_be_replaced_at_once() -> None:
-    """Even when no old member stays: newcomers hear of the entry by learning."""
+    """Even when no old member stays: learners hear of the entry by learning."""
     bench = Bench(1, learners=2)
     bench.run(100)
     change(bench, 1, (2, 3))

@@ -32,14 +32,14 @@ class Far:
         self.one_way_ms = one_way_ms
         self.lose = lose
         self.now_ms = 0
-        self.luck = random.Random(one_way_ms)
+        self.rng = random.Random(one_way_ms)
         self.replicas = {
             number: Paxos(
                 replica=number,
                 configuration=configuration((1, 2, 3)),
                 durable=Durable(),
                 timing=TIMING,
-                luck=self.luck.random,
+                rng=self.rng.random,
                 now_ms=0,
             )
             for number in (1, 2, 3)
@@ -72,7 +72,7 @@ class Far:
     def _say(self, source: int) -> None:
         for target, message in settle(self.replicas[source]):
             at_ms = self.now_ms + self.one_way_ms
-            while self.luck.random() < self.lose:
+            while self.rng.random() < self.lose:
                 at_ms += RESENT_MS + 2 * self.one_way_ms
             link = source, target
             self._last_ms[link] = at_ms = max(at_ms, self._last_ms.get(link, 0))

@@ -40,7 +40,7 @@ class Group:
                     configuration=configuration,
                     durable=Durable(),
                     timing=timing,
-                    luck=lambda number=member.id: number / 10,
+                    rng=lambda number=member.id: number / 10,
                     now_ms=self.now_ms,
                 ),
                 machine=Machine(configuration),
@@ -58,23 +58,23 @@ class Group:
         self.queue: deque[tuple[int, int, Any]] = deque()
         self.outputs: dict[int, list[ReplicaOutput]] = {number: [] for number in self.replicas}
         self.said: dict[int, list[Any]] = {}
-        self.hung_up: dict[int, str] = {}
+        self.disconnected: dict[int, str] = {}
         self._asked = 0
 
     # --- members
 
-    def ask(self, number: int, question: str, *arguments: Any) -> dict[str, Any]:
-        """An operator's question about members to one replica, and its answer."""
+    def ask(self, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
+        """An operator's query about members to one replica, and its answer."""
         self._asked += 1
-        self.say(number, -1, wire.Query(self._asked, f"members.{question}", arguments))
+        self.say(number, -1, wire.Query(self._asked, f"members.{query_name}", arguments))
         answers = [message for message in self.said.get(-1, []) if isinstance(message, wire.Answer)]
         assert answers[-1].number == self._asked
         return dict(answers[-1].value)
 
-    def until_done(self, number: int, question: str, *arguments: Any) -> str:
+    def until_done(self, number: int, query_name: str, *arguments: Any) -> str:
         """Asks until it is done; what it says."""
         for _ in range(500):
-            answer = self.ask(number, question, *arguments)
+            answer = self.ask(number, query_name, *arguments)
             assert not answer.get("refused"), answer
             if answer["done"]:
                 return str(answer["say"])
@@ -82,7 +82,7 @@ class Group:
         raise AssertionError(answer)
 
     def join(self, name: str, *, replaces: str = "") -> int:
-        """A newcomer asks to be let in, and starts with what it is told; its id."""
+        """A learner asks to be let in, and starts with what it is told; its id."""
         incarnation = name.encode()
         for _ in range(500):
             answer = self.ask(self.leader(), "join", name, incarnation, replaces, 0)
@@ -95,7 +95,7 @@ class Group:
         return admission.replica
 
     def start(self, admission: Admission) -> None:
-        """A newcomer's process, with nothing on its disk but what it was told."""
+        """A learner's process, with nothing on its disk but what it was told."""
         self.outputs.setdefault(admission.replica, [])
         self.replicas[admission.replica] = Replica(
             paxos=Paxos(
@@ -103,7 +103,7 @@ class Group:
                 configuration=admission.genesis,
                 durable=Durable(),
                 timing=Timing(),
-                luck=lambda: admission.replica / 10,
+                rng=lambda: admission.replica / 10,
                 now_ms=self.now_ms,
             ),
             machine=Machine(admission.genesis),
@@ -135,8 +135,8 @@ class Group:
                     self.queue.append((number, target, message))
             for connection, message in output.to_clients:
                 self.said.setdefault(connection, []).append(message)
-            for connection, reason in output.hang_up:
-                self.hung_up[connection] = reason
+            for connection, reason in output.disconnect:
+                self.disconnected[connection] = reason
             if not output.batch:
                 return
             replica.synced(output.batch)

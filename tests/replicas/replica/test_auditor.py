@@ -11,7 +11,7 @@ from replicas.objects.base import Replicated
 from replicas.replica import auditor
 from replicas.replica.auditor import AUDIT_ENTRIES, AUDIT_MS, KEPT, PATIENCE_MS, compare
 from replicas.replica.corruption_mark import CorruptionMark
-from replicas.replica.peer_messages import Account, codec
+from replicas.replica.peer_messages import AuditDigests, codec
 from tests.replicas.replica.harness import Group
 
 
@@ -54,17 +54,17 @@ class Grown(Group):
         """Time passes, and the clients are heard of."""
         for _ in range(0, span_ms, 500):
             for connection, (replica, session) in self.clients.items():
-                if connection not in self.hung_up:
+                if connection not in self.disconnected:
                     self.say(replica, connection, wire.Keepalive(session, 1))
             self.pass_ms(500)
 
     def object(self, replica: int, name: str = "x") -> Replicated:
         return self.replicas[replica].machine.registry.objects["test", name]
 
-    def verdicts(self) -> dict[int, str]:
+    def outcomes(self) -> dict[int, str]:
         """By replica, what was found against it by itself."""
         return {
-            number: output.verdict for number, outputs in self.outputs.items() for output in outputs if output.verdict
+            number: output.outcome for number, outputs in self.outputs.items() for output in outputs if output.outcome
         }
 
     def notices(self, replica: int) -> list[str]:
@@ -84,7 +84,7 @@ def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
 def sent(group: Group) -> int:
     """How many accounts were told so far, by all."""
     return sum(
-        isinstance(message, Account)
+        isinstance(message, AuditDigests)
         for outputs in group.outputs.values()
         for output in outputs
         for _, message in output.send_now
@@ -98,17 +98,17 @@ def test_audit_names_corrupt_replica_and_object(size: int, leads: bool) -> None:
     group = Grown(size)
     victim = group.chief if leads else group.chief % size + 1
     group.later()
-    assert not group.verdicts()
+    assert not group.outcomes()
     group.object(victim).fence ^= 1 << 20  # type: ignore[attr-defined]
     group.later()
-    verdicts = group.verdicts()
-    assert set(verdicts) == {victim}
+    outcomes = group.outcomes()
+    assert set(outcomes) == {victim}
     assert group.leader() != victim, "it has handed over before"
     assert any(isinstance(message, wire.MoveOn) for message in group.said[7]) == leads
     assert (
-        f"this replica, {victim}, differs from that of the majority in Lock 'x' of namespace 'test'" in verdicts[victim]
+        f"this replica, {victim}, differs from that of the majority in Lock 'x' of namespace 'test'" in outcomes[victim]
     )
-    assert f"members replace {victim} ADDRESS" in verdicts[victim]
+    assert f"members replace {victim} ADDRESS" in outcomes[victim]
     for number in group.replicas:
         said = [notice for notice in group.notices(number) if f"replica {victim} differs" in notice]
         assert len(said) == (number != victim), "once, however often it is seen"
@@ -122,7 +122,7 @@ def test_audit_names_corrupt_object_that_is_in_use() -> None:
     group.object(victim, "often").fence += 5  # type: ignore[attr-defined]
     group.use(3)
     group.later()
-    assert "in Lock 'often' of namespace 'test'" in group.verdicts()[victim]
+    assert "in Lock 'often' of namespace 'test'" in group.outcomes()[victim]
 
 
 @pytest.mark.usefixtures("small_pieces")
@@ -137,9 +137,9 @@ def test_corruption_among_many_objects_is_found_within_a_round() -> None:
     doomed.lifetime = 2
     for _ in range(2):
         group.later()
-        assert not group.verdicts()
+        assert not group.outcomes()
     group.later()
-    assert f"Lock 'l{2 * PIECE - 1}'" in group.verdicts()[victim]
+    assert f"Lock 'l{2 * PIECE - 1}'" in group.outcomes()[victim]
 
 
 def test_busy_leader_audits_by_entry_count() -> None:
@@ -172,7 +172,7 @@ def test_two_differing_replicas_warn_and_continue() -> None:
     group.object(1).fence += 1  # type: ignore[attr-defined]
     for _ in range(3):
         group.later()
-    assert not group.verdicts()
+    assert not group.outcomes()
     for number in (1, 2):
         (said,) = [notice for notice in group.notices(number) if "differ in" in notice]
         assert "the states of replicas 1 and 2 differ in Lock 'x' of namespace 'test'" in said
@@ -185,12 +185,12 @@ def test_audit_is_undecided_until_third_replica_returns() -> None:
     group.isolate(down)
     group.object(wrong).fence += 1  # type: ignore[attr-defined]
     group.later(AUDIT_MS + PATIENCE_MS + 1000)
-    assert not group.verdicts()
+    assert not group.outcomes()
     assert [n for n in group.notices(group.chief) if "no majority of the 3 members" in n]
     group.cut.clear()
     group.later()
     group.later()
-    assert set(group.verdicts()) == {wrong}
+    assert set(group.outcomes()) == {wrong}
 
 
 def test_three_differing_replicas_are_reported() -> None:
@@ -198,7 +198,7 @@ def test_three_differing_replicas_are_reported() -> None:
     for number in group.replicas:
         group.object(number).fence += number  # type: ignore[attr-defined]
     group.later()
-    assert not group.verdicts()
+    assert not group.outcomes()
     assert "the states of replicas 1 and 2 and 3 differ in Lock 'x'" in str(group.notices(1))
 
 
@@ -209,10 +209,10 @@ def test_audit_finds_two_replicas_corrupt_in_different_objects() -> None:
     group.object(first).fence += 1  # type: ignore[attr-defined]
     group.object(second, "often").attached += 1
     group.later()
-    verdicts = group.verdicts()
-    assert set(verdicts) == {first, second}
-    assert "Lock 'x'" in verdicts[first]
-    assert "Lock 'often'" in verdicts[second]
+    outcomes = group.outcomes()
+    assert set(outcomes) == {first, second}
+    assert "Lock 'x'" in outcomes[first]
+    assert "Lock 'often'" in outcomes[second]
 
 
 def test_learner_is_audited() -> None:
@@ -220,10 +220,10 @@ def test_learner_is_audited() -> None:
     four = group.join("r4")
     group.pass_ms(200)
     group.later()
-    assert not group.verdicts()
+    assert not group.outcomes()
     group.object(four).fence += 1  # type: ignore[attr-defined]
     group.later()
-    assert set(group.verdicts()) == {four}
+    assert set(group.outcomes()) == {four}
 
 
 def test_replica_with_other_digest_format_is_not_compared() -> None:
@@ -238,9 +238,9 @@ def test_replica_with_other_digest_format_is_not_compared() -> None:
     group.cut.clear()
     for number in group.replicas:
         if number != other:
-            group.replicas[number].on_peer_message(other, Account(slot, FORM + 1, b""))
+            group.replicas[number].on_peer_message(other, AuditDigests(slot, FORM + 1, b""))
     group.pass_ms(PATIENCE_MS + 500)
-    assert not group.verdicts()
+    assert not group.outcomes()
     assert not group.notices(group.chief)
 
 
@@ -255,7 +255,7 @@ def test_replica_that_caught_up_is_not_marked_corrupt() -> None:
     group.later()
     group.later()
     assert group.replicas[away].machine.digest == group.replicas[group.chief].machine.digest
-    assert not group.verdicts()
+    assert not group.outcomes()
     assert len(group.replicas[away]._auditor._slots) <= KEPT
 
 
@@ -268,7 +268,7 @@ def test_peer_digests_arriving_before_own_are_kept() -> None:
     auditing = group.replicas[late]._auditor
     assert len(auditing._slots) == KEPT
     slot = group.replicas[late].machine.applied + 1
-    group.replicas[late].on_peer_message(group.chief, Account(slot, FORM, b""))
+    group.replicas[late].on_peer_message(group.chief, AuditDigests(slot, FORM, b""))
     assert auditing._slots[slot].accounts == {group.chief: b""}
     assert len(auditing._slots) == KEPT
 
@@ -285,7 +285,7 @@ def test_compare_works_per_part_and_counts_only_members() -> None:
 
 
 def test_digest_message_is_validated_on_decode() -> None:
-    account = Account(7, FORM, bytes(32))
+    account = AuditDigests(7, FORM, bytes(32))
     assert codec.decode(codec.encode(account)) == account
     with pytest.raises(Exception, match="31 bytes of parts"):
         codec.decode(codec.encode(account._replace(parts=bytes(31))))
@@ -325,15 +325,15 @@ def test_diverged_replica_refuses_clients_while_locating_object(leads: bool) -> 
     group.rest(AUDIT_MS + 500)
     assert not any(isinstance(message, wire.MoveOn) for message in group.said[9][:-1])
     assert isinstance(group.said[9][-1], wire.MoveOn)
-    assert 9 in group.hung_up
+    assert 9 in group.disconnected
     group.say(victim, 11, wire.Open(b"late", 10_000, "test", "late"))
     assert [type(message) for message in group.said[11]] == [wire.MoveOn], "nor anybody new"
     if leads:
         assert group.leader() != victim
     group.pass_ms(3000)
-    verdicts = group.verdicts()
-    assert set(verdicts) == {victim}
-    assert "in Lock 'late' of namespace 'test'" in verdicts[victim]
+    outcomes = group.outcomes()
+    assert set(outcomes) == {victim}
+    assert "in Lock 'late' of namespace 'test'" in outcomes[victim]
     others = [number for number in group.replicas if number != victim]
     for other in others:
         assert any("in Lock 'late' of namespace" in notice for notice in group.notices(other))
@@ -351,5 +351,5 @@ def test_diverged_replica_is_marked_even_if_no_object_differs() -> None:
     group.rest(AUDIT_MS + 500)
     assert group.replicas[victim]._auditor.doubted
     group.pass_ms(5000)
-    verdict = group.verdicts()[victim]
-    assert "session" in verdict or "the answers that it has given so far" in verdict
+    outcome = group.outcomes()[victim]
+    assert "session" in outcome or "the answers that it has given so far" in outcome

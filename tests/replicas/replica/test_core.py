@@ -139,8 +139,8 @@ def test_call_for_another_session_disconnects_client() -> None:
     session = group.open(leader, 7)
     group.open(leader, 8)
     group.say(leader, 8, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
-    assert "not the connection's" in group.hung_up[8]
-    assert 7 not in group.hung_up
+    assert "not the connection's" in group.disconnected[8]
+    assert 7 not in group.disconnected
 
 
 def test_resume_with_wrong_nonce_is_rejected() -> None:
@@ -151,7 +151,7 @@ def test_resume_with_wrong_nonce_is_rejected() -> None:
     group.attach(leader, 7, session)
     group.say(leader, 8, wire.Resume(session, b"a guess"))
     assert isinstance(group.said[8][-1], wire.Rejected)
-    assert 8 in group.hung_up
+    assert 8 in group.disconnected
     group.say(leader, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert len(group.replies(7)) == 1
 
@@ -164,7 +164,7 @@ def test_session_on_new_connection_drops_old_connection(how: str) -> None:
     session = group.open(leader, 7)
     again = wire.Open(b"nonce 7", TTL_MS, "test", "a test") if how == "open" else wire.Resume(session, b"nonce 7")
     group.say(leader, 8, again)
-    assert "come back on another connection" in group.hung_up[7]
+    assert "come back on another connection" in group.disconnected[7]
     group.attach(leader, 8, session)
     group.say(leader, 8, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert len(group.replies(8)) == 1
@@ -556,9 +556,9 @@ def test_too_many_pending_commands_disconnect_client(monkeypatch: pytest.MonkeyP
     group.held = {paxos.Accept}
     for call_slot in range(5):
         group.say(leader, 7, wire.Call(session, call_slot, 1, 1, "acquire", (False, 1), False))
-    assert 7 not in group.hung_up
+    assert 7 not in group.disconnected
     group.say(leader, 7, wire.Call(session, 5, 1, 1, "acquire", (False, 1), False))
-    assert "PENDING_PER_CONNECTION_MAX = 5" in group.hung_up[7]
+    assert "PENDING_PER_CONNECTION_MAX = 5" in group.disconnected[7]
     group.held = set()
     group.settle()
     assert group.replicas[leader].machine.fence == 1

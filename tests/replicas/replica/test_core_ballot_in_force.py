@@ -14,18 +14,18 @@ from replicas.paxos.values import Ballot, Configuration, Durable, Entry, EntryKi
 from replicas.replica.core import Replica
 
 CONFIGURATION = Configuration("test", 1, tuple(Member(i, f"r{i}", bytes([i])) for i in (1, 2, 3)), b"")
-REIGN = Ballot(12, 2)
+BALLOT_IN_FORCE = Ballot(12, 2)
 STALE = Entry(6, Ballot(11, 1), EntryKind.COMMAND, b"never chosen, and it follows on what is lost")
 
 
 def _machine(slot: int) -> Machine:
     machine = Machine(CONFIGURATION)
-    machine.applied, machine.ballot_in_force = slot, (REIGN.round, REIGN.replica)
+    machine.applied, machine.ballot_in_force = slot, (BALLOT_IN_FORCE.round, BALLOT_IN_FORCE.replica)
     return machine
 
 
 def _replica(durable: Durable, machine: Machine) -> Replica:
-    paxos = Paxos(replica=1, configuration=CONFIGURATION, durable=durable, timing=Timing(), luck=lambda: 0.5, now_ms=0)
+    paxos = Paxos(replica=1, configuration=CONFIGURATION, durable=durable, timing=Timing(), rng=lambda: 0.5, now_ms=0)
     return Replica(paxos=paxos, machine=machine, namespace_term_ms=5_000, now_ms=0, life=0)
 
 
@@ -40,8 +40,10 @@ def _becomes_leader(core: Replica) -> Entry:
 
 
 def test_start_from_snapshot_discards_entries_of_older_ballot() -> None:
-    """An old suffix on its disk stands behind the reign's beginning, wherever that is kept."""
-    durable = Durable(promised=REIGN, entries=(STALE,), snapshot_slot=5, configuration=CONFIGURATION, chosen=5)
+    """An old suffix on its disk stands behind the ballot in force's beginning, wherever that is kept."""
+    durable = Durable(
+        promised=BALLOT_IN_FORCE, entries=(STALE,), snapshot_slot=5, configuration=CONFIGURATION, chosen=5
+    )
     assert _becomes_leader(_replica(durable, _machine(5))).kind == EntryKind.NOOP
 
 
@@ -50,7 +52,7 @@ def test_fetched_snapshot_discards_entries_of_older_ballot() -> None:
     old = tuple(Entry(slot, Ballot(11, 1), EntryKind.COMMAND, b"old") for slot in range(1, 6))
     core = _replica(Durable(promised=Ballot(11, 1), entries=(*old, STALE)), Machine(CONFIGURATION))
     core.take()
-    core.snapshot_installed(5, CONFIGURATION, 0, REIGN, _machine(5))
+    core.snapshot_installed(5, CONFIGURATION, 0, BALLOT_IN_FORCE, _machine(5))
     core.synced(core.take().batch)
     assert _becomes_leader(core).kind == EntryKind.NOOP
 
@@ -58,7 +60,7 @@ def test_fetched_snapshot_discards_entries_of_older_ballot() -> None:
 def test_leader_does_not_serve_under_rival_ballot_of_same_round() -> None:
     """Both stood at one moment, and the other one came no further than its LEADS."""
     durable, other = Durable(promised=Ballot(11, 1)), Ballot(12, 1)
-    paxos = Paxos(replica=3, configuration=CONFIGURATION, durable=durable, timing=Timing(), luck=lambda: 0.5, now_ms=0)
+    paxos = Paxos(replica=3, configuration=CONFIGURATION, durable=durable, timing=Timing(), rng=lambda: 0.5, now_ms=0)
     core = Replica(paxos=paxos, machine=Machine(CONFIGURATION), namespace_term_ms=5_000, now_ms=0, life=0)
     core.tick(260)
     core.take()

@@ -42,7 +42,7 @@ def test_open_in_forbidden_namespace_is_refused() -> None:
     (refusal,) = refusals(group, CONNECTION)
     assert refusal.code == "not_allowed"
     assert refusal.reason == "the grant 7 is for the namespace test or orders*, and not for 'billing'"
-    assert CONNECTION in group.hung_up
+    assert CONNECTION in group.disconnected
     assert not group.replicas[leader].machine.sessions
 
 
@@ -90,9 +90,9 @@ def test_too_many_forbidden_attaches_disconnect_client(monkeypatch: Any) -> None
     monkeypatch.setattr(core, "FORBIDDEN_MAX", 10)
     group, leader, session = opened()
     for handle in range(1, 12):
-        assert CONNECTION not in group.hung_up
+        assert CONNECTION not in group.disconnected
         group.say(leader, CONNECTION, attach(session, handle, "billing"))
-    assert "FORBIDDEN_MAX" in group.hung_up[CONNECTION]
+    assert "FORBIDDEN_MAX" in group.disconnected[CONNECTION]
 
 
 def test_rights_are_dropped_on_disconnect() -> None:

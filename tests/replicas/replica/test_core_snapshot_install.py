@@ -78,7 +78,7 @@ def test_postponed_entries_are_applied_after_install() -> None:
     for entry in entries:
         chain = link(chain, entry)
     durable = Durable(promised=ballot, entries=entries)
-    paxos = Paxos(replica=1, configuration=members, durable=durable, timing=Timing(), luck=lambda: 0.5, now_ms=0)
+    paxos = Paxos(replica=1, configuration=members, durable=durable, timing=Timing(), rng=lambda: 0.5, now_ms=0)
     core = Replica(paxos=paxos, machine=Machine(members), namespace_term_ms=5_000, now_ms=0, life=0)
     core.on_peer_message(2, Accept(ballot, 1, 5, bytes([noop]), (b"",), 4, chain, 0))
     output = core.take()
@@ -136,7 +136,7 @@ def test_install_at_removal_entry_does_not_complete_change() -> None:
         state.apply(entry)
     core = Replica(
         paxos=Paxos(
-            replica=behind, configuration=genesis, durable=Durable(), timing=Timing(), luck=lambda: 0.5, now_ms=0
+            replica=behind, configuration=genesis, durable=Durable(), timing=Timing(), rng=lambda: 0.5, now_ms=0
         ),
         machine=Machine(genesis),
         namespace_term_ms=5_000,

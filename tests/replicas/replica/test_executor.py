@@ -18,7 +18,7 @@ from replicas.classes.library import Clock
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.messages import Accepted
 from replicas.replica.executor import IDLE_MS
-from replicas.replica.peer_messages import Ask
+from replicas.replica.peer_messages import MemberQuery
 from tests.replicas.classes.harness import module_of
 from tests.replicas.replica.harness import TTL_MS, Group
 
@@ -47,14 +47,14 @@ class Box:
 DATA = Data({})
 
 
-def ask(group: Group, number: int, question: str, *arguments: Any) -> dict[str, Any]:
-    group.say(number, -1, wire.Query(1, f"objects.{question}", arguments))
+def ask(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
+    group.say(number, -1, wire.Query(1, f"objects.{query_name}", arguments))
     return dict([message for message in group.said[-1] if isinstance(message, wire.Answer)][-1].value)
 
 
-def until_done(group: Group, number: int, question: str, *arguments: Any) -> dict[str, Any]:
+def until_done(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
     for _ in range(100):
-        answer = ask(group, number, question, *arguments)
+        answer = ask(group, number, query_name, *arguments)
         if answer["done"] or answer.get("refused"):
             return answer
         group.pass_ms(20)
@@ -87,7 +87,7 @@ def test_changed_source_for_same_version_is_refused_with_hint(tmp_path: Path) ->
 def test_group_upgrades_once_all_members_support_new_version() -> None:
     """One that does not know it would end."""
     group = Group(version=1)
-    group.held = {Ask}
+    group.held = {MemberQuery}
     leader = group.leader()
     group.pass_ms(2_000)
     assert {replica.machine.limits.machine_version for replica in group.replicas.values()} == {1}

@@ -185,28 +185,28 @@ def test_fetch_discards_noncontiguous_or_stale_part(wrong: SnapshotPart) -> None
 
 def test_fetch_assembles_one_snapshot_despite_loss_and_duplicates() -> None:
     """Two peers, each with a new snapshot now and then; parts that get lost, come twice or late."""
-    luck = random.Random(3)
-    peers = {2: (40, luck.randbytes(40)), 3: (45, luck.randbytes(70))}
+    rng = random.Random(3)
+    peers = {2: (40, rng.randbytes(40)), 3: (45, rng.randbytes(70))}
     fetching, now_ms, wholes = SnapshotFetch(), 0, 0
     kept: list[SnapshotPart] = []
     late: list[tuple[int, SnapshotPart]] = []
     asked: list[tuple[int, SnapshotRequest]] = []
     for _ in range(20_000):
-        now_ms += luck.choice((1, 5, PART_RETRY_MS // 3))
-        if luck.random() < 0.004:
-            peer = luck.choice((2, 3))
-            peers[peer] = (peers[peer][0] + luck.randint(1, 9), luck.randbytes(luck.randint(1, 90)))
+        now_ms += rng.choice((1, 5, PART_RETRY_MS // 3))
+        if rng.random() < 0.004:
+            peer = rng.choice((2, 3))
+            peers[peer] = (peers[peer][0] + rng.randint(1, 9), rng.randbytes(rng.randint(1, 90)))
         if not asked:
-            asked += fetching.want(luck.choice((2, 3)), now_ms)  # type: ignore[arg-type]
+            asked += fetching.want(rng.choice((2, 3)), now_ms)  # type: ignore[arg-type]
         for peer, request in asked:
             slot, data = peers[peer]
             offset = request.offset if request.slot == slot else 0
             piece = data[offset : offset + 10]
             answer = SnapshotPart(slot, b"", offset, piece, offset + 10 >= len(data), len(data))
-            late += [(peer, answer)] * luck.choice((0, 1, 1, 1, 1, 1, 2))
+            late += [(peer, answer)] * rng.choice((0, 1, 1, 1, 1, 1, 2))
         asked = []
-        while late and luck.random() < 0.9:
-            peer, answer = late.pop(luck.randrange(len(late)))
+        while late and rng.random() < 0.9:
+            peer, answer = late.pop(rng.randrange(len(late)))
             work, more = fetching.on_part(peer, answer, 30, now_ms)
             asked += more  # type: ignore[arg-type]
             for piece_kept in work:

@@ -173,7 +173,7 @@ def test_snapshot_fetch_keeps_contiguous_parts_of_one_snapshot(steps: list[tuple
 
 
 def test_cleared_streams_reject_forward_in_mid_stream() -> None:
-    """What came before it may have been forgotten with the reign before."""
+    """What came before it may have been forgotten with the ballot in force before."""
     streams = Streams()
     assert streams.takes(2, Forward(7, 0, (b"a",)))
     streams.clear()

@@ -122,9 +122,9 @@ class Run:
     is done.
     """
 
-    def __init__(self, disk: SimulatedDisk, luck: random.Random) -> None:
+    def __init__(self, disk: SimulatedDisk, rng: random.Random) -> None:
         self.disk = disk
-        self.luck = luck
+        self.rng = rng
         self.before = self.after = Model()
         self.storage = open_storage(disk)
 
@@ -140,7 +140,7 @@ class Run:
                 self.storage.format(INCARNATION)
         for _ in range(steps):
             kinds = (self._batch, self._snapshot, self._receive, self._form, self._prepare)
-            (kind,) = self.luck.choices(kinds, (20, 2, 1, 1, 5))
+            (kind,) = self.rng.choices(kinds, (20, 2, 1, 1, 5))
             kind()
 
     def reopen(self) -> None:
@@ -148,7 +148,7 @@ class Run:
 
     def _batch(self) -> None:
         model, records = self.before, []
-        for _ in range(self.luck.choice((1, 1, 2, 5, 20))):
+        for _ in range(self.rng.choice((1, 1, 2, 5, 20))):
             record = self._record(model)
             records.append(record)
             model = model.told([record])
@@ -156,25 +156,25 @@ class Run:
             self.storage.sync(records)
 
     def _record(self, model: Model) -> Record:
-        luck = self.luck
-        if luck.random() < 0.1:
+        rng = self.rng
+        if rng.random() < 0.1:
             return Promised(
-                Ballot(model.promised.round + luck.randint(0, 2), max(model.promised.replica, luck.randint(1, 3)))
+                Ballot(model.promised.round + rng.randint(0, 2), max(model.promised.replica, rng.randint(1, 3)))
             )
-        if luck.random() < 0.1:
-            return ChosenTo(luck.randint(min(model.last, max(model.floor, model.chosen)), model.last))
+        if rng.random() < 0.1:
+            return ChosenTo(rng.randint(min(model.last, max(model.floor, model.chosen)), model.last))
         slot = model.last + 1
-        if model.entries and luck.random() < 0.2:
-            slot = luck.randint(min(model.entries), model.last)
-        return Entry(slot, model.promised, luck.randint(0, 3), self._bytes())
+        if model.entries and rng.random() < 0.2:
+            slot = rng.randint(min(model.entries), model.last)
+        return Entry(slot, model.promised, rng.randint(0, 3), self._bytes())
 
     def _bytes(self) -> bytes:
-        return self.luck.randbytes(self.luck.choice((0, 10, 10, 100, 100, 700, 3000)))
+        return self.rng.randbytes(self.rng.choice((0, 10, 10, 100, 100, 700, 3000)))
 
     def _snapshot(self) -> None:
         model = self.before
         if model.last > model.floor:
-            slot = self.luck.randint(model.floor + 1, model.last)
+            slot = self.rng.randint(model.floor + 1, model.last)
             contents = self._bytes()
             with self.step(model.snapshotted(slot, contents)):
                 assert take_snapshot(self.storage, slot, contents).slot == slot
@@ -182,7 +182,7 @@ class Run:
     def _receive(self) -> None:
         """From a peer, which may be ahead of all that is accepted here."""
         model, contents = self.before, self._bytes()
-        slot = model.floor + self.luck.choice((1, 5, 50))
+        slot = model.floor + self.rng.choice((1, 5, 50))
         source = formatted(SimulatedDisk(random.Random(0)))
         announced = take_snapshot(source, slot, contents)
         with self.step(model.snapshotted(slot, contents)):
@@ -207,8 +207,8 @@ class Beside(Run):
     one brings a snapshot to its end. `meanwhile` is to be called before each operation of the disk.
     """
 
-    def __init__(self, disk: SimulatedDisk, luck: random.Random) -> None:
-        super().__init__(disk, luck)
+    def __init__(self, disk: SimulatedDisk, rng: random.Random) -> None:
+        super().__init__(disk, rng)
         self._gathered: list[Record] = []
         self._operations_until: int | None = None
         self.met = 0
@@ -222,36 +222,36 @@ class Beside(Run):
             self._operations_until = None
             observer, self.disk.observer = self.disk.observer, None
             self.met += 1
-            if self.luck.random() < 0.5:
+            if self.rng.random() < 0.5:
                 self._gather()
-            if self.luck.random() < 0.5:
+            if self.rng.random() < 0.5:
                 self._end_a_snapshot()
             self.disk.observer = observer
 
     def _batch(self) -> None:
         gathered, self._gathered = self._gathered, []
         model, records = self.before.told(gathered), []
-        for _ in range(self.luck.choice((1, 1, 2, 5, 20))):
+        for _ in range(self.rng.choice((1, 1, 2, 5, 20))):
             record = self._record(model)
             records.append(record)
             model = model.told([record])
         self.after = model
-        self._operations_until = self.luck.randint(0, 5)
+        self._operations_until = self.rng.randint(0, 5)
         self.storage.sync([*gathered, *records])
         self._operations_until = None
         self.before = self.after
 
     def _gather(self) -> None:
         model = self.after
-        for _ in range(self.luck.choice((1, 2, 5))):
+        for _ in range(self.rng.choice((1, 2, 5))):
             record = self._record(model)
             self._gathered.append(record)
             model = model.told([record])
-        self._gathered.append(ChosenTo(self.luck.randint(max(model.floor, model.chosen), model.last)))
+        self._gathered.append(ChosenTo(self.rng.randint(max(model.floor, model.chosen), model.last)))
 
     def _end_a_snapshot(self) -> None:
         if self.before.last > self.before.floor:
             last, contents = self.before.last, self._bytes()
-            slot = self.luck.choice((last, self.luck.randint(self.before.floor + 1, last)))
+            slot = self.rng.choice((last, self.rng.randint(self.before.floor + 1, last)))
             assert take_snapshot(self.storage, slot, contents).slot == slot
             self.before, self.after = (model.snapshotted(slot, contents) for model in (self.before, self.after))

@@ -77,8 +77,8 @@ def test_random_workload_on_real_directory_recovers_and_leaks_no_files(tmp_path:
             self.storage.close()
             self.storage = open_directory(tmp_path)
 
-    luck = random.Random(3)
-    run = OnDirectory(SimulatedDisk(luck), luck)
+    rng = random.Random(3)
+    run = OnDirectory(SimulatedDisk(rng), rng)
     gc.collect()  # what earlier tests have left open
     before = len([*Path("/dev/fd").iterdir()])
     run.storage = open_directory(tmp_path)

@@ -9,17 +9,17 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.mutants.catalogue import DoesNotApplyError
-from tests.replicas.storage.crashes.mutants import PLANTED, Planted, hunt
+from tests.replicas.storage.crashes.mutants import MUTANTS, Mutant, hunt
 from tests.replicas.storage.crashes.package_copy import Edit, load
 
 STATES_MAX = 3_000
 """More would mean that a search has grown blind: each is caught after far fewer."""
 
 
-@pytest.mark.parametrize("planted", PLANTED, ids=[planted.name for planted in PLANTED])
-def test_searches_detect_mutant(planted: Planted) -> None:
+@pytest.mark.parametrize("mutant", MUTANTS, ids=[mutant.name for mutant in MUTANTS])
+def test_searches_detect_mutant(mutant: Mutant) -> None:
     """And the run or the directory that it is tried on is one that the real package stands, as other tests say."""
-    caught = hunt(planted)
+    caught = hunt(mutant)
     assert caught is not None
     assert caught.states <= STATES_MAX
 

@@ -24,13 +24,13 @@ from tests.replicas.storage.harness import (
     view_of,
 )
 
-WORLDS = 8
+SIMULATION_RUNS = 8
 """What luck may make of one crash, tried so many times at each moment."""
 
 
-def check(world: SimulatedDisk, run: Run) -> View:
+def check(simulation: SimulatedDisk, run: Run) -> View:
     """Opens what a crash left and compares; then goes on with it, since a recovered log must be one that can grow."""
-    storage = open_storage(world)
+    storage = open_storage(simulation)
     view = view_of(storage)
     assert view in (run.before.view(), run.after.view())
     durable = storage.recovered.durable
@@ -40,8 +40,8 @@ def check(world: SimulatedDisk, run: Run) -> View:
     last = view.entries[-1].slot if view.entries else durable.snapshot_slot
     more = [accepted(last + 1, b"after the crash" * 50), Promised(Ballot(1000, 1))]
     storage.sync(more)
-    world.crash()
-    again = view_of(open_storage(world))
+    simulation.crash()
+    again = view_of(open_storage(simulation))
     assert again == view._replace(promised=Ballot(1000, 1), entries=(*view.entries, more[0]))
     return view
 
@@ -50,7 +50,8 @@ def check(world: SimulatedDisk, run: Run) -> View:
 def test_power_cut_at_any_operation_keeps_acknowledged_records(seed: int) -> None:
     """A power cut before or during any operation of the disk leaves what was acknowledged, or the whole step besides.
 
-    Each crash is tried in several worlds, which differ in what became of the sectors and names that were not synced.
+    Each crash is tried in several simulations, which differ in what became of the sectors and names that were not
+    synced.
     """
     disk = SimulatedDisk(random.Random(seed))
     run = Run(disk, random.Random(seed))
@@ -58,10 +59,10 @@ def test_power_cut_at_any_operation_keeps_acknowledged_records(seed: int) -> Non
 
     def crash_here() -> None:
         nonlocal states
-        for world_seed in range(WORLDS):
-            world = disk.clone(random.Random(seed * 1_000_003 + disk.operations * 101 + world_seed))
-            world.crash()
-            check(world, run)
+        for simulation_seed in range(SIMULATION_RUNS):
+            simulation = disk.clone(random.Random(seed * 1_000_003 + disk.operations * 101 + simulation_seed))
+            simulation.crash()
+            check(simulation, run)
             states += 1
 
     disk.observer = crash_here
@@ -80,10 +81,10 @@ def test_power_cut_with_concurrent_threads_keeps_acknowledged_records(seed: int)
     run = Beside(disk, random.Random(seed))
 
     def crash_here() -> None:
-        for world_seed in range(2):
-            world = disk.clone(random.Random(seed * 1_000_003 + disk.operations * 101 + world_seed))
-            world.crash()
-            check(world, run)
+        for simulation_seed in range(2):
+            simulation = disk.clone(random.Random(seed * 1_000_003 + disk.operations * 101 + simulation_seed))
+            simulation.crash()
+            check(simulation, run)
         run.meanwhile()
 
     disk.observer = crash_here
@@ -95,17 +96,17 @@ def test_power_cut_with_concurrent_threads_keeps_acknowledged_records(seed: int)
 @pytest.mark.parametrize("seed", range(40))
 def test_crash_during_recovery_loses_nothing(seed: int) -> None:
     """Mending can be cut short anywhere, any number of times, and loses nothing."""
-    luck = random.Random(seed)
-    disk = SimulatedDisk(luck)
-    run = Run(disk, luck)
+    rng = random.Random(seed)
+    disk = SimulatedDisk(rng)
+    run = Run(disk, rng)
     run.go(5)
     for _ in range(30):
-        disk.cut_power_after = luck.randint(0, 12)
+        disk.cut_power_after = rng.randint(0, 12)
         with contextlib.suppress(PowerCut):
             run.go(20)
         disk.crash()
-        for _ in range(luck.randint(0, 3)):
-            disk.cut_power_after = luck.randint(0, 4)
+        for _ in range(rng.randint(0, 3)):
+            disk.cut_power_after = rng.randint(0, 4)
             with contextlib.suppress(PowerCut):
                 open_storage(disk)
             disk.crash()
@@ -129,9 +130,9 @@ def test_recovery_after_kill_makes_unsynced_batch_durable() -> None:
     disk._off, disk.cut_power_after = False, None  # it was the process that ended, not the machine
     assert [told.slot for told in view_of(reopen(disk)).entries] == [1]
     for seed in range(30):
-        world = disk.clone(random.Random(seed))
-        world.crash()
-        assert [told.slot for told in view_of(open_storage(world)).entries] == [1]
+        simulation = disk.clone(random.Random(seed))
+        simulation.crash()
+        assert [told.slot for told in view_of(open_storage(simulation)).entries] == [1]
 
 
 def test_failed_sync_is_fatal_and_not_retried() -> None:
@@ -214,19 +215,19 @@ def test_segment_is_not_used_after_failed_enlargement(seed: int) -> None:
 @pytest.mark.parametrize("seed", [*range(20), 1015, 1017, 1044])
 def test_failed_write_or_sync_raises_storage_failed_and_loses_nothing(seed: int) -> None:
     """Each write or sync may be the one that fails: StorageFailed comes out, and nothing is lost."""
-    luck = random.Random(seed)
-    disk = SimulatedDisk(luck)
-    run = Run(disk, luck)
+    rng = random.Random(seed)
+    disk = SimulatedDisk(rng)
+    run = Run(disk, rng)
     run.go(3)
     for _ in range(15):
-        disk.fail_after = luck.randint(0, 15)
+        disk.fail_after = rng.randint(0, 15)
         try:
             run.go(20)
         except StorageFailed:
             pass
         else:
             disk.fail_after = None
-        disk.crash() if luck.random() < 0.5 else disk.kill()
+        disk.crash() if rng.random() < 0.5 else disk.kill()
         disk.fail_after = None
         run.storage = open_storage(disk)
         view = view_of(run.storage)

@@ -28,7 +28,7 @@ def small_log() -> tuple[SimulatedDisk, dict[int, Entry]]:
     return disk, entries
 
 
-def world_of(disk: SimulatedDisk) -> SimulatedDisk:
+def simulation_of(disk: SimulatedDisk) -> SimulatedDisk:
     return disk.clone(random.Random(0))
 
 
@@ -51,9 +51,9 @@ def test_corrupt_log_byte_never_loses_records_silently(mask: int) -> None:
     disk, entries = small_log()
     start, end = last_batch(disk)
     for offset in range(end + SECTOR):
-        world = world_of(disk)
-        world.flip(FIRST, offset, mask)
-        recovered = open_storage(world).recovered
+        simulation = simulation_of(disk)
+        simulation.flip(FIRST, offset, mask)
+        recovered = open_storage(simulation).recovered
         durable = recovered.durable
         if offset < start:
             assert recovered.rot is not None
@@ -78,10 +78,10 @@ def test_corrupt_identity_or_snapshot_byte_is_detected_on_open() -> None:
     take_snapshot(storage, 3)
     for name in ("identity", "snapshot"):
         for offset in range(len(disk.contents(name))):
-            world = world_of(disk)
-            world.flip(name, offset, 0x10)
+            simulation = simulation_of(disk)
+            simulation.flip(name, offset, 0x10)
             try:
-                rot = open_storage(world).recovered.rot
+                rot = open_storage(simulation).recovered.rot
             except StorageRefused as refusal:
                 rot = str(refusal)
                 assert name == "identity"
@@ -95,15 +95,15 @@ def test_zeroed_sector_in_last_batch_is_torn_tail(sectors: int) -> None:
     disk, entries = small_log()
     start, end = last_batch(disk)
     for first in range(start, end, SECTOR):
-        world = world_of(disk)
-        file = world.open(FIRST)
+        simulation = simulation_of(disk)
+        file = simulation.open(FIRST)
         file.write(first, bytes(min(end, first + sectors * SECTOR) - first))
-        storage = open_storage(world)
+        storage = open_storage(simulation)
         assert storage.recovered.rot is None
         assert storage.recovered.durable.promised == Ballot(2, 1)
         assert storage.recovered.durable.entries == (entries[1], entries[2])
         assert not storage.recovered.durable.doubtful
-        assert world.contents(FIRST)[start:] == bytes(len(world.contents(FIRST)) - start)
+        assert simulation.contents(FIRST)[start:] == bytes(len(simulation.contents(FIRST)) - start)
 
 
 def test_corrupt_or_missing_older_segment_is_detected() -> None:
@@ -116,12 +116,12 @@ def test_corrupt_or_missing_older_segment_is_detected() -> None:
     assert len(segments) >= 4
     for name in segments[:-1]:
         for offset in range(3, len(disk.contents(name)), SECTOR):
-            world = world_of(disk)
-            world.flip(name, offset)
-            assert open_storage(world).recovered.rot is not None
-        world = world_of(disk)
-        world.remove(name)
-        rot = open_storage(world).recovered.rot
+            simulation = simulation_of(disk)
+            simulation.flip(name, offset)
+            assert open_storage(simulation).recovered.rot is not None
+        simulation = simulation_of(disk)
+        simulation.remove(name)
+        rot = open_storage(simulation).recovered.rot
         assert rot is not None
         assert "is missing" in rot or "damaged at its beginning" in rot or "is not" in rot
 
@@ -131,9 +131,9 @@ def test_zeroed_sector_before_last_batch_is_corruption() -> None:
     disk, _ = small_log()
     start, end = last_batch(disk)
     for at in range(0, end, SECTOR):
-        world = world_of(disk)
-        world.open(FIRST).write(at, bytes(SECTOR))
-        rot = open_storage(world).recovered.rot
+        simulation = simulation_of(disk)
+        simulation.open(FIRST).write(at, bytes(SECTOR))
+        rot = open_storage(simulation).recovered.rot
         assert (rot is not None) == (at < start)
 
 
@@ -151,9 +151,9 @@ def test_segment_from_another_log_is_detected() -> None:
     others = [disk for disk in disks[13:] if second in disk.names()]
     assert others
     for other in others:
-        world = world_of(ours)
-        world.open(second).write(0, other.contents(second))
-        assert open_storage(world).recovered.rot is not None
+        simulation = simulation_of(ours)
+        simulation.open(second).write(0, other.contents(second))
+        assert open_storage(simulation).recovered.rot is not None
 
 
 def test_identity_without_log_is_reported_as_loss() -> None:
@@ -256,20 +256,20 @@ def test_doubtful_batch_repair_survives_power_cut() -> None:
     cuts = 0
     for moment in range(14):
         for seed in range(20):
-            world = disk.clone(random.Random(seed))
-            world.cut_power_after = moment
+            simulation = disk.clone(random.Random(seed))
+            simulation.cut_power_after = moment
             try:
-                open_storage(world)
+                open_storage(simulation)
             except PowerCut:
                 cuts += 1
-            world.crash()
-            storage = open_storage(world)
+            simulation.crash()
+            storage = open_storage(simulation)
             assert storage.recovered.rot is None
             assert storage.recovered.durable.doubtful == {4, 5}
             assert storage.recovered.durable.entries == (entries[1], entries[2], entries[3])
             storage.sync([accepted(4, b"anew"), accepted(5, b"anew"), accepted(6, b"more")])
-            world.crash()
-            durable = open_storage(world).recovered.durable
+            simulation.crash()
+            durable = open_storage(simulation).recovered.durable
             assert not durable.doubtful
             assert len(durable.entries) == 6
     assert cuts > 100
@@ -281,9 +281,9 @@ def test_corrupt_replacement_batch_is_detected() -> None:
     storage = reopen(disk)
     second = "log-0000000002"
     assert second in disk.names()
-    world = world_of(disk)
-    world.flip(second, 300)
-    assert open_storage(world).recovered.durable.doubtful == {4, 5}
+    simulation = simulation_of(disk)
+    simulation.flip(second, 300)
+    assert open_storage(simulation).recovered.durable.doubtful == {4, 5}
     storage.sync([accepted(4), accepted(5)])
     disk.flip(second, 300)
     assert reopen(disk).recovered.rot is not None
@@ -325,9 +325,9 @@ def test_promise_survives_damage_at_either_end_of_batch() -> None:
     storage = formatted(disk)
     storage.sync([Promised(Ballot(7, 3))])
     for offset in range(SECTOR):
-        world = world_of(disk)
-        world.flip(FIRST, offset, 0x55)
-        recovered = open_storage(world).recovered
+        simulation = simulation_of(disk)
+        simulation.flip(FIRST, offset, 0x55)
+        recovered = open_storage(simulation).recovered
         assert recovered.rot is None
         assert recovered.durable.promised == Ballot(7, 3)
         assert not recovered.durable.doubtful
@@ -361,16 +361,16 @@ def test_value_containing_log_bytes_is_not_parsed_as_batch() -> None:
     disk, _ = small_log()
     forged = disk.contents(FIRST)[: last_batch(disk)[1]]
     for shift in range(0, batches.ROOM, 7):
-        world = SimulatedDisk(random.Random(0))
-        storage = Storage.open(world, segment_bytes=64 * SECTOR)
+        simulation = SimulatedDisk(random.Random(0))
+        storage = Storage.open(simulation, segment_bytes=64 * SECTOR)
         storage.format(b"i" * 16)
         storage.sync(
             [accepted(1, bytes(shift) + b"".join(forged[at + 8 : at + SECTOR] for at in range(0, len(forged), SECTOR)))]
         )
-        assert reopen(world).recovered.rot is None
-        world.kill()
-        world.open(FIRST).write(0, bytes(SECTOR))  # torn: its first sector was never reached
-        recovered = Storage.open(world, segment_bytes=64 * SECTOR).recovered
+        assert reopen(simulation).recovered.rot is None
+        simulation.kill()
+        simulation.open(FIRST).write(0, bytes(SECTOR))  # torn: its first sector was never reached
+        recovered = Storage.open(simulation, segment_bytes=64 * SECTOR).recovered
         assert recovered.rot is None
         assert recovered.durable.entries == ()
 
@@ -383,15 +383,15 @@ def test_random_sector_damage_never_loses_records_silently() -> None:
     disk, entries = small_log()
     _, end = last_batch(disk)
     for seed in range(1500):
-        luck = random.Random(seed)
-        world = world_of(disk)
-        for _ in range(luck.randint(1, 4)):
-            sector = luck.randrange(end // SECTOR) * SECTOR
-            for _ in range(luck.choice((1, 2, 40))):
-                world.flip(FIRST, sector + luck.randrange(SECTOR), luck.randint(1, 255))
-        damaged = world.contents(FIRST) != disk.contents(FIRST)
+        rng = random.Random(seed)
+        simulation = simulation_of(disk)
+        for _ in range(rng.randint(1, 4)):
+            sector = rng.randrange(end // SECTOR) * SECTOR
+            for _ in range(rng.choice((1, 2, 40))):
+                simulation.flip(FIRST, sector + rng.randrange(SECTOR), rng.randint(1, 255))
+        damaged = simulation.contents(FIRST) != disk.contents(FIRST)
         try:
-            recovered = open_storage(world).recovered
+            recovered = open_storage(simulation).recovered
         except StorageError:
             pytest.fail("damage of the log is reported, not raised")
         if recovered.rot is None and damaged:

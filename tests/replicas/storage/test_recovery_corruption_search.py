@@ -39,8 +39,8 @@ def test_corruption_of_any_byte_sector_or_file_is_detected_or_harmless(number: i
     search.all(corruption.wholes(files))
     search.all(corruption.flips(files, (corruption.ALL_BITS,) if number % 2 else (corruption.ONE_BIT,)))
     assert not search.problems, "\n".join(search.problems[:5])
-    verdicts = {verdict for _, verdict in search.told}
-    assert {"told", "harmless"} <= verdicts
+    outcomes = {outcome for _, outcome in search.told}
+    assert {"told", "harmless"} <= outcomes
     assert search.count > sum(map(len, files.values()))
 
 

@@ -29,7 +29,7 @@ KNOWN: set[bytes] = set()
 @pytest.mark.timeout(120 + STATES // 100)
 @pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.deep) for part in range(1, PARTS))])
 def test_no_crash_state_loses_acknowledged_records(part: int) -> None:
-    """Each prefix of the operations, each subset of what no sync covers, torn sectors, and crashes while mending.
+    """Each prefix of the operations, each subset of what no sync covers, torn sectors, and crashes while repairing.
 
     Everything acknowledged is recovered exactly, nothing is invented, a torn tail is neither doubted nor called rot,
     and what was recovered can be added to. Where a sector was torn inside, nothing is lost in silence.

@@ -185,7 +185,7 @@ def test_route53_records_use_given_credentials(desk: Desk) -> None:
 
 
 @pytest.mark.parametrize(
-    ("text", "command", "sentence"),
+    ("text", "command", "message"),
     [
         ("", "replica -o Counter", "names no class: write module.Class"),
         ("", "replica -o nothing.Counter", "is its folder in PYTHONPATH?"),
@@ -196,11 +196,11 @@ def test_route53_records_use_given_credentials(desk: Desk) -> None:
         ("", f"replica -o {COUNTER} -l nowhere", "the address of a logger is HOST:PORT"),
     ],
 )
-def test_invalid_command_prints_error_message(desk: Desk, text: str, command: str, sentence: str) -> None:
+def test_invalid_command_prints_error_message(desk: Desk, text: str, command: str, message: str) -> None:
     (desk.home / "mine.py").write_text(text)
     said = desk.run(f"concoord {command}", status=2)
     assert said.startswith("concoord: ")
-    assert sentence in said
+    assert message in said
     assert {file.name for file in desk.home.iterdir()} <= {"mine.py", "__pycache__"}
 
 

@@ -11,7 +11,7 @@ import pytest
 from concoord import openreplica
 
 from replicas.installing.remote.plan import Plan, read_plan
-from tests.ssh_hosts import new_world
+from tests.ssh_hosts import new_simulation
 
 COUNTER = "concoord.object.counter.Counter"
 
@@ -39,34 +39,34 @@ print(sorted(record.port for record in records))
 
 @pytest.mark.deep
 def test_user_class_is_deployed_to_empty_nodes(installed: dict[str, str]) -> None:
-    with new_world() as world:
-        world.add("one", "two")
-        world.environment["PATH"] += f":{installed['PATH']}"
-        world.environment["PYTHONPATH"] += f":{installed['PYTHONPATH']}"
-        (world.folder / ".ssh").mkdir()
-        (world.folder / "user").rename(world.folder / ".ssh/concoord.pem")
-        (world.folder / "tencounter.py").write_text(TEN)
+    with new_simulation() as simulation:
+        simulation.add("one", "two")
+        simulation.environment["PATH"] += f":{installed['PATH']}"
+        simulation.environment["PYTHONPATH"] += f":{installed['PYTHONPATH']}"
+        (simulation.folder / ".ssh").mkdir()
+        (simulation.folder / "user").rename(simulation.folder / ".ssh/concoord.pem")
+        (simulation.folder / "tencounter.py").write_text(TEN)
 
         def type_(line: str, code: int = 0) -> str:
-            return world.type(*line.split(), code=code)
+            return simulation.type(*line.split(), code=code)
 
         assert type_("openreplica addsshkey concoord.pem") == "Adding SSHKEY to CONFIG: concoord.pem\n"
         assert type_("openreplica addusername root") == "Adding USERNAME to CONFIG: root\n"
         assert type_("openreplica addnode 10.77.0.1").startswith("Adding NODE to CONFIG: 10.77.0.1\n")
-        world.switch_off("two")
+        simulation.switch_off("two")
         assert "Cannot connect to node" in type_("openreplica addnode 10.77.0.2", code=2)
-        world.boot("two")
+        simulation.boot("two")
         type_("openreplica setup 10.77.0.1")
-        assert [*world.home("one").glob(".local/share/dthreading/*/lib/*/concoord/object/counter.py")]
+        assert [*simulation.home("one").glob(".local/share/dthreading/*/lib/*/concoord/object/counter.py")]
 
         type_("concoord object -o tencounter.TenCounter -t sesame")
         type_("openreplica replica -o tencounter.TenCounter -a 10.77.0.1 -p 14000")
-        assert world.type(sys.executable, "-c", CLIENT.format("10.77.0.1:14000")) == "10\n"
+        assert simulation.type(sys.executable, "-c", CLIENT.format("10.77.0.1:14000")) == "10\n"
         type_("openreplica nameserver -o tencounter.TenCounter -b 10.77.0.1:14000 -p 14001 -n counterdomain.com")
-        assert world.type(sys.executable, "-c", CLIENT.format("10.77.0.2:14001")) == "20\n"
-        assert world.type(sys.executable, "-c", DIG) == "[14000, 14001]\n"
+        assert simulation.type(sys.executable, "-c", CLIENT.format("10.77.0.2:14001")) == "20\n"
+        assert simulation.type(sys.executable, "-c", DIG) == "[14000, 14001]\n"
         file = type_("openreplica config").rpartition("GROUP: ")[2].strip()
-        assert "Nothing was changed." in world.type("dthreading", "up", file)
+        assert "Nothing was changed." in simulation.type("dthreading", "up", file)
 
 
 class Typist:
@@ -138,7 +138,7 @@ def test_route53_credentials_reach_replica_and_are_not_printed(
 
 
 @pytest.mark.parametrize(
-    ("line", "sentence"),
+    ("line", "message"),
     [
         ("addsshkey no-such-key.pem", "there is no file"),
         ("setup 10.0.0.3", "is no node"),
@@ -150,8 +150,8 @@ def test_route53_credentials_reach_replica_and_are_not_printed(
     ],
 )
 def test_invalid_command_prints_error_message(
-    line: str, sentence: str, typist: Typist, capsys: pytest.CaptureFixture[str]
+    line: str, message: str, typist: Typist, capsys: pytest.CaptureFixture[str]
 ) -> None:
     typist(f"replica -o {COUNTER}")
     assert typist(line) == 2
-    assert sentence in capsys.readouterr().err
+    assert message in capsys.readouterr().err

@@ -71,8 +71,8 @@ def test_counter_survives_kill_of_one_of_three_replicas(desk: Desk) -> None:
 
 @pytest.mark.skipif(not shutil.which("dig"), reason="`dig` is not installed")
 def test_replica_answers_dns_queries(desk: Desk) -> None:
-    def dig(question: str) -> set[str]:
-        return set(desk.run(f"dig +short {question}").splitlines())
+    def dig(query_name: str) -> set[str]:
+        return set(desk.run(f"dig +short {query_name}").splitlines())
 
     desk.replica(f"{COUNTER} -a 127.0.0.1 -n counterdomain.com")
     until(lambda: dig("-t a counterdomain.com") == {"127.0.0.1"})

@@ -65,8 +65,8 @@ def test_corrupt_object_is_reported_and_replica_replaced(cluster: Cluster) -> No
         cluster.until(ended)
         assert victim.wait() == 7
         use(client, often)
-    sentence = f"this replica, {victim.number}, differs from that of the majority in Lock 'precious' of namespace '"
-    lines = [line for line in victim.log_text().splitlines() if sentence in line]
+    message = f"this replica, {victim.number}, differs from that of the majority in Lock 'precious' of namespace '"
+    lines = [line for line in victim.log_text().splitlines() if message in line]
     assert len(lines) == 2, "one line of the log, and the sentence that ends every process"
     said = f"replica {victim.number} differs from that of the majority in Lock 'precious'"
     cluster.until(lambda: said in leader.log_text())
@@ -74,11 +74,11 @@ def test_corrupt_object_is_reported_and_replica_replaced(cluster: Cluster) -> No
     checked = check(victim)
     assert checked.returncode == 7
     assert "must not be used any more: " in checked.stderr
-    assert sentence in checked.stderr
+    assert message in checked.stderr
     assert "no damage" not in checked.stdout
     victim.start(wait=False)
     assert victim.wait() == 7, "not again, although the state would be right once more"
-    assert victim.log_text().count(sentence) == 3
+    assert victim.log_text().count(message) == 3
 
     new = cluster.newcomer().listen()
     replaced = cluster.members("replace", str(victim.number), new.address)

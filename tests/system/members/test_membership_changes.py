@@ -28,7 +28,7 @@ def busy(cluster: Cluster, tmp_path: Path) -> Iterator[Busy]:
     clients.close()
 
 
-def newcomers(cluster: Cluster, count: int) -> list[Node]:
+def learners(cluster: Cluster, count: int) -> list[Node]:
     """So many, started and listening; whether they are members already is another question."""
     nodes = [cluster.newcomer() for _ in range(count)]
     return [node.listen() for node in nodes]
@@ -54,16 +54,16 @@ def members(cluster: Cluster) -> dict[int, str]:
 def test_grow_replace_all_and_shrink_under_load(cluster: Cluster, busy: Busy) -> None:
     """The machines under a group that is in use are all others in the end, and the clients have noticed nothing."""
     first = cluster.nodes[0]
-    well(cluster, "add", *(node.address for node in newcomers(cluster, 2)))
+    well(cluster, "add", *(node.address for node in learners(cluster, 2)))
     assert len(members(cluster)) == 3
     busy.go_on()
-    well(cluster, "add", *(node.address for node in newcomers(cluster, 2)))
+    well(cluster, "add", *(node.address for node in learners(cluster, 2)))
     five = members(cluster)
     assert sorted(five) == [1, 2, 3, 4, 5]
     busy.go_on()
     old = list(cluster.nodes)
     for number, node in enumerate(old):
-        (new,) = newcomers(cluster, 1)
+        (new,) = learners(cluster, 1)
         if number % 2:
             new.wait_ready()  # it has become a member by itself before anybody said whose place it takes
         well(cluster, "replace", node.address, new.address)
@@ -122,11 +122,11 @@ def killed(node: Node) -> None:
 
 @pytest.mark.deep
 def test_membership_change_completes_despite_kills(cluster: Cluster, busy: Busy) -> None:
-    """A newcomer while it is let in, the leader while it lets others in, the leader while its place is taken; and the
+    """A learner while it is let in, the leader while it lets others in, the leader while its place is taken; and the
     command each time.
     """
     one = cluster.nodes[0]
-    two, three = newcomers(cluster, 2)
+    two, three = learners(cluster, 2)
     growing = Command(cluster, "add", two.address, three.address)
     growing.begins()
     killed(two)
@@ -135,7 +135,7 @@ def test_membership_change_completes_despite_kills(cluster: Cluster, busy: Busy)
     growing.ends()
     busy.go_on()
 
-    four, five = newcomers(cluster, 2)
+    four, five = learners(cluster, 2)
     growing = Command(cluster, "add", four.address, five.address)
     growing.begins()
     killed(cluster.leader())
@@ -145,7 +145,7 @@ def test_membership_change_completes_despite_kills(cluster: Cluster, busy: Busy)
 
     for victims in ("leader", "newcomer", "replaced", "command"):
         old = cluster.leader() if victims != "newcomer" else next(iter(cluster.nodes))
-        (new,) = newcomers(cluster, 1)
+        (new,) = learners(cluster, 1)
         replacing = Command(cluster, "replace", old.address, new.address)
         replacing.begins()
         if victims == "command":
@@ -178,7 +178,7 @@ def test_membership_change_completes_despite_kills(cluster: Cluster, busy: Busy)
 
 def test_retried_interrupted_command_yields_one_member(cluster: Cluster) -> None:
     """Ctrl-C ends the waiting, not the change."""
-    (two,) = newcomers(cluster, 1)
+    (two,) = learners(cluster, 1)
     for _ in range(3):
         command = Command(cluster, "add", two.address)
         if command.begins():

@@ -37,7 +37,7 @@ def other() -> Iterator[Cluster]:
 
 
 def joined(cluster: Cluster, *options: str, joins: str = "") -> Node:
-    """A newcomer that listens."""
+    """A learner that listens."""
     return cluster.newcomer(joins, *options).listen()
 
 
@@ -54,15 +54,15 @@ def refused(cluster: Cluster, *arguments: str, servers: str = "") -> str:
     result = cluster.members(*arguments, servers=servers)
     assert result.returncode == 2, result.stdout + result.stderr
     assert not result.stdout
-    sentences = [line for line in result.stderr.splitlines() if not line.startswith("waiting: ")]
-    assert len(sentences) == 1, result.stderr
-    assert sentences[0].startswith("dthreading: ")
+    messages = [line for line in result.stderr.splitlines() if not line.startswith("waiting: ")]
+    assert len(messages) == 1, result.stderr
+    assert messages[0].startswith("dthreading: ")
     assert ids(cluster) == before
-    return sentences[0]
+    return messages[0]
 
 
 def ids(cluster: Cluster) -> list[int]:
-    """Members and newcomers."""
+    """Members and learners."""
     rows = json.loads(done(cluster, "list", "--json"))["members"]
     return [row["replica"] for row in rows]
 
@@ -89,7 +89,7 @@ def ended(node: Node, code: int) -> str:
 
 
 def test_add_existing_member_succeeds_with_notice(three: Cluster) -> None:
-    """That is no mistake that needs mending: it is a member, and that is said."""
+    """That is no mistake that needs repairing: it is a member, and that is said."""
     node = three.nodes[0]
     assert done(three, "add", node.address) == f"{node.address} is a member: replica 1"
     assert ids(three) == [1, 2, 4]
@@ -176,14 +176,14 @@ def server(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def test_join_own_address_or_with_cluster_option_is_refused() -> None:
-    for arguments, sentence in (
+    for arguments, message in (
         (("--join", "127.0.0.1:7450"), "--join names 127.0.0.1:7450, which is this replica's own address"),
         (("--join", "127.0.0.1:1", "--cluster", "127.0.0.1:7450"), "give one of the two"),
         (("--replace", "2"), "it goes with --join"),
     ):
         result = server("--listen", "127.0.0.1:7450", *arguments)
         assert result.returncode == 2
-        assert sentence in result.stderr
+        assert message in result.stderr
         assert len(result.stderr.splitlines()) == 1
 
 
@@ -229,7 +229,7 @@ def test_join_with_data_directory_of_other_group_is_refused(three: Cluster, othe
 
 
 def test_data_directory_of_removed_member_is_refused(three: Cluster) -> None:
-    """As it was started before, or as a newcomer: its id is used up."""
+    """As it was started before, or as a learner: its id is used up."""
     removed = three.nodes[2]
     assert not removed.running
     removed.start(wait=False)
@@ -249,9 +249,9 @@ def test_member_with_lost_disk_rejoins_only_by_operator_command(three: Cluster) 
     victim.data.rename(victim.data.with_name("lost"))
     victim.joins = leader.address
     victim.start(wait=False)
-    sentence = f"if its data is gone, run `dthreading members replace {was} {victim.address}`"
+    message = f"if its data is gone, run `dthreading members replace {was} {victim.address}`"
     three.until(lambda: "has lost its disk" in victim.log_text())
-    assert sentence in refused(three, "add", victim.address)
+    assert message in refused(three, "add", victim.address)
     highest = max(ids(three))
     assert f"is a member: replica {highest + 1}" in done(three, "replace", str(was), victim.address)
     victim.wait_ready()
@@ -311,9 +311,9 @@ def test_concurrent_replace_of_one_member_keeps_group_size(three: Cluster) -> No
     assert 0 in codes, ended_with
     loser = codes.index(2) if 2 in codes else None
     if loser is not None:
-        (sentence,) = [line for line in ended_with[loser][1].splitlines() if not line.startswith("waiting: ")]
+        (message,) = [line for line in ended_with[loser][1].splitlines() if not line.startswith("waiting: ")]
         told = (f"the place of replica {victim}", "nobody can take its place", f"`dthreading members remove {victim}`")
-        assert any(words in sentence for words in told), sentence
+        assert any(words in message for words in told), message
         done(three, "remove", (first, second)[loser].address)
     else:  # the second came when all was over; then it is one more member, which that operator is told
         done(three, "remove", second.address)

@@ -286,7 +286,7 @@ def test_versions_are_shown_only_while_they_differ(
 ) -> None:
     """A replica of version 0.1.0 does not say which one it is."""
     leader = {"address": "one:7450", "cluster": "g", "role": "leader", "applied": 5, "chosen": 5, "version": "0.1.0"}
-    monkeypatch.setattr(status, "worries", lambda *_: ())
+    monkeypatch.setattr(status, "problems", lambda *_: ())
     monkeypatch.setattr(status, "settings_of", lambda _: config.current())
     silent = {name: value for name, value in leader.items() if name != "version"}
     for answers, last in (([leader, silent], "FREE"), ([{**leader, "version": "0.2.0"}, silent], "VERSION")):

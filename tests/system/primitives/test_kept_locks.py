@@ -321,7 +321,7 @@ def test_finalizer_in_service_thread_can_use_kept_lock(start: Programs, use: str
         hold_kept(lock)
         lock.release()
         session = client.session
-        client.add_duty(finalizer)
+        client.add_periodic_task(finalizer)
         done.wait()
         say(lock.locked(), client.session == session)
         """)
@@ -654,7 +654,7 @@ def test_deleting_own_kept_lock_gives_new_lock(start: Programs) -> None:
         never_idle()
         hold_kept(old := threading.Semaphore(name="x"))
         is_busy, is_done = threads.Event(), threads.Event()
-        runtime.client().add_duty(lambda now: is_busy.set() or is_done.wait() and None)
+        runtime.client().add_periodic_task(lambda now: is_busy.set() or is_done.wait() and None)
         is_busy.wait()
         threading.delete("x")
         say(bool(is_kept(old)))

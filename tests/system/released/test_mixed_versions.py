@@ -271,9 +271,9 @@ def test_old_data_directory_is_fully_loaded(released: Path, start: Callable[[Clu
 def test_rolling_upgrade_keeps_objects_and_members(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
     """While programs use it. Its members had changed before, and they are the same after a restart of all."""
     with group(released, 3) as cluster:
-        newcomer = cluster.newcomer().listen()
-        typed(cluster, released, "members", "replace", cluster.nodes[0].address, newcomer.address)
-        newcomer.wait_ready()
+        learner = cluster.newcomer().listen()
+        typed(cluster, released, "members", "replace", cluster.nodes[0].address, learner.address)
+        learner.wait_ready()
         cluster.nodes[0].wait()
         members = cluster.nodes[1:]
         listed = addresses(cluster, released)

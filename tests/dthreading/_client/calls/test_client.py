@@ -199,7 +199,7 @@ def test_timeout_does_not_count_the_round_trip(fake: Fake, client: Client) -> No
 
 
 def test_grant_that_crosses_withdrawal_is_kept(fake: Fake, client: Client) -> None:
-    """The verdict decides, not the clock: a grant that crossed the withdrawal is kept."""
+    """The outcome decides, not the clock: a grant that crossed the withdrawal is kept."""
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     real = fake._withdraw

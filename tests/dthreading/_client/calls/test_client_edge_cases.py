@@ -154,7 +154,7 @@ def test_dropped_link_is_closed_once_its_writer_returns(monkeypatch: pytest.Monk
 
 
 def test_call_withdrawn_before_session_exists_completes() -> None:
-    """Ctrl-C before a wait was even asked: its caller waits for the verdict, and nobody else would give one."""
+    """Ctrl-C before a wait was even asked: its caller waits for the outcome, and nobody else would give one."""
     service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic, threaded=False)
     call = PendingCall(target(), "wait", (1, None), WAIT_CONDITION, wake=threading.Lock())
     service._withdraw(call)
@@ -222,7 +222,7 @@ def test_caller_paused_past_lease_sees_session_loss(make_client: MakeClient, pol
         True,
     )  # type: ignore[assignment]
     with pytest.raises(told):
-        client._verdict(call, Deadline(-1.0, 0.0, client._clock()))
+        client._outcome(call, Deadline(-1.0, 0.0, client._clock()))
 
 
 def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: MakeClient) -> None:
@@ -284,7 +284,7 @@ def test_deadline_is_not_restarted_in_new_session() -> None:
 
 
 def test_patience_is_counted_once_per_call() -> None:
-    """Half of it may be gone on the way there: the verdict has the other half, and a call heard late no time anew."""
+    """Half of it may be gone on the way there: the outcome has the other half, and a call heard late no time anew."""
     deadline = Deadline(1.0, 2.0, 1000.0)
     call = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
     call.record(int(Status.PARKED), None, 1002.5)

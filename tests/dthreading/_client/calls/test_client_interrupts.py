@@ -95,7 +95,7 @@ def test_acquire_interrupted_at_any_line_does_not_leak_lock(
 def test_condition_wait_interrupted_at_any_line_tracks_lock(
     fake: Fake, make_client: Callable[..., Client], first: bool
 ) -> None:
-    """Whatever line it hits: either the wait was never asked, or its verdict was waited for and handed over."""
+    """Whatever line it hits: either the wait was never asked, or its outcome was waited for and handed over."""
     client, lock = make_client(fake), target()
     if not first:
         client.call(lock, "echo", (), TRY_ACQUIRE)

@@ -46,7 +46,7 @@ def test_client_skips_foreign_server(
 
 
 def test_only_foreign_servers_raises_protocol_error(make_client: MakeClient, stranger: Any) -> None:
-    """No amount of waiting would mend that."""
+    """No amount of waiting would repair that."""
     with pytest.raises(ProtocolError, match="is no replica of ours"):
         make_client(stranger("a web server"), stranger("an echo")).call(target(), "acquire", (True, 1), ACQUIRE)
 

@@ -228,7 +228,7 @@ def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, ba
         step, places = step + 1, []
         lock, moving, leaving, shared = kind(), threading.Event(), threading.Event(), threading.Event()
 
-        def make_twin(lock, make=type(lock)._local_twin, moving=moving, leaving=leaving):
+        def make_counterpart(lock, make=type(lock)._local_counterpart, moving=moving, leaving=leaving):
             moving.set()
             leaving.wait(WAIT_S)
             return make(lock)
@@ -245,7 +245,7 @@ def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, ba
                 lock.release()
             leaving.set()
 
-        monkeypatch.setattr(type(lock), "_local_twin", make_twin)
+        monkeypatch.setattr(type(lock), "_local_counterpart", make_counterpart)
         thread = background(owner)
         while not lock.locked():
             time.sleep(0)

@@ -251,13 +251,13 @@ def test_lock_holder_and_migration_both_paused_at_any_line(kind, late_group, bac
                 goes_on.set()
                 user.join(TURN_S / 3)
 
-            def make_twin(lock, make=type(lock)._local_twin, begun=begun, stands=stands):
+            def make_counterpart(lock, make=type(lock)._local_counterpart, begun=begun, stands=stands):
                 begun.set()
                 assert stands.wait(WAIT_S)
                 return make(lock)
 
             with pytest.MonkeyPatch.context() as patch:
-                patch.setattr(type(lock), "_local_twin", make_twin)
+                patch.setattr(type(lock), "_local_counterpart", make_counterpart)
                 with calling_at(move_step, let_him, LOCAL_FILES):
                     copied = copy.copy(lock)
             goes_on.set()

@@ -185,13 +185,13 @@ def test_migration_keeps_holders_and_waiters(thread, until_in_line, sides):
         holder(getattr(lock, side).acquire).result(WAIT_S)
     writing = thread()(lock.writer.acquire)
     until_in_line(lock, 1)
-    twin = pickle.loads(pickle.dumps(lock.reader))
-    assert twin.locked()
+    counterpart = pickle.loads(pickle.dumps(lock.reader))
+    assert counterpart.locked()
     for side in sides:
         until_in_line(lock, 1)
         holder(getattr(lock, side).release).result(WAIT_S)
     assert writing.result(WAIT_S)
-    assert not twin.acquire(blocking=False)
+    assert not counterpart.acquire(blocking=False)
 
 
 @pytest.mark.usefixtures("_hasty")

@@ -334,7 +334,7 @@ def test_guarded_call_withdrawn_from_worker_returns_false() -> None:
 
 
 def test_withdrawn_call_is_resent_before_its_withdraw() -> None:
-    """A Condition.wait that was never seen must be seen first, or the verdict would speak of a lock that it never gave
+    """A Condition.wait that was never seen must be seen first, or the outcome would speak of a lock that it never gave
     up.
     """
     script = opened()

@@ -40,7 +40,7 @@ class Connection:
         self.down: deque[Any] = deque()
         self.detached: set[int] = set()
         self.said: set[bytes] = set()
-        self.hung_up = False
+        self.disconnected = False
         """By the other end, or it is silent: the session has come back elsewhere (perhaps an old word came late)."""
 
     def flush(self) -> list[bytes]:
@@ -87,17 +87,17 @@ class Group:
     def _bind(self, session: int, connection: Connection) -> None:
         former = self._bound.get(session)
         if former is not None and former is not connection:
-            former.hung_up = True
+            former.disconnected = True
         self._bound[session] = connection
 
 
 class Client:
     """A process's session; what its threads did, and what they hold by it."""
 
-    def __init__(self, group: Group, name: str, luck: random.Random) -> None:
-        self.group, self.name, self.luck = group, name, luck
+    def __init__(self, group: Group, name: str, rng: random.Random) -> None:
+        self.group, self.name, self.rng = group, name, rng
         self.session = ClientSession(namespace="n", label=name, ttl_ms=TTL_MS)
-        self.now = luck.uniform(0, 1000)
+        self.now = rng.uniform(0, 1000)
         self.connection: Connection | None = None
         self.old: list[Connection] = []
         self.targets = [Target("n", name, kind, arguments, Lifetime.NAMED) for kind, name, arguments in KINDS]
@@ -123,9 +123,7 @@ class Client:
         """It ends; what was said may be lost from any word on, or come late."""
         assert self.connection is not None
         self.flush()
-        for _ in range(
-            self.luck.choice((0, 0, len(self.connection.up), self.luck.randint(0, len(self.connection.up))))
-        ):
+        for _ in range(self.rng.choice((0, 0, len(self.connection.up), self.rng.randint(0, len(self.connection.up))))):
             self.connection.up.pop()
         self.old.append(self.connection)
         self.connection = None
@@ -157,7 +155,7 @@ class Client:
         assert self.connection is not None
         message = self.connection.down.popleft()
         call = next((call for call in self.calls if call.call_slot is not None and not call.settled), None)
-        if isinstance(message, wire.Reply) and call is not None and self.luck.random() < 0.5:
+        if isinstance(message, wire.Reply) and call is not None and self.rng.random() < 0.5:
             if not self.session.answered(call, message, self.now):
                 self.session.step(message, self.now)
         else:
@@ -192,7 +190,7 @@ class Client:
     def does(self) -> None:
         """One of its threads makes a call, or goes on with one."""
         lock, queue, simple, event = self.targets
-        match self.luck.randrange(12):
+        match self.rng.randrange(12):
             case 0 | 1 if self.fence is None and not any(call.target is lock for call in self.calls):
                 self.begin(lock, "acquire", True, 1, policy=ACQUIRE)
             case 2 | 3 if self.fence is not None:
@@ -202,26 +200,26 @@ class Client:
                 self._count += 1
                 item = f"{self.name} {self._count}".encode()
                 self.put.add(item)
-                unwaited = self.luck.random() < 0.7
+                unwaited = self.rng.random() < 0.7
                 self.begin(simple, "put", True, item, None, 1, policy=PUT_SIMPLE, unwaited=unwaited)
             case 6 | 7:
-                self.begin(self.luck.choice((simple, simple, queue)), "get", True, 1, policy=GET)
+                self.begin(self.rng.choice((simple, simple, queue)), "get", True, 1, policy=GET)
             case 8:
                 self.begin(event, "set", policy=CHANGE, unwaited=True)
-                if self.luck.random() < 0.5 and not any(call.target is event for call in self.calls):
+                if self.rng.random() < 0.5 and not any(call.target is event for call in self.calls):
                     self.detach(3)
             case 9 | 10 as which if self.waiting:
-                call = self.luck.choice(self.waiting)
+                call = self.rng.choice(self.waiting)
                 if which == 9:
                     self.session.withdraw(call)
                 else:
                     self.calls.remove(call)
                     self.session.abandon(call)
                     index = self.targets.index(call.target) if call.target in self.targets else 0
-                    if index and self.luck.random() < 0.5 and not any(call.target is one.target for one in self.calls):
+                    if index and self.rng.random() < 0.5 and not any(call.target is one.target for one in self.calls):
                         self.detach(index)
             case _:
-                self.end(self.luck.random() < 0.2)
+                self.end(self.rng.random() < 0.2)
         self.flush()
 
     def detach(self, index: int) -> None:
@@ -274,17 +272,17 @@ class Client:
         return not self.calls and session.id != 0 and not session.pending and not session._call_slots.lent()
 
 
-class World:
+class Simulation:
     """Two clients, from a seed."""
 
     def __init__(self, seed: int) -> None:
-        self.luck = random.Random(seed)
+        self.rng = random.Random(seed)
         self.group = Group()
         self.clients = [Client(self.group, name, random.Random(f"{seed} {name}")) for name in ("a", "b")]
 
     def run(self) -> None:
         for _ in range(STEPS):
-            self._step(self.luck.choice(self.clients), self.luck.random())
+            self._step(self.rng.choice(self.clients), self.rng.random())
         self._make_peace()
         self._nothing_is_left()
 
@@ -292,14 +290,14 @@ class World:
         ways = [way for way in client.ways if way.up]
         if client.connection is None:
             client.connect() if chance < 0.5 else client.passes(0.2)
-        elif chance < 0.03 or client.connection.hung_up:
+        elif chance < 0.03 or client.connection.disconnected:
             client.cut()
         elif chance < 0.4 and ways:
-            self.group.arrives(self.luck.choice(ways))
+            self.group.arrives(self.rng.choice(ways))
         elif chance < 0.7 and client.connection.down:
             client.hears()
         elif chance < 0.75 and client.left_s > 2.5:
-            client.passes(self.luck.choice((0.1, 1.0, 2.0)))
+            client.passes(self.rng.choice((0.1, 1.0, 2.0)))
         elif chance > 0.75:
             client.does()
         if client.left_s < 4:
@@ -310,13 +308,13 @@ class World:
         if client.connection is None:
             client.connect()
         for _ in range(2):
-            while any(way.up for way in client.ways) or client.connection.down or client.connection.hung_up:
+            while any(way.up for way in client.ways) or client.connection.down or client.connection.disconnected:
                 for way in client.ways:
                     while way.up:
                         self.group.arrives(way)
                 while client.connection.down:
                     client.hears()
-                if client.connection.hung_up:
+                if client.connection.disconnected:
                     client.cut()
                     client.connect()
             client.passes(3.4)
@@ -357,7 +355,7 @@ class World:
             client.flush()
             while way.up:
                 self.group.arrives(way)
-        reader = Client(self.group, "reader", self.luck)
+        reader = Client(self.group, "reader", self.rng)
         left = set()
         while True:
             reader.begin(reader.targets[2], "get", False, 1, policy=GET)
@@ -376,4 +374,4 @@ class World:
 @pytest.mark.parametrize("seed", range(RUNS))
 def test_sessions_match_replicated_state_under_message_faults(seed: int) -> None:
     """Whatever is lost, late or said twice."""
-    World(seed).run()
+    Simulation(seed).run()

@@ -103,7 +103,7 @@ def test_dns_name_without_dnspython_raises(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 @pytest.mark.parametrize(
-    ("variable", "value", "sentence"),
+    ("variable", "value", "message"),
     [
         ("DTHREADING_SERVERS", "", "is set and empty"),
         ("DTHREADING_SERVERS", " ", "is set and empty"),
@@ -124,10 +124,10 @@ def test_dns_name_without_dnspython_raises(monkeypatch: pytest.MonkeyPatch) -> N
     ],
 )
 def test_invalid_value_error_names_the_variable(
-    monkeypatch: pytest.MonkeyPatch, variable: str, value: str, sentence: str
+    monkeypatch: pytest.MonkeyPatch, variable: str, value: str, message: str
 ) -> None:
     monkeypatch.setenv(variable, value)
-    with pytest.raises(ValueError, match=sentence) as error:
+    with pytest.raises(ValueError, match=message) as error:
         config.current()
     assert variable in str(error.value)
 

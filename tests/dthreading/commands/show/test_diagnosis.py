@@ -7,7 +7,7 @@ import shutil
 import subprocess
 from typing import Any
 
-from dthreading.commands.show.diagnosis import worries
+from dthreading.commands.show.diagnosis import problems
 from tests.cluster import Cluster
 from tests.command_runner import run
 
@@ -22,11 +22,11 @@ def member(address: str, **more: object) -> dict[str, Any]:
 
 
 def told(*answers: dict[str, Any], configured: tuple[str, ...] = ("a:1", "b:1", "c:1")) -> list[str]:
-    return list(worries(list(answers), configured, NOW_S))
+    return list(problems(list(answers), configured, NOW_S))
 
 
 def test_learners_and_older_replicas_are_not_problems() -> None:
-    """A newcomer hears no leader yet, and a replica of an older version says less."""
+    """A learner hears no leader yet, and a replica of an older version says less."""
     learning = member("c:1", member=False, role="newcomer", leader=None)
     joining = member("d:1", member=False, role="joining", leader=None, cluster="")
     former = member("b:1", certificate_ends=None)

@@ -53,8 +53,8 @@ def test_original_address_finds_group_after_members_are_replaced(group: Any) -> 
     """The leader leaves in order, then another one is lost with its disk, and then each that is still there."""
     first = group.wait_until_ready()
     known, others = group.address, [replica for replica in group.replicas if replica is not first]
-    newcomer = group.replace(first)
-    assert newcomer.name == "r4"
+    learner = group.replace(first)
+    assert learner.name == "r4"
     assert not first.alive
     group.kill(others[0])
     assert group.replace(others[0]).address == others[0].address
@@ -73,14 +73,14 @@ def test_replace_keeps_address_if_old_member_exits_before_learner_is_ready(
     first = group.wait_until_ready()
     start = Replica.start
 
-    def slowly(newcomer: Any) -> None:
-        start(newcomer)
+    def slowly(learner: Any) -> None:
+        start(learner)
         group.until(lambda: not first.alive)
 
     with monkeypatch.context() as patch:
         patch.setattr(Replica, "start", slowly)
-        newcomer = group.replace(first)
-    assert group.replace(newcomer).address == first.address
+        learner = group.replace(first)
+    assert group.replace(learner).address == first.address
 
 
 def test_replacing_only_replica_raises() -> None:

@@ -9,7 +9,7 @@ from dthreading.testing.history import History
 from dthreading.testing.history.recorded import Call, Outcome
 
 
-def swap_values(history: History, luck: Random) -> bool:
+def swap_values(history: History, rng: Random) -> bool:
     """Two calls of one operation have each other's answers."""
     returned = [call for call in history.calls if call.outcome is Outcome.RETURNED and call.value is not None]
     pairs = [
@@ -20,31 +20,31 @@ def swap_values(history: History, luck: Random) -> bool:
     ]
     if not pairs:
         return False
-    one, other = luck.choice(pairs)
+    one, other = rng.choice(pairs)
     one.value, other.value = other.value, one.value
     return True
 
 
-def change_value(history: History, luck: Random) -> bool:
+def change_value(history: History, rng: Random) -> bool:
     """A stale read, an index or item that is another's, a grant that was none."""
     calls = [call for call in history.calls if call.outcome is Outcome.RETURNED and call.value is not None]
     if not calls:
         return False
-    call = luck.choice(calls)
-    call.value = not call.value if type(call.value) is bool else call.value + luck.choice((-1, 1))
+    call = rng.choice(calls)
+    call.value = not call.value if type(call.value) is bool else call.value + rng.choice((-1, 1))
     return True
 
 
-def drop_call(history: History, luck: Random) -> bool:
+def drop_call(history: History, rng: Random) -> bool:
     """A call that took effect is not in the history: what it did comes from nowhere."""
     calls = [call for call in history.calls if call.outcome is Outcome.RETURNED]
     if not calls:
         return False
-    history.calls.remove(luck.choice(calls))
+    history.calls.remove(rng.choice(calls))
     return True
 
 
-def duplicate_grant(history: History, luck: Random) -> bool:
+def duplicate_grant(history: History, rng: Random) -> bool:
     """What one was given another is given, too, at the same time."""
     grants = [
         call
@@ -53,15 +53,15 @@ def duplicate_grant(history: History, luck: Random) -> bool:
     ]
     if not grants:
         return False
-    grant = luck.choice(grants)
+    grant = rng.choice(grants)
     number = max(call.number for call in history.calls) + 1
-    twin = Call(number, "twin", "twin", "", grant.object, grant.operation, grant.arguments, grant.called)
-    twin.outcome, twin.value, twin.returned = grant.outcome, grant.value, grant.returned
-    history.calls.append(twin)
+    counterpart = Call(number, "twin", "twin", "", grant.object, grant.operation, grant.arguments, grant.called)
+    counterpart.outcome, counterpart.value, counterpart.returned = grant.outcome, grant.value, grant.returned
+    history.calls.append(counterpart)
     return True
 
 
-def come_too_late(history: History, luck: Random) -> bool:
+def come_too_late(history: History, rng: Random) -> bool:
     """A call that overlapped another begins only when that one has come back."""
     settled = [call for call in history.calls if call.is_settled]
     pairs = [
@@ -72,7 +72,7 @@ def come_too_late(history: History, luck: Random) -> bool:
     ]
     if not pairs:
         return False
-    late, early = luck.choice(pairs)
+    late, early = rng.choice(pairs)
     late.called = early.returned or 0
     return True
 

@@ -21,11 +21,11 @@ BLOCKED = object()
 """What an attempt gives when the call cannot go on yet."""
 
 
-class World:
+class Simulation:
     """Processes that use one object, drawn from `seed`."""
 
     def __init__(self, seed: int, processes: int, calls: int) -> None:
-        self.luck = Random(seed)
+        self.rng = Random(seed)
         self.history = History()
         self.processes = [f"p{i}" for i in range(processes)]
         self.calls = calls
@@ -54,11 +54,11 @@ class World:
             turns -= 1
             if not left:
                 turns = min(turns, 40)
-            process = self.luck.choice(self.processes)
+            process = self.rng.choice(self.processes)
             if process in done:
                 self._come_back(begun.pop(process), done.pop(process))
             elif process in begun:
-                answer = self.attempt(begun[process], late=self.luck.random() < 0.5)
+                answer = self.attempt(begun[process], late=self.rng.random() < 0.5)
                 if answer is not BLOCKED:
                     done[process] = answer
             elif left:
@@ -67,7 +67,7 @@ class World:
         return self.history
 
     def _come_back(self, call: Call, answer: Any) -> None:
-        if self.luck.random() < 0.03 and call.operation != "wait":
+        if self.rng.random() < 0.03 and call.operation != "wait":
             self.history.unknown(call)
         elif isinstance(answer, Exception):
             self.history.raised(call, answer)
@@ -75,25 +75,25 @@ class World:
             self.history.returned(call, answer)
 
 
-def timed(luck: Random, forever: Any) -> tuple[Any, ...]:
+def timed(rng: Random, forever: Any) -> tuple[Any, ...]:
     """(may wait, for how long)."""
-    return luck.choice(((), (False,), (True, forever), (True, 0.1)))
+    return rng.choice(((), (False,), (True, forever), (True, 0.1)))
 
 
-class Locks(World):
+class Locks(Simulation):
     """A Lock with fences; sometimes released by who does not hold it, or when nobody does."""
 
     def declare(self) -> None:
         self.history.declare("it", "Lock")
         self.lock = threading.Lock()
         self.fences = itertools.count(1)
-        self.fenced = self.luck.random() < 0.5
+        self.fenced = self.rng.random() < 0.5
         self.holder = ""
 
     def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
-        if self.holder == process or self.luck.random() < 0.05:
+        if self.holder == process or self.rng.random() < 0.05:
             return "release", ()
-        return self.luck.choice((("acquire", timed(self.luck, -1)),) * 4 + (("locked", ()),))
+        return self.rng.choice((("acquire", timed(self.rng, -1)),) * 4 + (("locked", ()),))
 
     def attempt(self, call: Call, *, late: bool) -> Any:
         if call.operation == "locked":
@@ -112,7 +112,7 @@ class Locks(World):
         return False if never or (late and call.argument(1, -1) != -1) else BLOCKED
 
 
-class RLocks(World):
+class RLocks(Simulation):
     """An RLock with a Condition, by hand: the standard library's needs threads of its own."""
 
     def declare(self) -> None:
@@ -125,12 +125,12 @@ class RLocks(World):
         self.saved: dict[int, int] = {}
 
     def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
-        if self.owner == process and self.luck.random() < 0.7:
-            return self.luck.choice(
+        if self.owner == process and self.rng.random() < 0.7:
+            return self.rng.choice(
                 (("release", ()), ("release", ()), ("wait", (None,)), ("wait", (0.1,)), ("notify", (1,)),
                  ("notify_all", ()), ("acquire", ()))
             )  # fmt: skip
-        return self.luck.choice((("acquire", ()), ("acquire", (False,)), ("acquire", (True, 0.1)), ("release", ())))
+        return self.rng.choice((("acquire", ()), ("acquire", (False,)), ("acquire", (True, 0.1)), ("release", ())))
 
     def run(self) -> History:
         history = super().run()
@@ -180,18 +180,18 @@ class RLocks(World):
         return BLOCKED
 
 
-class Semaphores(World):
+class Semaphores(Simulation):
     """A Semaphore or a BoundedSemaphore."""
 
     def declare(self) -> None:
-        kind = self.luck.choice((threading.Semaphore, threading.BoundedSemaphore))
-        value = self.luck.choice((1, 1, 2, 3))
+        kind = self.rng.choice((threading.Semaphore, threading.BoundedSemaphore))
+        value = self.rng.choice((1, 1, 2, 3))
         self.semaphore = kind(value)
         self.history.declare("it", kind.__name__, value)
 
     def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
-        return self.luck.choice(
-            (("acquire", timed(self.luck, None)), ("release", ()), ("release", (self.luck.randint(1, 2),)))
+        return self.rng.choice(
+            (("acquire", timed(self.rng, None)), ("release", ()), ("release", (self.rng.randint(1, 2),)))
         )
 
     def attempt(self, call: Call, *, late: bool) -> Any:
@@ -206,7 +206,7 @@ class Semaphores(World):
         return False if never or (late and call.argument(1, None) is not None) else BLOCKED
 
 
-class Events(World):
+class Events(Simulation):
     """An Event."""
 
     def declare(self) -> None:
@@ -214,7 +214,7 @@ class Events(World):
         self.history.declare("it", "Event")
 
     def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
-        return self.luck.choice((("set", ()), ("clear", ()), ("is_set", ()), ("wait", (None,)), ("wait", (0.1,))))
+        return self.rng.choice((("set", ()), ("clear", ()), ("is_set", ()), ("wait", (None,)), ("wait", (0.1,))))
 
     def attempt(self, call: Call, *, late: bool) -> Any:
         if call.operation != "wait":
@@ -224,18 +224,18 @@ class Events(World):
         return False if late and call.arguments[0] is not None else BLOCKED
 
 
-class Barriers(World):
+class Barriers(Simulation):
     """A Barrier of two or three, by hand."""
 
     def declare(self) -> None:
-        self.parties = self.luck.choice((2, 2, 3))
+        self.parties = self.rng.choice((2, 2, 3))
         self.history.declare("it", "Barrier", self.parties)
         self.arrived: list[int] = []
         self.answers: dict[int, Any] = {}
         self.broken = False
 
     def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
-        return self.luck.choice(
+        return self.rng.choice(
             (("wait", (None,)),) * 6
             + (("wait", (0.1,)), ("abort", ()), ("reset", ()), ("n_waiting", ()), ("broken", ()))
         )
@@ -269,21 +269,21 @@ class Barriers(World):
         self.arrived, self.broken = [], True
 
 
-class Queues(World):
+class Queues(Simulation):
     """A Queue of each kind."""
 
     def declare(self) -> None:
-        kind = self.luck.choice((queue.Queue, queue.Queue, queue.LifoQueue, queue.PriorityQueue))
-        maxsize = self.luck.choice((0, 1, 2, 5))
+        kind = self.rng.choice((queue.Queue, queue.Queue, queue.LifoQueue, queue.PriorityQueue))
+        maxsize = self.rng.choice((0, 1, 2, 5))
         self.queue: Any = kind(maxsize)
         self.history.declare("it", kind.__name__, maxsize)
 
     def draw_call(self, process: str) -> tuple[str, tuple[Any, ...]]:
         item = next(self.items)
-        if self.luck.random() < 0.2:
-            item = self.luck.randint(0, 2)
-        wait = timed(self.luck, None)
-        return self.luck.choice(
+        if self.rng.random() < 0.2:
+            item = self.rng.randint(0, 2)
+        wait = timed(self.rng, None)
+        return self.rng.choice(
             (("put", (item, *wait)),) * 9
             + (("get", wait),) * 9
             + (("task_done", ()),) * 4
@@ -311,4 +311,4 @@ class Queues(World):
             return error if never or (late and call.argument(position + 1, None) is not None) else BLOCKED
 
 
-WORLDS: tuple[type[World], ...] = (Locks, RLocks, Semaphores, Events, Barriers, Queues)
+SIMULATION_RUNS: tuple[type[Simulation], ...] = (Locks, RLocks, Semaphores, Events, Barriers, Queues)

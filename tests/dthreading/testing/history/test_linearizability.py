@@ -18,33 +18,33 @@ from dthreading.testing.history.linearizability import Verdict, beginning, searc
 from dthreading.testing.history.models import MODELS
 from tests.dthreading.testing.history.brute_force import has_an_order
 from tests.dthreading.testing.history.mutations import MUTATIONS
-from tests.dthreading.testing.history.simulations import WORLDS, Locks, Queues, World
+from tests.dthreading.testing.history.simulations import SIMULATION_RUNS, Locks, Queues, Simulation
 
 SEEDS = int(os.environ.get("CHECKER_SEEDS") or 60)
 
 
-@pytest.mark.parametrize("world", WORLDS)
-def test_standard_library_histories_are_linearizable(world: type[World]) -> None:
+@pytest.mark.parametrize("simulation", SIMULATION_RUNS)
+def test_standard_library_histories_are_linearizable(simulation: type[Simulation]) -> None:
     """Histories in which its own objects answered one call at a time: an order exists, and is found."""
     for seed in range(SEEDS):
-        world(seed, 3 + seed % 4, 40).run().check()
+        simulation(seed, 3 + seed % 4, 40).run().check()
 
 
-@pytest.mark.parametrize("world", WORLDS)
-def test_search_agrees_with_brute_force(world: type[World]) -> None:
+@pytest.mark.parametrize("simulation", SIMULATION_RUNS)
+def test_search_agrees_with_brute_force(simulation: type[Simulation]) -> None:
     """On small histories, right ones and spoilt ones; so what a mutation leaves unrefuted is still right."""
     refuted = right = 0
     for seed in range(4 * SEEDS):
-        history = world(seed, 3, 7).run()
-        luck = Random(seed)
-        if seed % 8 and not luck.choice(MUTATIONS)(history, luck):
+        history = simulation(seed, 3, 7).run()
+        rng = Random(seed)
+        if seed % 8 and not rng.choice(MUTATIONS)(history, rng):
             continue
         kind, arguments = history.objects["it"]
         calls, finding = history.judge("it")
         assert finding.verdict is not Verdict.UNDECIDED
         expected = has_an_order(MODELS[kind](*arguments), calls)
         found = finding.verdict is Verdict.LINEARIZABLE
-        assert found is expected, f"{world.__name__} {seed}:\n" + "\n".join(map(str, calls))
+        assert found is expected, f"{simulation.__name__} {seed}:\n" + "\n".join(map(str, calls))
         refuted += not found
         right += found
     assert refuted > SEEDS // 2, "too few of the spoilt ones are wrong: this test compares nothing"
@@ -55,9 +55,9 @@ def test_search_agrees_with_brute_force(world: type[World]) -> None:
 def test_most_mutated_histories_are_rejected(mutation) -> None:
     """The rest is still right, as the comparison with all orders shows on smaller ones."""
     spoilt = refuted = 0
-    for world in WORLDS:
+    for simulation in SIMULATION_RUNS:
         for seed in range(SEEDS // 2):
-            history = world(seed, 3, 30).run()
+            history = simulation(seed, 3, 30).run()
             if mutation(history, Random(seed)):
                 spoilt += 1
                 _, finding = history.judge("it")
@@ -66,14 +66,14 @@ def test_most_mutated_histories_are_rejected(mutation) -> None:
     assert refuted >= least * spoilt, f"{refuted} of {spoilt}"
 
 
-@pytest.mark.parametrize("world", WORLDS)
-def test_reported_failing_prefix_is_minimal(world: type[World]) -> None:
+@pytest.mark.parametrize("simulation", SIMULATION_RUNS)
+def test_reported_failing_prefix_is_minimal(simulation: type[Simulation]) -> None:
     """Without its last call, the one that is named, an order exists; with it, none."""
     shown = 0
     for seed in range(SEEDS):
-        history = world(seed, 3, 20).run()
-        luck = Random(seed)
-        luck.choice(MUTATIONS)(history, luck)
+        history = simulation(seed, 3, 20).run()
+        rng = Random(seed)
+        rng.choice(MUTATIONS)(history, rng)
         kind, arguments = history.objects["it"]
         calls, finding = history.judge("it")
         if finding.culprit is None:
@@ -100,12 +100,12 @@ def test_reported_linearization_can_be_replayed() -> None:
 
 def hammered(calls: int) -> History:
     """Eight processes on one lock, each with its next acquire on its way as soon as it has released."""
-    luck = Random(1)
+    rng = Random(1)
     history = History()
     history.declare("it", "Lock")
     waiting = {f"p{i}": history.invoke(f"p{i}", "it", "acquire") for i in range(8)}
     for fence in range(1, calls // 2 + 1):
-        process = luck.choice(sorted(waiting))
+        process = rng.choice(sorted(waiting))
         history.returned(waiting[process], fence if calls % 2 else True)
         history.returned(history.invoke(process, "it", "release"))
         waiting[process] = history.invoke(process, "it", "acquire")
@@ -130,17 +130,17 @@ def test_search_handles_long_queue_of_overlapping_puts() -> None:
     """The order of puts shows when the items come out, hundreds of calls later: it is guessed beforehand."""
     history = History()
     history.declare("it", "Queue", 0)
-    luck = Random(2)
+    rng = Random(2)
     stored: list[int] = []
     for first in range(0, 480, 8):
         puts = {item: history.invoke(f"p{item % 8}", "it", "put", (item,)) for item in range(first, first + 8)}
-        order = luck.sample(sorted(puts), 8)
+        order = rng.sample(sorted(puts), 8)
         stored += order
-        for item in luck.sample(sorted(puts), 8):
+        for item in rng.sample(sorted(puts), 8):
             history.returned(puts[item])
     for first in range(0, 480, 8):
         gets = {item: history.invoke(f"g{item % 8}", "it", "get") for item in stored[first : first + 8]}
-        for item in luck.sample(sorted(gets), 8):
+        for item in rng.sample(sorted(gets), 8):
             history.returned(gets[item], item)
     _, finding = history.judge("it")
     assert finding.verdict is Verdict.LINEARIZABLE
@@ -156,9 +156,9 @@ def test_search_over_budget_raises_undecided() -> None:
 
 def test_search_is_deterministic() -> None:
     """Nothing depends on the order of a set or on an address."""
-    for world in WORLDS:
-        text = world(3, 4, 40).run().to_json()
-        assert world(3, 4, 40).run().to_json() == text
+    for simulation in SIMULATION_RUNS:
+        text = simulation(3, 4, 40).run().to_json()
+        assert simulation(3, 4, 40).run().to_json() == text
         work = {History.from_json(text).judge("it")[1].configurations for _ in range(3)}
         assert len(work) == 1
 

@@ -80,7 +80,7 @@ def test_plugin_runs_tests_on_ssh_hosts(server: str, pytester: pytest.Pytester) 
 
 
 @pytest.mark.parametrize(
-    ("text", "sentence"),
+    ("text", "message"),
     [
         ("", "names no host"),
         ("[a", "is not a TOML file: "),
@@ -89,8 +89,8 @@ def test_plugin_runs_tests_on_ssh_hosts(server: str, pytester: pytest.Pytester) 
         ('[a]\nssh = "me@a"\naddress = 7', r"\[a\] has a value that is no text"),
     ],
 )
-def test_invalid_hosts_file_raises(tmp_path: Path, text: str, sentence: str) -> None:
+def test_invalid_hosts_file_raises(tmp_path: Path, text: str, message: str) -> None:
     path = tmp_path / "hosts.toml"
     path.write_text(text)
-    with pytest.raises(ValueError, match=sentence):
+    with pytest.raises(ValueError, match=message):
         read_hosts(path)

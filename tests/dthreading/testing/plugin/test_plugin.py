@@ -301,7 +301,7 @@ def test_plugin_is_inactive_unless_enabled(pytester: pytest.Pytester) -> None:
 
 
 @pytest.mark.parametrize(
-    ("options", "sentence"),
+    ("options", "message"),
     [
         (["--dthreading=2"], "--dthreading=2: a group has 1, 3, 5 or 7 replicas"),
         (["--machines=0"], "--machines=0: say how many, or name a TOML file with hosts"),
@@ -309,7 +309,7 @@ def test_plugin_is_inactive_unless_enabled(pytester: pytest.Pytester) -> None:
         (["--machines=2", "-pno:xdist"], "--machines needs pytest-xdist"),
     ],
 )
-def test_invalid_options_are_usage_errors(pytester: pytest.Pytester, options: list[str], sentence: str) -> None:
+def test_invalid_options_are_usage_errors(pytester: pytest.Pytester, options: list[str], message: str) -> None:
     result = pytester.runpytest_subprocess(*options)
     assert result.ret == pytest.ExitCode.USAGE_ERROR
-    assert sentence in result.stderr.str()
+    assert message in result.stderr.str()

@@ -72,10 +72,10 @@ REFUSED = {
 
 @pytest.mark.parametrize("what", REFUSED)
 def test_use_outside_grant_is_rejected_with_reason(what: str) -> None:
-    grant, circumstances, sentence = REFUSED[what]
+    grant, circumstances, message = REFUSED[what]
     told = meet(key(grant), **circumstances)  # type: ignore[arg-type]
     assert isinstance(told, Rejected)
-    assert sentence in told.reason
+    assert message in told.reason
     assert isinstance(refusal(told, "one:7450"), NotAllowed)
 
 

@@ -118,18 +118,18 @@ class _House:
             for message in messages:
                 self.clients.send(connection, message)
         self.group.said.clear()
-        for connection, reason in self.group.hung_up.items():
-            self.clients.hang_up(connection, reason)
-        self.group.hung_up.clear()
+        for connection, reason in self.group.disconnected.items():
+            self.clients.disconnect(connection, reason)
+        self.group.disconnected.clear()
 
 
 class _Guest:
     """The other end of one connection."""
 
-    def __init__(self, house: _House, luck: random.Random, role: wire.Role) -> None:
+    def __init__(self, house: _House, rng: random.Random, role: wire.Role) -> None:
         self.house = house
-        self.luck = luck
-        self.connector = Connector(role, Key.of(SECRET), luck.randbytes(16))
+        self.rng = rng
+        self.connector = Connector(role, Key.of(SECRET), rng.randbytes(16))
         self.role = role
         self.transport = _Transport()
         self.transport.set_protocol(house.clients.accept())
@@ -140,7 +140,7 @@ class _Guest:
     def send(self, data: bytes) -> None:
         """The bytes arrive, cut anywhere; nothing arrives at a connection that the house has closed."""
         while data and not self.transport.closed:
-            size = min(len(data), self.luck.choice((1, 3, 4, 5, 40, READ_BYTES)) if len(data) < 5000 else READ_BYTES)
+            size = min(len(data), self.rng.choice((1, 3, 4, 5, 40, READ_BYTES)) if len(data) < 5000 else READ_BYTES)
             self.transport.protocol.get_buffer(-1)[:size] = data[:size]
             self.transport.protocol.buffer_updated(size)
             data = data[size:]
@@ -163,30 +163,30 @@ class _Guest:
                 self.say(codec.encode(self.connector.challenged(message)))
 
     async def misbehave(self) -> None:
-        luck = self.luck
-        match luck.randrange(6):
+        rng = self.rng
+        match rng.randrange(6):
             case 0:
                 await self.shake_hands()
             case 1:
-                self.send(luck.randbytes(luck.choice((1, 4, 9, 200))))
+                self.send(rng.randbytes(rng.choice((1, 4, 9, 200))))
             case 2:
-                self.send(luck.choice((0, 4097, 2**24, 2**24 + 1, 2**32 - 1)).to_bytes(4, "big"))
+                self.send(rng.choice((0, 4097, 2**24, 2**24 + 1, 2**32 - 1)).to_bytes(4, "big"))
             case 3 if self.role is wire.Role.REPLICA:
-                body = introductions.encode(words.message(luck, Introduction))
-                self.say(body if luck.random() < 0.7 else words.body(luck, peers._checks.table))
+                body = introductions.encode(words.message(rng, Introduction))
+                self.say(body if rng.random() < 0.7 else words.body(rng, peers._checks.table))
             case 3 if self.role is wire.Role.ADMIN:
-                question = luck.choice(("status", "locks", "sessions", "delete", "members", "", "x"))
-                self.say(codec.encode(wire.Query(words.integer(luck), question, words.plain(luck, 1) and ("a", "b"))))
+                question = rng.choice(("status", "locks", "sessions", "delete", "members", "", "x"))
+                self.say(codec.encode(wire.Query(words.integer(rng), question, words.plain(rng, 1) and ("a", "b"))))
             case _:
-                self.say(words.body(luck, dict(codec.TAGS)))
+                self.say(words.body(rng, dict(codec.TAGS)))
 
     def leave(self) -> None:
         self.transport.protocol.connection_lost(None)
 
 
-async def _story(luck: random.Random) -> int:
+async def _story(rng: random.Random) -> int:
     house = _House()
-    honest = _Guest(house, luck, wire.Role.CLIENT)
+    honest = _Guest(house, rng, wire.Role.CLIENT)
     await honest.shake_hands()
     await honest.hear()
     honest.say(codec.encode(wire.Open(b"honest", 10_000, "n", "l")))
@@ -194,15 +194,15 @@ async def _story(luck: random.Random) -> int:
     guests: list[_Guest] = []
     frames = 0
     for _ in range(STEPS):
-        if len(guests) < 2 * CONNECTIONS_MAX and luck.random() < 0.4:
-            guests.append(_Guest(house, luck, luck.choice(list(wire.Role))))
+        if len(guests) < 2 * CONNECTIONS_MAX and rng.random() < 0.4:
+            guests.append(_Guest(house, rng, rng.choice(list(wire.Role))))
         if guests:
-            await luck.choice(guests).misbehave()
+            await rng.choice(guests).misbehave()
             house.turn()
-        if luck.random() < 0.05:
-            house.clock_s += luck.choice((0.1, HANDSHAKE_S))
+        if rng.random() < 0.05:
+            house.clock_s += rng.choice((0.1, HANDSHAKE_S))
             house.clients.sweep()
-        for guest in [guest for guest in guests if guest.transport.closed or luck.random() < 0.01]:
+        for guest in [guest for guest in guests if guest.transport.closed or rng.random() < 0.01]:
             frames += guest.frames
             guest.leave()
             guests.remove(guest)
@@ -222,9 +222,9 @@ async def _story(luck: random.Random) -> int:
     return frames + sum(guest.frames for guest in guests)
 
 
-def doors(luck: random.Random) -> int:
+def doors(rng: random.Random) -> int:
     """Bytes of every sort on a crowd of connections."""
-    return asyncio.run(_story(luck))
+    return asyncio.run(_story(rng))
 
 
 DOORS: Final = {"doors": doors}

@@ -16,12 +16,12 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire import codec, limits
 from dthreading.wire import messages as wire
-from replicas.daemon.admin_queries import flaw_of_address
+from replicas.daemon.admin_queries import validate_address
 from replicas.daemon.settings.address import Address
 from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.base import Replicated
 from tests.dthreading.wire.fuzzing import generators as words
-from tests.dthreading.wire.fuzzing.stateful_targets import FROM_CLIENT, QUESTIONS, _Checked, _Crowd
+from tests.dthreading.wire.fuzzing.stateful_targets import FROM_CLIENT, QUERIES, _Checked, _Crowd
 
 STEPS: Final = 60
 LARGE_BYTES: Final = 5_000_000
@@ -61,72 +61,72 @@ class _Framed(_Checked):
 # --- absurd values ------------------------------------------------------------------------------------------------
 
 
-def integer(luck: random.Random) -> int:
+def integer(rng: random.Random) -> int:
     """At an edge, of either sign."""
-    if luck.random() < 0.003:
-        return luck.choice(TOO_LARGE)
-    return luck.choice(INTS) * luck.choice((1, 1, -1)) if luck.random() < 0.5 else luck.randrange(-2, 4)
+    if rng.random() < 0.003:
+        return rng.choice(TOO_LARGE)
+    return rng.choice(INTS) * rng.choice((1, 1, -1)) if rng.random() < 0.5 else rng.randrange(-2, 4)
 
 
-def length(luck: random.Random) -> int:
+def length(rng: random.Random) -> int:
     """At a limit, or beyond."""
-    return luck.choice((0, 1, 2, limits.OP_BYTES_MAX + 1, 300, limits.NAME_BYTES_MAX, limits.NAME_BYTES_MAX + 1))
+    return rng.choice((0, 1, 2, limits.OP_BYTES_MAX + 1, 300, limits.NAME_BYTES_MAX, limits.NAME_BYTES_MAX + 1))
 
 
-def text(luck: random.Random) -> str:
+def text(rng: random.Random) -> str:
     """Of characters that are longer in UTF-8, or where they are shown; sometimes far beyond all limits."""
-    if luck.random() < 0.08:
-        return luck.choice(("\0", "\ud7ff", "\u202e")) * LARGE_BYTES
-    return luck.choice(("a", "9", "\0", "\n", "\u00b2", "\ud7ff", "\U0001f40d", "\u202e")) * length(luck)
+    if rng.random() < 0.08:
+        return rng.choice(("\0", "\ud7ff", "\u202e")) * LARGE_BYTES
+    return rng.choice(("a", "9", "\0", "\n", "\u00b2", "\ud7ff", "\U0001f40d", "\u202e")) * length(rng)
 
 
-def value(luck: random.Random, kind: type | None) -> Any:
+def value(rng: random.Random, kind: type | None) -> Any:
     """Of that type; None: of any, nested."""
     match kind:
         case _ if kind is int:
-            return integer(luck)
+            return integer(rng)
         case _ if kind is bool:
-            return luck.random() < 0.5
+            return rng.random() < 0.5
         case _ if kind is str:
-            return text(luck)
+            return text(rng)
         case _ if kind is bytes:
-            return b"\xdc" * (limits.ITEM_BYTES_MAX + luck.randrange(2) if luck.random() < 0.005 else length(luck))
+            return b"\xdc" * (limits.ITEM_BYTES_MAX + rng.randrange(2) if rng.random() < 0.005 else length(rng))
         case _ if kind is type(None):
             return None
-    return priority(luck, luck.choice((0, 1, 2, limits.NESTING_MAX - 2)))
+    return priority(rng, rng.choice((0, 1, 2, limits.NESTING_MAX - 2)))
 
 
-def priority(luck: random.Random, depth: int) -> Any:
+def priority(rng: random.Random, depth: int) -> Any:
     """What may or may not be compared with another one."""
-    if depth and luck.random() < 0.8:
-        return tuple(priority(luck, depth - 1) for _ in range(luck.choice((0, 1, 1, 2))))
-    if luck.random() < 0.1:
-        return (0,) * luck.choice((1000, limits.ELEMENTS_MAX))
-    return luck.choice((luck.choice(FLOATS), integer(luck), luck.choice((True, None, "a", b"a", {}, (), {"k": ()}))))
+    if depth and rng.random() < 0.8:
+        return tuple(priority(rng, depth - 1) for _ in range(rng.choice((0, 1, 1, 2))))
+    if rng.random() < 0.1:
+        return (0,) * rng.choice((1000, limits.ELEMENTS_MAX))
+    return rng.choice((rng.choice(FLOATS), integer(rng), rng.choice((True, None, "a", b"a", {}, (), {"k": ()}))))
 
 
-def arguments_of_kind(luck: random.Random, kind: str) -> tuple[Any, ...]:
+def arguments_of_kind(rng: random.Random, kind: str) -> tuple[Any, ...]:
     """What an object of that kind may be made with."""
-    if luck.random() < 0.1:
-        return tuple(value(luck, luck.choice((int, str, bytes, bool, None))) for _ in range(luck.randrange(4)))
+    if rng.random() < 0.1:
+        return tuple(value(rng, rng.choice((int, str, bytes, bool, None))) for _ in range(rng.randrange(4)))
     match kind:
         case "Semaphore" | "BoundedSemaphore" | "Barrier":
-            return (integer(luck),)
+            return (integer(rng),)
         case "Queue" | "LifoQueue" | "PriorityQueue":
-            return (integer(luck), luck.random() < 0.5)
+            return (integer(rng), rng.random() < 0.5)
         case "Condition":
-            lock = luck.choice(("Lock", "RLock"))
-            return tuple(text(luck) if luck.random() < 0.2 else word for word in ("n", lock, lock))
+            lock = rng.choice(("Lock", "RLock"))
+            return tuple(text(rng) if rng.random() < 0.2 else word for word in ("n", lock, lock))
     return ()
 
 
-def arguments_of_operation(luck: random.Random, target: object, operation: str) -> tuple[Any, ...]:
+def arguments_of_operation(rng: random.Random, target: object, operation: str) -> tuple[Any, ...]:
     """What that operation takes, by its types."""
     known = target.operations.get(operation) if isinstance(target, Replicated) else None
     if known is None:
-        return tuple(value(luck, luck.choice((int, str, bytes, bool))) for _ in range(luck.choice((0, 1, 3, 17))))
-    kinds = [None if allowed is None else luck.choice(sorted(allowed, key=str)) for allowed in known.allowed]
-    return tuple(value(luck, kind) for kind in kinds[: luck.randrange(known.least, known.most + 1)])
+        return tuple(value(rng, rng.choice((int, str, bytes, bool))) for _ in range(rng.choice((0, 1, 3, 17))))
+    kinds = [None if allowed is None else rng.choice(sorted(allowed, key=str)) for allowed in known.allowed]
+    return tuple(value(rng, kind) for kind in kinds[: rng.randrange(known.least, known.most + 1)])
 
 
 # --- who says them ------------------------------------------------------------------------------------------------
@@ -137,13 +137,13 @@ class _Absurd(_Crowd):
 
     damaged = 0.0
 
-    def __init__(self, luck: random.Random) -> None:
-        super().__init__(luck, luck.choice((1, 3)))
+    def __init__(self, rng: random.Random) -> None:
+        super().__init__(rng, rng.choice((1, 3)))
         self.group.queue = _Framed()
         self.operators = 0
 
     def garbage(self) -> None:
-        if self.luck.random() < 0.15:
+        if self.rng.random() < 0.15:
             self.ask()
             return
         super().garbage()
@@ -151,69 +151,67 @@ class _Absurd(_Crowd):
         self.listen()
 
     def message(self, connection: int) -> Any:
-        luck = self.luck
+        rng = self.rng
         replica = self.group.replicas[self.connections[connection]]
         session = replica.clients.link(connection).session
         known = replica.machine.sessions.get(session) if session is not None else None
-        if known is None or luck.random() < 0.02:
-            if luck.random() < 0.8:
-                return wire.Open(luck.randbytes(16), luck.choice((10_000, 10_000, integer(luck))), "n", "l")
-            word = luck.choice((b"", luck.randbytes(16), b"x" * length(luck)))
-            return wire.Open(word, integer(luck), luck.choice(("n", text(luck))), luck.choice(("l", text(luck))))
+        if known is None or rng.random() < 0.02:
+            if rng.random() < 0.8:
+                return wire.Open(rng.randbytes(16), rng.choice((10_000, 10_000, integer(rng))), "n", "l")
+            word = rng.choice((b"", rng.randbytes(16), b"x" * length(rng)))
+            return wire.Open(word, integer(rng), rng.choice(("n", text(rng))), rng.choice(("l", text(rng))))
         call_slot, number = (
-            luck.choice((luck.randrange(4), integer(luck))),
-            luck.choice((luck.randrange(99), integer(luck))),
+            rng.choice((rng.randrange(4), integer(rng))),
+            rng.choice((rng.randrange(99), integer(rng))),
         )
-        handle = luck.choice(list(known.handles)) if known.handles and luck.random() < 0.95 else integer(luck)
-        match luck.choices(("Attach", "Call", "Withdraw", "any"), (6, 10 * bool(known.handles), 1, 1))[0]:
+        handle = rng.choice(list(known.handles)) if known.handles and rng.random() < 0.95 else integer(rng)
+        match rng.choices(("Attach", "Call", "Withdraw", "any"), (6, 10 * bool(known.handles), 1, 1))[0]:
             case "Attach":
-                kind = luck.choice((*sorted(KINDS), "Condition", "Condition"))
-                name = luck.choice((kind, kind, kind, luck.choice("xyz"), kind + text(luck)))
-                handle = known.handle_top + 1 if luck.random() < 0.98 else integer(luck)
-                given = arguments_of_kind(luck, kind)
-                lifetime = luck.randrange(3) if luck.random() < 0.95 else integer(luck)
-                return wire.Attach(
-                    known.id, handle, luck.choice("nnm"), name, kind, given, lifetime, luck.random() < 0.9
-                )
+                kind = rng.choice((*sorted(KINDS), "Condition", "Condition"))
+                name = rng.choice((kind, kind, kind, rng.choice("xyz"), kind + text(rng)))
+                handle = known.handle_top + 1 if rng.random() < 0.98 else integer(rng)
+                given = arguments_of_kind(rng, kind)
+                lifetime = rng.randrange(3) if rng.random() < 0.95 else integer(rng)
+                return wire.Attach(known.id, handle, rng.choice("nnm"), name, kind, given, lifetime, rng.random() < 0.9)
             case "Call":
                 target = known.handles.get(handle)
                 own = sorted(target.operations) if isinstance(target, Replicated) else []
-                operation = luck.choice([*own, *own, luck.choice(sorted(OPERATION_NAMES))])
-                given = arguments_of_operation(luck, target, operation)
-                if operation in {"wait", "notify"} and given and luck.random() < 0.8:
-                    given = (luck.choice([*known.handles, 0]), *given[1:])  # the lock's
-                return wire.Call(known.id, call_slot, number, handle, operation, given, luck.random() < 0.5)
+                operation = rng.choice([*own, *own, rng.choice(sorted(OPERATION_NAMES))])
+                given = arguments_of_operation(rng, target, operation)
+                if operation in {"wait", "notify"} and given and rng.random() < 0.8:
+                    given = (rng.choice([*known.handles, 0]), *given[1:])  # the lock's
+                return wire.Call(known.id, call_slot, number, handle, operation, given, rng.random() < 0.5)
             case "Withdraw":
-                return wire.Withdraw(known.id, call_slot, number, luck.random() < 0.5)
-        message = words.message(luck, luck.choice(FROM_CLIENT))
+                return wire.Withdraw(known.id, call_slot, number, rng.random() < 0.5)
+        message = words.message(rng, rng.choice(FROM_CLIENT))
         return message._replace(session=known.id) if hasattr(message, "session") else message
 
     def ask(self) -> None:
-        """An operator's question. What it may not do is to take a member out: the honest client's replica is one."""
-        luck = self.luck
+        """An operator's query. What it may not do is to take a member out: the honest client's replica is one."""
+        rng = self.rng
         self.operators += 1
-        connection, home = -self.operators, luck.choice(list(self.group.replicas))
-        question = luck.choice((*QUESTIONS, *QUESTIONS[4:], *["members." + text(luck)] * 3))
-        target = luck.choice((text(luck), "0", "-1", "1" * 5000, "\u00b2", "\uff11", " 1"))
-        address = luck.choice((*ADDRESSES, text(luck), text(luck) + ":1"))
-        incarnation = luck.choice((b"i" * 16, luck.randbytes(16), b"i" * length(luck)))
+        connection, home = -self.operators, rng.choice(list(self.group.replicas))
+        question = rng.choice((*QUERIES, *QUERIES[4:], *["members." + text(rng)] * 3))
+        target = rng.choice((text(rng), "0", "-1", "1" * 5000, "\u00b2", "\uff11", " 1"))
+        address = rng.choice((*ADDRESSES, text(rng), text(rng) + ":1"))
+        incarnation = rng.choice((b"i" * 16, rng.randbytes(16), b"i" * length(rng)))
         given: tuple[Any, ...] = {
             "members.add": (address, incarnation),
-            "members.join": (address, incarnation, target, integer(luck)),
-            "members.replace": (luck.choice((target, "1")), address, incarnation),
+            "members.join": (address, incarnation, target, integer(rng)),
+            "members.replace": (rng.choice((target, "1")), address, incarnation),
             "members.remove": (target,),
-            "members.transfer": (target, integer(luck)),
-            "delete": (text(luck), text(luck)),
-        }.get(question, (value(luck, luck.choice((int, str, bytes, None))),) * luck.randrange(3))
-        query = wire.Query(integer(luck), question, given)
+            "members.transfer": (target, integer(rng)),
+            "delete": (text(rng), text(rng)),
+        }.get(question, (value(rng, rng.choice((int, str, bytes, None))),) * rng.randrange(3))
+        query = wire.Query(integer(rng), question, given)
         self.frames += 1
         try:
             body = codec.encode(query)
             heard = codec.decode(body)
             assert isinstance(heard, wire.Query)
-            if len(body) <= limits.COMMAND_BYTES_MAX and not flaw_of_address(heard):
+            if len(body) <= limits.COMMAND_BYTES_MAX and not validate_address(heard):
                 self.group.replicas[home].on_client_message(connection, heard, body)
-        except (ProtocolError, TypeError):  # the daemon says ProtocolError for a question with too many arguments
+        except (ProtocolError, TypeError):  # the daemon says ProtocolError for a query with too many arguments
             pass
         self.group.settle()
         self.group.replicas[home].client_gone(connection)
@@ -227,13 +225,13 @@ class _Absurd(_Crowd):
                         Address.parse(address)
 
 
-def absurd(luck: random.Random) -> int:
+def absurd(rng: random.Random) -> int:
     """Absurd words of clients and operators."""
-    crowd = _Absurd(luck)
+    crowd = _Absurd(rng)
     for step in range(STEPS):
         crowd.garbage()
         if step % 20 == 19:
-            crowd.group.pass_ms(luck.choice((20, 600)))
+            crowd.group.pass_ms(rng.choice((20, 600)))
             crowd.listen()
             crowd.is_served()
     crowd.check()

@@ -50,155 +50,153 @@ ALIENS: tuple[Any, ...] = (
 )
 
 
-def integer(luck: random.Random) -> int:
+def integer(rng: random.Random) -> int:
     """Small mostly; sometimes at an edge, sometimes huge."""
-    dice = luck.random()
+    dice = rng.random()
     if dice < 0.6:
-        return luck.randrange(-1, 9)
+        return rng.randrange(-1, 9)
     if dice < 0.95:
-        return luck.choice(EDGES) * luck.choice((1, 1, -1)) + luck.randrange(-1, 2)
-    return luck.choice(HUGE)
+        return rng.choice(EDGES) * rng.choice((1, 1, -1)) + rng.randrange(-1, 2)
+    return rng.choice(HUGE)
 
 
-def plain(luck: random.Random, depth: int = 3) -> Any:
+def plain(rng: random.Random, depth: int = 3) -> Any:
     """What an argument may be, and now and then what it may not."""
-    match luck.randrange(9 if depth else 6):
+    match rng.randrange(9 if depth else 6):
         case 0:
             return None
         case 1:
-            return luck.random() < 0.5
+            return rng.random() < 0.5
         case 2:
-            return integer(luck)
+            return integer(rng)
         case 3:
-            return luck.choice((0.0, -1.5, 1e308, float("nan"), float("inf")))
+            return rng.choice((0.0, -1.5, 1e308, float("nan"), float("inf")))
         case 4:
-            return text(luck)
+            return text(rng)
         case 5:
-            return luck.randbytes(luck.choice((0, 1, 5, 31, 32, 300)))
+            return rng.randbytes(rng.choice((0, 1, 5, 31, 32, 300)))
         case 6 | 7:
-            return tuple(plain(luck, depth - 1) for _ in range(luck.choice((0, 1, 2, 3, 15, 16, 17))))
+            return tuple(plain(rng, depth - 1) for _ in range(rng.choice((0, 1, 2, 3, 15, 16, 17))))
         case _:
-            return {text(luck): plain(luck, depth - 1) for _ in range(luck.randrange(4))}
+            return {text(rng): plain(rng, depth - 1) for _ in range(rng.randrange(4))}
 
 
-def text(luck: random.Random) -> str:
+def text(rng: random.Random) -> str:
     """Short, and sometimes just longer than a limit."""
-    if luck.random() < 0.03:
-        return "y" * luck.choice((limits.OP_BYTES_MAX + 1, limits.NAME_BYTES_MAX, limits.NAME_BYTES_MAX + 1))
-    return luck.choice(TEXTS)
+    if rng.random() < 0.03:
+        return "y" * rng.choice((limits.OP_BYTES_MAX + 1, limits.NAME_BYTES_MAX, limits.NAME_BYTES_MAX + 1))
+    return rng.choice(TEXTS)
 
 
-def deep(luck: random.Random) -> Any:
+def deep(rng: random.Random) -> Any:
     """Something in many containers."""
-    value: Any = plain(luck, 1)
-    for _ in range(luck.choice((1, limits.NESTING_MAX - 1, limits.NESTING_MAX, limits.NESTING_MAX + 1, 100))):
-        value = {"k": value} if luck.random() < 0.2 else (value,)
+    value: Any = plain(rng, 1)
+    for _ in range(rng.choice((1, limits.NESTING_MAX - 1, limits.NESTING_MAX, limits.NESTING_MAX + 1, 100))):
+        value = {"k": value} if rng.random() < 0.2 else (value,)
     return value
 
 
-def fitting(luck: random.Random, hint: Any) -> Any:
+def fitting(rng: random.Random, hint: Any) -> Any:
     """A value as the annotation asks for it."""
     if hint is int:
-        return integer(luck)
+        return integer(rng)
     if hint is str:
-        return text(luck)
+        return text(rng)
     if hint is bytes:
-        return luck.randbytes(luck.choice((0, 1, 12, 16, 32, 60)))
+        return rng.randbytes(rng.choice((0, 1, 12, 16, 32, 60)))
     if hint is bool:
-        return luck.random() < 0.5
+        return rng.random() < 0.5
     if hint is float:
-        return luck.choice((0.0, -2.5, float("nan")))
+        return rng.choice((0.0, -2.5, float("nan")))
     if hint is Any:
-        return deep(luck) if luck.random() < 0.05 else plain(luck)
+        return deep(rng) if rng.random() < 0.05 else plain(rng)
     if get_origin(hint) is tuple:
         inner = get_args(hint)
         if len(inner) == 2 and inner[1] is Ellipsis:
-            return tuple(fitting(luck, inner[0]) for _ in range(luck.choice((0, 0, 1, 1, 2, 3, 17))))
-        return tuple(fitting(luck, one) for one in inner)
-    return message(luck, hint)
+            return tuple(fitting(rng, inner[0]) for _ in range(rng.choice((0, 0, 1, 1, 2, 3, 17))))
+        return tuple(fitting(rng, one) for one in inner)
+    return message(rng, hint)
 
 
-def message(luck: random.Random, cls: Any) -> Any:
+def message(rng: random.Random, cls: Any) -> Any:
     """A well-formed message of the class; what it says may be absurd."""
-    return cls._make([fitting(luck, hint) for hint in get_type_hints(cls).values()])
+    return cls._make([fitting(rng, hint) for hint in get_type_hints(cls).values()])
 
 
-def misfit(luck: random.Random, fields: tuple[Any, ...]) -> tuple[Any, ...]:
+def misfit(rng: random.Random, fields: tuple[Any, ...]) -> tuple[Any, ...]:
     """Fields of which one or a few are not what belongs there, or there are too many or too few."""
     changed = list(fields)
-    for _ in range(luck.randrange(1, 3)):
-        match luck.randrange(6):
+    for _ in range(rng.randrange(1, 3)):
+        match rng.randrange(6):
             case 0 if changed:
-                changed.pop(luck.randrange(len(changed)))
+                changed.pop(rng.randrange(len(changed)))
             case 1:
-                changed.insert(luck.randrange(len(changed) + 1), plain(luck))
+                changed.insert(rng.randrange(len(changed) + 1), plain(rng))
             case 2 if changed:
-                place = luck.randrange(len(changed))
+                place = rng.randrange(len(changed))
                 if isinstance(changed[place], tuple):
-                    changed[place] = misfit(luck, changed[place])
+                    changed[place] = misfit(rng, changed[place])
             case 3 if changed:
-                changed[luck.randrange(len(changed))] = luck.choice(ALIENS)
+                changed[rng.randrange(len(changed))] = rng.choice(ALIENS)
             case 4 if changed:
-                changed[luck.randrange(len(changed))] = deep(luck)
+                changed[rng.randrange(len(changed))] = deep(rng)
             case _ if changed:
-                changed[luck.randrange(len(changed))] = plain(luck)
+                changed[rng.randrange(len(changed))] = plain(rng)
     return tuple(changed)
 
 
-def damaged(luck: random.Random, body: bytes) -> bytes:
+def damaged(rng: random.Random, body: bytes) -> bytes:
     """The bytes with a few changed, cut, doubled, or another head of msgpack put among them."""
     data = bytearray(body)
-    for _ in range(luck.randrange(1, 5)):
-        place = luck.randrange(len(data) + 1)
-        match luck.randrange(6):
+    for _ in range(rng.randrange(1, 5)):
+        place = rng.randrange(len(data) + 1)
+        match rng.randrange(6):
             case 0:
                 data[place:] = b""
             case 1:
-                data[place:place] = luck.randbytes(luck.randrange(1, 6))
+                data[place:place] = rng.randbytes(rng.randrange(1, 6))
             case 2:
-                data[place:place] = data[: luck.randrange(1, 40)]
+                data[place:place] = data[: rng.randrange(1, 40)]
             case 3:
-                data[place : place + 1] = bytes([luck.choice(HEADS)])
+                data[place : place + 1] = bytes([rng.choice(HEADS)])
             case 4:
-                data[place : place + luck.randrange(4)] = struct.pack(">BI", luck.choice(HEADS), luck.getrandbits(32))
+                data[place : place + rng.randrange(4)] = struct.pack(">BI", rng.choice(HEADS), rng.getrandbits(32))
             case _:
-                data[place : place + 1] = luck.randbytes(1)
+                data[place : place + 1] = rng.randbytes(1)
     return bytes(data)
 
 
-def hostile(luck: random.Random) -> bytes:
+def hostile(rng: random.Random) -> bytes:
     """Bytes that are made to cost: heads upon heads, long claims with little behind them, keys that come twice."""
-    match luck.randrange(5):
+    match rng.randrange(5):
         case 0:
-            return luck.randbytes(luck.choice((1, 3, 10, 100, 1000)))
+            return rng.randbytes(rng.choice((1, 3, 10, 100, 1000)))
         case 1:
-            return bytes(luck.choices(HEADS, k=luck.choice((1, 5, 50, 600, 5000))))
+            return bytes(rng.choices(HEADS, k=rng.choice((1, 5, 50, 600, 5000))))
         case 2:
-            head = luck.choice((b"\xdc\xff\xff", b"\xdd\0\1\0\0", b"\xde\xff\xff", b"\x91", b"\x81\xa0", b"\xdc\0\x20"))
-            return b"\x92\x0f" * luck.randrange(2) + head * luck.choice((3, 16, 17, 170, 1500))
+            head = rng.choice((b"\xdc\xff\xff", b"\xdd\0\1\0\0", b"\xde\xff\xff", b"\x91", b"\x81\xa0", b"\xdc\0\x20"))
+            return b"\x92\x0f" * rng.randrange(2) + head * rng.choice((3, 16, 17, 170, 1500))
         case 3:
-            key = msgpack.packb(luck.choice((b"k", "k", 1, None, "")))
-            return b"\x92\x0f\x82" + key + b"\x01" + key + luck.choice((b"\x02", b"\xa1\xff", b"\xc1"))
+            key = msgpack.packb(rng.choice((b"k", "k", 1, None, "")))
+            return b"\x92\x0f\x82" + key + b"\x01" + key + rng.choice((b"\x02", b"\xa1\xff", b"\xc1"))
         case _:
-            size = luck.choice((0, 1, 2**8 - 1, 2**16, 2**31, 2**32 - 1))
-            return (
-                b"\x92\x0f" + bytes([luck.choice((0xC6, 0xC9, 0xDB, 0xDD, 0xDF))]) + size.to_bytes(4, "big") + b"\1\2"
-            )
+            size = rng.choice((0, 1, 2**8 - 1, 2**16, 2**31, 2**32 - 1))
+            return b"\x92\x0f" + bytes([rng.choice((0xC6, 0xC9, 0xDB, 0xDD, 0xDF))]) + size.to_bytes(4, "big") + b"\1\2"
 
 
-def body(luck: random.Random, table: dict[int, Any]) -> bytes:
+def body(rng: random.Random, table: dict[int, Any]) -> bytes:
     """One frame's body for the codec of the table: in order, nearly so, or nothing of the kind."""
-    dice = luck.random()
+    dice = rng.random()
     if dice < 0.1:
-        return hostile(luck)
-    tag = luck.choice(list(table))
-    fields = tuple(message(luck, table[tag]))
+        return hostile(rng)
+    tag = rng.choice(list(table))
+    fields = tuple(message(rng, table[tag]))
     if dice < 0.5:
-        fields = misfit(luck, fields)
+        fields = misfit(rng, fields)
     if dice > 0.98:
-        tag = luck.choice((integer(luck), True, None, "15", 1.0, luck.choice(ALIENS)))
+        tag = rng.choice((integer(rng), True, None, "15", 1.0, rng.choice(ALIENS)))
     whole = codec.pack((tag, *fields))
-    return damaged(luck, whole) if 0.4 < dice < 0.8 else whole
+    return damaged(rng, whole) if 0.4 < dice < 0.8 else whole
 
 
 def sight(value: Any) -> Any:

@@ -55,12 +55,12 @@ class _Crowd:
     damaged = 0.1
     """How much of it."""
 
-    def __init__(self, luck: random.Random, size: int) -> None:
-        self.luck = luck
+    def __init__(self, rng: random.Random, size: int) -> None:
+        self.rng = rng
         self.group = Group(size)
         self.group.queue = _Checked()
         self.leader = self.group.leader()
-        self.home = luck.choice(list(self.group.replicas))
+        self.home = rng.choice(list(self.group.replicas))
         self.session = self.group.open(self.home, HONEST)
         self.group.say(self.home, HONEST, wire.Attach(self.session, 1, "honest", "mine", "Lock", (), 0, True))
         self.calls = 0
@@ -82,21 +82,21 @@ class _Crowd:
         raise AssertionError("the honest client is not served any more")
 
     def is_served(self) -> None:
-        assert HONEST not in self.group.hung_up, self.group.hung_up
+        assert HONEST not in self.group.disconnected, self.group.disconnected
         fence = self.honest_call("acquire", True, 1)
         assert type(fence) is int, fence
         self.honest_call("release", fence)
 
     def garbage(self) -> None:
-        luck = self.luck
+        rng = self.rng
         if len(self.connections) < GARBAGE_CONNECTIONS:
-            self.connections[self.next_connection] = luck.choice(list(self.group.replicas))
+            self.connections[self.next_connection] = rng.choice(list(self.group.replicas))
             self.next_connection += 1
-        connection, home = luck.choice(list(self.connections.items()))
+        connection, home = rng.choice(list(self.connections.items()))
         message = self.message(connection)
         body = codec.encode(message)
-        if luck.random() < self.damaged:
-            body = words.damaged(luck, body)
+        if rng.random() < self.damaged:
+            body = words.damaged(rng, body)
         self.frames += 1
         replica = self.group.replicas[home]
         try:
@@ -109,7 +109,7 @@ class _Crowd:
             replica.on_client_message(connection, heard, body)  # type: ignore[arg-type]
         except ProtocolError:
             self.gone(connection)
-        if luck.random() < 0.5:
+        if rng.random() < 0.5:
             self.group.settle()
             self.listen()
 
@@ -118,7 +118,7 @@ class _Crowd:
 
     def listen(self) -> None:
         for connection in list(self.connections):
-            if connection in self.group.hung_up:
+            if connection in self.group.disconnected:
                 self.gone(connection)
         for connection, said in self.group.said.items():
             for message in said:
@@ -130,30 +130,30 @@ class _Crowd:
 
     def message(self, connection: int) -> Any:
         """Something that a client may say, about what is nearly there."""
-        luck = self.luck
-        cls = luck.choice(FROM_CLIENT)
-        message = words.message(luck, cls)
+        rng = self.rng
+        cls = rng.choice(FROM_CLIENT)
+        message = words.message(rng, cls)
         changes: dict[str, Any] = {}
         link = self.group.replicas[self.connections[connection]].clients.link(connection)
         if hasattr(message, "session"):
             own = link.session if link.session is not None else self.known[-1]
-            changes["session"] = own if luck.random() < 0.8 else luck.choice(self.known)
-        if cls is wire.Open or (link.session is None and luck.random() < 0.5):
-            nonce = luck.choice((luck.randbytes(16), luck.choice(self.nonces)))
+            changes["session"] = own if rng.random() < 0.8 else rng.choice(self.known)
+        if cls is wire.Open or (link.session is None and rng.random() < 0.5):
+            nonce = rng.choice((rng.randbytes(16), rng.choice(self.nonces)))
             self.nonces.append(nonce)
-            return wire.Open(nonce, words.integer(luck), luck.choice(("n", "m", "honest")), words.text(luck))
+            return wire.Open(nonce, words.integer(rng), rng.choice(("n", "m", "honest")), words.text(rng))
         for field, most in (("call_slot", 4), ("number", 12), ("handle", 5)):
-            if hasattr(message, field) and luck.random() < 0.9:
-                changes[field] = luck.randrange(most)
-        if cls is wire.Attach and luck.random() < 0.9:
+            if hasattr(message, field) and rng.random() < 0.9:
+                changes[field] = rng.randrange(most)
+        if cls is wire.Attach and rng.random() < 0.9:
             changes |= {
-                "kind": luck.choice(KIND_NAMES),
-                "lifetime": luck.randrange(-1, 4),
-                "namespace": luck.choice("nm"),
+                "kind": rng.choice(KIND_NAMES),
+                "lifetime": rng.randrange(-1, 4),
+                "namespace": rng.choice("nm"),
             }
-            changes |= {"name": luck.choice("xyz"), "arguments": arguments(luck)}
-        if cls is wire.Call and luck.random() < 0.9:
-            changes |= {"operation": luck.choice(OPERATIONS), "arguments": arguments(luck)}
+            changes |= {"name": rng.choice("xyz"), "arguments": arguments(rng)}
+        if cls is wire.Call and rng.random() < 0.9:
+            changes |= {"operation": rng.choice(OPERATIONS), "arguments": arguments(rng)}
         return message._replace(**changes)
 
     def check(self) -> None:
@@ -171,69 +171,69 @@ class _Crowd:
         assert not broken, broken[0].fault
 
 
-def arguments(luck: random.Random) -> tuple[Any, ...]:
+def arguments(rng: random.Random) -> tuple[Any, ...]:
     """What operations and kinds take, more or less."""
     one = (True, False, 1, 2, 3, 0, -1, b"item", None, "", (1, "a"), 1.5, 2**200)
     return tuple(
-        words.plain(luck, 2) if luck.random() < 0.1 else luck.choice(one)
-        for _ in range(luck.choice((0, 0, 1, 1, 2, 3, 4, 17)))
+        words.plain(rng, 2) if rng.random() < 0.1 else rng.choice(one)
+        for _ in range(rng.choice((0, 0, 1, 1, 2, 3, 4, 17)))
     )
 
 
-def clients(luck: random.Random) -> int:
+def clients(rng: random.Random) -> int:
     """Garbage on several connections to a group, and an honest client who must not notice."""
-    crowd = _Crowd(luck, luck.choice((1, 3, 3)))
+    crowd = _Crowd(rng, rng.choice((1, 3, 3)))
     for step in range(FRAMES_PER_CASE):
         crowd.garbage()
         if step % 25 == 24:
-            crowd.group.pass_ms(luck.choice((20, 100, 600)))
+            crowd.group.pass_ms(rng.choice((20, 100, 600)))
             crowd.listen()
             crowd.is_served()
-        if luck.random() < 0.03 and crowd.connections:
-            crowd.gone(luck.choice(list(crowd.connections)))
+        if rng.random() < 0.03 and crowd.connections:
+            crowd.gone(rng.choice(list(crowd.connections)))
     crowd.check()
     return crowd.frames
 
 
 # --- operators who ask anything -----------------------------------------------------------------------------------
 
-QUESTIONS: Final = (
+QUERIES: Final = (
     "status", "locks", "sessions", "delete", "members.list", "members.add", "members.replace", "members.remove",
     "members.transfer", "members.join", "members.", "members.nothing", "",
 )  # fmt: skip
 
 
-def operators(luck: random.Random) -> int:
+def operators(rng: random.Random) -> int:
     """Questions that people's programs may ask, with any arguments: an answer, or ProtocolError. What they change is
     theirs to change, so nobody else is looked after here; but all replicas still agree.
     """
     group = Group(3)
     group.queue = _Checked()
-    group.cut |= {(number, other) for number in group.replicas for other in range(4, 100)}  # newcomers never come
+    group.cut |= {(number, other) for number in group.replicas for other in range(4, 100)}  # learners never come
     group.leader()
     asked: dict[int, int] = {}
     for number in range(1, 40):
-        home = luck.choice(list(group.replicas))
-        some = (words.text(luck), "r1", "r2", "r9", b"1", b"9" * 16, b"", words.integer(luck), True, None)
-        given = tuple(luck.choice(some) for _ in range(luck.choice((0, 1, 2, 2, 3, 3, 4))))
-        if luck.random() < 0.1:
-            given = (words.deep(luck),)
-        query = wire.Query(luck.choice((number, words.integer(luck))), luck.choice(QUESTIONS), given)
+        home = rng.choice(list(group.replicas))
+        some = (words.text(rng), "r1", "r2", "r9", b"1", b"9" * 16, b"", words.integer(rng), True, None)
+        given = tuple(rng.choice(some) for _ in range(rng.choice((0, 1, 2, 2, 3, 3, 4))))
+        if rng.random() < 0.1:
+            given = (words.deep(rng),)
+        query = wire.Query(rng.choice((number, words.integer(rng))), rng.choice(QUERIES), given)
         try:
             body = codec.encode(query)
             heard = codec.decode(body)
             assert isinstance(heard, wire.Query)
             group.replicas[home].on_client_message(100 + number, heard, body)
-        except (ProtocolError, TypeError):  # the daemon says ProtocolError for a question with too many arguments
+        except (ProtocolError, TypeError):  # the daemon says ProtocolError for a query with too many arguments
             group.replicas[home].client_gone(100 + number)
         else:
             asked[100 + number] = home
         group.settle()
-        if luck.random() < 0.2:
-            group.pass_ms(luck.choice((20, 200)))
+        if rng.random() < 0.2:
+            group.pass_ms(rng.choice((20, 200)))
         for said in group.said.values():
             assert all(len(codec.encode(message)) <= limits.FRAME_BYTES_MAX for message in said)
-        if asked and luck.random() < 0.3:
+        if asked and rng.random() < 0.3:
             connection, home = asked.popitem()
             group.replicas[home].client_gone(connection)
     applied = min(replica.machine.applied for replica in group.replicas.values())
@@ -245,7 +245,7 @@ def operators(luck: random.Random) -> int:
 # --- replicas who say anything ------------------------------------------------------------------------------------
 
 
-def replicas(luck: random.Random) -> int:
+def replicas(rng: random.Random) -> int:
     """Words of replicas to each other that no member said. A member is believed, so what contradicts the receiver's
     state may meet an assert, and that ends this case; nothing else may escape.
     """
@@ -256,12 +256,12 @@ def replicas(luck: random.Random) -> int:
     group.attach(leader, HONEST, session)
     table = peers._checks.table
     for count in range(1, 30):
-        target = luck.choice(list(group.replicas))
-        source = luck.choice([1, 2, 3, 4])
-        message = near(luck, group.replicas[target], words.message(luck, luck.choice(list(table.values()))), source)
+        target = rng.choice(list(group.replicas))
+        source = rng.choice([1, 2, 3, 4])
+        message = near(rng, group.replicas[target], words.message(rng, rng.choice(list(table.values()))), source)
         body = peers.encode(message)
         try:
-            heard = peers.decode(words.damaged(luck, body) if luck.random() < 0.1 else body)
+            heard = peers.decode(words.damaged(rng, body) if rng.random() < 0.1 else body)
         except ProtocolError:
             continue
         if isinstance(heard, FormationStatus):
@@ -269,55 +269,55 @@ def replicas(luck: random.Random) -> int:
         try:
             group.replicas[target].on_peer_message(source, heard)
             group.settle()
-            if luck.random() < 0.3:
-                group.pass_ms(luck.choice((20, 200, 1500)))
+            if rng.random() < 0.3:
+                group.pass_ms(rng.choice((20, 200, 1500)))
         except AssertionError:
             return count
     return 30
 
 
-def near(luck: random.Random, replica: Any, message: Any, source: int) -> Any:
+def near(rng: random.Random, replica: Any, message: Any, source: int) -> Any:
     """The message with ballots and slots that are nearly the receiver's, and pages whose parts fit together."""
     about = replica.paxos.chosen
     changes: dict[str, Any] = {}
     for field in type(message)._fields:
         value = getattr(message, field)
-        if luck.random() < 0.1:
+        if rng.random() < 0.1:
             continue
         if field in {"ballot", "promised"}:
             changes[field] = replica.paxos.promised._replace(
-                round=max(0, replica.paxos.promised.round + luck.randrange(-1, 3))
+                round=max(0, replica.paxos.promised.round + rng.randrange(-1, 3))
             )
-            if luck.random() < 0.7:
+            if rng.random() < 0.7:
                 changes[field] = changes[field]._replace(replica=source)
         elif type(value) is int:
-            changes[field] = max(0, about + luck.randrange(-2, 4))
+            changes[field] = max(0, about + rng.randrange(-2, 4))
     message = message._replace(**changes)
-    if isinstance(message, paxos.Accept | paxos.Chosen) and luck.random() < 0.9:
-        values = tuple(entry_value(luck) for _ in message.values)
+    if isinstance(message, paxos.Accept | paxos.Chosen) and rng.random() < 0.9:
+        values = tuple(entry_value(rng) for _ in message.values)
         kinds = bytes(kind for kind, _ in values)
         message = message._replace(first=max(1, message.first), kinds=kinds, values=tuple(data for _, data in values))
-    if isinstance(message, paxos.Promise) and luck.random() < 0.9:
+    if isinstance(message, paxos.Promise) and rng.random() < 0.9:
         first = max(message.from_slot, message.chosen + 1)
         entries = []
         for slot, entry in enumerate(message.entries, first):
-            kind, data = entry_value(luck)
+            kind, data = entry_value(rng)
             entries.append(entry._replace(slot=slot, ballot=message.ballot, kind=kind, value=data))
         message = message._replace(entries=tuple(entries), next_slot=0)
     return message
 
 
-def entry_value(luck: random.Random) -> tuple[int, bytes]:
+def entry_value(rng: random.Random) -> tuple[int, bytes]:
     """An entry's kind and a value that goes with it."""
     from replicas.paxos.values import Ballot
 
-    kind = luck.choice((0, 1, 1, 1, 2, 3))
+    kind = rng.choice((0, 1, 1, 1, 2, 3))
     if kind == 3:
-        return kind, encode_ballot(Ballot(luck.randrange(5), luck.randrange(5)))
+        return kind, encode_ballot(Ballot(rng.randrange(5), rng.randrange(5)))
     if kind == 2:
-        members = tuple(Member(number, f"r{number}", b"%d" % number) for number in range(1, luck.randrange(2, 5)))
-        return kind, encode_configuration(Configuration("test", luck.randrange(4), members, luck.randbytes(3)))
-    return kind, luck.randbytes(luck.randrange(20)) if luck.random() < 0.5 else words.body(luck, dict(codec.TAGS))
+        members = tuple(Member(number, f"r{number}", b"%d" % number) for number in range(1, rng.randrange(2, 5)))
+        return kind, encode_configuration(Configuration("test", rng.randrange(4), members, rng.randbytes(3)))
+    return kind, rng.randbytes(rng.randrange(20)) if rng.random() < 0.5 else words.body(rng, dict(codec.TAGS))
 
 
 # --- a server who says anything -----------------------------------------------------------------------------------
@@ -335,36 +335,36 @@ TO_CLIENT: Final = (
 MANNERS: Final = (ACQUIRE, RELEASE, GET, PUT, READ, WAIT_EVENT)
 
 
-def servers(luck: random.Random) -> int:
+def servers(rng: random.Random) -> int:
     """A session whose server is confused: only ProtocolError escapes, and all calls are served by a better one."""
     session = ClientSession(namespace="n", label="l", ttl_ms=10_000)
     targets = [Target("n", name, "Lock", (), 0) for name in "abc"]
     calls: list[PendingCall] = []
     now, nonce, outbox = 0.0, b"n" * 16, deque[bytes]()
     session.connected(outbox, nonce, now)
-    frames = luck.randrange(5, 60)
+    frames = rng.randrange(5, 60)
     for _ in range(frames):
-        now += luck.choice((0.0, 0.0, 0.1, 1.0))
-        dice = luck.random()
+        now += rng.choice((0.0, 0.0, 0.1, 1.0))
+        dice = rng.random()
         if session.over:
             break
         if dice < 0.2:
-            call = PendingCall(luck.choice(targets), "acquire", (True, 1), luck.choice(MANNERS), tell=dice < 0.1)
+            call = PendingCall(rng.choice(targets), "acquire", (True, 1), rng.choice(MANNERS), tell=dice < 0.1)
             calls.append(call)
             if not session.begin(call):
                 session.submit(call)
         elif dice < 0.3:
             session.disconnected()
-            outbox, nonce = deque(), luck.randbytes(16)
+            outbox, nonce = deque(), rng.randbytes(16)
             session.connected(outbox, nonce, now)
         elif dice < 0.4 and calls:
-            touch(luck, session, luck.choice(calls))
+            touch(rng, session, rng.choice(calls))
         else:
             try:
-                session.step(codec.decode(codec.encode(confused(luck, session, nonce))), now)
+                session.step(codec.decode(codec.encode(confused(rng, session, nonce))), now)
             except ProtocolError:
                 session.disconnected()
-                session.connected(outbox := deque(), nonce := luck.randbytes(16), now)
+                session.connected(outbox := deque(), nonce := rng.randbytes(16), now)
     sent = FrameDecoder(limits.COMMAND_BYTES_MAX).feed(b"".join(outbox))
     assert all(codec.decode(body) for body in sent)
     if not session.over:
@@ -373,27 +373,27 @@ def servers(luck: random.Random) -> int:
     return frames
 
 
-def touch(luck: random.Random, session: ClientSession, call: PendingCall) -> None:
+def touch(rng: random.Random, session: ClientSession, call: PendingCall) -> None:
     """What a caller may do with its call."""
     if call.settled:
         if call.call_slot is not None and not call.finished and not call.abandoned and call.call_slot.call is call:
             session.finish(call)
     elif not call.abandoned:
-        luck.choice((session.withdraw, session.abandon))(call)
+        rng.choice((session.withdraw, session.abandon))(call)
 
 
-def confused(luck: random.Random, session: ClientSession, nonce: bytes) -> Any:
+def confused(rng: random.Random, session: ClientSession, nonce: bytes) -> Any:
     """A server's word that is about this session, or nearly."""
-    message = words.message(luck, luck.choice(TO_CLIENT))
+    message = words.message(rng, rng.choice(TO_CLIENT))
     changes: dict[str, Any] = {}
-    if hasattr(message, "session") and luck.random() < 0.8 and not isinstance(message, wire.Ended):
-        changes["session"] = session.id if session.id and luck.random() < 0.9 else 7
-    if hasattr(message, "nonce") and luck.random() < 0.8:
-        changes |= {"nonce": session.opening.nonce, "ttl_ms": luck.choice((10_000, 10_000, 500, words.integer(luck)))}
-    if isinstance(message, wire.Reply) and luck.random() < 0.9:
-        changes |= {"call_slot": luck.randrange(4), "number": luck.randrange(1, 6), "status": luck.randrange(-1, 4)}
-    if isinstance(message, wire.Alive) and luck.random() < 0.8:
-        changes["beat"] = luck.randrange(1, 20)
+    if hasattr(message, "session") and rng.random() < 0.8 and not isinstance(message, wire.Ended):
+        changes["session"] = session.id if session.id and rng.random() < 0.9 else 7
+    if hasattr(message, "nonce") and rng.random() < 0.8:
+        changes |= {"nonce": session.opening.nonce, "ttl_ms": rng.choice((10_000, 10_000, 500, words.integer(rng)))}
+    if isinstance(message, wire.Reply) and rng.random() < 0.9:
+        changes |= {"call_slot": rng.randrange(4), "number": rng.randrange(1, 6), "status": rng.randrange(-1, 4)}
+    if isinstance(message, wire.Alive) and rng.random() < 0.8:
+        changes["beat"] = rng.randrange(1, 20)
     return message._replace(**changes)
 
 
@@ -414,12 +414,12 @@ def serve(session: ClientSession, now: float, nonce: bytes) -> None:
 # --- a group that is being formed ---------------------------------------------------------------------------------
 
 
-def formation(luck: random.Random) -> int:
+def formation(rng: random.Random) -> int:
     """Statuses that nobody took: one that names us otherwise never forms a group with us, and what is written is read
     back by our next life.
     """
-    addresses = ("a", "b", "c")[: luck.choice((1, 2, 3))]
-    own = luck.randrange(1, len(addresses) + 1)
+    addresses = ("a", "b", "c")[: rng.choice((1, 2, 3))]
+    own = rng.randrange(1, len(addresses) + 1)
 
     def born(held: bytes | None) -> Formation:
         who: dict[str, Any] = {"addresses": addresses, "replica": own, "incarnation": b"%d" % own}
@@ -427,13 +427,13 @@ def formation(luck: random.Random) -> int:
 
     forming, held = born(None), None
     for count in range(40):
-        status = words.message(luck, FormationStatus)
+        status = words.message(rng, FormationStatus)
         members = tuple(Member(number, name, b"%d" % number) for number, name in enumerate(addresses, 1))
         right = Configuration("c", 1, members, b"")
-        if luck.random() < 0.8:
-            wrong = right._replace(cluster=words.text(luck), members=members[: luck.randrange(4)])
+        if rng.random() < 0.8:
+            wrong = right._replace(cluster=words.text(rng), members=members[: rng.randrange(4)])
             status = FormationStatus(
-                luck.randrange(3), addresses, b"%d" % luck.randrange(4), luck.choice((right, right, wrong))
+                rng.randrange(3), addresses, b"%d" % rng.randrange(4), rng.choice((right, right, wrong))
             )
         try:
             heard = peers.decode(peers.encode(status))
@@ -441,7 +441,7 @@ def formation(luck: random.Random) -> int:
             continue
         assert isinstance(heard, FormationStatus)
         before = forming.phase
-        forming.step(luck.randrange(5), heard)
+        forming.step(rng.randrange(5), heard)
         forming.tick(count * 100)
         output = forming.take()
         assert forming.phase >= before
@@ -450,7 +450,7 @@ def formation(luck: random.Random) -> int:
             assert peers.decode(peers.encode(said)) == said
         if forming.phase > Phase.EMPTY:
             assert forming.configuration.members[own - 1].incarnation == b"%d" % own
-        if luck.random() < 0.1:
+        if rng.random() < 0.1:
             again = born(held)
             assert (again.phase, again.configuration) == (forming.phase, forming.configuration)
             forming = again

@@ -63,9 +63,9 @@ def extension(code: int, data: bytes) -> int:
     return int.from_bytes(data, "big", signed=True)
 
 
-def decode(luck: random.Random, name: str) -> int:
+def decode(rng: random.Random, name: str) -> int:
     """A body to one of the decoders."""
-    judge(words.body(luck, CODECS[name][1]), name)
+    judge(words.body(rng, CODECS[name][1]), name)
     return 1
 
 
@@ -85,39 +85,39 @@ def judge(body: bytes, name: str) -> None:
     assert words.sight(again) == words.sight(message), "it does not come back as it was"
 
 
-def client_frames(luck: random.Random) -> int:
-    return decode(luck, "client")
+def client_frames(rng: random.Random) -> int:
+    return decode(rng, "client")
 
 
-def peer_frames(luck: random.Random) -> int:
-    return decode(luck, "peer")
+def peer_frames(rng: random.Random) -> int:
+    return decode(rng, "peer")
 
 
-def command_frames(luck: random.Random) -> int:
-    return decode(luck, "command")
+def command_frames(rng: random.Random) -> int:
+    return decode(rng, "command")
 
 
-def introductions(luck: random.Random) -> int:
-    return decode(luck, "introduction")
+def introductions(rng: random.Random) -> int:
+    return decode(rng, "introduction")
 
 
-def streams(luck: random.Random) -> int:
+def streams(rng: random.Random) -> int:
     """Frames one behind the other, cut anywhere, one of them perhaps of a bad length: the same bodies come out, and no
     more is kept than one frame and one read.
     """
-    most = luck.choice((1, 5, 64, 4096))
-    bodies = [luck.randbytes(luck.randrange(1, most + 1)) for _ in range(luck.randrange(8))]
+    most = rng.choice((1, 5, 64, 4096))
+    bodies = [rng.randbytes(rng.randrange(1, most + 1)) for _ in range(rng.randrange(8))]
     whole = b"".join(len(body).to_bytes(4, "big") + body for body in bodies)
-    bad = luck.random() < 0.5
+    bad = rng.random() < 0.5
     if bad:
-        size = luck.choice((0, most + 1, 2**31, 2**32 - 1))
-        whole += size.to_bytes(4, "big") + luck.randbytes(luck.randrange(20))
+        size = rng.choice((0, most + 1, 2**31, 2**32 - 1))
+        whole += size.to_bytes(4, "big") + rng.randbytes(rng.randrange(20))
     decoder = FrameDecoder(most)
     got: list[bytes] = []
     at = 0
     refused = False
     while at < len(whole) and not refused:
-        step = luck.choice((1, 1, 2, 3, 4, 5, 7, 100, 10_000))
+        step = rng.choice((1, 1, 2, 3, 4, 5, 7, 100, 10_000))
         try:
             got += decoder.feed(whole[at : at + step])
         except ProtocolError:
@@ -139,14 +139,14 @@ BINDINGS: Final = (
 )
 
 
-def acceptors(luck: random.Random) -> int:
+def acceptors(rng: random.Random) -> int:
     """Whatever a connector says, in any order: nobody gets in without the secret, and nothing else escapes."""
-    acceptor = Acceptor(Keys.of(b"s" * 32), luck.randbytes(16), luck.choice(BINDINGS))
+    acceptor = Acceptor(Keys.of(b"s" * 32), rng.randbytes(16), rng.choice(BINDINGS))
     table = {tag: cls for tag, cls in codec.TAGS.items() if tag < 10}
-    count = luck.randrange(1, 6)
+    count = rng.randrange(1, 6)
     for _ in range(count):
         try:
-            body = codec.encode(greeting(luck)) if luck.random() < 0.5 else words.body(luck, table)
+            body = codec.encode(greeting(rng)) if rng.random() < 0.5 else words.body(rng, table)
             answer = acceptor.step(codec.decode(body))
         except ProtocolError:
             continue  # the connection would be cut; going on is harder for us than that
@@ -156,31 +156,31 @@ def acceptors(luck: random.Random) -> int:
     return count
 
 
-def greeting(luck: random.Random) -> Any:
+def greeting(rng: random.Random) -> Any:
     """A handshake's frame that is right but for one thing, or altogether."""
-    hello = messages.Hello(messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, luck.randrange(3), b"n" * 16)
-    match luck.randrange(5):
+    hello = messages.Hello(messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, rng.randrange(3), b"n" * 16)
+    match rng.randrange(5):
         case 0:
             return hello
         case 1:
-            return hello._replace(version=words.integer(luck))
+            return hello._replace(version=words.integer(rng))
         case 2:
-            return hello._replace(role=words.integer(luck), nonce=luck.randbytes(luck.choice((0, 15, 16, 17))))
+            return hello._replace(role=words.integer(rng), nonce=rng.randbytes(rng.choice((0, 15, 16, 17))))
         case 3:
-            return messages.Proof(luck.randbytes(luck.choice((0, 31, 32))))
+            return messages.Proof(rng.randbytes(rng.choice((0, 31, 32))))
         case _:
             return words.message(
-                luck, luck.choice([messages.Hello, messages.Proof, messages.Challenge, messages.Rejected])
+                rng, rng.choice([messages.Hello, messages.Proof, messages.Challenge, messages.Rejected])
             )
 
 
-def connectors(luck: random.Random) -> int:
+def connectors(rng: random.Random) -> int:
     """Whatever an acceptor says: a connector proves nothing to one that does not know the secret. (It need not where
     the kernel says that it is our own user's.)
     """
     connector = Connector(messages.Role.CLIENT, Key.of(b"s" * 32), b"n" * 16)
-    connector.hello(luck.choice([UNIX_OF_OTHER_USER if binding == UNIX else binding for binding in BINDINGS]))
-    challenge = words.message(luck, luck.choice((messages.Challenge, messages.BoundChallenge)))
+    connector.hello(rng.choice([UNIX_OF_OTHER_USER if binding == UNIX else binding for binding in BINDINGS]))
+    challenge = words.message(rng, rng.choice((messages.Challenge, messages.BoundChallenge)))
     try:
         connector.challenged(challenge)
     except NotAuthenticated:
@@ -189,27 +189,27 @@ def connectors(luck: random.Random) -> int:
     raise AssertionError("it believed a stranger")
 
 
-def items(luck: random.Random) -> int:
+def items(rng: random.Random) -> int:
     """Plain items come back as they were; damaged ones, and those of a newer version, are told apart and end nothing.
 
     Pickled items are left out: they run code by their nature, and only clients that know the secret make them.
     """
-    item = words.plain(luck, depth=4) if luck.random() < 0.9 else words.deep(luck)
+    item = words.plain(rng, depth=4) if rng.random() < 0.9 else words.deep(rng)
     body = values.encode_item(item)
     if body[:1] == values.PLAIN:
         back = values.decode_item(body)
         assert words.sight(back) == words.sight(item)
         with contextlib.suppress(ProtocolError, TypeError):
-            values.decode_item(values.PLAIN + words.damaged(luck, body[1:]))
+            values.decode_item(values.PLAIN + words.damaged(rng, body[1:]))
     with contextlib.suppress(ProtocolError, TypeError):
-        values.decode_item(values.PLAIN + words.hostile(luck))
-        values.decode_item(luck.choice((b"", b"s", b"x")) + b"rest")
+        values.decode_item(values.PLAIN + words.hostile(rng))
+        values.decode_item(rng.choice((b"", b"s", b"x")) + b"rest")
     return 3
 
 
-def priorities(luck: random.Random) -> int:
+def priorities(rng: random.Random) -> int:
     """What `priority_of` lets pass, a replica takes."""
-    item = words.plain(luck, depth=4) if luck.random() < 0.8 else words.deep(luck)
+    item = words.plain(rng, depth=4) if rng.random() < 0.8 else words.deep(rng)
     try:
         priority = values.priority_of(item)
     except (TypeError, ValueError):
@@ -223,38 +223,36 @@ def priorities(luck: random.Random) -> int:
     return 1
 
 
-def modules(luck: random.Random) -> int:
+def modules(rng: random.Random) -> int:
     """Any globals and any name: a name or None, a module or None."""
     named = {
-        key: luck.choice(
-            (words.plain(luck), words.text(luck), "__main__", "__mp_main__", "/a/b/__main__.py", "<stdin>")
-        )
+        key: rng.choice((words.plain(rng), words.text(rng), "__main__", "__mp_main__", "/a/b/__main__.py", "<stdin>"))
         for key in ("__name__", "__spec__", "__file__")
-        if luck.random() < 0.8
+        if rng.random() < 0.8
     }
     name = module_names.module_name(named)
     assert name is None or isinstance(name, str)
-    module_names.find_module(words.text(luck))
+    module_names.find_module(words.text(rng))
     return 1
 
 
-def entries(luck: random.Random) -> int:
+def entries(rng: random.Random) -> int:
     """Bytes to the decoders of what consensus itself reads. They assert, since only what the border between replicas
     has looked at may come to them; so nothing but what that border catches may escape.
     """
     from replicas.paxos.values import Configuration
     from replicas.replica.peer_checks import _entry
 
-    configuration = words.message(luck, Configuration)
+    configuration = words.message(rng, Configuration)
     members = tuple(member._replace(id=abs(member.id) % 2**64) for member in configuration.members)
     body = encode_configuration(configuration._replace(epoch=abs(configuration.epoch) % 2**64, members=members))
     assert decode_configuration(body).members == members
-    value = words.damaged(luck, body) if luck.random() < 0.7 else luck.randbytes(luck.randrange(40))
+    value = words.damaged(rng, body) if rng.random() < 0.7 else rng.randbytes(rng.randrange(40))
     for kind in range(5):
-        flaw = _entry(kind, value)
-        if flaw is None and kind == 2:
+        problem = _entry(kind, value)
+        if problem is None and kind == 2:
             assert decode_configuration(value).quorum >= 1
-        if flaw is None and kind == 3:
+        if problem is None and kind == 3:
             assert not math.isnan(decode_ballot(value).round)
     return 5
 

@@ -46,8 +46,8 @@ def test_stateless_targets_pass_under_hypothesis(name: str) -> None:
 
     @settings(EXAMPLES, max_examples=40)
     @given(st.randoms(use_true_random=False))
-    def hold(luck: random.Random) -> None:
-        target(luck)
+    def hold(rng: random.Random) -> None:
+        target(rng)
 
     hold()
 
@@ -110,7 +110,7 @@ def test_fuzzer_finds_missing_schema_check(monkeypatch: pytest.MonkeyPatch) -> N
 
 def test_fuzzer_finds_missing_peer_validator(monkeypatch: pytest.MonkeyPatch) -> None:
     """Without the look at what has to fit together, an IndexError gets into consensus."""
-    monkeypatch.setattr(peers.codec._checks, "flaws", {})
+    monkeypatch.setattr(peers.codec._checks, "validators", {})
     peers.codec._checks.clear()
     assert isinstance(found("replicas"), IndexError)
     peers.codec._checks.clear()
@@ -162,7 +162,7 @@ def test_fuzzer_finds_missing_value_checks(monkeypatch: pytest.MonkeyPatch) -> N
         planted.setattr("replicas.replica.members.member_requests.DIGITS_MAX", 10**9)
         assert isinstance(found("absurd"), ValueError)
     with monkeypatch.context() as planted:
-        planted.setattr(extreme_targets, "flaw_of_address", lambda query: "")
+        planted.setattr(extreme_targets, "validate_address", lambda query: "")
         assert isinstance(found("absurd"), BadOptions)
     with monkeypatch.context() as planted:
         planted.setattr("replicas.machine.prechecks._longest", lambda *words: 0)

@@ -126,7 +126,7 @@ def test_messages_after_resume_with_wrong_nonce_are_ignored() -> None:
     for message in (wire.Resume(session, b"a guess"), wire.Close(session)):
         thief.on_client_message(8, message, codec.encode(message))
     group.settle()
-    assert 8 in group.hung_up
+    assert 8 in group.disconnected
     assert all(session in replica.machine.sessions for replica in group.replicas.values())
     group.say(leader, 7, wire.Call(session, 0, 1, 1, "locked", (), False))
     assert group.replies(7)[-1] == wire.Reply(0, 1, wire.Status.OK, False)

@@ -33,7 +33,7 @@ class LockScope:
 
     acquires: int = 2
     withdrawals: int = 0
-    """Of calls whose time is up (the caller waits for the verdict) or whose caller has gone."""
+    """Of calls whose time is up (the caller waits for the outcome) or whose caller has gone."""
     breaks: int = 0
     """Connections that a client gives up, for one to the other replica."""
     lapses: int = 0

@@ -42,7 +42,7 @@ class Proposed(NamedTuple):
         return f"{log_commands.codec.decode(self.value)!r} at {self.ballot.round}.{self.ballot.replica}"
 
 
-class Reigns(NamedTuple):
+class BallotsInForce(NamedTuple):
     """Log -> replica: this ballot's replica leads."""
 
     ballot: Ballot
@@ -121,7 +121,7 @@ class StandIn:
         return SLOT
 
     def note_ballot_in_force(self, ballot: Ballot) -> None:
-        """It is known from the start who reigns."""
+        """It is known from the start whose ballot is in force."""
 
     def inform(self, replica: int) -> None:
         """Everybody is told at once."""
@@ -178,7 +178,7 @@ class HostProcess(Process):
             case Said(connection=connection, message=message):
                 if connection in replica.clients.connections or _begins(message):
                     replica.on_client_message(connection, message, codec.encode(message))
-            case Reigns(ballot=ballot):
+            case BallotsInForce(ballot=ballot):
                 paxos.ballot = ballot
                 replica.check_leader()
             case Chosen(kind=kind, value=value):
@@ -216,7 +216,7 @@ class HostProcess(Process):
         paxos.proposals.clear()
         for connection, message in taken.to_clients:
             outputs.append(Output(connection // 100, Said(connection, message)))
-        for connection, _ in taken.hang_up:
+        for connection, _ in taken.disconnect:
             outputs.append(Output(connection // 100, Said(connection, None)))
         assert not taken.faults, taken.faults
         return outputs
@@ -287,7 +287,7 @@ def _source(item: Any) -> tuple[int, int]:
     match item:
         case Said(connection=connection):
             return (1, connection)
-        case Reigns() | Chosen():
+        case BallotsInForce() | Chosen():
             return (2, 0)
         case Passed():
             return (3, 0)
@@ -345,7 +345,7 @@ class LogProcess(Process):
             case _:
                 other = 3 - live.ballot.replica
                 live.ballot = Ballot(live.ballot.round + 1, other)
-                outputs = [Output(place, Reigns(live.ballot)) for place in REPLICA_PLACES]
+                outputs = [Output(place, BallotsInForce(live.ballot)) for place in REPLICA_PLACES]
                 outputs += [Output(place, Deposed(live.ballot)) for place in REPLICA_PLACES]
                 return outputs + self._choose(live, int(EntryKind.LEADS), encode_ballot(live.ballot))
 

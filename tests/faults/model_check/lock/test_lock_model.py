@@ -7,7 +7,7 @@ import pytest
 
 from tests.faults.model_check.lock.invariants import QUICK, explorer
 from tests.faults.model_check.lock.mutants import BUGS
-from tests.faults.model_check.mutation import Bug
+from tests.faults.model_check.mutation import Mutant
 
 pytestmark = pytest.mark.deep
 
@@ -32,11 +32,11 @@ def test_invariants_hold_in_every_reachable_state(name: str) -> None:
     assert COUNTED[name] / 2 < result.states < COUNTED[name] * 2
 
 
-@pytest.mark.parametrize("bug", BUGS, ids=lambda bug: bug.name)
-def test_model_check_finds_mutant(bug: Bug) -> None:
+@pytest.mark.parametrize("mutant", BUGS, ids=lambda mutant: mutant.name)
+def test_model_check_finds_mutant(mutant: Mutant) -> None:
     """A search that finds nothing means something only if it finds what is there."""
-    with bug.planted():
-        search = explorer(bug.scope)
+    with mutant.planted():
+        search = explorer(mutant.scope)
         result = search.run()
         assert result.fault
         assert f"FAULT {result.fault}" in list(search.follow(result.replay)), "the way to it leads there again"

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from tests.faults.model_check.mutation import Bug
+from tests.faults.model_check.mutation import Mutant
 from tests.faults.model_check.paxos.definitions import Scope
 
 _PLAIN = Scope(ballots=2, slots=1, catching_up=False)
@@ -17,75 +17,75 @@ _REPLACES = Scope(replicas=3, members=(1, 2), changes=((2, 3),), ballots=2, slot
 _TWO_OF_ONE = Scope(replicas=2, members=(1,), changes=((1, 2),), ballots=3, slots=3)
 
 BUGS: Final = (
-    Bug(
+    Mutant(
         "phase 1 takes the first value that it hears of",
         "replicas/paxos Candidacy.find",
         {"false": "ballot best"},
         Scope(ballots=3, slots=1, catching_up=False),
     ),
-    Bug("a promise is not persisted", "replicas/paxos Acceptor.promise", {"skips": "unsealed"}, _PLAIN),
-    Bug(
+    Mutant("a promise is not persisted", "replicas/paxos Acceptor.promise", {"skips": "unsealed"}, _PLAIN),
+    Mutant(
         "a promise is answered before it is durable",
         "replicas/paxos Paxos.on_prepare",
         {"confuses": "send_after_sync with send_now"},
         _SLOW,
     ),
-    Bug("an acceptor accepts below its promise", "replicas/paxos Paxos.on_accept", {"false": "promised"}, _PLAIN),
-    Bug(
+    Mutant("an acceptor accepts below its promise", "replicas/paxos Paxos.on_accept", {"false": "promised"}, _PLAIN),
+    Mutant(
         "a quorum is half of the members",
         "replicas/paxos Configuration.quorum",
         {"returns": "len(self.members) // 2"},
         _PLAIN,
     ),
-    Bug(
+    Mutant(
         "acknowledgements are counted, not acceptors",
         "replicas/paxos Leadership.accepted",
         {"replaces": "followers source: follower = min(self.followers.values(), key=lambda each: each.acked)"},
         _SLOW,
     ),
-    Bug(
+    Mutant(
         "a leader counts itself before its own sync",
         "replicas/paxos Leadership.chosen",
         {"returns": "min(self.last, self._quorum_of(self.last, [one.acked for one in self.followers.values()]))"},
         _SLOW,
     ),
-    Bug(
+    Mutant(
         "a heartbeat's answer claims what is not on disk yet",
         "replicas/paxos Following.answers",
         {"confuses": "upto with received"},
         _SLOW,
     ),
-    Bug(
+    Mutant(
         "a leader serves before its LEADS is chosen",
         "replicas/paxos Paxos.ready",
         {"confuses": "chosen with last"},
         _PLAIN,
     ),
-    Bug(
+    Mutant(
         "a candidate forgets what it has accepted itself",
         "replicas/paxos Candidacy.recovered",
         {"skips": "find"},
         _PLAIN,
     ),
-    Bug(
+    Mutant(
         "a follower takes the leader's floor for what it accepted under another ballot",
         "replicas/paxos Following.held",
         {"returns": "0 if self.received is None else min(self._acceptor.log.last, self.commit)"},
         Scope(ballots=3, slots=2, catching_up=False),
     ),
-    Bug(
+    Mutant(
         "what was accepted under an older ballot counts under the new one",
         "replicas/paxos Following.accepted_before",
         {"true": "ballot"},
         _COMMANDS,
     ),
-    Bug(
+    Mutant(
         "a follower accepts on top of a suffix that was never chosen",
         "replicas/paxos Following.join",
         {"confuses": "chosen with last", "replaces": "accepted_before: self.received = self._acceptor.log.last"},
         Scope(ballots=3, slots=2, catching_up=False),
     ),
-    Bug(
+    Mutant(
         "a change of members rules before it is chosen",
         "replicas/paxos Paxos.reconfigure",
         {
@@ -95,7 +95,7 @@ BUGS: Final = (
         },
         _SHRINKS,
     ),
-    Bug(
+    Mutant(
         "a leader proposes past its change of members",
         "replicas/paxos Paxos.reconfigure",
         {
@@ -104,13 +104,13 @@ BUGS: Final = (
         },
         _SHRINKS,
     ),
-    Bug(
+    Mutant(
         "a new leader proposes past a change of members that it found",
         "replicas/paxos Paxos.become_leader",
         {"skips": "barrier slot"},
         _GROWS,
     ),
-    Bug(
+    Mutant(
         "a leader goes on in a new epoch without phase 1",
         "replicas/paxos Paxos.enter_epoch",
         {
@@ -120,25 +120,25 @@ BUGS: Final = (
         },
         _TWO_OF_ONE,
     ),
-    Bug(
+    Mutant(
         "in a new epoch, phase 1 counts a quorum of the old one's size",
         "replicas/paxos Candidacy.complete",
         {"replaces": "configuration: quorum = self.configuration.quorum - (self.configuration.epoch > 1)"},
         _TWO_OF_ONE,
     ),
-    Bug(
+    Mutant(
         "in a new epoch, phase 2 counts a quorum of the old one's size",
         "replicas/paxos Leadership.quorum_of",
         {"returns": "sorted([own, *others])[-self._quorum + (self.configuration.epoch > 1)]"},
         _TWO_OF_ONE,
     ),
-    Bug(
+    Mutant(
         "a candidate whose epoch ended goes on with the votes of the old one",
         "replicas/paxos Paxos.enter_epoch",
         {"false": "candidacy"},
         _REPLACES,
     ),
-    Bug(
+    Mutant(
         "a learner's acknowledgement counts",
         "replicas/paxos Leadership.__init__",
         {
@@ -147,5 +147,5 @@ BUGS: Final = (
         },
         _GROWS,
     ),
-    Bug("a leader that is removed leads on", "replicas/paxos Paxos.enter_epoch", {"skips": "step_down"}, _REPLACES),
+    Mutant("a leader that is removed leads on", "replicas/paxos Paxos.enter_epoch", {"skips": "step_down"}, _REPLACES),
 )

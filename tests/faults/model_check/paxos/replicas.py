@@ -26,7 +26,7 @@ NOW: Final = 1_000_000
 TIMING: Final = Timing(heartbeat_ms=100, election_ms=1000, disk_ms=1 << 40)
 
 
-def luck() -> float:
+def rng() -> float:
     """Time is left out, so there is none."""
     return 0.0
 
@@ -63,7 +63,7 @@ class Replica(Process):
             configuration=self.configuration,
             durable=durable,
             timing=TIMING,
-            luck=luck,
+            rng=rng,
             now_ms=NOW,
         )
 

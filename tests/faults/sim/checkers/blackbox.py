@@ -57,7 +57,7 @@ OPERATIONS["RLock"] = OPERATIONS["Lock"]
 
 
 class BlackBox:
-    """The histories of a world's objects."""
+    """The histories of a simulation's objects."""
 
     def __init__(self, kernel: Kernel) -> None:
         self.kernel = kernel

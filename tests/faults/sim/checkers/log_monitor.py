@@ -23,7 +23,7 @@ from tests.faults.sim.checkers.call_outcomes import Told
 from tests.faults.sim.checkers.compare_entry import judged, same_lines, shows
 from tests.faults.sim.checkers.invariants.durability import Kept
 from tests.faults.sim.checkers.invariants.early_replies import Early
-from tests.faults.sim.checkers.invariants.keepalive_bounds import Reigns
+from tests.faults.sim.checkers.invariants.keepalive_bounds import BallotsInForce
 from tests.faults.sim.checkers.invariants.latency import Promptness
 from tests.faults.sim.checkers.invariants.message_order import Streams
 from tests.faults.sim.checkers.invariants.redelivery import Arrivals
@@ -79,11 +79,11 @@ class Watch:
         """By slot, the whole state that a replica began to write there."""
         self.clients: list[WatchedClient] = []
         self.hosts: dict[int, Host] = {}
-        """Set by the world, once there is one."""
+        """Set by the simulation, once there is one."""
         self.network: Network | None = None
         self.reign_us = 0
         """When a leader began to serve last."""
-        self.reigns = Reigns()
+        self.ballots_in_force = BallotsInForce()
         self.kept: dict[int, Kept] = defaultdict(Kept)
         """By replica, what its disk must hold."""
 
@@ -108,7 +108,7 @@ class Watch:
 
         machine.apply = watched  # type: ignore[method-assign]
         self.early.watch(machine)
-        self.reigns.begins()
+        self.ballots_in_force.begins()
         assert machine.applied <= self.top, f"replica {replica} begins above all that was ever applied"
         sound(machine)
         if machine.applied:
@@ -169,8 +169,8 @@ class Watch:
                 self.streams.applied(value)
         elif entry.kind == EntryKind.LEADS:
             self.reign_us = self.kernel.now_us
-            self.reigns.leads(reference.sessions, self.reign_us)
-        self.reigns.applied(command, effects)
+            self.ballots_in_force.leads(reference.sessions, self.reign_us)
+        self.ballots_in_force.applied(command, effects)
         self.arrivals.applies(command)
         given = judged(reference, entry, command, effects)
         self.told.decided(entry.slot, given)

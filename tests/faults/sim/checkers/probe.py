@@ -19,7 +19,7 @@ from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from tests.faults.sim.checkers.compare_entry import judged, same_lines, shows
 from tests.faults.sim.checkers.models.reference import Reference
-from tests.faults.sim.checkers.probe_commands import Questions
+from tests.faults.sim.checkers.probe_commands import Queries
 from tests.faults.sim.classes import SIGHT
 from tests.faults.sim.core.kernel import Kernel
 
@@ -33,45 +33,45 @@ DRAWN_MAX: Final = 12
 
 
 class Probe:
-    """Looks at one world's states."""
+    """Looks at one simulation's states."""
 
     def __init__(self, kernel: Kernel, reference: Reference) -> None:
         self._kernel = kernel
         self._reference = reference
-        self._luck = kernel.luck("probe")
-        self._next = self._luck.randint(1, 2 * EVERY)
+        self._rng = kernel.rng("probe")
+        self._next = self._rng.randint(1, 2 * EVERY)
 
     def perhaps(self, machine: Machine) -> None:
         """An entry was applied by the first replica that comes to it."""
         if machine.applied >= self._next:
-            self._next = machine.applied + self._luck.randint(1, 2 * EVERY)
+            self._next = machine.applied + self._rng.randint(1, 2 * EVERY)
             self._kernel.seen["state: a copy of it was questioned"] += 1
-            Examination(machine, self._reference, self._luck).run()
+            Examination(machine, self._reference, self._rng).run()
 
 
 class Examination:
     """One copy of the state, and what it is asked."""
 
-    def __init__(self, machine: Machine, reference: Reference, luck: random.Random) -> None:
+    def __init__(self, machine: Machine, reference: Reference, rng: random.Random) -> None:
         self.machine = Machine.restore([machine.dump()])
         self.reference: Reference = pickle.loads(pickle.dumps(reference, -1))
         self.reference.invented = True
-        self._luck = luck
+        self._rng = rng
         self._asked: list[object] = []
 
     def run(self) -> None:
         """Raises AssertionError, with all that was asked of the copy."""
         try:
             same_lines(self.reference, self.machine)
-            questions = Questions(self.reference, self._luck)
-            for _ in range(self._luck.randint(0, QUESTIONS_MAX)):
+            questions = Queries(self.reference, self._rng)
+            for _ in range(self._rng.randint(0, QUESTIONS_MAX)):
                 if (question := questions.draw()) is not None:
                     self.ask(question)
             same_lines(self.reference, self.machine)
-            if self._luck.random() < 0.3:
+            if self._rng.random() < 0.3:
                 self._empty(b"probe 1")
             sessions = [*self.reference.sessions]
-            self._luck.shuffle(sessions)
+            self._rng.shuffle(sessions)
             for session in sessions:
                 self.ask(log_commands.Expire(session, self.reference.sessions[session].epoch, *self._in_force()))
             self._empty(b"probe 2")

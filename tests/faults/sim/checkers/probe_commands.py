@@ -22,15 +22,15 @@ from tests.faults.sim.checkers.models.signals import Barrier, Semaphore
 from tests.faults.sim.checkers.models.user_classes import Object
 from tests.faults.sim.classes import DATA, DEPOT
 
-__all__ = ["Questions"]
+__all__ = ["Queries"]
 
 
-class Questions:
+class Queries:
     """Draws from one state."""
 
-    def __init__(self, reference: Reference, luck: random.Random) -> None:
+    def __init__(self, reference: Reference, rng: random.Random) -> None:
         self._reference = reference
-        self._luck = luck
+        self._rng = rng
         self._takers = random.Random(0)
         self._kinds: dict[Callable[[int, Session], Any], float] = {
             self._calls: 10.0,
@@ -47,12 +47,12 @@ class Questions:
 
     def draw(self) -> Any:
         """A command, or a ballot that leads from now on; None where nothing fits."""
-        sessions, luck = self._reference.sessions, self._luck
+        sessions, rng = self._reference.sessions, self._rng
         if not sessions:
             return None
         busy = [id for id, session in sessions.items() if session.has or session.waits]
-        session = luck.choice(busy if busy and luck.random() < 0.7 else [*sessions])
-        (kind,) = luck.choices([*self._kinds], [*self._kinds.values()])
+        session = rng.choice(busy if busy and rng.random() < 0.7 else [*sessions])
+        (kind,) = rng.choices([*self._kinds], [*self._kinds.values()])
         return kind(session, sessions[session])
 
     # --- of clients
@@ -62,30 +62,30 @@ class Questions:
         open_ones = [
             index for index, call_slot in session.call_slots.items() if call_slot.waiting or call_slot.handed_by
         ]
-        some = open_ones if open_ones and self._luck.random() < 0.7 else [*session.call_slots]
-        index = self._luck.choice(some) if some else 0
+        some = open_ones if open_ones and self._rng.random() < 0.7 else [*session.call_slots]
+        index = self._rng.choice(some) if some else 0
         return index, session.call_slots[index].number if some else 0
 
     def _about(self, number: int) -> int:
         """That number, or one of an earlier or a later call."""
-        return max(0, number + self._luck.choice((0, 0, 0, -1, -1, 1)))
+        return max(0, number + self._rng.choice((0, 0, 0, -1, -1, 1)))
 
     def _withdraws(self, id: int, session: Session) -> Any:
         index, number = self._call_slot(session)
-        return wire.Withdraw(id, index, self._about(number), self._luck.random() < 0.6)
+        return wire.Withdraw(id, index, self._about(number), self._rng.random() < 0.6)
 
     def _acknowledges(self, id: int, session: Session) -> Any:
-        call_slots = [self._call_slot(session) for _ in range(self._luck.choice((1, 1, 2)))]
+        call_slots = [self._call_slot(session) for _ in range(self._rng.choice((1, 1, 2)))]
         return wire.Acknowledge(id, tuple((index, self._about(number)) for index, number in call_slots))
 
     def _detaches(self, id: int, session: Session) -> Any:
-        return wire.Detach(id, self._luck.choice([*session.handles] or [1]))
+        return wire.Detach(id, self._rng.choice([*session.handles] or [1]))
 
     def _resumes(self, id: int, session: Session) -> Any:
-        return wire.Resume(id, session.nonce if self._luck.random() < 0.8 else b"another")
+        return wire.Resume(id, session.nonce if self._rng.random() < 0.8 else b"another")
 
     def _opens(self, id: int, session: Session) -> Any:
-        return wire.Open(session.nonce, 2_000, self._luck.choice([*session.namespaces]), "")
+        return wire.Open(session.nonce, 2_000, self._rng.choice([*session.namespaces]), "")
 
     def _closes(self, id: int, session: Session) -> Any:
         return wire.Close(id)
@@ -95,14 +95,14 @@ class Questions:
     def _ballot(self) -> tuple[int, int]:
         """The one in force, or one that was, or never will be."""
         round, replica = self._reference.in_force
-        return max(0, round + self._luck.choice((0, 0, 0, 0, -1, 1))), replica
+        return max(0, round + self._rng.choice((0, 0, 0, 0, -1, 1))), replica
 
     def _expires(self, id: int, session: Session) -> Any:
-        return log_commands.Expire(id, max(0, session.epoch + self._luck.choice((0, 0, 0, -1, 1))), *self._ballot())
+        return log_commands.Expire(id, max(0, session.epoch + self._rng.choice((0, 0, 0, -1, 1))), *self._ballot())
 
     def _resets(self, id: int, session: Session) -> Any:
-        namespace, epoch = self._luck.choice([*self._reference.members.items()])
-        return log_commands.Reset(namespace, max(0, epoch + self._luck.choice((0, 0, 0, -1, 1))), *self._ballot())
+        namespace, epoch = self._rng.choice([*self._reference.members.items()])
+        return log_commands.Reset(namespace, max(0, epoch + self._rng.choice((0, 0, 0, -1, 1))), *self._ballot())
 
     def _leads(self, id: int, session: Session) -> Any:
         return Ballot(*self._ballot())
@@ -111,39 +111,39 @@ class Questions:
 
     def _calls(self, id: int, session: Session) -> Any:
         handles = {handle: meant for handle, meant in session.handles.items() if isinstance(meant, Model)}
-        if not handles or self._luck.random() < 0.15:
+        if not handles or self._rng.random() < 0.15:
             return self._attaches(id, session)
-        luck = self._luck
-        handle = luck.choice([*handles])
+        rng = self._rng
+        handle = rng.choice([*handles])
         model = handles[handle]
-        if luck.random() < 0.5:
+        if rng.random() < 0.5:
             free = [index for index, call_slot in session.call_slots.items() if call_slot.waiting is None]
-            index = luck.choice(free) if free else 200
+            index = rng.choice(free) if free else 200
         else:
-            index = luck.choice([*session.call_slots, 200, 201])
+            index = rng.choice([*session.call_slots, 200, 201])
         known = session.call_slots.get(index)
-        number = (known.number if known is not None else 0) + luck.choice((1, 1, 1, 1, 2, 0))
-        if luck.random() < 0.05 and model.reads:
-            operation, arguments = luck.choice(model.reads), model.read_with
+        number = (known.number if known is not None else 0) + rng.choice((1, 1, 1, 1, 2, 0))
+        if rng.random() < 0.05 and model.reads:
+            operation, arguments = rng.choice(model.reads), model.read_with
         else:
             asked = self._operation(model, session)
             if asked is None:
                 return self._attaches(id, session)
             operation, arguments = asked
-        return wire.Call(id, index, max(number, 1), handle, operation, arguments, luck.random() < 0.5)
+        return wire.Call(id, index, max(number, 1), handle, operation, arguments, rng.random() < 0.5)
 
     def _attaches(self, id: int, session: Session) -> Any:
         """To something that is there."""
-        luck, objects = self._luck, self._reference.objects
+        rng, objects = self._rng, self._reference.objects
         if not objects:
             return None
-        model = luck.choice([*objects.values()])
-        handle = session.handle_top + luck.choice((1, 1, 1, 2, 0))
-        return wire.Attach(id, handle, *model.key, model.kind, model.arguments, model.lifetime, luck.random() < 0.7)
+        model = rng.choice([*objects.values()])
+        handle = session.handle_top + rng.choice((1, 1, 1, 2, 0))
+        return wire.Attach(id, handle, *model.key, model.kind, model.arguments, model.lifetime, rng.random() < 0.7)
 
     def _thread(self, model: Model, session: Session) -> int:
         """One that has to do with this object, mostly."""
-        luck = self._luck
+        rng = self._rng
         threads = [waiting.thread for line in model.lines for waiting in line]
         if isinstance(model, Lock) and model.holder is not None:
             threads += [model.holder[1]] * 3
@@ -151,50 +151,50 @@ class Questions:
             threads += [one.thread for one in model.inside]
         if isinstance(model, SimpleQueue):
             threads += [handed.thread for handed in model.handed]
-        return luck.choice(threads) if threads and luck.random() < 0.8 else luck.randint(1, 9)
+        return rng.choice(threads) if threads and rng.random() < 0.8 else rng.randint(1, 9)
 
     def _fence(self, lock: Lock) -> int | None:
         """That of the hold, or of another one, or none."""
-        luck = self._luck
-        return luck.choice((lock.fence, lock.fence, lock.fence, None, luck.randint(0, self._reference.fence + 1)))
+        rng = self._rng
+        return rng.choice((lock.fence, lock.fence, lock.fence, None, rng.randint(0, self._reference.fence + 1)))
 
     def _operation(self, model: Model, session: Session) -> tuple[str, tuple[Any, ...]] | None:
-        luck, thread = self._luck, self._thread(model, session)
-        waits = luck.random() < 0.6
+        rng, thread = self._rng, self._thread(model, session)
+        waits = rng.random() < 0.6
         match model:
             case Condition():
                 return self._of_condition(model, session, waits)
             case Lock():
-                return luck.choice(self._of_lock(model, thread, waits))
+                return rng.choice(self._of_lock(model, thread, waits))
             case ReadWriteLock():
-                release = ("release", (luck.choice([0, *(one.fence for one in model.inside)]),))
-                return luck.choice((("acquire", (waits, thread, luck.random() < 0.4)), release))
+                release = ("release", (rng.choice([0, *(one.fence for one in model.inside)]),))
+                return rng.choice((("acquire", (waits, thread, rng.random() < 0.4)), release))
             case Semaphore():
-                release = ("release", (luck.choice((1, 1, 2, 3)), *self._taker()))
-                return luck.choice((("acquire", (waits, thread)), release))
+                release = ("release", (rng.choice((1, 1, 2, 3)), *self._taker()))
+                return rng.choice((("acquire", (waits, thread)), release))
             case Barrier():
-                late = luck.choice((("action_done", (waits,)), ("abort", ()), ("reset", ())))
-                return ("wait", (luck.random() < 0.3, thread)) if luck.random() < 0.6 else late
+                late = rng.choice((("action_done", (waits,)), ("abort", ()), ("reset", ())))
+                return ("wait", (rng.random() < 0.3, thread)) if rng.random() < 0.6 else late
             case SimpleQueue():
-                return luck.choice(self._of_queue(model, thread, waits))
+                return rng.choice(self._of_queue(model, thread, waits))
             case Object():
                 asked = (("put", [thread]), ("take", []), ("spoil", [thread]))
                 asked = asked if model.arguments[0] == DEPOT.name else (("meet", []), ("lease", []))
-                name, values = luck.choice(asked)
+                name, values = rng.choice(asked)
                 return "call", (name, DATA.dumps(values), waits)
             case _:
-                return luck.choice((("set", ()), ("clear", ()), ("wait", (thread,))))
+                return rng.choice((("set", ()), ("clear", ()), ("wait", (thread,))))
 
     def _taker(self) -> tuple[int, ...]:
         """The session in which it was taken: its own, another's, none, or one that is over or never was."""
-        luck = self._takers
-        return () if luck.random() < 0.5 else (luck.choice((0, 1 << 40, *self._reference.sessions)),)
+        rng = self._takers
+        return () if rng.random() < 0.5 else (rng.choice((0, 1 << 40, *self._reference.sessions)),)
 
     def _of_lock(self, lock: Lock, thread: int, waits: bool) -> list[tuple[str, tuple[Any, ...]]]:
         fence = self._fence(lock)
         if lock.kind == "Lock":
             return [("acquire", (waits, thread)), ("release", (fence,))]
-        depth = self._luck.randint(1, 3)
+        depth = self._rng.randint(1, 3)
         saves = [("release_save", (thread, fence)), ("acquire_restore", (thread, depth))]
         return [("acquire", (waits, thread)), ("release", (fence, thread)), *saves]
 
@@ -207,15 +207,15 @@ class Questions:
         thread, fence = self._thread(lock, session), self._fence(lock)
         if waits:
             return "wait", (handles[0], thread, fence)
-        return "notify", (handles[0], thread, self._luck.choice((1, 1, 2, -1, 0)), fence)
+        return "notify", (handles[0], thread, self._rng.choice((1, 1, 2, -1, 0)), fence)
 
     def _of_queue(self, queue: SimpleQueue, thread: int, waits: bool) -> list[tuple[str, tuple[Any, ...]]]:
-        luck = self._luck
-        priority = luck.randrange(4) if queue.kind == "PriorityQueue" else None
-        item = b"probe %d" % luck.getrandbits(16)
+        rng = self._rng
+        priority = rng.randrange(4) if queue.kind == "PriorityQueue" else None
+        item = b"probe %d" % rng.getrandbits(16)
         asked: list[tuple[str, tuple[Any, ...]]] = [("put", (waits and queue.counts, item, priority, thread))] * 3
         asked += [("get", (waits, thread))] * 3
         if queue.counts:
             asked += [("task_done", (thread, *self._taker()))] * 2 + [("join", (thread,)), ("shutdown", (waits,))]
-            asked.append(("set_maxsize", (luck.choice((0, 1, 2, 5)),)))
+            asked.append(("set_maxsize", (rng.choice((0, 1, 2, 5)),)))
         return asked

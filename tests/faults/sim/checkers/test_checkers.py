@@ -75,7 +75,7 @@ def two_at_a_lock() -> Group:
     return group
 
 
-# --- the log: planted bugs
+# --- the log: mutants
 
 
 def test_correct_log_passes() -> None:

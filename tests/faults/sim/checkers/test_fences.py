@@ -7,7 +7,7 @@ The fenced resource checks itself (`workloads.base.Resource`); this test makes s
 from __future__ import annotations
 
 from tests.faults.sim.group.plan import Menu, drawn
-from tests.faults.sim.group.simulation import World
+from tests.faults.sim.group.simulation import Simulation
 
 SEEDS = range(10)
 MENU = Menu(
@@ -17,12 +17,12 @@ MENU = Menu(
 
 
 def test_fences_reject_stale_writes_that_leases_allow() -> None:
-    """Stale writes are refused where the fence is looked at, and spoil the twin that does not look."""
+    """Stale writes are refused where the fence is looked at, and spoil the counterpart that does not look."""
     refused = accepted = spoilt = 0
     for seed in SEEDS:
-        world = World(drawn(seed, MENU, replicas=3, clients=4, trouble_us=15_000_000, core_only=False))
-        world.run()
-        for workload in world.workloads.values():
+        simulation = Simulation(drawn(seed, MENU, replicas=3, clients=4, trouble_us=15_000_000, core_only=False))
+        simulation.run()
+        for workload in simulation.workloads.values():
             refused += workload.resource.stale_refused  # type: ignore[attr-defined]
             accepted += workload.resource.stale_accepted  # type: ignore[attr-defined]
             spoilt += workload.resource.spoilt  # type: ignore[attr-defined]

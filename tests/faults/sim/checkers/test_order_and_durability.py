@@ -14,10 +14,10 @@ from dthreading.wire.codec import encode
 from dthreading.wire.messages import Lifetime
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, Promised
 from tests.faults.sim.checkers.invariants.durability import Kept
-from tests.faults.sim.checkers.invariants.latency import GRACE_US, MENDING_US
+from tests.faults.sim.checkers.invariants.latency import GRACE_US, REPAIR_US
 from tests.faults.sim.checkers.invariants.message_order import Streams, Words
 from tests.faults.sim.group.plan import Menu, drawn
-from tests.faults.sim.group.simulation import World
+from tests.faults.sim.group.simulation import Simulation
 
 BALLOT = Ballot(1, 1)
 
@@ -153,22 +153,22 @@ def test_unsynced_overwrite_may_survive_restart() -> None:
     kept.found(Durable(entries=(_entry(1, b"y"),), doubtful=frozenset({1})), spoilt=True)
 
 
-def _calm_world() -> World:
+def _calm_simulation() -> Simulation:
     plan = drawn(5, Menu({}, {"lock:a": 1.0}), replicas=3, clients=2, trouble_us=20_000_000, core_only=False)
     clients = tuple(part._replace(think_s=0.2) for part in plan.clients)
-    return World(plan._replace(clients=clients, delay_us=(100, 1_000), straggle=0.0, moments=()))
+    return Simulation(plan._replace(clients=clients, delay_us=(100, 1_000), straggle=0.0, moments=()))
 
 
 def test_detects_dropped_call_on_healthy_connection() -> None:
     """A replica drops one command of a client, and nothing breaks that would have it said again."""
-    world = _calm_world()
-    for host in world.hosts.values():
+    simulation = _calm_simulation()
+    for host in simulation.hosts.values():
         host.start()
-    for part in world.plan.clients:
-        world._play(part)
-    world.kernel.run_until(MENDING_US)
-    client = world.clients[0]
-    host = world.hosts[client.line.replica]
+    for part in simulation.plan.clients:
+        simulation._play(part)
+    simulation.kernel.run_until(REPAIR_US)
+    client = simulation.clients[0]
+    host = simulation.hosts[client.line.replica]
     said = host.core.on_client_message
     forgotten: list[Any] = []
 
@@ -180,12 +180,12 @@ def test_detects_dropped_call_on_healthy_connection() -> None:
 
     host.core.on_client_message = forgets
     with pytest.raises(AssertionError, match=r"has overtaken|still waits for"):
-        world.kernel.run_until(3 * MENDING_US + GRACE_US)
+        simulation.kernel.run_until(3 * REPAIR_US + GRACE_US)
     assert forgotten
 
 
 def test_fault_free_simulation_passes_latency_check() -> None:
     """The same without that."""
-    world = _calm_world()
-    world.run()
-    assert world.watch.promptness._freshest_us > 0
+    simulation = _calm_simulation()
+    simulation.run()
+    assert simulation.watch.promptness._freshest_us > 0

@@ -45,7 +45,7 @@ class SimulatedClient:
         name: str,
         rate: float | None = None,
     ) -> None:
-        self._luck = luck = kernel.luck(name)
+        self._rng = rng = kernel.rng(name)
         self.node = node
         self.name = name
         self.alive = True
@@ -55,16 +55,16 @@ class SimulatedClient:
         self.calls = 0
         self._kernel = kernel
         self._ttl_ms = ttl_ms
-        drawn = luck.choice((*RATES, luck.uniform(*RATES)))
+        drawn = rng.choice((*RATES, rng.uniform(*RATES)))
         self._rate = drawn if rate is None else rate
-        self._offset = luck.uniform(0, 1000)
+        self._offset = rng.uniform(0, 1000)
         self._life = 0
         self._paused_until_us = 0
         self._threads: list[Running] = []
         self._news: list[PendingCall] = []
         self._owner: dict[int, Running] = {}
         self.session = self._new_session(None)
-        self.line = Line(kernel, network, node, replicas, ttl_ms, luck)
+        self.line = Line(kernel, network, node, replicas, ttl_ms, rng)
         self._timer_us = -1
         network.attach(node, self._receive)
 
@@ -82,7 +82,7 @@ class SimulatedClient:
     def kill(self) -> None:
         """The process is gone; the replica may or may not hear of it."""
         self._kernel.note(f"kill {self.name}")
-        self._die(heard=self._luck.random() < 0.5)
+        self._die(heard=self._rng.random() < 0.5)
 
     def leave(self, *, closing: bool) -> None:
         """The process ends in good order: with Close, as `Client.close` does, or declaring that the end of its
@@ -112,7 +112,7 @@ class SimulatedClient:
         self._offset += span_us / 1_000_000
         self._wake()
 
-    def hang_up(self, *, silently: bool = False, avoiding: bool = False) -> None:
+    def disconnect(self, *, silently: bool = False, avoiding: bool = False) -> None:
         """Its connection breaks.
 
         Args:
@@ -129,12 +129,12 @@ class SimulatedClient:
         self.line.drop(self.session, self.now(), silently=silently)
         self._wake()
 
-    def interrupt(self, luck: random.Random) -> bool:
+    def interrupt(self, rng: random.Random) -> bool:
         """Ctrl-C in the middle of some thread's call, with all that client.py does then. False: there is none."""
         threads = [running for running in self._threads if running.interruptible]
         if not threads or self._paused:
             return False
-        running = luck.choice(threads)
+        running = rng.choice(threads)
         assert running.ask is not None
         self._kernel.note(f"interrupt {self.name} {running.ask.operation}")
         call, seen = running.call, self._kernel.seen
@@ -210,7 +210,7 @@ class SimulatedClient:
 
     def _go_on(self, running: Running, outcome: Outcome) -> None:
         """The thread is woken with that."""
-        self._kernel.at(evenly(self._luck, *SWITCH_US), self._resume, running, running.turn, outcome)
+        self._kernel.at(evenly(self._rng, *SWITCH_US), self._resume, running, running.turn, outcome)
 
     def _resume(self, running: Running, turn: int, outcome: Outcome | None) -> None:
         if running.life != self._life or running.turn != turn:

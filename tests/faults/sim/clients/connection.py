@@ -52,7 +52,7 @@ class Way:
         return (self.name,)
 
     def starts_group_check(self, *_: object) -> bool:
-        """In a world there is one group."""
+        """In a simulation there is one group."""
         return False
 
     def failed(self, now: float) -> None:
@@ -135,13 +135,13 @@ class Line:
     """
 
     def __init__(
-        self, kernel: Kernel, network: Network, node: int, replicas: list[int], ttl_ms: int, luck: random.Random
+        self, kernel: Kernel, network: Network, node: int, replicas: list[int], ttl_ms: int, rng: random.Random
     ) -> None:
         self._kernel = kernel
         self._network = network
         self._node = node
-        self._route = Route([f"r{replica}" for replica in luck.sample(replicas, len(replicas))], luck.random)
-        self._follows = luck.random() < 0.5
+        self._route = Route([f"r{replica}" for replica in rng.sample(replicas, len(replicas))], rng.random)
+        self._follows = rng.random() < 0.5
         """Whether it goes to the leader. All do; here half of them stay where they are, or followers had no clients."""
         self.machine_id = b""
         """Which machine its process is on; see `nonces`."""
@@ -150,7 +150,7 @@ class Line:
             Way(self._route),
             ttl_ms / 1000,
             connect=self._connect,
-            fresh=lambda: nonce(luck.randbytes(RANDOM_BYTES), self.machine_id, node),
+            fresh=lambda: nonce(rng.randbytes(RANDOM_BYTES), self.machine_id, node),
         )
 
     @property

@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from tests.faults.sim.clients.threads import Running
 
 EPOCH_S: Final = 1_800_000_000.0
-"""When worlds with guests begin."""
+"""When simulations with guests begin."""
 
 
 class Kind(NamedTuple):
@@ -158,7 +158,7 @@ class GuestLine(Line):
         guest = self.guest
         link = GuestLink(server, self._kernel.fresh(), self._write, guest.rightful.key(guest))
         link.insists = guest.kind.insists
-        link.begin(guest.kind.asks, guest.luck.randbytes(16))
+        link.begin(guest.kind.asks, guest.rng.randbytes(16))
         guest.rightful.dialed(link.number, guest, link.key)
         if guest.encrypts:
             self._network.send(
@@ -192,13 +192,13 @@ class Guest(SimulatedClient):
         self, kind: str, seed: int, rightful: Rightful, peace: Callable[[], bool], *arguments: Any, **named: Any
     ) -> None:
         self.kind, self.what = KINDS[kind], kind
-        self.luck = random.Random(seed)
+        self.rng = random.Random(seed)
         self.rightful = rightful
         self._peace = peace
-        self.encrypts = bool(self.kind.granted) or self.luck.random() < 0.3
+        self.encrypts = bool(self.kind.granted) or self.rng.random() < 0.3
         super().__init__(*arguments, **named)
         kernel, network, node, replicas = arguments
-        self.line = line = GuestLine(kernel, network, node, replicas, named["ttl_ms"], self.luck)
+        self.line = line = GuestLine(kernel, network, node, replicas, named["ttl_ms"], self.rng)
         line.guest = self
         self.spawn(self._work())
 
@@ -217,18 +217,18 @@ class Guest(SimulatedClient):
         self._go_on(running, Outcome("refused", call.error, None))
 
     def _work(self) -> Thread:
-        """Until its last call, in peace, has ended as it should: whoever waits for that for ever fails his world."""
-        luck, done = self.luck, False
+        """Until its last call, in peace, has ended as it should: whoever waits for that for ever fails his simulation."""
+        rng, done = self.rng, False
         thread = 1000 + int(self.name[1:])  # the reference tells threads of all clients by their numbers
         lock = calls.Target(self.kind.namespace, "gate", "Lock", (), Lifetime.NAMED)
         beyond = calls.Target("wages", "gate", "Lock", (), Lifetime.NAMED)
         while not done:
-            yield Sleep(luck.uniform(0.05, 1.0))
+            yield Sleep(rng.uniform(0.05, 1.0))
             last = self._peace()
             outcome = yield Ask(lock, "acquire", (True, thread), calls.ACQUIRE)
             done = last and outcome.how == ("ok" if self.kind.refused is None else "refused")
             if outcome.how == "ok":
-                yield Sleep(luck.choice((0.0, 0.01, 0.3)))
+                yield Sleep(rng.choice((0.0, 0.01, 0.3)))
                 yield Ask(lock, "release", (outcome.value,), calls.RELEASE)
-                if self.kind.patterns and (luck.random() < 0.3 or last):
+                if self.kind.patterns and (rng.random() < 0.3 or last):
                     self.rightful.went_beyond(self, (yield Ask(beyond, "locked", (), calls.READ)))

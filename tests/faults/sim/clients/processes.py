@@ -32,7 +32,7 @@ LATE_US: Final = (0, 1_500)
 """How much later than its other threads the service thread runs again after the process has stood still."""
 
 ATTEMPTS_MAX: Final = 20
-"""Each attempt at one call but the first follows the loss of a session: more there are not in a world's time."""
+"""Each attempt at one call but the first follows the loss of a session: more there are not in a simulation's time."""
 
 
 class _Service(Service):
@@ -99,12 +99,12 @@ class _Client(Client):
         self._process.sleep(GIVE_WAY_S)
 
     def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
-        if self._process.alive:  # else there is nobody to wait for the verdict
+        if self._process.alive:  # else there is nobody to wait for the outcome
             super()._keep(call, kept)
 
 
 def wait(call: PendingCall, most_s: float) -> bool:
-    """In the place of `long_waits._wait`, for worlds whose clients sleep there."""
+    """In the place of `long_waits._wait`, for simulations whose clients sleep there."""
     client: Any = runtime.client()
     if call.wake.locked():
         client._process.sleep(most_s, call.wake)
@@ -131,7 +131,7 @@ class Process(SimulatedClient):
         self._service = _Service(self, settings, self._call_service)
         self._called = False
         """The service thread is about to look around."""
-        self._duties_at = NEVER
+        self._periodic_tasks_at = NEVER
         self._lost = 0
         """How many sessions were followed by another."""
         self._strands: list[Strand] = []
@@ -169,7 +169,7 @@ class Process(SimulatedClient):
         return self._running
 
     def run(self, program: Callable[[], object], number: int) -> None:
-        """Starts a thread, which has that number in this world."""
+        """Starts a thread, which has that number in this simulation."""
 
         def begin() -> None:
             rename(number)
@@ -207,7 +207,7 @@ class Process(SimulatedClient):
     def pause(self, span_us: int) -> None:
         self._threads_stand_until_us = max(self._threads_stand_until_us, self._kernel.now_us + span_us)
         self.stood_still_s += span_us / 1e6
-        super().pause(span_us + self._luck.choice(LATE_US))
+        super().pause(span_us + self._rng.choice(LATE_US))
 
     def end(self) -> None:
         """No thread of it runs any more."""
@@ -258,14 +258,14 @@ class Process(SimulatedClient):
         for strand in self._strands:
             if strand.awaits is not None and not strand.awaits.locked():
                 strand.awaits = None
-                self._kernel.at(evenly(self._luck, *SWITCH_US), self._go_on_with, strand, strand.turn)
+                self._kernel.at(evenly(self._rng, *SWITCH_US), self._go_on_with, strand, strand.turn)
 
     # --- its service thread
 
     def _call_service(self) -> None:
         if self.alive and not self._called:
             self._called = True
-            self._kernel.at(evenly(self._luck, *SWITCH_US), self._serve)
+            self._kernel.at(evenly(self._rng, *SWITCH_US), self._serve)
 
     def _serve(self) -> None:
         if not self._defer(self._serve):
@@ -282,8 +282,8 @@ class Process(SimulatedClient):
         self._tell_news()
         self.line.flush()
         self._plan(now)
-        if self._duties_at <= now:
-            self._duties_at = NEVER
-        if self._service.duties_at < self._duties_at:
-            self._duties_at = self._service.duties_at
-            self._kernel.at(int((self._duties_at - now) * 1e6 / self._rate) + 1_000, self._call_service)
+        if self._periodic_tasks_at <= now:
+            self._periodic_tasks_at = NEVER
+        if self._service.periodic_tasks_at < self._periodic_tasks_at:
+            self._periodic_tasks_at = self._service.periodic_tasks_at
+            self._kernel.at(int((self._periodic_tasks_at - now) * 1e6 / self._rate) + 1_000, self._call_service)

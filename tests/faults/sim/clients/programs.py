@@ -40,18 +40,18 @@ class Program:
     def __init__(self, scene: Scene) -> None:
         self.scene = scene
 
-    def threads(self, process: Process, luck: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+    def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
         """What one process runs of it."""
 
         def run() -> None:
-            turn = self.begin(process, luck)
+            turn = self.begin(process, rng)
             while self.scene.busy():
-                process.sleep(self.scene.thinks(luck, think_s).seconds)
+                process.sleep(self.scene.thinks(rng, think_s).seconds)
                 turn()
 
         yield run
 
-    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         """Makes a thread's proxies; what it does again and again."""
         raise NotImplementedError
 
@@ -59,20 +59,20 @@ class Program:
 class Nested(Program):
     """`with rlock:` inside of another, when the lease ends between the two, or with the inner one on its way."""
 
-    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
-        return partial(self._turn, process, luck, dthreading.RLock(name="nested"))
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.RLock(name="nested"))
 
-    def _turn(self, process: Process, luck: random.Random, lock: dthreading.RLock) -> None:
-        limit = luck.choice((NEVER, 1.0, 3.0))
+    def _turn(self, process: Process, rng: random.Random, lock: dthreading.RLock) -> None:
+        limit = rng.choice((NEVER, 1.0, 3.0))
         with heard(process, "`acquire` of a lock or semaphore", within_s=None if limit < 0 else limit):
             if not lock.acquire(timeout=limit):
                 return
         depth = 1
         try:
             fence = lock.fence
-            for _ in range(luck.choice((1, 2, 3))):
-                process.sleep(self.scene.until_trouble(luck))
-                blocking = luck.random() < 0.8
+            for _ in range(rng.choice((1, 2, 3))):
+                process.sleep(self.scene.until_trouble(rng))
+                blocking = rng.random() < 0.8
                 with heard(process, "`acquire` of an `RLock` by the thread that holds it", waits=blocking):
                     depth += lock.acquire(blocking)
                 assert lock.fence == fence, "a lost RLock was taken anew, inside of its outer block"
@@ -86,15 +86,15 @@ class Nested(Program):
 class Leaving(Program):
     """Uses what it holds, after a while in which it may have been lost."""
 
-    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         lock = dthreading.Lock(name="left")
-        return partial(self._turn, process, luck, lock, dthreading.Condition(lock, name="told"))
+        return partial(self._turn, process, rng, lock, dthreading.Condition(lock, name="told"))
 
-    def _turn(self, process: Process, luck: random.Random, lock: dthreading.Lock, told: dthreading.Condition) -> None:
+    def _turn(self, process: Process, rng: random.Random, lock: dthreading.Lock, told: dthreading.Condition) -> None:
         with heard(process, "`acquire` of a lock or semaphore"):
             lock.acquire()
-        process.sleep(self.scene.until_trouble(luck))
-        way = luck.random()
+        process.sleep(self.scene.until_trouble(rng))
+        way = rng.random()
         if way < 0.4:
             with suppress(*LOSSES):
                 if way < 0.2:
@@ -102,7 +102,7 @@ class Leaving(Program):
                         told.notify()
                 else:
                     with heard(process, "`Condition.wait`"):
-                        told.wait(luck.choice((0.1, 1.0)))
+                        told.wait(rng.choice((0.1, 1.0)))
         with suppress(*LOSSES), heard(process, "`release` of a lock"):
             lock.release()
 
@@ -110,14 +110,14 @@ class Leaving(Program):
 class Patient(Program):
     """Waits in vain, and no longer than it wants to, whatever becomes of the group meanwhile."""
 
-    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
-        return partial(self._turn, process, luck, dthreading.Event(name="never"), dthreading.Semaphore(0, name="none"))
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.Event(name="never"), dthreading.Semaphore(0, name="none"))
 
     def _turn(
-        self, process: Process, luck: random.Random, event: dthreading.Event, permits: dthreading.Semaphore
+        self, process: Process, rng: random.Random, event: dthreading.Event, permits: dthreading.Semaphore
     ) -> None:
-        limit = luck.choice((0.3, 1.0, 1.7))
-        if luck.random() < 0.5:
+        limit = rng.choice((0.3, 1.0, 1.7))
+        if rng.random() < 0.5:
             with heard(process, "`Event.wait`", within_s=limit):
                 assert not event.wait(limit)
         else:
@@ -135,16 +135,16 @@ class Gathering(Program):
         self._counts: dict[object, int] = {}
         """Until when somebody's last arrival may have counted."""
 
-    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
-        barrier = dthreading.Barrier(2, lambda: process.sleep(self.scene.until_trouble(luck)), name="gathering")
-        return partial(self._turn, process, luck, barrier, object())
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        barrier = dthreading.Barrier(2, lambda: process.sleep(self.scene.until_trouble(rng)), name="gathering")
+        return partial(self._turn, process, rng, barrier, object())
 
-    def _turn(self, process: Process, luck: random.Random, barrier: dthreading.Barrier, me: object) -> None:
+    def _turn(self, process: Process, rng: random.Random, barrier: dthreading.Barrier, me: object) -> None:
         came_us = self._came[me] = self.scene.kernel.now_us
         counts_us = GHOST_US
         try:
             with heard(process, "`Barrier.wait`"):
-                barrier.wait(luck.choice((0.5, 3.0)))
+                barrier.wait(rng.choice((0.5, 3.0)))
             counts_us = 0
             others = [until for other, until in self._counts.items() if other is not me and until >= came_us]
             assert others or len(self._came) > 1, "somebody has passed a barrier for two alone"
@@ -162,7 +162,7 @@ class Gathering(Program):
 class Changing(Program):
     """Changes what all share, each time in another way."""
 
-    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         event = dthreading.Event(name="changing")
         permits = dthreading.Semaphore(0, name="changing permits")
         items: queue.Queue[int] = queue.Queue(name="changing items")
@@ -173,10 +173,10 @@ class Changing(Program):
             ("`Event.clear`", event.clear),
             ("`get`", partial(self._take, items)),
         ]
-        return partial(self._turn, process, luck, changes)
+        return partial(self._turn, process, rng, changes)
 
-    def _turn(self, process: Process, luck: random.Random, changes: list[tuple[str, Callable[[], object]]]) -> None:
-        call, change = luck.choice(changes)
+    def _turn(self, process: Process, rng: random.Random, changes: list[tuple[str, Callable[[], object]]]) -> None:
+        call, change = rng.choice(changes)
         with suppress(*LOSSES), heard(process, call, waits=call == "`put`"):
             change()
 

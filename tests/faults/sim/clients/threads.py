@@ -34,7 +34,7 @@ class Sleep(NamedTuple):
 class Outcome(NamedTuple):
     """What a call came to: "ok", "error" (its code is the value), "lost", or "interrupted".
 
-    An interrupted call is undone, so the thread did not get it. Condition.wait alone waits for its verdict all the
+    An interrupted call is undone, so the thread did not get it. Condition.wait alone waits for its outcome all the
     same: then the value is what it answered (the lock is held again), or None where there was no answer to keep.
     """
 
@@ -59,7 +59,7 @@ class Running:
     answered: PendingCall | None = None
     """Its call's answer is there, and the thread has not run yet."""
     interrupted: bool = False
-    """Ctrl-C came, and is raised once the call has its verdict."""
+    """Ctrl-C came, and is raised once the call has its outcome."""
     released: Ask | None = None
     """The release that was interrupted, until it is known whether it happened."""
     parked: bool = False

@@ -30,9 +30,9 @@ class Agreement:
         """Who votes about the first slot that nobody has handed out."""
         self.intended: set[Configuration] = {configuration}
         """All that were ever proposed."""
-        self.reign = NO_BALLOT
+        self.ballot_in_force = NO_BALLOT
         """The ballot in force there."""
-        self.reigns = 0
+        self.ballots_in_force = 0
         self.acknowledged: dict[bytes, int] = {}
         self.confirmed = 0
         self.failed = 0
@@ -60,8 +60,8 @@ class Agreement:
             self._follows_its_leader(entry)
         elif entry.kind == EntryKind.LEADS:
             ballot = decode_ballot(entry.value)
-            self.reigns += ballot > self.reign
-            self.reign = max(self.reign, ballot)
+            self.ballots_in_force += ballot > self.ballot_in_force
+            self.ballot_in_force = max(self.ballot_in_force, ballot)
         elif entry.kind == EntryKind.CONFIGURATION:
             configuration = decode_configuration(entry.value)
             assert configuration in self.intended, f"slot {entry.slot} holds members that nobody has proposed"
@@ -75,15 +75,15 @@ class Agreement:
         assert entry.value in self._proposed, f"slot {entry.slot} is {entry.value!r}, which nobody has proposed"
         slot, ballot = self._proposed[entry.value]
         assert slot == entry.slot, f"{entry.value!r} was proposed for slot {slot} and is chosen at {entry.slot}"
-        assert ballot == self.reign, (
-            f"{entry.value!r} was proposed under {tuple(ballot)} and is chosen in the reign of {tuple(self.reign)}"
+        assert ballot == self.ballot_in_force, (
+            f"{entry.value!r} was proposed under {tuple(ballot)} and is chosen in the reign of {tuple(self.ballot_in_force)}"
         )
 
     def up_to_date(self, replica: int, core: Paxos) -> None:
-        """A replica that is as far as anybody has the same opinion of who votes and who reigns."""
+        """A replica that is as far as anybody has the same opinion of who votes and whose ballot is in force."""
         if core.chosen == self.end:
             assert core.configuration.epoch == self.configuration.epoch, f"replica {replica} believes in other members"
-            assert core.ballot_in_force == self.reign, f"replica {replica} believes in another reign"
+            assert core.ballot_in_force == self.ballot_in_force, f"replica {replica} believes in another reign"
 
     def acknowledge(self, value: bytes, slot: int) -> None:
         """A client was told that its command is done."""

@@ -12,7 +12,7 @@ from replicas.paxos.core import Paxos
 from tests.faults.sim.consensus.simulation import ConsensusSimulation
 
 SPANS = (1, 4, 20)
-"""Between two such moments, in election timeouts: most reigns end early, some, or few."""
+"""Between two such moments, in election timeouts: most ballots in force end early, some, or few."""
 
 
 class Rivalry(ConsensusSimulation):
@@ -35,10 +35,10 @@ class Rivalry(ConsensusSimulation):
     def _rival(self) -> None:
         if not self._working:
             return
-        luck = self.kernel.random
-        many = min(len(self.hosts), luck.choice((2, 2, 3)))
-        for number in luck.sample(sorted(self.hosts), many):
-            self.kernel.at(luck.choice((0, 0, 500, 5_000)), self.hosts[number].do, self._stand)
+        rng = self.kernel.random
+        many = min(len(self.hosts), rng.choice((2, 2, 3)))
+        for number in rng.sample(sorted(self.hosts), many):
+            self.kernel.at(rng.choice((0, 0, 500, 5_000)), self.hosts[number].do, self._stand)
         self.kernel.at(self.kernel.between(1_000, 2 * self._span_us), self._rival)
 
     def _stand(self, core: Paxos) -> None:

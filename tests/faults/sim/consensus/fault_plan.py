@@ -17,7 +17,7 @@ from tests.faults.sim.core.network import Weather
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Faults:
-    """The habits of one simulated world. Probabilities are weights: each mishap is drawn among all."""
+    """The habits of one simulation. Probabilities are weights: each mishap is drawn among all."""
 
     timing: Timing = field(default_factory=Timing)
     trouble_us: int = 5_000_000
@@ -50,21 +50,21 @@ class Faults:
     half_an_election: float = 0.0
 
     @classmethod
-    def drawn(cls, luck: random.Random) -> Faults:
-        """Each kind of mishap happens in about half of all worlds, so that they are met alone and together."""
+    def drawn(cls, rng: random.Random) -> Faults:
+        """Each kind of mishap happens in about half of all simulations, so that they are met alone and together."""
 
         def some(weight: float) -> float:
-            return luck.choice((0.0, weight))
+            return rng.choice((0.0, weight))
 
-        heartbeat_ms, election_ms = luck.choice(((30, 100), (30, 100), (25, 100), (100, 500)))
+        heartbeat_ms, election_ms = rng.choice(((30, 100), (30, 100), (25, 100), (100, 500)))
         election_us = election_ms * 1_000
-        pace_us = int(election_us * luck.choice((0.3, 1.0, 2.5)))
-        elections = luck.choice((15, 30, 30, 60, 60, 100, 200)) if election_ms == 100 else luck.choice((10, 20))
+        pace_us = int(election_us * rng.choice((0.3, 1.0, 2.5)))
+        elections = rng.choice((15, 30, 30, 60, 60, 100, 200)) if election_ms == 100 else rng.choice((10, 20))
         return cls(
             timing=Timing(heartbeat_ms=heartbeat_ms, election_ms=election_ms, disk_ms=3 * election_ms),
             trouble_us=elections * election_us,
             every_us=(pace_us // 10, pace_us * 2),
-            doubt=luck.choice((0.0, 0.5)),
+            doubt=rng.choice((0.0, 0.5)),
             mend=3.0,
             crash=some(3.0),
             crash_all=some(0.3),
@@ -76,7 +76,7 @@ class Faults:
             hung_disk=some(0.5),
             pause=some(1.0),
             hand_over=some(1.0),
-            membership=luck.choice((0.0, 0.0, 0.0, 1.0, 2.0)),
+            membership=rng.choice((0.0, 0.0, 0.0, 1.0, 2.0)),
             weather=some(1.0),
             slow_answers=some(1.0),
             backlog=some(2.0),
@@ -94,13 +94,15 @@ class Faults:
         return " ".join(f"{name}={habit}" for name, habit in habits.items() if habit)
 
 
-def weather_drawn(luck: random.Random, election_us: int) -> Weather:
-    """A network's manner: half of the time like TCP in one room, else worse, up to delays of a reign's length."""
-    streams = luck.random() < 0.6
+def weather_drawn(rng: random.Random, election_us: int) -> Weather:
+    """A network's manner: half of the time like TCP in one room, else worse, up to delays of a ballot in force's
+    length.
+    """
+    streams = rng.random() < 0.6
     return Weather(
         streams=streams,
-        delay_us=luck.choice(((50, 300), (100, 3_000), (100, 3_000), (1_000, 40_000), (1_000, election_us // 2))),
-        straggle=luck.choice((0.0, 0.0, 0.01, 0.05)),
-        lose=0.0 if streams else luck.choice((0.0, 0.01, 0.1, 0.3)),
-        double=0.0 if streams else luck.choice((0.0, 0.1)),
+        delay_us=rng.choice(((50, 300), (100, 3_000), (100, 3_000), (1_000, 40_000), (1_000, election_us // 2))),
+        straggle=rng.choice((0.0, 0.0, 0.01, 0.05)),
+        lose=0.0 if streams else rng.choice((0.0, 0.01, 0.1, 0.3)),
+        double=0.0 if streams else rng.choice((0.0, 0.1)),
     )

@@ -19,7 +19,7 @@ from tests.faults.sim.core.record_disk import RecordDisk
 
 
 class Limits(NamedTuple):
-    """What this world's consensus may have under way, or say at once."""
+    """What this simulation's consensus may have under way, or say at once."""
 
     page_entries: int
     page_bytes: int

@@ -41,7 +41,7 @@ class Read(NamedTuple):
 
 
 class Habits(NamedTuple):
-    """How the replicas of one world are set up."""
+    """How the replicas of one simulation are set up."""
 
     timing: Timing
     snapshot_every: int
@@ -55,10 +55,10 @@ class ConsensusProgram:
     """One replica: Paxos, a disk of records, and a machine that counts."""
 
     def __init__(
-        self, replica: int, configuration: Configuration, agreement: Agreement, luck: random.Random, habits: Habits
+        self, replica: int, configuration: Configuration, agreement: Agreement, rng: random.Random, habits: Habits
     ) -> None:
         self.replica = replica
-        self.disk = RecordDisk(luck, lambda entry: agreement.evidence.durable(replica, entry))
+        self.disk = RecordDisk(rng, lambda entry: agreement.evidence.durable(replica, entry))
         self.core: Paxos | None = None
         self.applied = 0
         self.doubt_next = False
@@ -66,7 +66,7 @@ class ConsensusProgram:
         """Does something after so long, in a turn of its own."""
         self._configuration = configuration
         self._agreement = agreement
-        self._luck = luck
+        self._rng = rng
         self._habits = habits
         self._proposed: set[bytes] = set()
         self._said = NO_BALLOT  # the highest ballot that a message of ours has left with
@@ -76,7 +76,7 @@ class ConsensusProgram:
         self._cut = 0  # the slot of the last snapshot that was begun in this life
         self._installing = False
         self._asked: set[Read] = set()
-        self._questions = 0
+        self._queries = 0
         self._flow = Flow(agreement)
         self._writing: deque[int] = deque()  # the lowest slot of each batch that is not synced
         agreement.evidence.disks[replica] = self.disk
@@ -99,7 +99,7 @@ class ConsensusProgram:
             configuration=self._configuration,
             durable=durable,
             timing=self._habits.timing,
-            luck=self._luck.random,
+            rng=self._rng.random,
             now_ms=now_ms,
         )
         if self.disk.snapshot is not None:
@@ -226,7 +226,7 @@ class ConsensusProgram:
             if core is not None and self.core is core:
                 action(core)
 
-        self.later(self._luck.randint(*self._habits.save_us), act)
+        self.later(self._rng.randint(*self._habits.save_us), act)
 
     # --- the clients' side
 
@@ -238,13 +238,13 @@ class ConsensusProgram:
             settled = min((lowest - 1 for lowest in self._writing), default=core.chosen)
             self._flow.proposed(core, slot, value, min(settled, core.chosen))
             self._proposed.add(value)
-            core.inform(self._luck.choice(core.configuration.ids))
+            core.inform(self._rng.choice(core.configuration.ids))
 
     def read(self, core: Paxos) -> None:
         """A client reads from this replica, if it leads."""
         free = core.ready and self._agreement.evidence.could_confirm(core.ballot, core.configuration)
-        self._questions += 1
-        token = Read(self._questions, self._agreement.end, free)
+        self._queries += 1
+        token = Read(self._queries, self._agreement.end, free)
         if core.confirm(token):
             self._asked.add(token)
 

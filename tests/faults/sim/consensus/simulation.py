@@ -16,7 +16,7 @@ from replicas.paxos import leader, limits, log
 from replicas.paxos.core import Paxos
 from replicas.paxos.values import Configuration, Member
 from tests.faults.sim.consensus.agreement import Agreement
-from tests.faults.sim.consensus.fault_injection import Trouble
+from tests.faults.sim.consensus.fault_injection import FaultInjector
 from tests.faults.sim.consensus.fault_plan import Faults, weather_drawn
 from tests.faults.sim.consensus.liveness import Peace
 from tests.faults.sim.consensus.paxos_lemmas import ROOMY, Evidence, Limits
@@ -31,22 +31,22 @@ SIZES = (3, 5, 3, 4, 5, 3, 2, 3, 5, 7, 3, 6, 1)
 VALUE_BYTES_MAX = 300
 
 WORK_MAX = 300
-"""How often clients come in one world, about; each time with one request or with several."""
+"""How often clients come in one simulation, about; each time with one request or with several."""
 
 
 class ConsensusSimulation:
-    """Bare consensus in a world drawn from `seed`."""
+    """Bare consensus in a simulation drawn from `seed`."""
 
     def __init__(
         self, seed: int, *, replicas: int, faults: Faults | None = None, story: Callable[[str], None] | None = None
     ) -> None:
         self.kernel = Kernel(seed, story)
-        luck = self.kernel.random
-        self.faults = faults = faults if faults is not None else Faults.drawn(luck)
+        rng = self.kernel.random
+        self.faults = faults = faults if faults is not None else Faults.drawn(rng)
         election_us = faults.timing.election_ms * 1_000
-        self.network = Network(self.kernel, weather_drawn(luck, election_us) if faults.weather else Weather())
-        self.limits = self._limits_drawn() if luck.random() < 0.5 else ROOMY
-        learners = luck.choice((0, 1, 2)) if faults.membership else 0
+        self.network = Network(self.kernel, weather_drawn(rng, election_us) if faults.weather else Weather())
+        self.limits = self._limits_drawn() if rng.random() < 0.5 else ROOMY
+        learners = rng.choice((0, 1, 2)) if faults.membership else 0
         self.members = [Member(i, f"r{i}", bytes([i])) for i in range(1, replicas + learners + 1)]
         self.fewest_members = replicas
         if faults.membership:
@@ -55,21 +55,21 @@ class ConsensusSimulation:
         self.agreement = Agreement(configuration, Evidence(self.limits))
         self.habits = Habits(
             timing=faults.timing,
-            snapshot_every=luck.choice((5, 20, 200, 1_000_000)),
-            keep=luck.choice((0, 10, 100)),
-            save_us=luck.choice(((0, 0), (100, 5_000), (1_000, election_us))),
+            snapshot_every=rng.choice((5, 20, 200, 1_000_000)),
+            keep=rng.choice((0, 10, 100)),
+            save_us=rng.choice(((0, 0), (100, 5_000), (1_000, election_us))),
         )
         self.programs: dict[int, ConsensusProgram] = {}
         self.hosts: dict[int, Host] = {}
         for member in self.members:
             self._install(member.id, configuration)
         self._proposals = 0
-        self._work_every_us = max(luck.choice((5_000, 20_000, 100_000)), faults.trouble_us // WORK_MAX)
-        self._work_burst = luck.choice((1, 4, 30))
-        self._reads = luck.choice((0.1, 0.3, 0.8))
-        self._large = luck.choice((0.0, 0.1, 0.5))
+        self._work_every_us = max(rng.choice((5_000, 20_000, 100_000)), faults.trouble_us // WORK_MAX)
+        self._work_burst = rng.choice((1, 4, 30))
+        self._reads = rng.choice((0.1, 0.3, 0.8))
+        self._large = rng.choice((0.0, 0.1, 0.5))
         self._working = True
-        self.reigns_in_trouble = 0
+        self.ballots_under_faults = 0
 
     def _install(self, number: int, configuration: Configuration) -> None:
         program = ConsensusProgram(number, configuration, self.agreement, self.kernel.random, self.habits)
@@ -83,13 +83,13 @@ class ConsensusSimulation:
 
     def _limits_drawn(self) -> Limits:
         """Pages and windows so small that their edges are met all the time."""
-        luck = self.kernel.random
+        rng = self.kernel.random
         return Limits(
-            page_entries=luck.choice((1, 3, 20)),
-            page_bytes=luck.choice((100, 1_000, 100_000)),
-            pages=luck.choice((1, 2, 4)),
-            window_entries=luck.choice((3, 10, 50)),
-            window_bytes=luck.choice((300, 3_000, 100_000)),
+            page_entries=rng.choice((1, 3, 20)),
+            page_bytes=rng.choice((100, 1_000, 100_000)),
+            pages=rng.choice((1, 2, 4)),
+            window_entries=rng.choice((3, 10, 50)),
+            window_bytes=rng.choice((300, 3_000, 100_000)),
             overhead_bytes=limits.ENTRY_OVERHEAD_BYTES,
         )
 
@@ -120,11 +120,11 @@ class ConsensusSimulation:
         for host in self.hosts.values():
             host.start()
         self._work()
-        trouble, peace = Trouble(self), Peace(self)
+        trouble, peace = FaultInjector(self), Peace(self)
         trouble.begin()
         self.kernel.run_until(self.faults.trouble_us)
         trouble.over = True
-        self.reigns_in_trouble = self.agreement.reigns
+        self.ballots_under_faults = self.agreement.ballots_in_force
         self._working = False
         self.kernel.note("peace")
         quorum_first = self.kernel.chance(0.5)
@@ -152,25 +152,25 @@ class ConsensusSimulation:
 
     def _work(self) -> None:
         """Clients ask whom they like; most know the leader, and some believe in one of yesterday."""
-        luck = self.kernel.random
+        rng = self.kernel.random
         if not self._working:
             return
         numbers, leaders, leader = list(self.hosts), self._leaders(), self.leader()
-        for _ in range(luck.randint(1, self._work_burst)):
-            number = luck.choice(numbers)
-            if luck.random() < self._reads:
-                self.read(luck.choice(leaders or numbers))
+        for _ in range(rng.randint(1, self._work_burst)):
+            number = rng.choice(numbers)
+            if rng.random() < self._reads:
+                self.read(rng.choice(leaders or numbers))
             else:
-                self.propose((luck.random() < 0.8 and leader) or number)
+                self.propose((rng.random() < 0.8 and leader) or number)
         self.kernel.at(self.kernel.between(0, 2 * self._work_every_us), self._work)
 
     def propose(self, number: int) -> bytes:
         """A fresh command, given to that replica."""
         self._proposals += 1
-        luck = self.kernel.random
+        rng = self.kernel.random
         value = b"%d" % self._proposals
-        if luck.random() < self._large:
-            value += b" " * luck.randint(0, VALUE_BYTES_MAX)
+        if rng.random() < self._large:
+            value += b" " * rng.randint(0, VALUE_BYTES_MAX)
         self.hosts[number].do(functools.partial(self._propose, number, value))
         return value
 

@@ -24,17 +24,19 @@ FOUND: list[tuple[int, int]] = [
     (35, 7),  # entries that a snapshot holds were handed out after it
     (0, 3),  # a follower that came back in doubt of what it had acknowledged was never sent it again
 ]
-"""(seed, replicas) of worlds in which the fault that stands beside each would show. When worlds change, the recorded
-worlds of the same faults, planted (tests/faults/mutants), say which seeds these are by then.
+"""(seed, replicas) of simulations in which the fault that stands beside each would show. When simulations change, the
+recorded simulations of the same faults, planted (tests/faults/mutants), say which seeds these are by then.
 """
 
 ASKED_TOO_MUCH = [
-    (7613, 5),  # a sync that had begun before it was mended hung until the end
+    (7613, 5),  # a sync that had begun before it was repaired hung until the end
     (2083, 4),  # a connection carried nothing until a message of the time of trouble had arrived
     (8413, 3),  # a leader had counted its LEADS and not handed it out, and was looked at in between
     (4533, 7),  # one whose disk hung came back with a promise that it had never sent, above its leader's ballot
 ]
-"""(seed, replicas) of worlds whose peace must not be asked for what no protocol can give; what it is stands beside."""
+"""(seed, replicas) of simulations whose peace must not be asked for what no protocol can give; what it is stands
+beside.
+"""
 
 RIVALRIES = 40
 """Six seconds."""
@@ -56,11 +58,11 @@ def test_replicas_agree_with_concurrent_candidates(seed: int) -> None:
 
 
 def test_concurrent_candidates_share_ballot_rounds() -> None:
-    """Else their worlds would be like all others."""
-    worlds = [Rivalry(seed, replicas=3) for seed in range(4)]
-    for world in worlds:
-        world.run()
-    assert sum(world.shared for world in worlds) > 20
+    """Else their simulations would be like all others."""
+    simulations = [Rivalry(seed, replicas=3) for seed in range(4)]
+    for simulation in simulations:
+        simulation.run()
+    assert sum(simulation.shared for simulation in simulations) > 20
 
 
 @pytest.mark.parametrize(("seed", "replicas"), FOUND)
@@ -71,7 +73,7 @@ def test_regression_seeds_pass(seed: int, replicas: int) -> None:
 
 @pytest.mark.parametrize(("seed", "replicas"), ASKED_TOO_MUCH)
 def test_liveness_check_has_no_false_positives(seed: int, replicas: int) -> None:
-    """What began before all was mended is over before anybody must be prompt, and to keep a promise is no fault."""
+    """What began before all was repaired is over before anybody must be prompt, and to keep a promise is no fault."""
     replay.run(seed, replicas)
 
 
@@ -88,21 +90,24 @@ def test_fault_free_simulation_loses_no_proposal() -> None:
     simulation = ConsensusSimulation(5, replicas=3, faults=CALM)
     simulation.run()
     assert len(simulation.agreement.acknowledged) > 100
-    assert simulation.reigns_in_trouble == 1
+    assert simulation.ballots_under_faults == 1
 
 
 def test_simulations_cover_elections_snapshots_and_doubtful_slots() -> None:
     """Leaders come and go, snapshots are fetched, disks are in doubt, and questions are answered all the while: else
     the rules would hold for want of an occasion.
     """
-    worlds = [replay.run(seed) for seed in range(1_000, 1_024)]
-    assert sum(world.agreement.reigns for world in worlds) > 5 * len(worlds)
-    assert sum(world.agreement.confirmed for world in worlds) > 20 * len(worlds)
-    assert sum(world.agreement.failed for world in worlds) > len(worlds)
-    assert sum(world.agreement.configuration.epoch > 2 for world in worlds) > len(worlds) / 10
-    spoken = sum((world.agreement.evidence.spoken for world in worlds[1:]), worlds[0].agreement.evidence.spoken)
+    simulations = [replay.run(seed) for seed in range(1_000, 1_024)]
+    assert sum(simulation.agreement.ballots_in_force for simulation in simulations) > 5 * len(simulations)
+    assert sum(simulation.agreement.confirmed for simulation in simulations) > 20 * len(simulations)
+    assert sum(simulation.agreement.failed for simulation in simulations) > len(simulations)
+    assert sum(simulation.agreement.configuration.epoch > 2 for simulation in simulations) > len(simulations) / 10
+    spoken = sum(
+        (simulation.agreement.evidence.spoken for simulation in simulations[1:]),
+        simulations[0].agreement.evidence.spoken,
+    )
     for kind in ("TakeOver", "Truncated", "SnapshotGiven", "Chosen", "Refuse", "PreVote", "Promise"):
-        assert spoken[kind] > len(worlds), kind
+        assert spoken[kind] > len(simulations), kind
 
 
 # --- the checks themselves: what cannot fail would prove nothing
@@ -118,10 +123,10 @@ class Scene:
     def __init__(self) -> None:
         self.evidence = Evidence(ROOMY)
         self.agreement = Agreement(CONFIGURATION, self.evidence)
-        luck = ConsensusSimulation(1, replicas=1, faults=CALM).kernel.random
+        rng = ConsensusSimulation(1, replicas=1, faults=CALM).kernel.random
         for member in CONFIGURATION.ids:
             keep: Callable[[Entry], None] = lambda entry, member=member: self.evidence.durable(member, entry)  # noqa: E731
-            self.evidence.disks[member] = RecordDisk(luck, keep)
+            self.evidence.disks[member] = RecordDisk(rng, keep)
             self.evidence.began(member)
 
     def accept(self, member: int, ballot: Ballot, slot: int, value: bytes, *, sync: bool = True) -> Entry:
@@ -159,7 +164,7 @@ def test_checker_detects_proposal_overriding_chosen_value() -> None:
     """Before anybody hands out the other value: it is enough that it was proposed above."""
     scene = Scene()
     scene.agreement.propose(b"x", 1, LOW)
-    scene.agreement.reign = LOW
+    scene.agreement.ballot_in_force = LOW
     for member in (1, 2):
         entry = scene.accept(member, LOW, 1, b"x")
     scene.agreement.chosen(1, entry)
@@ -171,7 +176,7 @@ def test_checker_detects_command_chosen_under_later_leader() -> None:
     """A leader's proposal that is chosen behind a later leader's LEADS stands on what its leader never saw."""
     scene = Scene()
     scene.agreement.propose(b"x", 1, LOW)
-    scene.agreement.reign = HIGH
+    scene.agreement.ballot_in_force = HIGH
     for member in (1, 2):
         entry = scene.accept(member, LOW, 1, b"x")
     with pytest.raises(AssertionError, match="chosen in the reign of"):
@@ -208,7 +213,7 @@ def test_checker_detects_choice_counted_at_lower_ballot() -> None:
     scene = Scene()
     scene.accept(1, LOW, 1, b"x", sync=False)
     scene.agreement.propose(b"y", 1, HIGH)
-    scene.agreement.reign = HIGH
+    scene.agreement.ballot_in_force = HIGH
     for member in (2, 3):
         entry = scene.accept(member, HIGH, 1, b"y")
     scene.agreement.chosen(2, entry)

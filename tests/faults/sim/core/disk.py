@@ -69,26 +69,26 @@ class Inode:
         self.poisoned.update(self.unsynced)
         self.unsynced.clear()
 
-    def show_the_truth(self, luck: random.Random) -> None:
+    def show_the_truth(self, rng: random.Random) -> None:
         """Where a sync had failed, the system gives up its belief, and reads what the disk has."""
         for sector in sorted(self.poisoned):
             room = max(0, len(self.data) - sector * SECTOR)
-            self.data[sector * SECTOR : (sector + 1) * SECTOR] = luck.choice(self.poisoned[sector])[:room]
+            self.data[sector * SECTOR : (sector + 1) * SECTOR] = rng.choice(self.poisoned[sector])[:room]
         self.poisoned.clear()
 
-    def settle(self, luck: random.Random) -> None:
+    def settle(self, rng: random.Random) -> None:
         """What is left after a power cut."""
-        size = luck.choice(
-            (self.durable_size, len(self.data), luck.randint(*sorted((self.durable_size, len(self.data)))))
+        size = rng.choice(
+            (self.durable_size, len(self.data), rng.randint(*sorted((self.durable_size, len(self.data)))))
         )
         open_to_luck = self.poisoned | self.unsynced
-        in_order = luck.random() < 0.3
-        reached = luck.randint(0, len(open_to_luck))
-        likely = luck.choice(NEWEST_SURVIVES)
+        in_order = rng.random() < 0.3
+        reached = rng.randint(0, len(open_to_luck))
+        likely = rng.choice(NEWEST_SURVIVES)
         for count, sector in enumerate(sorted(open_to_luck)):
             versions = open_to_luck[sector]
-            newest = count < reached if in_order else luck.random() < likely
-            version = versions[-1] if newest else luck.choice(versions[:-1])
+            newest = count < reached if in_order else rng.random() < likely
+            version = versions[-1] if newest else rng.choice(versions[:-1])
             room = max(0, len(self.data) - sector * SECTOR)
             self.data[sector * SECTOR : (sector + 1) * SECTOR] = version[:room]
         del self.data[size:]
@@ -178,7 +178,7 @@ class SimulatedFile:
 
     def forget_cached(self) -> None:
         self._check()
-        self._inode.show_the_truth(self._disk.luck)
+        self._inode.show_the_truth(self._disk.rng)
 
     def close(self) -> None:
         pass
@@ -190,8 +190,8 @@ class SimulatedFile:
 class SimulatedDisk:
     """Implements `replicas.storage.Disk`; the rest is for whoever plays fate."""
 
-    def __init__(self, luck: random.Random, *, capacity: int | None = None) -> None:
-        self.luck = luck
+    def __init__(self, rng: random.Random, *, capacity: int | None = None) -> None:
+        self.rng = rng
         self.capacity = capacity
         """Bytes; None: no end of them."""
         self.cut_power_after: int | None = None
@@ -263,28 +263,28 @@ class SimulatedDisk:
         self.kill()
         self.fail_after = None
         names = dict(self._durable_names)
-        likely = self.luck.choice(NEWEST_SURVIVES)
+        likely = self.rng.choice(NEWEST_SURVIVES)
         for change in self._changes:
-            if self.luck.random() < likely:
+            if self.rng.random() < likely:
                 change.apply(names)
         for name in sorted(names):
-            names[name].settle(self.luck)
+            names[name].settle(self.rng)
         self._names, self._durable_names, self._changes = names, dict(names), []
 
-    def clone(self, luck: random.Random) -> SimulatedDisk:
-        """The same disk in another world, where fate may take another turn."""
-        other = SimulatedDisk(luck, capacity=self.capacity)
-        twins: dict[Inode, Inode] = {}
+    def clone(self, rng: random.Random) -> SimulatedDisk:
+        """The same disk in another simulation, where fate may take another turn."""
+        other = SimulatedDisk(rng, capacity=self.capacity)
+        counterparts: dict[Inode, Inode] = {}
 
-        def twin(inode: Inode) -> Inode:
-            if inode not in twins:
-                twins[inode] = inode.copy()
-            return twins[inode]
+        def counterpart(inode: Inode) -> Inode:
+            if inode not in counterparts:
+                counterparts[inode] = inode.copy()
+            return counterparts[inode]
 
-        other._names = {name: twin(inode) for name, inode in self._names.items()}
-        other._durable_names = {name: twin(inode) for name, inode in self._durable_names.items()}
+        other._names = {name: counterpart(inode) for name, inode in self._names.items()}
+        other._durable_names = {name: counterpart(inode) for name, inode in self._durable_names.items()}
         for change in self._changes:
-            inode = twin(change.inode) if change.inode is not None else None
+            inode = counterpart(change.inode) if change.inode is not None else None
             other._changes.append(NameChange(change.name, inode, change.freed))
         return other
 

@@ -6,7 +6,18 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Any
 
-from replicas.database.requests import Append, Batch, Confirm, Doubt, Found, Location, Question, Read, Take, Written
+from replicas.database.requests import (
+    Append,
+    Batch,
+    Confirm,
+    DatabaseRequest,
+    Doubt,
+    Found,
+    Location,
+    Read,
+    Take,
+    Written,
+)
 from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.paxos.values import Member
 from replicas.storage import SnapshotHeader
@@ -46,9 +57,9 @@ class Database:
         self.rows, self.connected = rows, {}
         self.here = self.here._replace(timeline=str(int(self.here.timeline) + 1))
 
-    def answer(self, replica: int, question: Question) -> Found | Written:
+    def answer(self, replica: int, request: DatabaseRequest) -> Found | Written:
         rows = self.rows
-        match question:
+        match request:
             case Read(after):
                 self.rows = replace(rows, beat=rows.beat + (rows.leader == replica))
                 return self._found(after)

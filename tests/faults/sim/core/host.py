@@ -79,9 +79,9 @@ class Host:
     """Time, luck and failures of one node."""
 
     def __init__(
-        self, kernel: Kernel, network: Network, number: int, program: Program, luck: random.Random | None = None
+        self, kernel: Kernel, network: Network, number: int, program: Program, rng: random.Random | None = None
     ) -> None:
-        self._luck = luck = luck if luck is not None else kernel.random
+        self._rng = rng = rng if rng is not None else kernel.random
         self.number = number
         self.program = program
         self.core: Any = None
@@ -99,12 +99,12 @@ class Host:
         """Called when it went down by itself, so that somebody may start it again."""
         self.troubled_us = -1
         """Until when anything was wrong with it last, as far as that is not seen in its present state."""
-        self.inline = luck.random() < 0.5  # whether the loop stands still during a sync
+        self.inline = rng.random() < 0.5  # whether the loop stands still during a sync
         self._kernel = kernel
         self._network = network
-        self.rate = luck.uniform(0.99, 1.01)
+        self.rate = rng.uniform(0.99, 1.01)
         """Of its clock, against true time."""
-        self._offset_ms = luck.randint(0, 1_000_000)
+        self._offset_ms = rng.randint(0, 1_000_000)
         self._life = 0
         self._started_us = 0
         self._inbox: list[Callable[[], None]] = []
@@ -167,7 +167,7 @@ class Host:
         self._network.reset(self.number)
 
     def _end(self, error: BaseException) -> None:
-        """The process ends, in one of the daemon's ways or of the world's."""
+        """The process ends, in one of the daemon's ways or of the simulation's."""
         self._kernel.note(f"end {self.number} {type(error).__name__} {error}")
         self._down()
         if isinstance(error, PowerCut):
@@ -249,7 +249,7 @@ class Host:
         """The loop runs within the next moments; what arrives until then is in the same turn."""
         if not self._turn_due:
             self._turn_due = True
-            self._kernel.at(evenly(self._luck, *self.lag_us), self._turn, self._life)
+            self._kernel.at(evenly(self._rng, *self.lag_us), self._turn, self._life)
 
     def _turn(self, life: int) -> None:
         if life != self._life:
@@ -296,7 +296,7 @@ class Host:
 
     def _begin_sync(self) -> None:
         self._syncing, self._unsynced = self._unsynced, []
-        delay_us = evenly(self._luck, *self.sync_us)
+        delay_us = evenly(self._rng, *self.sync_us)
         if delay_us > SYNC_US[1]:
             self.troubled_us = max(self.troubled_us, self._kernel.now_us + delay_us)
         if self.inline:

@@ -86,7 +86,7 @@ class Kernel:
         if self._story is not None:
             self._story(f"{self.now_us} {text}")
 
-    def luck(self, purpose: str) -> random.Random:
+    def rng(self, purpose: str) -> random.Random:
         """Chance for one purpose alone: what else is there, or is left out, does not change what it draws."""
         return random.Random(f"{self.seed}/{purpose}")
 

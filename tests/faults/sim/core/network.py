@@ -71,10 +71,10 @@ STREAMS_MAX = 16
 class Network:
     """Carries messages between numbered nodes."""
 
-    def __init__(self, kernel: Kernel, weather: Weather, luck: random.Random | None = None) -> None:
+    def __init__(self, kernel: Kernel, weather: Weather, rng: random.Random | None = None) -> None:
         self.weather = weather
         self._kernel = kernel
-        self._luck = luck if luck is not None else kernel.random
+        self._rng = rng if rng is not None else kernel.random
         self._receivers: dict[int, Callable[[int, Any], None]] = {}
         self._links: dict[tuple[int, int], Link] = {}
         self._ambushes: list[Ambush] = []
@@ -91,16 +91,16 @@ class Network:
         link = self._links.get((source, target))
         if link is None:
             return
-        kernel, luck = self._kernel, self._luck
+        kernel, rng = self._kernel, self._rng
         weather = link.weather or self.weather
-        if link.cut or luck.random() < weather.lose:
+        if link.cut or rng.random() < weather.lose:
             if weather.streams:
                 self._break(link, lingering=False)
             return
-        for _ in range(2 if luck.random() < weather.double and not weather.streams else 1):
-            delay_us = evenly(luck, *weather.delay_us)
-            if luck.random() < weather.straggle:
-                delay_us *= luck.randint(2, 100)
+        for _ in range(2 if rng.random() < weather.double and not weather.streams else 1):
+            delay_us = evenly(rng, *weather.delay_us)
+            if rng.random() < weather.straggle:
+                delay_us *= rng.randint(2, 100)
             if weather.streams:
                 arrival_us = link.last_us.get(stream, 0)
                 if kernel.now_us + delay_us > arrival_us:
@@ -229,11 +229,11 @@ class Network:
         link.last_us.pop(0, None)  # a new connection waits for nothing of the old one
 
 
-def evenly(luck: random.Random, low: int, high: int) -> int:
-    """`luck.randint(low, high)`, drawing the very same, in a third of the time."""
+def evenly(rng: random.Random, low: int, high: int) -> int:
+    """`rng.randint(low, high)`, drawing the very same, in a third of the time."""
     span = high - low + 1
     bits = span.bit_length()
-    drawn = luck.getrandbits(bits)
+    drawn = rng.getrandbits(bits)
     while drawn >= span:
-        drawn = luck.getrandbits(bits)
+        drawn = rng.getrandbits(bits)
     return low + drawn

@@ -27,9 +27,9 @@ class Snapshot(NamedTuple):
 class RecordDisk:
     """One replica's disk."""
 
-    def __init__(self, luck: random.Random, kept: Callable[[Entry], None] = lambda _: None) -> None:
+    def __init__(self, rng: random.Random, kept: Callable[[Entry], None] = lambda _: None) -> None:
         self.snapshot: Snapshot | None = None
-        self._luck = luck
+        self._rng = rng
         self._kept = kept  # called with each entry that is safe from now on
         self._promised = NO_BALLOT
         self._recorded = NO_BALLOT  # without what snapshots brought
@@ -67,7 +67,7 @@ class RecordDisk:
 
     def crash(self, doubt: bool) -> None:
         records = [record for batch in self._unsynced for record in batch]
-        kept = self._luck.randint(0, len(records))
+        kept = self._rng.randint(0, len(records))
         for record in records[:kept]:
             self._apply(record)
         if doubt and kept == 0:

@@ -83,7 +83,7 @@ class Strand:
             self._run()
         except Gone:
             pass
-        except BaseException as error:  # it fails the world, in the thread that runs that
+        except BaseException as error:  # it fails the simulation, in the thread that runs that
             self._failure = error
         finally:
             self.over = True

@@ -53,7 +53,7 @@ class Clock:
 
 
 class File(Credentials):
-    """A secret file that the world writes."""
+    """A secret file that the simulation writes."""
 
     def __init__(self, read: Callable[[], Keys]) -> None:
         super().__init__(read(), takes_old=False)
@@ -150,7 +150,7 @@ class Guard:
         """It has ended, whoever ended it."""
         self.wires.pop(connection).protocol.connection_lost(None)
 
-    # --- ClientsHost
+    # --- ClientsHandler
 
     def now_s(self) -> float:
         return self._program.host.now_ms() / 1000
@@ -256,6 +256,6 @@ class GuardedProgram(WatchedProgram):
 
     def handle(self, output: Any) -> None:
         super().handle(output)
-        for connection, _ in output.hang_up:
+        for connection, _ in output.disconnect:
             if self.guard is not None and connection in self.guard.wires:
                 self.guard.lost(connection)

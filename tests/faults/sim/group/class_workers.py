@@ -13,7 +13,7 @@ from replicas.classes.library import Clock
 from tests.faults.sim.classes import DATA
 
 if TYPE_CHECKING:
-    from tests.faults.sim.scenarios.user_classes import ClassesWorld
+    from tests.faults.sim.scenarios.user_classes import ClassesSimulation
 
 __all__ = ["ClassHosts"]
 
@@ -41,9 +41,9 @@ class _Process:
 class ClassHosts:
     """Those of one replica's machine, in all of its lives."""
 
-    def __init__(self, world: ClassesWorld, node: int) -> None:
-        self._world, self._node = world, node
-        self._luck = random.Random(f"{world.plan.seed}/hosts {node}")
+    def __init__(self, simulation: ClassesSimulation, node: int) -> None:
+        self._simulation, self._node = simulation, node
+        self._rng = random.Random(f"{simulation.plan.seed}/hosts {node}")
         self._processes: dict[int, _Process] = {}
         self._core: Any = None
 
@@ -63,32 +63,32 @@ class ClassHosts:
     def _wake(self, number: int, process: _Process) -> None:
         if not process.is_busy:
             process.is_busy = True
-            self._world.kernel.at(self._luck.randint(20, 2_000), self._turn, number, process)
+            self._simulation.kernel.at(self._rng.randint(20, 2_000), self._turn, number, process)
 
     def _turn(self, number: int, process: _Process) -> None:
         if self._processes.get(number) is not process:
             return
-        kernel, luck = self._world.kernel, self._luck
+        kernel, rng = self._simulation.kernel, self._rng
         while process.inbox:
             process.host.step(unpack(process.inbox.popleft()))
         if not process.host.due:
             process.is_busy = False
             return
-        is_troubled = kernel.now_us < self._world.plan.trouble_us
+        is_troubled = kernel.now_us < self._simulation.plan.trouble_us
         said = process.host.take()
         if crashed := [key for _, key, value in said.steps if value == CRASHED]:
             kernel.seen["host: a call ended it"] += 1
             self._died(number, Failed(said.run, crashed[0], "runtime", "has ended its host"))
-        elif is_troubled and luck.random() < DIES:
+        elif is_troubled and rng.random() < DIES:
             kernel.seen["host: it died with its answers"] += 1
             self._died(number, Failed(0, MAKING, "", ""))
         else:
-            delay_us = luck.randint(20, PAUSE_US if is_troubled and luck.random() < PAUSES else 2_000)
+            delay_us = rng.randint(20, PAUSE_US if is_troubled and rng.random() < PAUSES else 2_000)
             if delay_us > SLOW_US:
                 kernel.seen["host: it was slow"] += 1
                 running = process.running
                 kernel.at(SLOW_US, self._do, lambda core: core.host_is_slow(number, *running, SLOW_US // 1000))
-                self._world.hosts[self._node].troubled_us = kernel.now_us + delay_us
+                self._simulation.hosts[self._node].troubled_us = kernel.now_us + delay_us
             kernel.at(delay_us, self._answers, number, process, pack(said))
 
     def _answers(self, number: int, process: _Process, said: bytes) -> None:
@@ -102,6 +102,6 @@ class ClassHosts:
         self._do(lambda core: core.on_host_message(number, failure))
 
     def _do(self, action: Any) -> None:
-        machine = self._world.hosts[self._node]
+        machine = self._simulation.hosts[self._node]
         if machine.core is self._core:
             machine.do(action)

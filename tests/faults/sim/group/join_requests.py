@@ -17,10 +17,10 @@ from replicas.replica.output import ReplicaOutput
 from tests.faults.sim.core.host import Gone
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient, ToReplica
 
-__all__ = ["ENDED", "Asking", "JoinRequest", "Questions", "node_of"]
+__all__ = ["ENDED", "Asking", "JoinRequest", "Queries", "node_of"]
 
 ENDED = "ended"
-"""What is heard when the other side hangs up instead of answering."""
+"""What is heard when the other side disconnects instead of answering."""
 
 AGAIN_MS = 100
 PAUSE_MS = 500
@@ -33,8 +33,8 @@ def node_of(address: str) -> int:
     return int(address[1:])
 
 
-class Questions:
-    """One question at a time to one replica, each on a connection of its own, as people ask.
+class Queries:
+    """One query at a time to one replica, each on a connection of its own, as people ask.
 
     Args:
         fresh: numbers for connections.
@@ -53,13 +53,13 @@ class Questions:
         """Whether there is no answer yet."""
         return self._connection != 0
 
-    def ask(self, server: str, question: str, arguments: tuple[Any, ...]) -> None:
+    def ask(self, server: str, query_name: str, arguments: tuple[Any, ...]) -> None:
         """Connect there and ask."""
-        self.hang_up()
+        self.disconnect()
         self._connection, self._node = self._fresh(), node_of(server)
-        self._send(self._node, ToReplica(self._connection, 1, codec.encode(Query(1, question, arguments))))
+        self._send(self._node, ToReplica(self._connection, 1, codec.encode(Query(1, query_name, arguments))))
 
-    def hang_up(self) -> None:
+    def disconnect(self) -> None:
         """No answer is waited for any more."""
         if self._connection:
             self._send(self._node, ConnectionEnded(self._connection))
@@ -77,7 +77,7 @@ class Questions:
         said = codec.decode(message.body)
         if not isinstance(said, Answer):
             return None
-        self.hang_up()
+        self.disconnect()
         return said.value
 
 
@@ -90,9 +90,9 @@ class JoinRequest:
 
     """
 
-    def __init__(self, questions: Questions, servers: tuple[str, ...], question: tuple[Any, ...], now_ms: int) -> None:
+    def __init__(self, questions: Queries, servers: tuple[str, ...], question: tuple[Any, ...], now_ms: int) -> None:
         self.over = False
-        self._questions = questions
+        self._queries = questions
         self.servers = [*servers]
         self._question = question
         self._at = 0
@@ -102,13 +102,13 @@ class JoinRequest:
         """Ask, when it is time for that."""
         if self.over or now_ms < self._due_ms:
             return
-        self._questions.ask(self.servers[self._at % len(self.servers)], "members.join", self._question)
+        self._queries.ask(self.servers[self._at % len(self.servers)], "members.join", self._question)
         self._at += 1
         self._due_ms = now_ms + ANSWER_MS
 
     def heard(self, message: ToClient | ConnectionEnded, now_ms: int) -> Admission | None:
         """The admission, once it is there. Raises Gone where the daemon would end."""
-        answer = self._questions.heard(message)
+        answer = self._queries.heard(message)
         if answer is None:
             return None
         self._due_ms = now_ms + PAUSE_MS // len(self.servers)

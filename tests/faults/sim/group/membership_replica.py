@@ -22,7 +22,7 @@ from replicas.replica.peer_messages import Learning
 from tests.faults.sim.checkers.instrumented import WatchedProgram
 from tests.faults.sim.core.host import Gone
 from tests.faults.sim.group.formation import Forming
-from tests.faults.sim.group.join_requests import Asking, JoinRequest, Questions, node_of
+from tests.faults.sim.group.join_requests import Asking, JoinRequest, Queries, node_of
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient
 
 if TYPE_CHECKING:
@@ -64,7 +64,7 @@ class Join(NamedTuple):
 
 
 class Neighbourhood(NamedTuple):
-    """What one machine needs of the world around it."""
+    """What one machine needs of the simulation around it."""
 
     kernel: Kernel
     programs: dict[int, MovingProgram]
@@ -88,7 +88,7 @@ class MovingProgram(WatchedProgram):
         watch: MembersWatch,
         node: int,
         configuration: Configuration,
-        luck: random.Random,
+        rng: random.Random,
         *,
         around: Neighbourhood,
         join: Join | None = None,
@@ -96,7 +96,7 @@ class MovingProgram(WatchedProgram):
     ) -> None:
         replica = node if join is None else 0
         self._around = around
-        super().__init__(watch, replica or configuration.ids[0], configuration, luck, **named)
+        super().__init__(watch, replica or configuration.ids[0], configuration, rng, **named)
         self.node = node
         self.address = f"r{node}"
         self.replica = replica
@@ -109,12 +109,12 @@ class MovingProgram(WatchedProgram):
         self.now_ms: Callable[[], int] = lambda: 0
         self.join_request: JoinRequest | None = None
         self.learning: dict[int, tuple[Learning, int, int]] = {}
-        """What newcomers have told this process, when, and how much was chosen by then."""
+        """What learners have told this process, when, and how much was chosen by then."""
         self.former: set[int] = set()
         """Ids of replicas that were here, and whose data is gone."""
         self._members_watch = watch
         self._admission: Admission | None = None
-        self._questions = Questions(around.kernel.fresh, lambda to, message: self._to_send.append((to, message)))
+        self._queries = Queries(around.kernel.fresh, lambda to, message: self._to_send.append((to, message)))
         self._shared = False
         self._spoke_us: dict[int, int] = {}
         self._came: dict[int, tuple[int, int]] = {}
@@ -147,7 +147,7 @@ class MovingProgram(WatchedProgram):
         self.links, self._came, self._held, self.learning = {}, {}, {}, {}
         self._shared = False
         self._spoke_us = {}
-        self._questions._connection = 0
+        self._queries._connection = 0
         self.join_request = self._admission = None
         core = super().boot(now_ms)
         if isinstance(core, Forming):
@@ -172,7 +172,7 @@ class MovingProgram(WatchedProgram):
             self.former.add(self.replica)
             self.replica, self.spoilt = 0, False
         question = (self.address, storage.identity.incarnation, self.join.replaces, self.replica)
-        self.join_request = JoinRequest(self._questions, self.join.servers, question, now_ms)
+        self.join_request = JoinRequest(self._queries, self.join.servers, question, now_ms)
         if self._admission is None:
             return Asking(self.join_request, now_ms)
         self.replica = self._admission.replica
@@ -254,7 +254,7 @@ class MovingProgram(WatchedProgram):
         if sender.replica and self._came.get(sender.replica) == known:
             return sender.replica
         if not to or sender.core is None:
-            return 0  # it has hung up since
+            return 0  # it has disconnected since
         introduction = sender.introduction(to)
         core = self.core if isinstance(self.core, Replica) else None
         objection = admit_peer(introduction, self.replica, core, is_founder=self._formation is not None)
@@ -284,7 +284,7 @@ class MovingProgram(WatchedProgram):
     # --- messages
 
     def arrived(self, source: int, message: Any) -> bool:
-        if self._questions.owns(message):
+        if self._queries.owns(message):
             assert self.join_request is not None
             admission = self.join_request.heard(message, self.now_ms())
             if admission is not None:

@@ -15,7 +15,7 @@ from tests.faults.sim.group.operators import Command, Steps
 
 if TYPE_CHECKING:
     from tests.faults.sim.core.host import Host
-    from tests.faults.sim.scenarios.membership import MovingWorld
+    from tests.faults.sim.scenarios.membership import MovingSimulation
 
 __all__ = ["ACTIONS", "steps_of"]
 
@@ -25,136 +25,136 @@ MEMBERS_MIN = 3
 """Fewer are left only sometimes: a group of two stands still with the first that is away."""
 
 
-def _add(world: MovingWorld, host: Host, *, once: bool = False) -> Command:
-    return Command("add", lambda: world.newcomer(host), once, lambda: world.is_lost(host))
+def _add(simulation: MovingSimulation, host: Host, *, once: bool = False) -> Command:
+    return Command("add", lambda: simulation.newcomer(host), once, lambda: simulation.is_lost(host))
 
 
-def _replace(world: MovingWorld, old: int, host: Host) -> Command:
+def _replace(simulation: MovingSimulation, old: int, host: Host) -> Command:
     def about() -> tuple[str, str, bytes] | None:
-        newcomer = world.newcomer(host)
-        return (str(old), *newcomer) if newcomer is not None else None
+        learner = simulation.newcomer(host)
+        return (str(old), *learner) if learner is not None else None
 
-    return Command("replace", about, pointless=lambda: world.is_lost(host))
+    return Command("replace", about, pointless=lambda: simulation.is_lost(host))
 
 
 def _remove(target: int | str) -> Command:
     return Command("remove", lambda: (str(target),))
 
 
-def _dismissed(world: MovingWorld, hosts: list[Host]) -> Iterator[Command]:
+def _dismissed(simulation: MovingSimulation, hosts: list[Host]) -> Iterator[Command]:
     """Those that never became members are not waited for any more."""
     for host in hosts:
-        if world.is_lost(host) and world.is_newcomer(host):
+        if simulation.is_lost(host) and simulation.is_learner(host):
             yield _remove(host.program.address)  # type: ignore[attr-defined]
 
 
-def _stopped(world: MovingWorld, replica: int, luck: random.Random) -> None:
+def _stopped(simulation: MovingSimulation, replica: int, rng: random.Random) -> None:
     """Its removal was reported, so its machine may go, now or when it hears of it."""
-    if luck.random() < 0.5:
-        world.switch_off(replica)
+    if rng.random() < 0.5:
+        simulation.switch_off(replica)
 
 
-def _grow(world: MovingWorld, luck: random.Random) -> Steps:
+def _grow(simulation: MovingSimulation, rng: random.Random) -> Steps:
     """By two, in one action or one by one; or by one that comes by itself."""
-    room = min(MACHINES_MAX - world.running, 7 - len(world.members))
+    room = min(MACHINES_MAX - simulation.running, 7 - len(simulation.members))
     if room < 1:
         return
-    if room > 1 and luck.random() < 0.3:
-        yield from _grow_slowly(world, luck)
+    if room > 1 and rng.random() < 0.3:
+        yield from _grow_slowly(simulation, rng)
         return
-    hosts = [world.start_machine(luck) for _ in range(min(room, luck.choice((1, 2, 2))))]
-    if luck.random() < 0.2:
+    hosts = [simulation.start_machine(rng) for _ in range(min(room, rng.choice((1, 2, 2))))]
+    if rng.random() < 0.2:
         return
-    if luck.random() < 0.6:
+    if rng.random() < 0.6:
         for host in hosts:
-            yield _add(world, host, once=True)
+            yield _add(simulation, host, once=True)
     for host in hosts:
-        yield _add(world, host)
-    yield from _dismissed(world, hosts)
+        yield _add(simulation, host)
+    yield from _dismissed(simulation, hosts)
 
 
-def _grow_slowly(world: MovingWorld, luck: random.Random) -> Steps:
+def _grow_slowly(simulation: MovingSimulation, rng: random.Random) -> Steps:
     """The first of two is near, and away again, when the second one comes."""
-    early = world.start_machine(luck)
-    if luck.random() < 0.5:
-        yield _add(world, early, once=True)
-    yield luck.randint(500_000, 1_500_000)
-    world.put_away(early, luck.randint(2_000_000, 8_000_000))
-    yield luck.randint(0, 3_000_000)
-    late = world.start_machine(luck)
-    yield _add(world, late)
-    yield _add(world, early)
-    yield from _dismissed(world, [early, late])
+    early = simulation.start_machine(rng)
+    if rng.random() < 0.5:
+        yield _add(simulation, early, once=True)
+    yield rng.randint(500_000, 1_500_000)
+    simulation.put_away(early, rng.randint(2_000_000, 8_000_000))
+    yield rng.randint(0, 3_000_000)
+    late = simulation.start_machine(rng)
+    yield _add(simulation, late)
+    yield _add(simulation, early)
+    yield from _dismissed(simulation, [early, late])
 
 
-def _take_out(world: MovingWorld, replica: int, luck: random.Random) -> Steps:
-    while not world.calm and replica in world.members:
+def _take_out(simulation: MovingSimulation, replica: int, rng: random.Random) -> Steps:
+    while not simulation.calm and replica in simulation.members:
         yield 300_000
-    if replica in world.members and (len(world.members) > MEMBERS_MIN or luck.random() < 0.3):
-        answer = yield _remove(luck.choice((replica, world.members[replica].address)))
+    if replica in simulation.members and (len(simulation.members) > MEMBERS_MIN or rng.random() < 0.3):
+        answer = yield _remove(rng.choice((replica, simulation.members[replica].address)))
         if answer.get("done"):
-            _stopped(world, replica, luck)
+            _stopped(simulation, replica, rng)
 
 
-def _shrink(world: MovingWorld, luck: random.Random) -> Steps:
+def _shrink(simulation: MovingSimulation, rng: random.Random) -> Steps:
     """Some members, one after another."""
-    for _ in range(luck.choice((1, 2))):
-        yield from _take_out(world, luck.choice([*world.members]), luck)
+    for _ in range(rng.choice((1, 2))):
+        yield from _take_out(simulation, rng.choice([*simulation.members]), rng)
 
 
-def _remove_leader(world: MovingWorld, luck: random.Random) -> Steps:
-    yield from _take_out(world, world.leader or luck.choice([*world.members]), luck)
+def _remove_leader(simulation: MovingSimulation, rng: random.Random) -> Steps:
+    yield from _take_out(simulation, simulation.leader or rng.choice([*simulation.members]), rng)
 
 
-def _take_place(world: MovingWorld, old: int, luck: random.Random) -> Steps:
-    if world.running >= MACHINES_MAX + 1:
+def _take_place(simulation: MovingSimulation, old: int, rng: random.Random) -> Steps:
+    if simulation.running >= MACHINES_MAX + 1:
         return
-    # Sometimes the newcomer says itself whose place it takes.
-    host = world.start_machine(luck, replaces=str(old) if luck.random() < 0.3 else "")
-    answer = yield _replace(world, old, host)
+    # Sometimes the learner says itself whose place it takes.
+    host = simulation.start_machine(rng, replaces=str(old) if rng.random() < 0.3 else "")
+    answer = yield _replace(simulation, old, host)
     if answer.get("done"):
-        _stopped(world, old, luck)
-    yield from _dismissed(world, [host])
+        _stopped(simulation, old, rng)
+    yield from _dismissed(simulation, [host])
 
 
-def _replace_one(world: MovingWorld, luck: random.Random) -> Steps:
-    yield from _take_place(world, luck.choice([*world.members]), luck)
+def _replace_one(simulation: MovingSimulation, rng: random.Random) -> Steps:
+    yield from _take_place(simulation, rng.choice([*simulation.members]), rng)
 
 
-def _replace_leader(world: MovingWorld, luck: random.Random) -> Steps:
-    yield from _take_place(world, world.leader or luck.choice([*world.members]), luck)
+def _replace_leader(simulation: MovingSimulation, rng: random.Random) -> Steps:
+    yield from _take_place(simulation, simulation.leader or rng.choice([*simulation.members]), rng)
 
 
-def _replace_all(world: MovingWorld, luck: random.Random) -> Steps:
+def _replace_all(simulation: MovingSimulation, rng: random.Random) -> Steps:
     """Each member that there is now, one after another; perhaps while one of them is away and knows of nothing."""
-    members = luck.sample([*world.members], len(world.members))
-    if luck.random() < 0.4:
-        world.put_away(world.host_of(members[-1]), luck.randint(4_000_000, 12_000_000))
-    for old in members[: luck.choice((2, len(members), len(members)))]:
-        if old in world.members:
-            yield from _take_place(world, old, luck)
+    members = rng.sample([*simulation.members], len(simulation.members))
+    if rng.random() < 0.4:
+        simulation.put_away(simulation.host_of(members[-1]), rng.randint(4_000_000, 12_000_000))
+    for old in members[: rng.choice((2, len(members), len(members)))]:
+        if old in simulation.members:
+            yield from _take_place(simulation, old, rng)
 
 
-def _renew(world: MovingWorld, luck: random.Random) -> Steps:
+def _renew(simulation: MovingSimulation, rng: random.Random) -> Steps:
     """A member's disk is lost: its machine begins anew at the same address, in its own place."""
-    lost = [replica for replica in world.members if replica in world.lost]
-    replica = luck.choice(lost or [*world.members])
-    host = world.host_of(replica)
-    if host is None or (not lost and not world.may_lose(host)):
+    lost = [replica for replica in simulation.members if replica in simulation.lost]
+    replica = rng.choice(lost or [*simulation.members])
+    host = simulation.host_of(replica)
+    if host is None or (not lost and not simulation.may_lose(host)):
         return
     if not lost:
-        world.lose(host)
-    yield luck.randint(0, 2_000_000)
-    if not world.move_to_new_group(host, luck, replaces=str(replica) if luck.random() < 0.3 else ""):
+        simulation.lose(host)
+    yield rng.randint(0, 2_000_000)
+    if not simulation.move_to_new_group(host, rng, replaces=str(replica) if rng.random() < 0.3 else ""):
         return
-    answer = yield _replace(world, replica, host)
+    answer = yield _replace(simulation, replica, host)
     if answer.get("done"):
-        world.kernel.seen["members: a lost disk's replica was replaced at its own address"] += 1
+        simulation.kernel.seen["members: a lost disk's replica was replaced at its own address"] += 1
 
 
-def _transfer(world: MovingWorld, luck: random.Random) -> Steps:
-    if luck.random() < 0.7:
-        target = luck.choice([*world.members])
+def _transfer(simulation: MovingSimulation, rng: random.Random) -> Steps:
+    if rng.random() < 0.7:
+        target = rng.choice([*simulation.members])
         yield Command("transfer", lambda: (str(target), 0))
     else:
         listed = yield Command("list", lambda: ())
@@ -162,39 +162,39 @@ def _transfer(world: MovingWorld, luck: random.Random) -> Steps:
         yield Command("transfer", lambda: ("", former))
 
 
-def _one_too_many(world: MovingWorld, luck: random.Random) -> Steps:
+def _one_too_many(simulation: MovingSimulation, rng: random.Random) -> Steps:
     """As many are down as a group can do without, and one of the others is to be taken out."""
-    members = luck.sample([*world.members], len(world.members))
+    members = rng.sample([*simulation.members], len(simulation.members))
     down = members[: (len(members) - 1) // 2]
     for replica in down:
-        world.put_away(world.host_of(replica), luck.randint(5_000_000, 8_000_000))
-    yield luck.randint(2_600_000, 4_000_000)
+        simulation.put_away(simulation.host_of(replica), rng.randint(5_000_000, 8_000_000))
+    yield rng.randint(2_600_000, 4_000_000)
     yield _remove(members[-1])
 
 
-def _blunder(world: MovingWorld, luck: random.Random) -> Steps:
+def _blunder(simulation: MovingSimulation, rng: random.Random) -> Steps:
     """What is to be refused, or is done already: somebody who never was, or has left; a member for its own place."""
-    some = luck.choice([*world.members])
-    host = world.host_of(some)
-    if luck.random() < 0.5 and world.calm and len(world.members) in {2, 3, 5}:
-        yield from _one_too_many(world, luck)
+    some = rng.choice([*simulation.members])
+    host = simulation.host_of(some)
+    if rng.random() < 0.5 and simulation.calm and len(simulation.members) in {2, 3, 5}:
+        yield from _one_too_many(simulation, rng)
         return
-    gone = luck.choice([*world.watch.members.left, 99])
-    yield _remove(luck.choice((gone, "r77")))
-    if host is not None and host.alive and world.newcomer(host) is not None:
-        yield luck.choice((_replace(world, some, host), _add(world, host), _replace(world, gone, host)))
+    gone = rng.choice([*simulation.watch.members.left, 99])
+    yield _remove(rng.choice((gone, "r77")))
+    if host is not None and host.alive and simulation.newcomer(host) is not None:
+        yield rng.choice((_replace(simulation, some, host), _add(simulation, host), _replace(simulation, gone, host)))
 
 
-def _two_at_once(world: MovingWorld, luck: random.Random) -> Steps:
+def _two_at_once(simulation: MovingSimulation, rng: random.Random) -> Steps:
     """Another operator does not know of this one."""
     others = [kind for kind in ACTIONS if kind != "two at once"]
     for _ in range(2):
-        world.act(luck.choice(others), random.Random(luck.random()))
-    world.kernel.seen["members: two operators at once"] += 1
+        simulation.act(rng.choice(others), random.Random(rng.random()))
+    simulation.kernel.seen["members: two operators at once"] += 1
     yield 0
 
 
-ACTIONS: dict[str, tuple[float, Callable[[MovingWorld, random.Random], Steps]]] = {
+ACTIONS: dict[str, tuple[float, Callable[[MovingSimulation, random.Random], Steps]]] = {
     "grow": (2.0, _grow),
     "shrink": (1.0, _shrink),
     "remove the leader": (0.7, _remove_leader),
@@ -208,6 +208,6 @@ ACTIONS: dict[str, tuple[float, Callable[[MovingWorld, random.Random], Steps]]] 
 }
 
 
-def steps_of(world: MovingWorld, kind: str, luck: random.Random) -> Steps:
+def steps_of(simulation: MovingSimulation, kind: str, rng: random.Random) -> Steps:
     """How that action is carried out."""
-    return ACTIONS[kind][1](world, luck)
+    return ACTIONS[kind][1](simulation, rng)

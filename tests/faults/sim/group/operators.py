@@ -11,7 +11,7 @@ import random
 from collections.abc import Callable, Generator, Iterable
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from tests.faults.sim.group.join_requests import ENDED, Questions
+from tests.faults.sim.group.join_requests import ENDED, Queries
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient
 
 if TYPE_CHECKING:
@@ -42,8 +42,8 @@ class Command(NamedTuple):
     """Whether nobody would go on asking: the machine that it is about is gone for good."""
 
 
-Verdict = dict[str, Any]
-Steps = Generator[Command | int, Verdict, None]
+OperatorOutcome = dict[str, Any]
+Steps = Generator[Command | int, OperatorOutcome, None]
 """Commands, and pauses in microseconds. What comes back is the answer; {} when the command was given up."""
 
 
@@ -65,14 +65,14 @@ class Errand:
         name: str,
         steps: Steps,
         servers: Callable[[], Iterable[str]],
-        luck: random.Random,
+        rng: random.Random,
     ) -> None:
         self.name = name
         self.over = False
         self.said = ""
         """What the last answer was, for a failure's message."""
         self._kernel = kernel
-        self._luck = luck
+        self._rng = rng
         self._steps = steps
         self._look_up = servers
         self._servers = [*servers()]
@@ -81,9 +81,7 @@ class Errand:
         self._turn = 0
         self._at = 0
         self._ends = False
-        self._questions = Questions(
-            kernel.fresh, lambda to, message: network.send(node, to, message, message.connection)
-        )
+        self._queries = Queries(kernel.fresh, lambda to, message: network.send(node, to, message, message.connection))
         network.attach(node, self._receive)
         kernel.at(0, self._go_on, None)
 
@@ -98,11 +96,11 @@ class Errand:
 
     # --- from step to step
 
-    def _go_on(self, verdict: Verdict | None) -> None:
+    def _go_on(self, outcome: OperatorOutcome | None) -> None:
         self._turn += 1
         self._command = None
         try:
-            step = next(self._steps) if verdict is None else self._steps.send(verdict)
+            step = next(self._steps) if outcome is None else self._steps.send(outcome)
         except StopIteration:
             self.over = True
             return
@@ -115,12 +113,12 @@ class Errand:
             self._command = step
             self._kernel.note(f"operator {self.name} {step.verb} {step.about()}")
             self._begin()
-            if self._luck.random() < INTERRUPTED:
-                self._kernel.at(int(self._luck.expovariate(1 / 400_000)), self._interrupt, step)
+            if self._rng.random() < INTERRUPTED:
+                self._kernel.at(int(self._rng.expovariate(1 / 400_000)), self._interrupt, step)
 
     def _begin(self) -> None:
         """The command is given."""
-        self._luck.shuffle(self._servers)
+        self._rng.shuffle(self._servers)
         self._at = 0
         self._ask()
 
@@ -130,8 +128,8 @@ class Errand:
             self._kernel.note(f"operator {self.name} is interrupted")
             self._kernel.seen["members: an operator was interrupted"] += 1
             self._turn += 1
-            self._questions.hang_up()
-            self._later(self._luck.randint(0, 1_500_000), self._begin)
+            self._queries.disconnect()
+            self._later(self._rng.randint(0, 1_500_000), self._begin)
 
     # --- one command
 
@@ -144,7 +142,7 @@ class Errand:
         assert command is not None
         self._turn += 1
         if command.pointless():
-            self._questions.hang_up()
+            self._queries.disconnect()
             self._kernel.seen["members: a command was given up"] += 1
             self._go_on({})
             return
@@ -153,11 +151,11 @@ class Errand:
             self._later(AGAIN_US, self._ask)
             return
         server = self._servers[self._at % len(self._servers)]
-        self._questions.ask(server, f"members.{command.verb}", about)
+        self._queries.ask(server, f"members.{command.verb}", about)
         self._later(ANSWER_US, self._next_server)
 
     def _next_server(self) -> None:
-        self._questions.hang_up()
+        self._queries.disconnect()
         self._at += 1
         self._turn += 1
         self._in_vain += 1
@@ -168,9 +166,9 @@ class Errand:
         self._later(AGAIN_US // len(self._servers), self._ask)
 
     def _receive(self, source: int, message: ToClient | ConnectionEnded) -> None:
-        if not self._questions.owns(message) or self._command is None:
+        if not self._queries.owns(message) or self._command is None:
             return
-        answer = self._questions.heard(message)
+        answer = self._queries.heard(message)
         if answer is None:
             return
         if answer == ENDED:

@@ -11,27 +11,27 @@ import random
 from collections.abc import Collection
 from typing import NamedTuple
 
-TROUBLE_US = 50_000_000
+FAULTS_US = 50_000_000
 """How long things go wrong: many leases, elections and snapshots."""
 
 CHANGING_SHARE = 0.22
-"""Of all worlds. Where members change there are more replicas, so those worlds are shorter."""
-CHANGING_TROUBLE_US = 25_000_000
+"""Of all simulations. Where members change there are more replicas, so those simulations are shorter."""
+CHANGING_FAULTS_US = 25_000_000
 
 GUARDED_FIRST, GUARDED_EVERY = 11, 16
-"""The worlds that have guests: by their seeds alone, so that all others are what they would be without."""
-GUARDED_TROUBLE_US = 25_000_000
+"""The simulations that have guests: by their seeds alone, so that all others are what they would be without."""
+GUARDED_FAULTS_US = 25_000_000
 
 CLASSES_FIRST, CLASSES_EVERY = 30, 16
-"""The worlds in which there are users' classes: by their seeds alone, likewise."""
-CLASSES_TROUBLE_US = 25_000_000
+"""The simulations in which there are users' classes: by their seeds alone, likewise."""
+CLASSES_FAULTS_US = 25_000_000
 RESTLESS_FIRST, RESTLESS_EVERY = 3, 16
-"""The worlds whose leaders change faster than leases end, by their seeds alone as well."""
+"""The simulations whose leaders change faster than leases end, by their seeds alone as well."""
 RESTLESS_EVERY_US = 400_000
 
 CALLS_A_SECOND = (6, 12, 25)
-"""How much all clients of a world ask together, roughly. Each call costs the simulator the same, so a busier world is
-not a better one, only a denser; what finds faults is how calls and mishaps meet."""
+"""How much all clients of a simulation ask together, roughly. Each call costs the simulator the same, so a busier
+simulation is not a better one, only a denser; what finds faults is how calls and mishaps meet."""
 
 
 class Mishap(NamedTuple):
@@ -78,7 +78,7 @@ class Bring(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """One world."""
+    """One simulation."""
 
     seed: int
     replicas: int
@@ -111,7 +111,7 @@ class Plan(NamedTuple):
     """A database keeps the log (see database_world.py)."""
 
     def without(self, names: Collection[str]) -> Plan:
-        """The same world with less in it."""
+        """The same simulation with less in it."""
         return self._replace(
             clients=tuple(part for part in self.clients if part.name not in names),
             mishaps=tuple(mishap for mishap in self.mishaps if mishap.name not in names),
@@ -141,7 +141,7 @@ class Menu(NamedTuple):
     versions: int = 0
     """How many classes there are to be brought, each version counted."""
     restless: dict[str, float] = {}  # noqa: RUF012
-    """The mishaps of worlds whose leaders change all the time."""
+    """The mishaps of simulations whose leaders change all the time."""
 
 
 def drawn(
@@ -150,22 +150,22 @@ def drawn(
     *,
     replicas: int | None = None,
     clients: int | None = None,
-    trouble_us: int = TROUBLE_US,
+    trouble_us: int = FAULTS_US,
     core_only: bool | None = None,
 ) -> Plan:
-    """The world of a seed. What is given is not drawn, and changes nothing else that is."""
-    luck = random.Random(f"{seed}/plan")
-    some_replicas = luck.choice((3, 3, 3, 3, 5, 5, 7))
-    some_clients = luck.choice((2, 4, 8))
-    some_core_only = luck.random() < 0.25
+    """The simulation of a seed. What is given is not drawn, and changes nothing else that is."""
+    rng = random.Random(f"{seed}/plan")
+    some_replicas = rng.choice((3, 3, 3, 3, 5, 5, 7))
+    some_clients = rng.choice((2, 4, 8))
+    some_core_only = rng.random() < 0.25
     plan = Plan(
         seed=seed,
         replicas=some_replicas if replicas is None else replicas,
         trouble_us=trouble_us,
         core_only=some_core_only if core_only is None else core_only,
-        delay_us=luck.choice(((50, 300), (100, 3_000), (1_000, 20_000))),
-        straggle=luck.choice((0.0, 0.01)),
-        snapshot_every=luck.choice((12, 50, 300, 1_000_000)),
+        delay_us=rng.choice(((50, 300), (100, 3_000), (1_000, 20_000))),
+        straggle=rng.choice((0.0, 0.01)),
+        snapshot_every=rng.choice((12, 50, 300, 1_000_000)),
         clients=(),
         mishaps=(),
     )
@@ -180,13 +180,13 @@ def drawn(
 
 
 def _clients(seed: int, menu: Menu, count: int) -> tuple[Part, ...]:
-    """Everybody uses most of what the world has, so that they meet."""
-    luck = random.Random(f"{seed}/clients")
-    stock = [name for name, weight in menu.objects.items() if luck.random() < weight] or [*menu.objects][:1]
-    rate = luck.choice(CALLS_A_SECOND)
+    """Everybody uses most of what the simulation has, so that they meet."""
+    rng = random.Random(f"{seed}/clients")
+    stock = [name for name, weight in menu.objects.items() if rng.random() < weight] or [*menu.objects][:1]
+    rate = rng.choice(CALLS_A_SECOND)
     parts = []
     for number in range(1, count + 1):
-        uses = tuple(name for name in stock if luck.random() < 0.8) or (luck.choice(stock),)
+        uses = tuple(name for name in stock if rng.random() < 0.8) or (rng.choice(stock),)
         parts.append((f"c{number}", uses))
     threads = sum(len(uses) for _, uses in parts)
     # A turn of a thread is two or three calls, and some uses have several threads.
@@ -194,40 +194,40 @@ def _clients(seed: int, menu: Menu, count: int) -> tuple[Part, ...]:
 
 
 def _mishaps(seed: int, menu: Menu, trouble_us: int) -> tuple[Mishap, ...]:
-    """Each kind strikes in about half of all worlds, so that they are met alone and together."""
-    luck = random.Random(f"{seed}/mishaps")
-    weights = {kind: weight * luck.choice((0.0, 1.0, 2.0)) for kind, weight in menu.mishaps.items()}
-    every_us = luck.choice((300_000, 1_000_000, 3_000_000))
+    """Each kind strikes in about half of all simulations, so that they are met alone and together."""
+    rng = random.Random(f"{seed}/mishaps")
+    weights = {kind: weight * rng.choice((0.0, 1.0, 2.0)) for kind, weight in menu.mishaps.items()}
+    every_us = rng.choice((300_000, 1_000_000, 3_000_000))
     mishaps: list[Mishap] = []
     now_us = 0
     if not any(weights.values()):
         return ()
-    while (now_us := now_us + luck.randint(1, 2 * every_us)) < trouble_us:
-        (kind,) = luck.choices([*weights], [*weights.values()])
-        mishaps.append(Mishap(f"m{len(mishaps)}", now_us, kind, luck.getrandbits(32)))
+    while (now_us := now_us + rng.randint(1, 2 * every_us)) < trouble_us:
+        (kind,) = rng.choices([*weights], [*weights.values()])
+        mishaps.append(Mishap(f"m{len(mishaps)}", now_us, kind, rng.getrandbits(32)))
     return tuple(mishaps)
 
 
 def _with_changes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
-    """In some worlds members come and go. These have chance of their own, so all others are what they would be."""
-    luck = random.Random(f"{plan.seed}/members")
-    if not menu.actions or luck.random() >= CHANGING_SHARE or core_only:
+    """In some simulations members come and go. These have chance of their own, so all others are what they would be."""
+    rng = random.Random(f"{plan.seed}/members")
+    if not menu.actions or rng.random() >= CHANGING_SHARE or core_only:
         return plan
-    trouble_us = min(plan.trouble_us, CHANGING_TROUBLE_US)
-    weights = {kind: weight * luck.choice((0.0, 1.0, 2.0)) for kind, weight in menu.actions.items()}
+    trouble_us = min(plan.trouble_us, CHANGING_FAULTS_US)
+    weights = {kind: weight * rng.choice((0.0, 1.0, 2.0)) for kind, weight in menu.actions.items()}
     weights = weights if any(weights.values()) else menu.actions
     actions: list[Action] = []
-    every_us = luck.choice((2_000_000, 5_000_000))
-    now_us = luck.randint(200_000, 3_000_000)
+    every_us = rng.choice((2_000_000, 5_000_000))
+    now_us = rng.randint(200_000, 3_000_000)
     while now_us < trouble_us:
-        (kind,) = luck.choices([*weights], [*weights.values()])
-        actions.append(Action(f"w{len(actions)}", now_us, kind, luck.getrandbits(32)))
-        now_us += luck.randint(1, 2 * every_us)
+        (kind,) = rng.choices([*weights], [*weights.values()])
+        actions.append(Action(f"w{len(actions)}", now_us, kind, rng.getrandbits(32)))
+        now_us += rng.randint(1, 2 * every_us)
     upsets: list[Mishap] = []
     now_us = 0
-    while menu.upsets and (now_us := now_us + luck.randint(1, 4_000_000)) < trouble_us:
-        (kind,) = luck.choices([*menu.upsets], [*menu.upsets.values()])
-        upsets.append(Mishap(f"u{len(upsets)}", now_us, kind, luck.getrandbits(32)))
+    while menu.upsets and (now_us := now_us + rng.randint(1, 4_000_000)) < trouble_us:
+        (kind,) = rng.choices([*menu.upsets], [*menu.upsets.values()])
+        upsets.append(Mishap(f"u{len(upsets)}", now_us, kind, rng.getrandbits(32)))
     return plan._replace(
         trouble_us=trouble_us,
         core_only=False,
@@ -238,47 +238,47 @@ def _with_changes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
 
 
 def _with_guests(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
-    """In some worlds clients come by the network, each with what it has to show."""
+    """In some simulations clients come by the network, each with what it has to show."""
     if not menu.guests or plan.actions or core_only or plan.seed % GUARDED_EVERY != GUARDED_FIRST:
         return plan
-    luck = random.Random(f"{plan.seed}/guests")
-    trouble_us = min(plan.trouble_us, GUARDED_TROUBLE_US)
+    rng = random.Random(f"{plan.seed}/guests")
+    trouble_us = min(plan.trouble_us, GUARDED_FAULTS_US)
     return plan._replace(
         trouble_us=trouble_us,
         core_only=False,
         replicas=min(plan.replicas, 5),
         clients=plan.clients[:4],
         mishaps=tuple(mishap for mishap in plan.mishaps if mishap.at_us < trouble_us),
-        visits=tuple(Visit(f"g{n}", kind, luck.getrandbits(32)) for n, kind in enumerate(menu.guests)),
+        visits=tuple(Visit(f"g{n}", kind, rng.getrandbits(32)) for n, kind in enumerate(menu.guests)),
     )
 
 
 def _with_classes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
-    """In some worlds there are objects of users' classes, which come while everybody is at work."""
+    """In some simulations there are objects of users' classes, which come while everybody is at work."""
     first = plan.seed >= CLASSES_FIRST and plan.seed % CLASSES_EVERY == CLASSES_FIRST % CLASSES_EVERY
     if not menu.classes or plan.actions or plan.visits or core_only or not first:
         return plan
-    luck = random.Random(f"{plan.seed}/classes")
-    trouble_us = min(plan.trouble_us, CLASSES_TROUBLE_US)
-    moments = sorted(int(0.6 * trouble_us * luck.random() ** 3) for _ in range(menu.versions))  # mostly early
+    rng = random.Random(f"{plan.seed}/classes")
+    trouble_us = min(plan.trouble_us, CLASSES_FAULTS_US)
+    moments = sorted(int(0.6 * trouble_us * rng.random() ** 3) for _ in range(menu.versions))  # mostly early
     return plan._replace(
         trouble_us=trouble_us,
         core_only=False,
         replicas=min(plan.replicas, 5),
         clients=tuple(part._replace(uses=(*menu.classes, *part.uses[:2])) for part in plan.clients[:4]),
         mishaps=tuple(mishap for mishap in plan.mishaps if mishap.at_us < trouble_us),
-        brings=tuple(Bring(f"b{n}", at_us, n, luck.getrandbits(32)) for n, at_us in enumerate(moments)),
+        brings=tuple(Bring(f"b{n}", at_us, n, rng.getrandbits(32)) for n, at_us in enumerate(moments)),
     )
 
 
 def _with_restless_leaders(plan: Plan, menu: Menu) -> Plan:
-    """In some worlds hardly a leader leads for as long as a lease, and nothing else befalls the replicas."""
+    """In some simulations hardly a leader leads for as long as a lease, and nothing else befalls the replicas."""
     if not menu.restless or plan.actions or plan.seed % RESTLESS_EVERY != RESTLESS_FIRST:
         return plan
-    luck = random.Random(f"{plan.seed}/restless")
-    kinds = luck.choices([*menu.restless], [*menu.restless.values()], k=plan.trouble_us // RESTLESS_EVERY_US)
+    rng = random.Random(f"{plan.seed}/restless")
+    kinds = rng.choices([*menu.restless], [*menu.restless.values()], k=plan.trouble_us // RESTLESS_EVERY_US)
     mishaps = [
-        Mishap(f"m{n}", n * RESTLESS_EVERY_US + luck.randrange(RESTLESS_EVERY_US), kind, luck.getrandbits(32))
+        Mishap(f"m{n}", n * RESTLESS_EVERY_US + rng.randrange(RESTLESS_EVERY_US), kind, rng.getrandbits(32))
         for n, kind in enumerate(kinds)
     ]
     return plan._replace(mishaps=tuple(mishaps), moments=tuple(mishap.at_us for mishap in mishaps))

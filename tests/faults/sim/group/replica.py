@@ -43,7 +43,7 @@ from tests.faults.sim.core.host import Gone
 from tests.faults.sim.group.formation import Forming, formation_of, formed_record
 
 SEGMENT_BYTES = 64 * 1024
-"""Small, so that a world fills several."""
+"""Small, so that a simulation fills several."""
 PART_BYTES = 4096
 """Small, so that a fetched snapshot comes in many parts."""
 
@@ -90,24 +90,24 @@ class GroupProgram:
         self,
         replica: int,
         configuration: Configuration,
-        luck: random.Random,
+        rng: random.Random,
         *,
         timing: Timing,
         snapshot_every: int,
         seen: Counter[str] | None = None,
     ) -> None:
         self.replica = replica
-        self.disk = SimulatedDisk(random.Random(luck.random()))
+        self.disk = SimulatedDisk(random.Random(rng.random()))
         self.core: Replica | Forming | None = None
         self.audit_ms = 0
-        """How often a leader has states compared. Off, so that the worlds are those that were recorded."""
+        """How often a leader has states compared. Off, so that the simulations are those that were recorded."""
         self.machine_id = b""
         """Of its process: see `nonces`."""
         self.watched: dict[int, int] = {}
         """By session, the process of this machine whose end it wants to hear of."""
         self.faults: list[Exception] = []
         self.class_hosts: Any = None
-        """Where a world has users' classes."""
+        """Where a simulation has users' classes."""
         self.spoilt = False
         """Whether somebody has laid hands on its disk, so that it may be found rotten."""
         self.rotten = False
@@ -121,7 +121,7 @@ class GroupProgram:
         self._own = next(member for member in configuration.members if member.id == replica)
         self._formed = False
         self._lives = 0
-        self._luck = luck
+        self._rng = rng
         self._timing = timing
         self._snapshot_every = snapshot_every
         self._storage: Storage | None = None
@@ -169,7 +169,7 @@ class GroupProgram:
             configuration=admission.genesis,
             durable=durable,
             timing=self._timing,
-            luck=self._luck.random,
+            rng=self._rng.random,
             now_ms=now_ms,
         )
         self._lives += 1
@@ -196,7 +196,7 @@ class GroupProgram:
         return storage
 
     def _set_up(self, storage: Storage) -> None:
-        """An empty directory is formatted. Simulated groups are formed before their worlds begin."""
+        """An empty directory is formatted. Simulated groups are formed before their simulations begin."""
         if storage.identity is None:
             storage.format(b"another life" if self._formed else self._own.incarnation)
         assert storage.identity is not None
@@ -206,7 +206,7 @@ class GroupProgram:
 
     def lose_disk(self) -> None:
         """The directory is empty when it is opened next."""
-        self.disk = SimulatedDisk(self.disk.luck)
+        self.disk = SimulatedDisk(self.disk.rng)
 
     def _enter(self, place: str) -> None:
         """The disk is used for that from here on."""
@@ -236,8 +236,8 @@ class GroupProgram:
         """The power goes: perhaps in the middle of a write that nobody has been told about."""
         if self.disk.is_off:
             self._seen[f"crash: in the middle of {self._place}"] += 1
-        elif self._pending and self._storage is not None and self._luck.random() < 0.7:
-            self.disk.cut_power_after = self._luck.randint(0, 3)
+        elif self._pending and self._storage is not None and self._rng.random() < 0.7:
+            self.disk.cut_power_after = self._rng.randint(0, 3)
             with contextlib.suppress(PowerCut, StorageFailed):
                 self.sync(len(self._pending))
         self.disk.crash()
@@ -247,8 +247,8 @@ class GroupProgram:
         """The process goes, and what it wrote stays with the system: read back as written, and not yet safe. It may go
         in the middle of a write that nobody has been told about, or after it and before its sync.
         """
-        if self._pending and self._storage is not None and not self.disk.is_off and self._luck.random() < 0.7:
-            self.disk.cut_power_after = self._luck.randint(0, 3)
+        if self._pending and self._storage is not None and not self.disk.is_off and self._rng.random() < 0.7:
+            self.disk.cut_power_after = self._rng.randint(0, 3)
             with contextlib.suppress(PowerCut, StorageFailed):
                 self.sync(len(self._pending))
             self._seen["kill: in the middle of the log"] += self.disk.is_off
@@ -330,7 +330,7 @@ class GroupProgram:
         core = self.core
         assert core is not None
         assert not output.faults, output.faults
-        assert not output.verdict, output.verdict
+        assert not output.outcome, output.outcome
         self.faults += output.faults
         self.watched |= output.processes
         if output.to_hosts:
@@ -339,7 +339,7 @@ class GroupProgram:
             known = self._connections.get(connection)
             if known is not None:
                 self._say(connection, known, message)
-        for connection, _ in output.hang_up:
+        for connection, _ in output.disconnect:
             known = self._connections.pop(connection, None)
             if known is not None:
                 self._to_send.append((known.node, ConnectionEnded(connection)))

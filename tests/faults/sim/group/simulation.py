@@ -40,7 +40,7 @@ RATES = (0.995, 1.005)
 """Clocks run within one per cent of each other (`CLOCK_RATE_MARGIN`)."""
 
 
-class World:
+class Simulation:
     """Replicas, clients and their workloads, as planned."""
 
     ttl_us = TTL_MS * 1000
@@ -51,19 +51,19 @@ class World:
         self.plan = plan
         self.kernel = kernel = Kernel(plan.seed, story)
         weather = Weather(delay_us=plan.delay_us, straggle=plan.straggle)
-        self.network = Network(kernel, weather, kernel.luck("network"))
+        self.network = Network(kernel, weather, kernel.rng("network"))
         members = tuple(Member(i, f"r{i}", bytes([i])) for i in range(1, plan.replicas + 1))
         configuration = Configuration("simulated", 1, members, self.settings)
         self.configuration = configuration
         """The one that the group was formed with."""
         self.watch = self._make_watch()
-        self._at_the_edge = kernel.luck("clocks").random() < 0.5
+        self._at_the_edge = kernel.rng("clocks").random() < 0.5
         """All replicas' clocks are as fast as they may be, and all clients' as slow: leases have no room to spare."""
         self.programs: dict[int, GroupProgram] = {}
         self.hosts: dict[int, Host] = {}
         for member in members:
-            luck = kernel.luck(f"replica {member.id}")
-            self._install(member.id, self._make_program(member.id, luck), luck)
+            rng = kernel.rng(f"replica {member.id}")
+            self._install(member.id, self._make_program(member.id, rng), rng)
         self.watch.hosts, self.watch.network = self.hosts, self.network
         self.fair_game = [*self.hosts.values()]
         """The replicas that mishaps may strike."""
@@ -79,18 +79,18 @@ class World:
     def _make_watch(self) -> Watch:
         return Watch(self.kernel)
 
-    def _make_program(self, number: int, luck: random.Random) -> GroupProgram:
-        return WatchedProgram(self.watch, number, self.configuration, luck, **self._habits())
+    def _make_program(self, number: int, rng: random.Random) -> GroupProgram:
+        return WatchedProgram(self.watch, number, self.configuration, rng, **self._habits())
 
     def _habits(self) -> dict[str, Any]:
         """What all replicas have in common."""
         return {"timing": Timing(), "snapshot_every": self.plan.snapshot_every, "seen": self.kernel.seen}
 
-    def _install(self, number: int, program: GroupProgram, luck: random.Random) -> Host:
+    def _install(self, number: int, program: GroupProgram, rng: random.Random) -> Host:
         """A machine for that program."""
         self.programs[number] = program
-        self.hosts[number] = host = Host(self.kernel, self.network, number, program, luck)
-        host.rate = luck.choice((*RATES, luck.uniform(*RATES)))
+        self.hosts[number] = host = Host(self.kernel, self.network, number, program, rng)
+        host.rate = rng.choice((*RATES, rng.uniform(*RATES)))
         host.rate = RATES[1] if self._at_the_edge else host.rate
         host.died = partial(self._fell, host)
         return host
@@ -104,8 +104,8 @@ class World:
         for part in self.plan.clients:
             self._play(part)
         for mishap in self.plan.mishaps:
-            luck = random.Random(mishap.seed)
-            self.kernel.at(mishap.at_us, self._strike, mishap.kind, luck)
+            rng = random.Random(mishap.seed)
+            self.kernel.at(mishap.at_us, self._strike, mishap.kind, rng)
         self.kernel.run_until(self.plan.trouble_us)
         self._make_peace()
         self._wait_for_all()
@@ -122,7 +122,7 @@ class World:
             self.kernel,
             self.network,
             1000 + len(self.everyone),
-            self._addresses(self.kernel.luck(f"list {part.name}.{life}")),
+            self._addresses(self.kernel.rng(f"list {part.name}.{life}")),
             ttl_ms=TTL_MS,
             name=f"{part.name}.{life}",
             rate=RATES[0] if self._at_the_edge else None,
@@ -134,16 +134,16 @@ class World:
             workload = self.workloads.get(use)
             if workload is None:
                 workload = self.workloads[use] = workloads.workload(use, self.scene)
-            for thread in workload.threads(client, self.kernel.luck(f"{client.name} {use}"), part.think_s):
+            for thread in workload.threads(client, self.kernel.rng(f"{client.name} {use}"), part.think_s):
                 client.spawn(thread)
 
-    def _addresses(self, luck: random.Random) -> list[int]:
+    def _addresses(self, rng: random.Random) -> list[int]:
         """The replicas that a new client is told of."""
-        return [*self.hosts, *([NOBODY] if luck.random() < 0.15 else [])]
+        return [*self.hosts, *([NOBODY] if rng.random() < 0.15 else [])]
 
-    def _strike(self, kind: str, luck: random.Random) -> None:
+    def _strike(self, kind: str, rng: random.Random) -> None:
         if not self.scene.peace:
-            injectors.strike(self, kind, luck)
+            injectors.strike(self, kind, rng)
 
     # --- what mishaps may do
 
@@ -187,15 +187,15 @@ class World:
         self.kernel.note("peace")
         self.network.mend()
         self.network.weather = Weather()
-        luck = self.kernel.luck("core")
+        rng = self.kernel.rng("core")
         if self.plan.core_only:
-            self.core = permanent.core_of(self, luck)
+            self.core = permanent.core_of(self, rng)
         self.fair_game = [host for host in self.hosts.values() if host not in self.core]
         for host in self.core:
             host.heal()
             self.restart(host)
         if self.fair_game:
-            permanent.break_for_ever(self, luck)
+            permanent.break_for_ever(self, rng)
 
     def _wait_for_all(self) -> None:
         end_us = self.kernel.now_us + PEACE_US

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 from tests.faults.sim.injectors import disks, links, members, message_triggers, outages, processes, replicas
 
 if TYPE_CHECKING:
-    from tests.faults.sim.group.simulation import World
+    from tests.faults.sim.group.simulation import Simulation
     from tests.faults.sim.injectors.common import Strike
 
 __all__ = ["MISHAPS", "OUTAGES", "RESTLESS", "UNDEFENDED", "UPSETS", "strike"]
@@ -30,7 +30,7 @@ _DRAWN: dict[str, tuple[float, Strike]] = {
 MISHAPS = {kind: weight for kind, (weight, _) in _DRAWN.items()}
 
 UNDEFENDED: dict[str, Strike] = {**disks.UNDEFENDED, **replicas.UNDEFENDED}
-"""What the design does not promise to survive, so no world draws it: they are there to be tried by name."""
+"""What the design does not promise to survive, so no simulation draws it: they are there to be tried by name."""
 
 UPSETS = {kind: weight for kind, (weight, _) in members.STRIKES.items()}
 """The same where members change, beside all others."""
@@ -50,9 +50,9 @@ _ALL = _DRAWN | members.STRIKES | outages.STRIKES
 _STRIKES: dict[str, Strike] = {kind: action for kind, (_, action) in _ALL.items()} | UNDEFENDED
 
 
-def strike(world: World, kind: str, luck: random.Random) -> None:
+def strike(simulation: Simulation, kind: str, rng: random.Random) -> None:
     """Let it happen."""
-    world.kernel.note(f"mishap {kind}")
-    world.kernel.seen[f"mishap: {kind}"] += 1
-    if world.fair_game:
-        _STRIKES[kind](world, luck)
+    simulation.kernel.note(f"mishap {kind}")
+    simulation.kernel.seen[f"mishap: {kind}"] += 1
+    if simulation.fair_game:
+        _STRIKES[kind](simulation, rng)

@@ -18,8 +18,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from tests.faults.sim.core.host import Host
-    from tests.faults.sim.group.simulation import World
-    from tests.faults.sim.scenarios.membership import MovingWorld
+    from tests.faults.sim.group.simulation import Simulation
+    from tests.faults.sim.scenarios.membership import MovingSimulation
 
 __all__ = ["STRIKES"]
 
@@ -28,120 +28,122 @@ PATIENCE_US = 6_000_000
 SLOW_US = (20_000, 400_000)
 
 
-def _at_next_change(world: World, strike: Callable[[MovingWorld, Host], None]) -> None:
+def _at_next_change(simulation: Simulation, strike: Callable[[MovingSimulation, Host], None]) -> None:
     """When somebody proposes other members, within the same turn of its loop."""
-    until_us = world.kernel.now_us + PATIENCE_US
+    until_us = simulation.kernel.now_us + PATIENCE_US
 
     def struck(node: int) -> None:
-        host = world.hosts[node]
-        if world.kernel.now_us <= until_us and host in world.fair_game:
-            world.kernel.note(f"struck in a change {node}")
-            world.kernel.seen["members: struck in a change"] += 1
-            strike(world, host)  # type: ignore[arg-type]
+        host = simulation.hosts[node]
+        if simulation.kernel.now_us <= until_us and host in simulation.fair_game:
+            simulation.kernel.note(f"struck in a change {node}")
+            simulation.kernel.seen["members: struck in a change"] += 1
+            strike(simulation, host)  # type: ignore[arg-type]
 
-    world.watch.members.at_proposal.append(struck)  # type: ignore[attr-defined]
+    simulation.watch.members.at_proposal.append(struck)  # type: ignore[attr-defined]
 
 
-def _leader_falls(world: World, luck: random.Random) -> None:
+def _leader_falls(simulation: Simulation, rng: random.Random) -> None:
     """At one of the next steps of its loop, or some milliseconds later."""
-    if luck.random() < 0.5:
-        armed = Armed(luck.choice(POINTS), luck.randrange(6))
+    if rng.random() < 0.5:
+        armed = Armed(rng.choice(POINTS), rng.randrange(6))
 
-        def arm(_: MovingWorld, host: Host) -> None:
-            host.down_us = down_us(luck)
+        def arm(_: MovingSimulation, host: Host) -> None:
+            host.down_us = down_us(rng)
             host.armed = armed
 
-        _at_next_change(world, arm)
+        _at_next_change(simulation, arm)
     else:
-        after_us = luck.choice((0, luck.randint(0, 2_000), luck.randint(0, 100_000)))
-        _at_next_change(world, lambda world, host: world.later(after_us, crash, world, host, luck))
+        after_us = rng.choice((0, rng.randint(0, 2_000), rng.randint(0, 100_000)))
+        _at_next_change(simulation, lambda simulation, host: simulation.later(after_us, crash, simulation, host, rng))
 
 
-def _one_hears_of_it(world: World, luck: random.Random) -> None:
+def _one_hears_of_it(simulation: Simulation, rng: random.Random) -> None:
     """The proposal reaches one follower, or none; its leader is gone for a while, and its successor may find it."""
-    reached, span_us = luck.choice((0, 1, 1)), a_while_us(luck)
-    falls = luck.random() < 0.5
+    reached, span_us = rng.choice((0, 1, 1)), a_while_us(rng)
+    falls = rng.random() < 0.5
 
-    def strike(world: MovingWorld, host: Host) -> None:
-        others = [number for number in world.hosts if number != host.number]
-        silence(world, [host.number], luck.sample(others, max(0, len(others) - reached)), span_us)
+    def strike(simulation: MovingSimulation, host: Host) -> None:
+        others = [number for number in simulation.hosts if number != host.number]
+        silence(simulation, [host.number], rng.sample(others, max(0, len(others) - reached)), span_us)
         if falls:
-            world.later(luck.randint(1_000, 300_000), crash, world, host, luck)
+            simulation.later(rng.randint(1_000, 300_000), crash, simulation, host, rng)
 
-    _at_next_change(world, strike)
+    _at_next_change(simulation, strike)
 
 
-def _leader_stops(world: World, luck: random.Random) -> None:
+def _leader_stops(simulation: Simulation, rng: random.Random) -> None:
     """It stands still with a change half done, and comes back to a group that has gone on."""
-    span_us = luck.randint(100_000, 5_000_000)
-    _at_next_change(world, lambda _, host: host.pause(span_us))
+    span_us = rng.randint(100_000, 5_000_000)
+    _at_next_change(simulation, lambda _, host: host.pause(span_us))
 
 
-def _disks_are_slow(world: World, luck: random.Random) -> None:
+def _disks_are_slow(simulation: Simulation, rng: random.Random) -> None:
     """Of some, for as long as it takes."""
-    span_us = a_while_us(luck)
+    span_us = a_while_us(rng)
 
-    def strike(world: MovingWorld, _: Host) -> None:
-        for host in world.fair_game:
-            if luck.random() < 0.6:
+    def strike(simulation: MovingSimulation, _: Host) -> None:
+        for host in simulation.fair_game:
+            if rng.random() < 0.6:
                 host.sync_us = SLOW_US
-                world.later(span_us, recover, host)
+                simulation.later(span_us, recover, host)
 
     def recover(host: Host) -> None:
         host.sync_us = SYNC_US
-        host.troubled_us = max(host.troubled_us, world.kernel.now_us)
+        host.troubled_us = max(host.troubled_us, simulation.kernel.now_us)
 
-    _at_next_change(world, strike)
+    _at_next_change(simulation, strike)
 
 
-def _all_fall(world: World, luck: random.Random) -> None:
+def _all_fall(simulation: Simulation, rng: random.Random) -> None:
     """The power goes everywhere with a change half done."""
-    after_us = luck.choice((0, luck.randint(0, 5_000)))
+    after_us = rng.choice((0, rng.randint(0, 5_000)))
 
-    def strike(world: MovingWorld, _: Host) -> None:
-        for host in [*world.fair_game]:
-            world.later(after_us, crash, world, host, luck)
+    def strike(simulation: MovingSimulation, _: Host) -> None:
+        for host in [*simulation.fair_game]:
+            simulation.later(after_us, crash, simulation, host, rng)
 
-    _at_next_change(world, strike)
+    _at_next_change(simulation, strike)
 
 
-def _member_is_away(world: World, luck: random.Random) -> None:
+def _member_is_away(simulation: Simulation, rng: random.Random) -> None:
     """Somebody hears nothing of a change and of what follows."""
-    host, span_us = luck.choice(world.fair_game), luck.randint(1_000_000, 12_000_000)
-    others = [number for number in world.hosts if number != host.number]
-    _at_next_change(world, lambda world, _: silence(world, [host.number], others, span_us))
+    host, span_us = rng.choice(simulation.fair_game), rng.randint(1_000_000, 12_000_000)
+    others = [number for number in simulation.hosts if number != host.number]
+    _at_next_change(simulation, lambda simulation, _: silence(simulation, [host.number], others, span_us))
 
 
-def _word_is_caught(world: World, luck: random.Random) -> None:
-    """The carrying of a question or its answer, or of a newcomer's report: its reader or its writer falls, or it is
+def _word_is_caught(simulation: Simulation, rng: random.Random) -> None:
+    """The carrying of a question or its answer, or of a learner's report: its reader or its writer falls, or it is
     lost.
     """
-    kind = luck.choice(("Ask", "Told", "Learning", "Objected", "Knock"))
-    strikes, writer = luck.random() < 0.7, luck.random() < 0.5
+    kind = rng.choice(("MemberQuery", "MemberReply", "Learning", "Objected", "Knock"))
+    strikes, writer = rng.random() < 0.7, rng.random() < 0.5
 
     def strike(source: int, target: int) -> None:
-        host = world.hosts.get(source if writer else target)
-        if strikes and host in world.fair_game:
-            crash(world, host, luck)
+        host = simulation.hosts.get(source if writer else target)
+        if strikes and host in simulation.fair_game:
+            crash(simulation, host, rng)
 
-    nodes = frozenset(host.number for host in world.fair_game)
-    world.network.lie_in_wait(Ambush(kind, nodes, luck.random() < 0.5, world.kernel.now_us + PATIENCE_US, strike))
+    nodes = frozenset(host.number for host in simulation.fair_game)
+    simulation.network.lie_in_wait(
+        Ambush(kind, nodes, rng.random() < 0.5, simulation.kernel.now_us + PATIENCE_US, strike)
+    )
 
 
-def _come_back(world: World, luck: random.Random) -> None:
+def _come_back(simulation: Simulation, rng: random.Random) -> None:
     """A machine that was taken out is started again, on its old disk."""
-    former = [host for host in world.hosts.values() if host.gone and not host.program.spoilt]
+    former = [host for host in simulation.hosts.values() if host.gone and not host.program.spoilt]
     if former:
-        host = luck.choice(former)
+        host = rng.choice(former)
         host.gone = ""
-        world.kernel.seen["members: a removed replica came back"] += 1
-        world.restart(host)
+        simulation.kernel.seen["members: a removed replica came back"] += 1
+        simulation.restart(host)
 
 
-def _newcomer_falls(world: World, luck: random.Random) -> None:
-    coming = [host for host in world.fair_game if world.is_newcomer(host)]  # type: ignore[attr-defined]
+def _learner_falls(simulation: Simulation, rng: random.Random) -> None:
+    coming = [host for host in simulation.fair_game if simulation.is_learner(host)]  # type: ignore[attr-defined]
     for host in coming:
-        crash(world, host, luck)
+        crash(simulation, host, rng)
 
 
 STRIKES: dict[str, tuple[float, Strike]] = {
@@ -153,5 +155,5 @@ STRIKES: dict[str, tuple[float, Strike]] = {
     "member away in a change": (1.5, _member_is_away),
     "word about members is caught": (1.5, _word_is_caught),
     "removed replica comes back": (1.5, _come_back),
-    "newcomer falls": (1.0, _newcomer_falls),
+    "newcomer falls": (1.0, _learner_falls),
 }

@@ -17,7 +17,7 @@ from tests.faults.sim.injectors.common import Strike, a_while_us, any_client, cr
 if TYPE_CHECKING:
     from tests.faults.sim.clients.client import SimulatedClient
     from tests.faults.sim.core.host import Host
-    from tests.faults.sim.group.simulation import World
+    from tests.faults.sim.group.simulation import Simulation
 
 __all__ = ["STRIKES"]
 
@@ -60,69 +60,69 @@ AT_ONCE_MAX = 3
 """So many are laid together."""
 
 
-def _client_of(world: World, nodes: tuple[int, int]) -> SimulatedClient | None:
-    return next((client for client in world.clients if client.node in nodes), None)
+def _client_of(simulation: Simulation, nodes: tuple[int, int]) -> SimulatedClient | None:
+    return next((client for client in simulation.clients if client.node in nodes), None)
 
 
-def _host_of(world: World, nodes: tuple[int, int], luck: random.Random) -> Host | None:
-    hosts = [world.hosts[node] for node in nodes if world.hosts.get(node) in world.fair_game]
-    return luck.choice(hosts) if hosts else None
+def _host_of(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> Host | None:
+    hosts = [simulation.hosts[node] for node in nodes if simulation.hosts.get(node) in simulation.fair_game]
+    return rng.choice(hosts) if hosts else None
 
 
-def _hang_up(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
-    if client := _client_of(world, nodes):
-        client.hang_up(silently=luck.random() < 0.3, avoiding=luck.random() < 0.5)
+def _disconnect(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
+    if client := _client_of(simulation, nodes):
+        client.disconnect(silently=rng.random() < 0.3, avoiding=rng.random() < 0.5)
 
 
-def _silence_client(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
-    if client := _client_of(world, nodes):
-        silence_client(world, client, luck)
+def _silence_client(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
+    if client := _client_of(simulation, nodes):
+        silence_client(simulation, client, rng)
 
 
-def _pause_client(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
-    if client := _client_of(world, nodes):
-        client.pause(luck.randint(100_000, 2 * world.ttl_us))
+def _pause_client(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
+    if client := _client_of(simulation, nodes):
+        client.pause(rng.randint(100_000, 2 * simulation.ttl_us))
 
 
-def _kill_client(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
-    if client := _client_of(world, nodes):
-        world.replace(client, client.kill)
+def _kill_client(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
+    if client := _client_of(simulation, nodes):
+        simulation.replace(client, client.kill)
 
 
-def _interrupt(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
-    if client := _client_of(world, nodes):
-        client.interrupt(luck)
+def _interrupt(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
+    if client := _client_of(simulation, nodes):
+        client.interrupt(rng)
 
 
-def _cut(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
-    silence(world, nodes[:1], nodes[1:], luck.choice((1_000, luck.randint(1_000, 400_000), a_while_us(luck))))
+def _cut(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
+    silence(simulation, nodes[:1], nodes[1:], rng.choice((1_000, rng.randint(1_000, 400_000), a_while_us(rng))))
 
 
-def _crash(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
-    if host := _host_of(world, nodes, luck):
-        crash(world, host, luck)
+def _crash(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
+    if host := _host_of(simulation, nodes, rng):
+        crash(simulation, host, rng)
 
 
-def _kill(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
-    host = _host_of(world, nodes, luck)
+def _kill(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
+    host = _host_of(simulation, nodes, rng)
     if host is not None and host.alive:
         host.kill()
-        world.kernel.at(luck.randint(10_000, 1_000_000), world.restart, host)
+        simulation.kernel.at(rng.randint(10_000, 1_000_000), simulation.restart, host)
 
 
-def _pause(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
-    if host := _host_of(world, nodes, luck):
-        host.pause(luck.randint(50_000, world.ttl_us))
+def _pause(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
+    if host := _host_of(simulation, nodes, rng):
+        host.pause(rng.randint(50_000, simulation.ttl_us))
 
 
-def _nothing(world: World, nodes: tuple[int, int], luck: random.Random) -> None:
+def _nothing(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
     """That the message is lost is enough."""
 
 
-_Blow = Callable[["World", tuple[int, int], random.Random], None]
+_Blow = Callable[["Simulation", tuple[int, int], random.Random], None]
 
 _AT_CLIENTS: dict[_Blow, float] = {
-    _hang_up: 3.0,
+    _disconnect: 3.0,
     _silence_client: 2.0,
     _pause_client: 0.5,
     _kill_client: 0.5,
@@ -137,62 +137,62 @@ _AT_REPLICAS: dict[_Blow, float] = {_cut: 2.0, _crash: 1.0, _kill: 1.0, _pause: 
 
 
 def _lie_in_wait(
-    world: World, luck: random.Random, words: dict[str, float], blows: dict[_Blow, float], nodes: list[int]
+    simulation: Simulation, rng: random.Random, words: dict[str, float], blows: dict[_Blow, float], nodes: list[int]
 ) -> None:
-    for _ in range(luck.randint(1, AT_ONCE_MAX)):
-        (kind,) = luck.choices([*words], [*words.values()])
-        (blow,) = luck.choices([*blows], [*blows.values()])
-        loses = blow is _nothing or luck.random() < 0.5
-        until_us = world.kernel.now_us + PATIENCE_US
+    for _ in range(rng.randint(1, AT_ONCE_MAX)):
+        (kind,) = rng.choices([*words], [*words.values()])
+        (blow,) = rng.choices([*blows], [*blows.values()])
+        loses = blow is _nothing or rng.random() < 0.5
+        until_us = simulation.kernel.now_us + PATIENCE_US
 
         def strike(source: int, target: int, blow: _Blow = blow) -> None:
-            if not world.scene.peace:
-                blow(world, (source, target), luck)
+            if not simulation.scene.peace:
+                blow(simulation, (source, target), rng)
 
-        world.network.lie_in_wait(Ambush(kind, frozenset(nodes), loses, until_us, strike))
-
-
-def _at_clients(world: World, luck: random.Random) -> None:
-    nodes = [client.node for client in world.clients]
-    _lie_in_wait(world, luck, CLIENTS_WORDS, _AT_CLIENTS, nodes)
+        simulation.network.lie_in_wait(Ambush(kind, frozenset(nodes), loses, until_us, strike))
 
 
-def _at_replicas(world: World, luck: random.Random) -> None:
-    _lie_in_wait(world, luck, REPLICAS_WORDS, _AT_REPLICAS, [*world.hosts])
+def _at_clients(simulation: Simulation, rng: random.Random) -> None:
+    nodes = [client.node for client in simulation.clients]
+    _lie_in_wait(simulation, rng, CLIENTS_WORDS, _AT_CLIENTS, nodes)
 
 
-def _fading(world: World, luck: random.Random) -> None:
+def _at_replicas(simulation: Simulation, rng: random.Random) -> None:
+    _lie_in_wait(simulation, rng, REPLICAS_WORDS, _AT_REPLICAS, [*simulation.hosts])
+
+
+def _fading(simulation: Simulation, rng: random.Random) -> None:
     """A client's words or their answers take longer and longer, and then nothing passes any more: just when the group
     has vouched for it, or at any moment.
     """
-    client = any_client(world, luck)
-    slow = luck.choice((luck.randint(20_000, 150_000), luck.randint(150_000, 300_000), luck.randint(300_000, 480_000)))
-    last = luck.choice(("", "Alive", "Alive", "Opened", "Opened", "Resumed"))
-    fades_us = luck.randint(slow, world.ttl_us)
+    client = any_client(simulation, rng)
+    slow = rng.choice((rng.randint(20_000, 150_000), rng.randint(150_000, 300_000), rng.randint(300_000, 480_000)))
+    last = rng.choice(("", "Alive", "Alive", "Opened", "Opened", "Resumed"))
+    fades_us = rng.randint(slow, simulation.ttl_us)
     if client is None:
         return
     if last == "Opened":
         # Replicas that take longer than a third of a second to open a session are given up.
         slow = min(slow, 290_000)
-        world.replace(client, client.kill)
-        client = world.clients[-1]
+        simulation.replace(client, client.kill)
+        client = simulation.clients[-1]
     faded = client
-    ways = [(host, client.node) for host in world.hosts]
-    if last != "Opened" and luck.random() < 0.7:
-        ways += [(client.node, host) for host in world.hosts]
-    world.network.give_weather(ways, Weather(delay_us=(slow * 3 // 4, slow)))
+    ways = [(host, client.node) for host in simulation.hosts]
+    if last != "Opened" and rng.random() < 0.7:
+        ways += [(client.node, host) for host in simulation.hosts]
+    simulation.network.give_weather(ways, Weather(delay_us=(slow * 3 // 4, slow)))
 
     def fall_silent(*_: int) -> None:
-        if not world.scene.peace:
-            silence(world, [faded.node], [*world.hosts], int(luck.uniform(1.05, 1.8) * world.ttl_us))
-            world.network.give_weather(ways, None)
+        if not simulation.scene.peace:
+            silence(simulation, [faded.node], [*simulation.hosts], int(rng.uniform(1.05, 1.8) * simulation.ttl_us))
+            simulation.network.give_weather(ways, None)
 
     if last:
-        ambush = Ambush(last, frozenset([client.node]), False, world.kernel.now_us + PATIENCE_US, fall_silent)
-        world.later(fades_us if last == "Alive" else 0, world.network.lie_in_wait, ambush)
-        world.later(PATIENCE_US, world.network.give_weather, ways, None)
+        ambush = Ambush(last, frozenset([client.node]), False, simulation.kernel.now_us + PATIENCE_US, fall_silent)
+        simulation.later(fades_us if last == "Alive" else 0, simulation.network.lie_in_wait, ambush)
+        simulation.later(PATIENCE_US, simulation.network.give_weather, ways, None)
     else:
-        world.later(fades_us, fall_silent)
+        simulation.later(fades_us, fall_silent)
 
 
 STRIKES: dict[str, tuple[float, Strike]] = {

@@ -11,90 +11,90 @@ from tests.faults.sim.injectors.common import Strike, any_client
 
 if TYPE_CHECKING:
     from tests.faults.sim.clients.client import SimulatedClient
-    from tests.faults.sim.group.simulation import World
+    from tests.faults.sim.group.simulation import Simulation
 
 __all__ = ["STRIKES"]
 
 
-def _kill(world: World, luck: random.Random) -> None:
-    if client := any_client(world, luck):
-        world.replace(client, client.kill)
+def _kill(simulation: Simulation, rng: random.Random) -> None:
+    if client := any_client(simulation, rng):
+        simulation.replace(client, client.kill)
 
 
-def _close(world: World, luck: random.Random) -> None:
+def _close(simulation: Simulation, rng: random.Random) -> None:
     """It ends in good order."""
-    closing = luck.random() < 0.5
-    if client := any_client(world, luck):
-        world.replace(client, lambda: client.leave(closing=closing))
+    closing = rng.random() < 0.5
+    if client := any_client(simulation, rng):
+        simulation.replace(client, lambda: client.leave(closing=closing))
 
 
-def _pause(world: World, luck: random.Random) -> None:
+def _pause(simulation: Simulation, rng: random.Random) -> None:
     """Several leases long: it must go on believing nothing."""
-    if client := any_client(world, luck):
-        client.pause(luck.randint(10_000, 5 * world.ttl_us))
+    if client := any_client(simulation, rng):
+        client.pause(rng.randint(10_000, 5 * simulation.ttl_us))
 
 
-def _jump(world: World, luck: random.Random) -> None:
+def _jump(simulation: Simulation, rng: random.Random) -> None:
     """A client's clock jumps forward. It gives up what it could have kept, which harms nobody else."""
-    if client := any_client(world, luck):
-        client.jump(luck.randint(10_000, 3 * world.ttl_us))
+    if client := any_client(simulation, rng):
+        client.jump(rng.randint(10_000, 3 * simulation.ttl_us))
 
 
-def _hang_up(world: World, luck: random.Random) -> None:
-    if client := any_client(world, luck):
-        client.hang_up()
+def _disconnect(simulation: Simulation, rng: random.Random) -> None:
+    if client := any_client(simulation, rng):
+        client.disconnect()
 
 
-def _half_open(world: World, luck: random.Random) -> None:
+def _half_open(simulation: Simulation, rng: random.Random) -> None:
     """One end of a connection forgets it, and the other does not hear of that."""
-    client = any_client(world, luck)
-    at_replica = luck.random() < 0.5
+    client = any_client(simulation, rng)
+    at_replica = rng.random() < 0.5
     if client is None or not client.line.connection:
         return
     if at_replica:
-        host, connection = world.hosts.get(client.line.replica), client.line.connection
+        host, connection = simulation.hosts.get(client.line.replica), client.line.connection
         if host is not None:
             host.do(lambda _: host.program.drop(connection))
     else:
-        client.hang_up(silently=True)
+        client.disconnect(silently=True)
 
 
-def _two_roads(world: World, luck: random.Random) -> None:
+def _two_roads(simulation: Simulation, rng: random.Random) -> None:
     """What a client said to one replica is still under way when it says it again to another."""
-    client = any_client(world, luck)
-    slow = luck.randint(20_000, 1_500_000)
-    after_us, mended_us = luck.randint(5_000, slow), luck.randint(slow, 3_000_000)
+    client = any_client(simulation, rng)
+    slow = rng.randint(20_000, 1_500_000)
+    after_us, mended_us = rng.randint(5_000, slow), rng.randint(slow, 3_000_000)
     if client is None or not client.line.connection:
         return
     way = [(client.node, client.line.replica)]
-    if way[0] not in world.network.links:
+    if way[0] not in simulation.network.links:
         return
-    world.network.give_weather(way, Weather(delay_us=(slow // 2, slow)))
-    world.later(after_us, _leave, client)
-    world.later(mended_us, world.network.give_weather, way, None)
+    simulation.network.give_weather(way, Weather(delay_us=(slow // 2, slow)))
+    simulation.later(after_us, _leave, client)
+    simulation.later(mended_us, simulation.network.give_weather, way, None)
 
 
 def _leave(client: SimulatedClient) -> None:
-    client.hang_up(silently=True, avoiding=True)
+    client.disconnect(silently=True, avoiding=True)
 
 
-def _interrupt(world: World, luck: random.Random) -> None:
+def _interrupt(simulation: Simulation, rng: random.Random) -> None:
     """Ctrl-C, sometimes several, in the middle of calls; or just when the answer is there."""
-    late = luck.random() < 0.3
-    moments = [int(luck.expovariate(1 / 10_000)) for _ in range(luck.randint(1, 4))]
-    for client in luck.sample(world.clients, len(world.clients)):
+    late = rng.random() < 0.3
+    moments = [int(rng.expovariate(1 / 10_000)) for _ in range(rng.randint(1, 4))]
+    for client in rng.sample(simulation.clients, len(simulation.clients)):
         if late:
             client.interrupt_answers += len(moments)
             return
-        if client.interrupt(luck):
+        if client.interrupt(rng):
             for moment in moments[1:]:
-                world.later(moment, client.interrupt, luck)
+                simulation.later(moment, client.interrupt, rng)
             return
 
 
-def _fork(world: World, luck: random.Random) -> None:
-    if client := any_client(world, luck):
-        world.fork(client)
+def _fork(simulation: Simulation, rng: random.Random) -> None:
+    if client := any_client(simulation, rng):
+        simulation.fork(client)
 
 
 STRIKES: dict[str, tuple[float, Strike]] = {
@@ -102,7 +102,7 @@ STRIKES: dict[str, tuple[float, Strike]] = {
     "end client": (0.7, _close),
     "pause client": (1.0, _pause),
     "jump of a client's clock": (0.3, _jump),
-    "hang up": (1.0, _hang_up),
+    "hang up": (1.0, _disconnect),
     "half open": (1.0, _half_open),
     "two roads": (1.0, _two_roads),
     "interrupt": (2.0, _interrupt),

@@ -20,141 +20,141 @@ from tests.faults.sim.injectors.common import (
 )
 
 if TYPE_CHECKING:
-    from tests.faults.sim.group.simulation import World
+    from tests.faults.sim.group.simulation import Simulation
 
 __all__ = ["STRIKES", "UNDEFENDED"]
 
 
-def _crash_one(world: World, luck: random.Random) -> None:
-    crash(world, any_host(world, luck), luck)
+def _crash_one(simulation: Simulation, rng: random.Random) -> None:
+    crash(simulation, any_host(simulation, rng), rng)
 
 
-def _crash_all(world: World, luck: random.Random) -> None:
-    for host in world.fair_game:
-        crash(world, host, luck)
+def _crash_all(simulation: Simulation, rng: random.Random) -> None:
+    for host in simulation.fair_game:
+        crash(simulation, host, rng)
 
 
-def _kill(world: World, luck: random.Random) -> None:
+def _kill(simulation: Simulation, rng: random.Random) -> None:
     """kill -9: unlike after a crash, what it wrote and did not sync is still there."""
-    host = any_host(world, luck)
+    host = any_host(simulation, rng)
     if host.alive:
         host.kill()
-        world.kernel.at(down_us(luck), world.restart, host)
+        simulation.kernel.at(down_us(rng), simulation.restart, host)
 
 
-def _crash_at(world: World, luck: random.Random) -> None:
+def _crash_at(simulation: Simulation, rng: random.Random) -> None:
     """The power goes where the core hands work to its shell."""
-    host = any_host(world, luck)
+    host = any_host(simulation, rng)
     if host.alive:
-        host.down_us = down_us(luck)
-        host.armed = Armed(luck.choice(POINTS), luck.randrange(8))
+        host.down_us = down_us(rng)
+        host.armed = Armed(rng.choice(POINTS), rng.randrange(8))
 
 
-def _cut_power(world: World, luck: random.Random) -> None:
+def _cut_power(simulation: Simulation, rng: random.Random) -> None:
     """The power goes between two operations of the disk, or in the middle of one."""
-    host, place = any_host(world, luck), luck.choice(PLACES)
+    host, place = any_host(simulation, rng), rng.choice(PLACES)
     if place == "recovery":
-        crash(world, host, luck)
-    host.down_us = down_us(luck)
+        crash(simulation, host, rng)
+    host.down_us = down_us(rng)
     # A snapshot comes by rarely: the first operations are no better than those of its end, the rename above all.
-    host.program.cuts[place] = luck.randrange(12 if "snapshot" in place else 6)
+    host.program.cuts[place] = rng.randrange(12 if "snapshot" in place else 6)
 
 
-def _kill_and_crash(world: World, luck: random.Random) -> None:
+def _kill_and_crash(simulation: Simulation, rng: random.Random) -> None:
     """kill -9, a new process that builds upon what it finds, and then the power goes."""
-    host = any_host(world, luck)
+    host = any_host(simulation, rng)
     if not host.alive:
         return
-    again_us = luck.choice((1_000, 20_000, 300_000))
-    if luck.random() < 0.5:
+    again_us = rng.choice((1_000, 20_000, 300_000))
+    if rng.random() < 0.5:
         host.kill()
     else:  # with something written that nobody has been told about
         host.down_us = again_us
-        host.armed = Armed("written", luck.randrange(3), Killed)
-    lives_us = luck.choice((luck.randint(100, 20_000), luck.randint(1_000, 800_000)))
-    world.kernel.at(again_us, world.restart, host)
-    world.kernel.at(again_us + lives_us, crash, world, host, luck)
+        host.armed = Armed("written", rng.randrange(3), Killed)
+    lives_us = rng.choice((rng.randint(100, 20_000), rng.randint(1_000, 800_000)))
+    simulation.kernel.at(again_us, simulation.restart, host)
+    simulation.kernel.at(again_us + lives_us, crash, simulation, host, rng)
 
 
-def _crash_twice(world: World, luck: random.Random) -> None:
+def _crash_twice(simulation: Simulation, rng: random.Random) -> None:
     """Again while it recovers, or soon after."""
-    host = any_host(world, luck)
+    host = any_host(simulation, rng)
     if not host.alive:
         return
     host.crash()
-    if luck.random() < 0.4:
-        host.down_us = down_us(luck)
-        host.program.cuts["recovery"] = luck.randrange(4)
-    again_us = luck.choice((1_000, 20_000, 300_000))
-    world.kernel.at(again_us, world.restart, host)
-    for _ in range(luck.randint(1, 2)):
-        again_us += luck.choice((luck.randint(100, 20_000), luck.randint(1_000, 800_000)))
-        world.kernel.at(again_us, crash, world, host, luck)
+    if rng.random() < 0.4:
+        host.down_us = down_us(rng)
+        host.program.cuts["recovery"] = rng.randrange(4)
+    again_us = rng.choice((1_000, 20_000, 300_000))
+    simulation.kernel.at(again_us, simulation.restart, host)
+    for _ in range(rng.randint(1, 2)):
+        again_us += rng.choice((rng.randint(100, 20_000), rng.randint(1_000, 800_000)))
+        simulation.kernel.at(again_us, crash, simulation, host, rng)
 
 
-def _strand(world: World, luck: random.Random) -> None:
+def _strand(simulation: Simulation, rng: random.Random) -> None:
     """A leader, stopped for a while or not, and clients of its own on one side; on the other its successor."""
-    leaders = [host for host in world.fair_game if leads(host)]
+    leaders = [host for host in simulation.fair_game if leads(host)]
     if not leaders:
         return
     leader = leaders[-1]
-    others = [number for number in world.hosts if number != leader.number]
-    clients = [client.node for client in world.clients if client.line.replica == leader.number]
-    some = [client.node for client in world.clients if client.node not in clients and luck.random() < 0.2]
-    span_us = int(luck.uniform(0.4, 2.0) * world.ttl_us)
-    silence(world, [leader.number, *clients, *some], others, span_us)
-    if luck.random() < 0.7:
-        leader.pause(luck.randint(100_000, 2_000_000))
+    others = [number for number in simulation.hosts if number != leader.number]
+    clients = [client.node for client in simulation.clients if client.line.replica == leader.number]
+    some = [client.node for client in simulation.clients if client.node not in clients and rng.random() < 0.2]
+    span_us = int(rng.uniform(0.4, 2.0) * simulation.ttl_us)
+    silence(simulation, [leader.number, *clients, *some], others, span_us)
+    if rng.random() < 0.7:
+        leader.pause(rng.randint(100_000, 2_000_000))
 
 
-def _lose_touch(world: World, luck: random.Random) -> None:
+def _lose_touch(simulation: Simulation, rng: random.Random) -> None:
     """A follower loses some of what the others say, and is soon so far behind that only a snapshot helps; its clients
     stay with it.
     """
-    host = some_follower(world, luck)
+    host = some_follower(simulation, rng)
     if host is None:
         return
-    others = [number for number in world.hosts if number != host.number]
-    moments = luck.randint(1, 6)
-    if luck.random() < 0.5:
-        host.down_us = down_us(luck)
-        host.program.cuts[luck.choice(PLACES[2:4])] = luck.randrange(6)
+    others = [number for number in simulation.hosts if number != host.number]
+    moments = rng.randint(1, 6)
+    if rng.random() < 0.5:
+        host.down_us = down_us(rng)
+        host.program.cuts[rng.choice(PLACES[2:4])] = rng.randrange(6)
     for moment in range(moments):
-        world.later(
-            moment * luck.randint(10_000, 800_000), silence, world, [host.number], others, luck.randint(500, 450_000)
+        simulation.later(
+            moment * rng.randint(10_000, 800_000), silence, simulation, [host.number], others, rng.randint(500, 450_000)
         )
 
 
-def _pause(world: World, luck: random.Random) -> None:
-    any_host(world, luck).pause(luck.randint(10_000, 5 * world.ttl_us))
+def _pause(simulation: Simulation, rng: random.Random) -> None:
+    any_host(simulation, rng).pause(rng.randint(10_000, 5 * simulation.ttl_us))
 
 
-def _suspend(world: World, luck: random.Random) -> None:
+def _suspend(simulation: Simulation, rng: random.Random) -> None:
     """A replica's clock stops with its machine (CLOCK_MONOTONIC)."""
-    any_host(world, luck).suspend(luck.randint(10_000, 5 * world.ttl_us))
+    any_host(simulation, rng).suspend(rng.randint(10_000, 5 * simulation.ttl_us))
 
 
-def _slow(world: World, luck: random.Random) -> None:
+def _slow(simulation: Simulation, rng: random.Random) -> None:
     """A busy machine: its loop looks late at what came."""
-    host = any_host(world, luck)
-    host.lag_us = luck.choice(((1_000, 20_000), (20_000, 150_000)))
+    host = any_host(simulation, rng)
+    host.lag_us = rng.choice(((1_000, 20_000), (20_000, 150_000)))
 
     def recover() -> None:
         host.lag_us = LAG_US
-        host.troubled_us = max(host.troubled_us, world.kernel.now_us)
+        host.troubled_us = max(host.troubled_us, simulation.kernel.now_us)
 
-    world.later(a_while_us(luck), recover)
+    simulation.later(a_while_us(rng), recover)
 
 
-def _hand_over(world: World, luck: random.Random) -> None:
-    host = any_host(world, luck)
+def _hand_over(simulation: Simulation, rng: random.Random) -> None:
+    host = any_host(simulation, rng)
     if hasattr(host.core, "hand_over"):
         host.do(lambda core: core.hand_over())
 
 
-def _jump(world: World, luck: random.Random) -> None:
+def _jump(simulation: Simulation, rng: random.Random) -> None:
     """A replica's clock jumps forward while the machine runs: beyond any rate that leases allow for."""
-    any_host(world, luck).suspend(-luck.randint(10_000, world.ttl_us))
+    any_host(simulation, rng).suspend(-rng.randint(10_000, simulation.ttl_us))
 
 
 STRIKES: dict[str, tuple[float, Strike]] = {

@@ -14,40 +14,40 @@ from tests.faults.sim import injectors
 from tests.faults.sim.core.host import POINTS
 from tests.faults.sim.group.plan import Menu, Mishap, Plan, drawn
 from tests.faults.sim.group.replica import PLACES
-from tests.faults.sim.group.simulation import World
+from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.injectors import permanent
 from tests.faults.sim.injectors.common import leads
 from tests.faults.sim.runner import MENU
 
 pytestmark = pytest.mark.deep
 
-TROUBLE_US = 12_000_000
+FAULTS_US = 12_000_000
 
-WORLDS_MAX = 12
+SIMULATIONS_MAX = 12
 
 OBJECTS = {"lock:a": 1.0, "semaphore:s": 1.0, "goods:g": 1.0, "meeting:m": 1.0}
-"""The same in each of these worlds: what a fault does is looked at here, and not what else there is."""
+"""The same in each of these simulations: what a fault does is looked at here, and not what else there is."""
 
 
 def _plan(kind: str, seed: int, every_us: int, *, replicas: int = 3, core_only: bool = False) -> Plan:
     plan = drawn(
-        seed, Menu(MENU.mishaps, OBJECTS), replicas=replicas, clients=4, trouble_us=TROUBLE_US, core_only=core_only
+        seed, Menu(MENU.mishaps, OBJECTS), replicas=replicas, clients=4, trouble_us=FAULTS_US, core_only=core_only
     )
-    moments = range(1_000_000, TROUBLE_US, every_us)
+    moments = range(1_000_000, FAULTS_US, every_us)
     only = tuple(Mishap(f"m{number}", at_us, kind, number + 1000 * seed) for number, at_us in enumerate(moments))
     clients = tuple(part._replace(think_s=0.5) for part in plan.clients)
     return plan._replace(
-        mishaps=only, clients=clients, snapshot_every=40, delay_us=(100, 1_000), straggle=0.0, trouble_us=TROUBLE_US
+        mishaps=only, clients=clients, snapshot_every=40, delay_us=(100, 1_000), straggle=0.0, trouble_us=FAULTS_US
     )
 
 
 def _seen(kind: str, *, seeds: range = range(1), every_us: int = 1_000_000, replicas: int = 3) -> Counter[str]:
-    """What was met in worlds with this mishap alone."""
+    """What was met in simulations with this mishap alone."""
     seen: Counter[str] = Counter()
     for seed in seeds:
-        world = World(_plan(kind, seed, every_us, replicas=replicas))
-        world.run()
-        seen += world.kernel.seen
+        simulation = Simulation(_plan(kind, seed, every_us, replicas=replicas))
+        simulation.run()
+        seen += simulation.kernel.seen
     return seen
 
 
@@ -86,9 +86,9 @@ BITES = {
 
 @pytest.mark.parametrize("kind", BITES)
 def test_each_fault_takes_effect(kind: str) -> None:
-    """A fault that changes nothing tests nothing. Some need more worlds than others until all has been met."""
+    """A fault that changes nothing tests nothing. Some need more simulations than others until all has been met."""
     seen: Counter[str] = Counter()
-    for seed in range(WORLDS_MAX):
+    for seed in range(SIMULATIONS_MAX):
         seen += _seen(kind, seeds=range(seed, seed + 1))
         if seed and all(seen[what] for what in BITES[kind]):
             break
@@ -110,7 +110,7 @@ def test_power_cuts_hit_every_disk_operation() -> None:
 
 
 def test_interrupts_hit_every_stage_of_a_call() -> None:
-    """While it waits; with the verdict to be waited for; with the answer in hand; and in the middle of a release."""
+    """While it waits; with the outcome to be waited for; with the answer in hand; and in the middle of a release."""
     seen = _seen("interrupt", seeds=range(2), every_us=50_000)
     for what in ("and undone", "and kept to its verdict", "with the answer in its hands"):
         assert seen[f"client: interrupted{' ' if what.startswith('with') else ', '}{what}"]
@@ -121,9 +121,9 @@ def test_replica_with_lost_data_stays_out_of_group(kind: str) -> None:
     """It refuses by the daemon's rule, for good; the others go on, and a majority is always left."""
     gone = 0
     for seed in range(4):
-        world = World(_plan(kind, seed, 1_000_000, replicas=5))
-        world.run()
-        lost = [host for host in world.hosts.values() if host.gone]
+        simulation = Simulation(_plan(kind, seed, 1_000_000, replicas=5))
+        simulation.run()
+        lost = [host for host in simulation.hosts.values() if host.gone]
         assert len(lost) <= 2
         gone += len(lost)
     assert gone >= 4
@@ -137,20 +137,20 @@ def test_group_refuses_replica_with_empty_directory() -> None:
     assert seen["FormationStatus"]
 
 
-def _struck(kind: str, replicas: int) -> World:
-    world = World(_plan("mend", 1, 5_000_000, replicas=replicas))
-    for host in world.hosts.values():
+def _struck(kind: str, replicas: int) -> Simulation:
+    simulation = Simulation(_plan("mend", 1, 5_000_000, replicas=replicas))
+    for host in simulation.hosts.values():
         host.start()
-    world.kernel.run_until(2_000_000)
-    injectors.strike(world, kind, world.kernel.luck(kind))
-    return world
+    simulation.kernel.run_until(2_000_000)
+    injectors.strike(simulation, kind, simulation.kernel.rng(kind))
+    return simulation
 
 
-def _neighbours(world: World) -> dict[int, int]:
-    links = world.network._links
+def _neighbours(simulation: Simulation) -> dict[int, int]:
+    links = simulation.network._links
     return {
-        one: sum(not links[one, other].cut and not links[other, one].cut for other in world.hosts if other != one)
-        for one in world.hosts
+        one: sum(not links[one, other].cut and not links[other, one].cut for other in simulation.hosts if other != one)
+        for one in simulation.hosts
     }
 
 
@@ -166,11 +166,11 @@ def test_bridge_partition_joins_halves_through_one_replica() -> None:
 
 def test_suspended_machines_clock_does_not_advance() -> None:
     """Its clock stands still with it, and never goes back."""
-    world = _struck("mend", 3)
-    leader = next(host for host in world.hosts.values() if leads(host))
+    simulation = _struck("mend", 3)
+    leader = next(host for host in simulation.hosts.values() if leads(host))
     before_ms = leader.now_ms()
     leader.suspend(5_000_000)
-    world.kernel.run_until(world.kernel.now_us + 5_000_000)
+    simulation.kernel.run_until(simulation.kernel.now_us + 5_000_000)
     assert 0 <= leader.now_ms() - before_ms <= 1
 
 
@@ -179,10 +179,10 @@ def test_suspended_machines_clock_does_not_advance() -> None:
 def test_quorum_progresses_despite_permanent_fault(fault: str, replicas: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Everybody is answered and the core's replicas become equal, whatever the others' state for ever."""
     monkeypatch.setattr(permanent, "_FAULTS", {fault: permanent._FAULTS[fault]})
-    world = World(_plan("crash", 3, 3_000_000, replicas=replicas, core_only=True))
-    world.run()
-    assert world.kernel.seen[f"for ever: {fault}"] == (replicas - 1) // 2
-    assert len(world.core) == replicas // 2 + 1
+    simulation = Simulation(_plan("crash", 3, 3_000_000, replicas=replicas, core_only=True))
+    simulation.run()
+    assert simulation.kernel.seen[f"for ever: {fault}"] == (replicas - 1) // 2
+    assert len(simulation.core) == replicas // 2 + 1
 
 
 def test_unsupported_faults_are_never_drawn() -> None:
@@ -192,14 +192,14 @@ def test_unsupported_faults_are_never_drawn() -> None:
 
 
 def test_same_seed_gives_same_trace_with_all_faults() -> None:
-    """One world with all of them, twice."""
+    """One simulation with all of them, twice."""
     plan = _plan("mend", 7, 5_000_000, replicas=5)
     kinds = [*injectors.MISHAPS]
     all_of_them = tuple(Mishap(f"m{at}", 500_000 + at * 250_000, kind, at) for at, kind in enumerate(kinds))
     traces = []
     for _ in range(2):
-        world = World(plan._replace(mishaps=all_of_them, core_only=True))
-        world.run()
-        traces.append(world.kernel.trace)
-        assert not [kind for kind in kinds if not world.kernel.seen[f"mishap: {kind}"]]
+        simulation = Simulation(plan._replace(mishaps=all_of_them, core_only=True))
+        simulation.run()
+        traces.append(simulation.kernel.trace)
+        assert not [kind for kind in kinds if not simulation.kernel.seen[f"mishap: {kind}"]]
     assert traces[0] == traces[1]

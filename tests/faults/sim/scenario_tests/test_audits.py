@@ -13,10 +13,10 @@ import pytest
 
 from replicas.replica.auditor import Auditor
 from replicas.replica.core import Replica
-from replicas.replica.peer_messages import Account
-from tests.faults.sim.group.simulation import World
+from replicas.replica.peer_messages import AuditDigests
+from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.runner import DRAWN
-from tests.faults.sim.runner import world_of as drawn_world
+from tests.faults.sim.runner import simulation_of as drawn_simulation
 
 pytestmark = pytest.mark.deep
 
@@ -24,12 +24,12 @@ SEEDS = range(int(os.environ.get("AUDIT_SEEDS") or 8))
 AUDIT_MS = 300
 
 
-def world_of(seed: int) -> World:
-    """A world in which a leader has the states compared several times a second."""
-    world = drawn_world(DRAWN.plan(seed))
-    for program in world.programs.values():
+def simulation_of(seed: int) -> Simulation:
+    """A simulation in which a leader has the states compared several times a second."""
+    simulation = drawn_simulation(DRAWN.plan(seed))
+    for program in simulation.programs.values():
         program.audit_ms = AUDIT_MS
-    return world
+    return simulation
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
     slots: list[int] = []
     hears = Auditor.heard
 
-    def noted(auditing: Auditor, source: int, account: Account) -> None:
+    def noted(auditing: Auditor, source: int, account: AuditDigests) -> None:
         slots.append(account.slot)
         hears(auditing, source, account)
 
@@ -49,8 +49,8 @@ def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_audit_reports_no_divergence_among_correct_replicas(seed: int, heard: list[int]) -> None:
     """Crashes, lost messages, damaged disks, restarts from snapshots in the middle of all: the states are the same."""
-    world = world_of(seed)
-    world.run()  # a verdict ends it
+    simulation = simulation_of(seed)
+    simulation.run()  # an outcome ends it
     assert len(set(heard)) > 5
-    cores = [host.core for host in world.hosts.values() if isinstance(host.core, Replica)]
+    cores = [host.core for host in simulation.hosts.values() if isinstance(host.core, Replica)]
     assert not any(core._auditor._reported_parts or core._auditor._reported for core in cores)

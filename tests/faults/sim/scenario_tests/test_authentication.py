@@ -84,7 +84,7 @@ def test_secret_file_change_applies_to_handshake_in_progress(key: Key, then: Key
 
 
 def test_authentication_scenario_reaches_coverage_goals() -> None:
-    """In one world that is run always."""
+    """In one simulation that is run always."""
     seen = run_group(GUARDED_FIRST).kernel.seen
     assert not [what for what in SOMETIMES if not seen[what]]
 

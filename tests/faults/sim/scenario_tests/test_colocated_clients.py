@@ -19,11 +19,11 @@ from replicas.replica.core import Replica
 from replicas.replica.leases.local_sessions import ELSEWHERE_MS
 from tests.faults.sim.clients.client import SimulatedClient
 from tests.faults.sim.group.plan import Mishap, Part, Plan, drawn
-from tests.faults.sim.group.simulation import TTL_MS, World
+from tests.faults.sim.group.simulation import TTL_MS, Simulation
 from tests.faults.sim.runner import MENU
 
 SEEDS = range(int(os.environ.get("NEIGHBOUR_SEEDS") or 8))
-TROUBLE_US: Final = 20_000_000
+FAULTS_US: Final = 20_000_000
 DEATHS: Final = 12
 LOOK_US: Final = 20_000
 """How soon a machine's kernel tells of a death, at most."""
@@ -32,7 +32,7 @@ GONE_MS: Final = ELSEWHERE_MS + 300
 """So soon after their deaths the log must have said so, where all is well. A follower looks with each heartbeat."""
 
 
-class Neighbourhood(World):
+class Neighbourhood(Simulation):
     """Each client runs on the machine of some replica, wherever it is connected."""
 
     def run(self) -> None:
@@ -65,13 +65,12 @@ class Neighbourhood(World):
 
 
 def plan_of(seed: int) -> Plan:
-    """A drawn world, and clients that are killed in the middle of all."""
-    luck = random.Random(f"{seed}/deaths")
+    """A drawn simulation, and clients that are killed in the middle of all."""
+    rng = random.Random(f"{seed}/deaths")
     deaths = [
-        Mishap(f"k{number}", luck.randrange(TROUBLE_US), "kill client", luck.getrandbits(32))
-        for number in range(DEATHS)
+        Mishap(f"k{number}", rng.randrange(FAULTS_US), "kill client", rng.getrandbits(32)) for number in range(DEATHS)
     ]
-    plan = drawn(seed, MENU._replace(actions={}, guests=(), classes=()), trouble_us=TROUBLE_US, core_only=False)
+    plan = drawn(seed, MENU._replace(actions={}, guests=(), classes=()), trouble_us=FAULTS_US, core_only=False)
     return plan._replace(mishaps=(*plan.mishaps, *deaths))
 
 
@@ -79,13 +78,19 @@ def plan_of(seed: int) -> Plan:
 @pytest.mark.deep
 def test_dead_local_clients_session_ends_before_its_lease(seed: int) -> None:
     """Those whose machine has a replica: some have lost theirs for good."""
-    world = Neighbourhood(plan_of(seed))
-    world.run()
+    simulation = Neighbourhood(plan_of(seed))
+    simulation.run()
     assert GONE_MS < TTL_MS * 2 // 3, "or a lease would have ended by itself, some time after its last keepalive"
-    seen = [client for client in world.clients if world.hosts[world.machines[client]].alive and client.session.id]
-    for client in world.clients:
+    seen = [
+        client
+        for client in simulation.clients
+        if simulation.hosts[simulation.machines[client]].alive and client.session.id
+    ]
+    for client in simulation.clients:
         client.kill()
-    world.kernel.run_until(world.kernel.now_us + GONE_MS * 1000)
-    living = next(host.core for host in world.hosts.values() if host.alive and host.core.paxos.leads).machine.sessions
+    simulation.kernel.run_until(simulation.kernel.now_us + GONE_MS * 1000)
+    living = next(
+        host.core for host in simulation.hosts.values() if host.alive and host.core.paxos.leads
+    ).machine.sessions
     assert seen
     assert [client.name for client in seen if client.session.id in living] == []

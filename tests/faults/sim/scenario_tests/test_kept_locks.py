@@ -26,7 +26,7 @@ def test_kept_lock_or_semaphore_never_has_too_many_holders(seed: int) -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_semaphore_matches_model_on_random_commands(seed: int) -> None:
     """Also what no client would say. A replica that starts from a snapshot at any slot comes to the same state."""
-    luck, group = random.Random(seed), Group()
+    rng, group = random.Random(seed), Group()
     (machine,) = group.machines
     machine.set_limits(Limits(machine_version=MACHINE_VERSION).to_settings())
     numbers: dict[tuple[int, int], int] = {}
@@ -34,8 +34,8 @@ def test_semaphore_matches_model_on_random_commands(seed: int) -> None:
     for step in range(1500):
         if len(machine.sessions) < 2:
             group.says(wire.Open(b"%d" % step, 2000, "simulated", ""))
-        session = luck.choices([*machine.sessions.values()], (6, 1))[0]
-        call_slot, token, way = luck.randrange(4), 2 * session.id + luck.randrange(2), luck.random()
+        session = rng.choices([*machine.sessions.values()], (6, 1))[0]
+        call_slot, token, way = rng.randrange(4), 2 * session.id + rng.randrange(2), rng.random()
         number = numbers.get((session.id, call_slot), 0)
         word: wire.ToReplica
         if not session.handles:
@@ -46,17 +46,17 @@ def test_semaphore_matches_model_on_random_commands(seed: int) -> None:
         elif way < (0.05 if session is next(iter(machine.sessions.values())) else 0.7):
             word = wire.Detach(session.id, *session.handles)
         elif way > 0.8:
-            word = wire.Withdraw(session.id, call_slot, number, luck.random() < 0.7)
+            word = wire.Withdraw(session.id, call_slot, number, rng.random() < 0.7)
         else:
             numbers[session.id, call_slot] = number + 1
             calls = {
-                "acquire": (luck.random() < 0.6,),
+                "acquire": (rng.random() < 0.6,),
                 "release": (1, session.id),
                 "keep": (token,),
-                "give_back": (token, luck.randint(-1, 4)),
+                "give_back": (token, rng.randint(-1, 4)),
                 "value": (),
             }
-            (operation,) = luck.choices([*calls], (3, 2, 4, 4, 1))
+            (operation,) = rng.choices([*calls], (3, 2, 4, 4, 1))
             word = wire.Call(session.id, call_slot, number + 1, *session.handles, operation, calls[operation], False)
         group.machines[1:] = [Machine.restore([machine.dump()])] if step % 5 == 0 else group.machines[1:]
         group.says(word)

@@ -15,16 +15,16 @@ from tests.faults.sim.checkers.invariants.members import MembersWatch
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.group.operator_actions import ACTIONS
 from tests.faults.sim.group.plan import Action, Menu, Mishap, Plan, drawn
-from tests.faults.sim.runner import MENU, Options, world_of
-from tests.faults.sim.scenarios.membership import MovingWorld
+from tests.faults.sim.runner import MENU, Options, simulation_of
+from tests.faults.sim.scenarios.membership import MovingSimulation
 
-TROUBLE_US = 12_000_000
+FAULTS_US = 12_000_000
 OBJECTS = {"lock:a": 1.0, "goods:g": 1.0}
 
 
 def _plan(seed: int, actions: list[str], upsets: tuple[str, ...] = (), *, replicas: int = 3) -> Plan:
-    plan = drawn(seed, Menu({}, OBJECTS), replicas=replicas, clients=2, trouble_us=TROUBLE_US, core_only=False)
-    moments = range(1_000_000, TROUBLE_US, TROUBLE_US // len(actions))
+    plan = drawn(seed, Menu({}, OBJECTS), replicas=replicas, clients=2, trouble_us=FAULTS_US, core_only=False)
+    moments = range(1_000_000, FAULTS_US, FAULTS_US // len(actions))
     return plan._replace(
         actions=tuple(Action(f"w{n}", at, kind, n) for n, (at, kind) in enumerate(zip(moments, actions, strict=False))),
         mishaps=tuple(Mishap(f"u{n}", 500_000 * (n + 1), kind, n) for n, kind in enumerate(upsets)),
@@ -34,36 +34,36 @@ def _plan(seed: int, actions: list[str], upsets: tuple[str, ...] = (), *, replic
     )
 
 
-def _ran(plan: Plan) -> MovingWorld:
-    world = world_of(plan)
-    assert isinstance(world, MovingWorld)
-    world.run()
-    return world
+def _ran(plan: Plan) -> MovingSimulation:
+    simulation = simulation_of(plan)
+    assert isinstance(simulation, MovingSimulation)
+    simulation.run()
+    return simulation
 
 
 @pytest.mark.parametrize("kind", ACTIONS)
 def test_operator_action_completes(kind: str) -> None:
-    """Where nothing goes wrong each ends with a verdict, and most with other members."""
-    world = _ran(_plan(2, [kind, kind], replicas=5 if kind in {"shrink", "remove the leader"} else 3))
-    assert world.kernel.seen[f"action: {kind}"] >= 2
-    assert all(async_call.over for async_call in world.errands)
-    changed = world.watch.members.configuration.epoch > 1
+    """Where nothing goes wrong each ends with an outcome, and most with other members."""
+    simulation = _ran(_plan(2, [kind, kind], replicas=5 if kind in {"shrink", "remove the leader"} else 3))
+    assert simulation.kernel.seen[f"action: {kind}"] >= 2
+    assert all(async_call.over for async_call in simulation.errands)
+    changed = simulation.watch.members.configuration.epoch > 1
     assert changed or kind in {"transfer", "blunder", "two at once"}
 
 
 def test_clients_follow_replacement_of_all_members() -> None:
     """And its clients, who began with three addresses, are with those who came."""
-    world = _ran(_plan(3, ["replace all", "replace all"]))
-    assert not {1, 2, 3} & set(world.members)
-    assert world.kernel.seen["Servers"]
+    simulation = _ran(_plan(3, ["replace all", "replace all"]))
+    assert not {1, 2, 3} & set(simulation.members)
+    assert simulation.kernel.seen["Servers"]
 
 
 @pytest.mark.parametrize("kind", injectors.UPSETS)
 def test_membership_fault_takes_effect(kind: str) -> None:
     """Whatever it waits for comes."""
-    world = _ran(_plan(1, ["replace one", "grow", "replace the leader", "shrink"], (kind,) * 20))
-    assert world.kernel.seen[f"mishap: {kind}"] == 20
-    seen = world.kernel.seen
+    simulation = _ran(_plan(1, ["replace one", "grow", "replace the leader", "shrink"], (kind,) * 20))
+    assert simulation.kernel.seen[f"mishap: {kind}"] == 20
+    seen = simulation.kernel.seen
     if "change" in kind:
         assert seen["members: struck in a change"]
     elif kind == "removed replica comes back":
@@ -71,7 +71,7 @@ def test_membership_fault_takes_effect(kind: str) -> None:
 
 
 def test_membership_actions_leave_rest_of_plan_unchanged() -> None:
-    """They are drawn from chance of their own: where there are none, a world is what it was without them."""
+    """They are drawn from chance of their own: where there are none, a simulation is what it was without them."""
     without = MENU._replace(actions={}, upsets={})
     changing = 0
     for seed in range(100):

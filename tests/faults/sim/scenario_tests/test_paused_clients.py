@@ -25,7 +25,7 @@ from replicas.replica.core import Replica
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, PROGRAMS, Program
 from tests.faults.sim.group.plan import Mishap, Part, Plan
-from tests.faults.sim.scenarios.user_programs import TROUBLE_US, ProgramsWorld, plan_of
+from tests.faults.sim.scenarios.user_programs import FAULTS_US, ProgramsSimulation, plan_of
 
 SEEDS = range(int(os.environ.get("STANDING_SEEDS") or 4))
 LOOK_US: Final = 5_000
@@ -39,21 +39,21 @@ class Keeping(Program):
         self._latest: dict[str, int] = {}
         """By lock, the fence that was granted last."""
 
-    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         own = process.name.partition(".")[0]
-        return partial(self._turn, process, luck, dthreading.Lock(name=own), dthreading.Lock(name="wanted"))
+        return partial(self._turn, process, rng, dthreading.Lock(name=own), dthreading.Lock(name="wanted"))
 
-    def _turn(self, process: Process, luck: random.Random, own: dthreading.Lock, wanted: dthreading.Lock) -> None:
-        lock = own if luck.random() < 0.6 else wanted
+    def _turn(self, process: Process, rng: random.Random, own: dthreading.Lock, wanted: dthreading.Lock) -> None:
+        lock = own if rng.random() < 0.6 else wanted
         with suppress(*LOSSES):
-            if not lock.acquire(luck.random() < 0.7):
+            if not lock.acquire(rng.random() < 0.7):
                 return
             try:
                 fence = lock.fence
                 assert fence is not None
                 assert fence > self._latest.get(lock.name, 0), "a grant that was over has counted"
                 self._latest[lock.name], still_s = fence, process.stood_still_s
-                process.sleep(luck.uniform(0.5, 3.0))
+                process.sleep(rng.uniform(0.5, 3.0))
                 assert lock.fence == fence == self._latest[lock.name], "two holders"
                 if process.stood_still_s - still_s > process._ttl_ms / 1000:
                     process.saw("went on with its lock")
@@ -62,7 +62,7 @@ class Keeping(Program):
             lock.release()
 
 
-class Standing(ProgramsWorld):
+class Standing(ProgramsSimulation):
     """Its clients say which process and program they are, and wait for the group's word when they have stood still."""
 
     def run(self) -> None:
@@ -73,19 +73,19 @@ class Standing(ProgramsWorld):
         super()._play(part)
         process = self.everyone[-1]
         assert isinstance(process, Process)
-        luck, number = self.kernel.luck(f"nonces {process.name}"), int(part.name[1:])
+        rng, number = self.kernel.rng(f"nonces {process.name}"), int(part.name[1:])
         # Whoever takes the place of another is the same process, with another program.
         fresh = partial(marked, began=1, stack=16 * process.node)
-        process.line.dialer._new_nonce = lambda: nonce(fresh(luck.randbytes(RANDOM_BYTES)), b"elsewhere", number)
-        process.line._follows = process.line._follows or luck.random() < 0.7
+        process.line.dialer._new_nonce = lambda: nonce(fresh(rng.randbytes(RANDOM_BYTES)), b"elsewhere", number)
+        process.line._follows = process.line._follows or rng.random() < 0.7
         process.session._doubt_s = PATIENCE_S
         process._service._sleep = process.sleep
 
-    def _strike(self, kind: str, luck: random.Random) -> None:
+    def _strike(self, kind: str, rng: random.Random) -> None:
         if kind == "breakpoint":
-            luck.choice(self.clients).pause(int(luck.uniform(0.9, 2.5) * self.ttl_us))
+            rng.choice(self.clients).pause(int(rng.uniform(0.9, 2.5) * self.ttl_us))
         else:
-            super()._strike(kind, luck)
+            super()._strike(kind, rng)
 
     def _look(self) -> None:
         self.kernel.at(LOOK_US, self._look)
@@ -94,7 +94,7 @@ class Standing(ProgramsWorld):
                 assert process.session.id in self.watch.reference.sessions, f"{process.name} relies on what has ended"
         for host in self.hosts.values():
             if isinstance(host.core, Replica) and host.core._leadership is not None:
-                for session in host.core._leadership.grace.spared:
+                for session in host.core._leadership.grace.in_grace_period:
                     self.watch.streams.heard.pop(session, None)  # it need not end for its silence
 
 
@@ -104,29 +104,29 @@ def _programs(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def _plan(seed: int) -> Plan:
-    luck, plan = random.Random(f"{seed}/standing"), plan_of(seed)
+    rng, plan = random.Random(f"{seed}/standing"), plan_of(seed)
     more = [
-        Mishap(f"s{number}", luck.randrange(TROUBLE_US), kind, luck.getrandbits(32))
+        Mishap(f"s{number}", rng.randrange(FAULTS_US), kind, rng.getrandbits(32))
         for number, kind in enumerate(["breakpoint"] * 8 + ["kill client"] * 3)
     ]
-    uses = ("keeping", *luck.sample(("nested", "leaving", "changing"), seed % 2))
+    uses = ("keeping", *rng.sample(("nested", "leaving", "changing"), seed % 2))
     return plan._replace(
         mishaps=(*plan.mishaps[::2], *more), clients=tuple(part._replace(uses=uses) for part in plan.clients)
     )
 
 
-def _worlds() -> Iterator[Counter[str]]:
+def _simulations() -> Iterator[Counter[str]]:
     for seed in SEEDS:
-        world = Standing(_plan(seed))
+        simulation = Standing(_plan(seed))
         try:
-            world.run()
+            simulation.run()
         except AssertionError as error:
             error.add_note(f"in the world of seed {seed}")
             raise
-        yield world.kernel.seen
+        yield simulation.kernel.seen
 
 
 def test_paused_holder_keeps_or_loses_lock_without_second_holder() -> None:
-    seen = sum(_worlds(), start=Counter[str]())
+    seen = sum(_simulations(), start=Counter[str]())
     assert seen["went on with its lock"]
     assert seen["lost its lock"]

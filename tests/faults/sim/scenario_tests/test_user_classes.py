@@ -19,7 +19,7 @@ MET = (
 
 
 def test_user_class_scenario_covers_all_call_kinds() -> None:
-    """Each answer and each state is that of the plain class: else the world fails."""
+    """Each answer and each state is that of the plain class: else the simulation fails."""
     seen = run_group(CLASSES_FIRST).kernel.seen
     assert [what for what in MET if not seen[what]] == []
 

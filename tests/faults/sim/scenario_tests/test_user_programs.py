@@ -29,13 +29,13 @@ def test_programs_see_only_documented_errors(program_seed: int) -> None:
 
 @pytest.mark.deep
 def test_program_scenario_covers_each_error() -> None:
-    """Else the worlds would promise nothing of it."""
+    """Else the simulations would promise nothing of it."""
     seen = sum((run_group(seed, PROGRAMS).kernel.seen for seed in (0, 2, 4)), start=Counter[str]())
     assert [what for what in MET if not seen[what]] == []
 
 
 def test_same_seed_gives_same_trace_and_leaks_no_threads() -> None:
-    """They run one at a time, and none is left when the world has ended."""
+    """They run one at a time, and none is left when the simulation has ended."""
     before = threading.active_count()
     traces = [run_group(3, PROGRAMS).kernel.trace for _ in range(2)]
     assert traces[0] == traces[1]

@@ -18,7 +18,7 @@ from replicas.daemon.sockets import clients, revocation
 from tests.faults.sim.checkers.invariants.access_rights import SERVED_ON_US, GuardedWatch, Rightful
 from tests.faults.sim.clients.network_clients import EPOCH_S, Guest
 from tests.faults.sim.group.authenticating_replica import GUESTS, Clock, GuardedProgram
-from tests.faults.sim.group.simulation import TTL_MS, World
+from tests.faults.sim.group.simulation import TTL_MS, Simulation
 
 if TYPE_CHECKING:
     from tests.faults.sim.core.host import Host
@@ -28,7 +28,7 @@ LOOK_US: Final = 200_000
 """How often the operator looks whether all replicas have read their files."""
 
 
-class GuardedWorld(World):
+class GuardedSimulation(Simulation):
     """See above."""
 
     watch: GuardedWatch
@@ -37,23 +37,23 @@ class GuardedWorld(World):
         self.clock = Clock()
         return GuardedWatch(self.kernel)
 
-    def _make_program(self, number: int, luck: random.Random) -> GuardedProgram:
-        program = GuardedProgram(self.watch, number, self.configuration, luck, **self._habits())
+    def _make_program(self, number: int, rng: random.Random) -> GuardedProgram:
+        program = GuardedProgram(self.watch, number, self.configuration, rng, **self._habits())
         program.kernel, program.clock = self.kernel, self.clock
         return program
 
-    def _install(self, number: int, program: GroupProgram, luck: random.Random) -> Host:
-        host = super()._install(number, program, luck)
+    def _install(self, number: int, program: GroupProgram, rng: random.Random) -> Host:
+        host = super()._install(number, program, rng)
         assert isinstance(program, GuardedProgram)
         program.host = host
         return host
 
     def run(self) -> None:
-        """With the clock and the chance of this world in the daemon."""
-        luck = self._luck = self.kernel.luck("guard")
+        """With the clock and the chance of this simulation in the daemon."""
+        rng = self._rng = self.kernel.rng("guard")
         trouble_us = self.plan.trouble_us
-        ends_s = EPOCH_S + luck.randint(trouble_us // 4, trouble_us) // 1_000_000
-        self.rightful = self.watch.rightful = Rightful(self.kernel, self.hosts, luck, ends_s)
+        ends_s = EPOCH_S + rng.randint(trouble_us // 4, trouble_us) // 1_000_000
+        self.rightful = self.watch.rightful = Rightful(self.kernel, self.hosts, rng, ends_s)
         for program in self.programs.values():
             assert isinstance(program, GuardedProgram)
             program.rightful = self.rightful
@@ -63,9 +63,9 @@ class GuardedWorld(World):
         rightful = self.rightful
         self._steps = [(rightful.first, rightful.second), (rightful.second, rightful.first), (rightful.second,)]
         self._secrets: tuple[bytes, ...] = (rightful.first,)
-        self.kernel.at(luck.randint(1_000_000, trouble_us // 2), self._change_secret)
-        self.kernel.at(luck.randint(1_000_000, trouble_us), self._revoke)
-        chance = SimpleNamespace(urandom=self.kernel.luck("nonces").randbytes)
+        self.kernel.at(rng.randint(1_000_000, trouble_us // 2), self._change_secret)
+        self.kernel.at(rng.randint(1_000_000, trouble_us), self._revoke)
+        chance = SimpleNamespace(urandom=self.kernel.rng("nonces").randbytes)
         with (
             mock.patch.object(clients, "time", self.clock),
             mock.patch.object(revocation, "time", self.clock),
@@ -83,7 +83,7 @@ class GuardedWorld(World):
         )  # fmt: skip
 
     def _told(self, text: str, *arguments: Any) -> None:
-        """A guest's log, where a dozen refusals a world are nothing that anybody has to read."""
+        """A guest's log, where a dozen refusals a simulation are nothing that anybody has to read."""
         self.kernel.note(text % arguments)
 
     # --- the operator
@@ -94,7 +94,7 @@ class GuardedWorld(World):
         delay_us = 0
         for replica in self.hosts:
             self.kernel.at(delay_us, self.rightful.write, replica, keys)
-            delay_us += self._luck.randint(0, 100_000)
+            delay_us += self._rng.randint(0, 100_000)
         self._written_us = self.kernel.now_us + delay_us
 
     def _revoke(self) -> None:
@@ -122,7 +122,7 @@ class GuardedWorld(World):
             self.kernel.at(LOOK_US, self._look)
             return
         self.rightful.present = self._secrets[0]
-        self.kernel.at(self._luck.randint(LOOK_US, 3_000_000), self._change_secret)
+        self.kernel.at(self._rng.randint(LOOK_US, 3_000_000), self._change_secret)
 
     # --- peace
 

@@ -25,27 +25,27 @@ from tests.faults.sim.clients.programs import Program
 from tests.faults.sim.core.virtual_threads import Gone
 from tests.faults.sim.group.plan import Mishap, Part, Plan
 from tests.faults.sim.scenarios import user_programs
-from tests.faults.sim.scenarios.user_programs import ProgramsWorld
+from tests.faults.sim.scenarios.user_programs import ProgramsSimulation
 
-__all__ = ["CoroutinesWorld", "plan_of", "run_loop"]
+__all__ = ["CoroutinesSimulation", "plan_of", "run_loop"]
 
-TROUBLE_US: Final = 8_000_000
+FAULTS_US: Final = 8_000_000
 
 BRIEF: Final = ("hang up", "hang up", "hang up", "hand over")
 """Mishaps that a session outlives: what is said again on a new connection must keep its order."""
 
 
 def plan_of(seed: int) -> Plan:
-    """The world of a seed: that of programs, shorter, and with more connections that end."""
-    plan, luck = user_programs.plan_of(seed), random.Random(f"{seed}/coroutines")
-    strikes = [strike for strike in plan.mishaps if strike.at_us < TROUBLE_US and seed % 2]
+    """The simulation of a seed: that of programs, shorter, and with more connections that end."""
+    plan, rng = user_programs.plan_of(seed), random.Random(f"{seed}/coroutines")
+    strikes = [strike for strike in plan.mishaps if strike.at_us < FAULTS_US and seed % 2]
     strikes += [
-        Mishap(f"m{100 + number}", luck.randrange(TROUBLE_US), luck.choice(BRIEF), luck.getrandbits(32))
+        Mishap(f"m{100 + number}", rng.randrange(FAULTS_US), rng.choice(BRIEF), rng.getrandbits(32))
         for number in range(20)
     ]
     return plan._replace(
-        trouble_us=TROUBLE_US,
-        delay_us=luck.choice(((100, 3_000), (1_000, 10_000))),
+        trouble_us=FAULTS_US,
+        delay_us=rng.choice(((100, 3_000), (1_000, 10_000))),
         clients=tuple(Part(f"c{number}", ("cancelling",), 0.0) for number in (1, 2)),
         mishaps=tuple(strikes),
         coroutines=True,
@@ -98,8 +98,8 @@ def run_loop(process: Process, main: Coroutine[Any, Any, None]) -> None:
 class Cancelling(Program):
     """Round after round."""
 
-    def threads(self, process: Process, luck: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
-        rounds = Rounds(process.name, luck, 0.01, process.sleep)
+    def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+        rounds = Rounds(process.name, rng, 0.01, process.sleep)
 
         async def play() -> None:
             while self.scene.busy():
@@ -116,7 +116,7 @@ class Cancelling(Program):
         yield run
 
 
-class CoroutinesWorld(ProgramsWorld):
+class CoroutinesSimulation(ProgramsSimulation):
     """See above."""
 
     kinds: ClassVar = {"cancelling": Cancelling}

@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replicas.database.database_log import DatabaseLog
-from replicas.database.requests import Doubt, Lost, Question, Save, SnapshotTask
+from replicas.database.requests import DatabaseRequest, Doubt, Lost, Save, SnapshotTask
 from replicas.machine.core import Machine
 from replicas.paxos.values import NO_BALLOT
 from replicas.replica.core import Replica
@@ -24,13 +24,13 @@ from tests.faults.sim.core.fake_database import Database, Rows
 from tests.faults.sim.group.plan import Menu, Plan, drawn
 from tests.faults.sim.group.replica import GroupProgram
 from tests.faults.sim.injectors.common import leads
-from tests.faults.sim.scenarios.user_classes import ClassesWorld
+from tests.faults.sim.scenarios.user_classes import ClassesSimulation
 
-__all__ = ["DatabaseWorld", "plan_of"]
+__all__ = ["DatabaseSimulation", "plan_of"]
 
-TROUBLE_US: Final = 25_000_000
+FAULTS_US: Final = 25_000_000
 
-OF_ALL_WORLDS: Final = (
+OF_ALL_SIMULATIONS: Final = (
     "crash", "crash all", "kill replica", "pause replica", "hand over", "kill client", "end client", "pause client",
     "hang up", "half open", "interrupt",
 )  # fmt: skip
@@ -42,18 +42,18 @@ LAG_MAX: Final = 40
 
 
 def plan_of(seed: int) -> Plan:
-    weights = {kind: injectors.MISHAPS[kind] for kind in OF_ALL_WORLDS} | OWN
+    weights = {kind: injectors.MISHAPS[kind] for kind in OF_ALL_SIMULATIONS} | OWN
     menu = Menu(weights, workloads.OBJECTS, classes=workloads.CLASSES, versions=len(VERSIONS))
-    plan = drawn(seed, menu, replicas=(2, 3, 2, 1)[seed % 4], trouble_us=TROUBLE_US, core_only=False)
+    plan = drawn(seed, menu, replicas=(2, 3, 2, 1)[seed % 4], trouble_us=FAULTS_US, core_only=False)
     return plan._replace(database=True)
 
 
 class Server(GroupProgram):
     """What `DatabaseDaemon` and its `Link` do. Each start is another replica."""
 
-    def __init__(self, world: DatabaseWorld, number: int, luck: random.Random, **habits: Any) -> None:
-        super().__init__(number, world.configuration, luck, **habits)
-        self._world = world
+    def __init__(self, simulation: DatabaseSimulation, number: int, rng: random.Random, **habits: Any) -> None:
+        super().__init__(number, simulation.configuration, rng, **habits)
+        self._simulation = simulation
         self.id = 0
         self._connection = 0
         self._asked = self._broken = False
@@ -62,8 +62,8 @@ class Server(GroupProgram):
         return MemoryStorage()
 
     def _beginning(self, storage: Any, now_ms: int) -> Replica:
-        world, header = self._world, self._world.database.rows.header
-        self.id, self._asked, self._broken = world.kernel.fresh(), False, False
+        simulation, header = self._simulation, self._simulation.database.rows.header
+        self.id, self._asked, self._broken = simulation.kernel.fresh(), False, False
         log = DatabaseLog(
             replica=self.id,
             address=f"r{self.replica}",
@@ -73,17 +73,17 @@ class Server(GroupProgram):
             promised=header.promised,
             raise_fence_floor=lambda settings: settings,
             timing=self._timing,
-            luck=self._luck.random,
+            rng=self._rng.random,
             now_ms=now_ms,
         )
         return Replica(paxos=log, machine=self._load(), namespace_term_ms=5_000, now_ms=now_ms, life=0)
 
     def _load(self) -> Machine:
-        rows = self._world.database.rows
+        rows = self._simulation.database.rows
         if rows.header.slot:
             self._storage.install(rows.header, rows.contents)
         machine = Machine.restore([rows.contents])
-        self._world.watch.machine(self.replica, machine)
+        self._simulation.watch.machine(self.replica, machine)
         return machine
 
     def _gone(self) -> None:
@@ -93,41 +93,41 @@ class Server(GroupProgram):
     def handle(self, output: Any) -> None:
         assert not output.send_now, "there is nobody to speak to"
         super().handle(output)
-        core, host = self.core, self._world.hosts[self.replica]
+        core, host = self.core, self._simulation.hosts[self.replica]
         log = core.paxos
-        assert not log.verdict, log.verdict
+        assert not log.outcome, log.outcome
         if log.wants_snapshot:
             log.wants_snapshot = False
             core.request_snapshot()
         if log.snapshot_task is not None:
-            self._world.kernel.at(self._world.delay_us() * 5, self._do, core, log.snapshot_task)
+            self._simulation.kernel.at(self._simulation.delay_us() * 5, self._do, core, log.snapshot_task)
             log.snapshot_task = None
         if log.question is not None:
-            question, log.question, self._asked = log.question, None, True
-            self._world.kernel.at(self._world.delay_us(), self._arrives, self._connection, self.id, question)
+            request, log.question, self._asked = log.question, None, True
+            self._simulation.kernel.at(self._simulation.delay_us(), self._arrives, self._connection, self.id, request)
         if core.due:
             host.turn_soon()
 
-    def _arrives(self, connection: int, replica: int, question: Question) -> None:
-        world = self._world
+    def _arrives(self, connection: int, replica: int, request: DatabaseRequest) -> None:
+        simulation = self._simulation
         if connection != self._connection:
             # What was on its way may come all the same, but not to another primary.
-            if connection >= world.born and self._luck.random() < 0.5:
-                world.database.answer(replica, question)
+            if connection >= simulation.born and self._rng.random() < 0.5:
+                simulation.database.answer(replica, request)
                 self._seen["database: a question came after its connection had ended"] += 1
-        elif self._broken or world.kernel.now_us < world.away_until_us:
+        elif self._broken or simulation.kernel.now_us < simulation.away_until_us:
             self.cut()
         else:
-            world.database.connected[replica] = f"r{self.replica}"
-            answer = world.database.answer(replica, question)
-            world.past.append(world.database.rows)
-            world.kernel.at(world.delay_us(), lambda: connection == self._connection and self._tell(answer))
+            simulation.database.connected[replica] = f"r{self.replica}"
+            answer = simulation.database.answer(replica, request)
+            simulation.past.append(simulation.database.rows)
+            simulation.kernel.at(simulation.delay_us(), lambda: connection == self._connection and self._tell(answer))
 
     def cut(self) -> None:
-        """Its connection ends. That is the answer to its question, or to the next one."""
-        self._broken = not self._asked and self._world.database.connected.get(self.id) is not None
-        self._world.database.connected.pop(self.id, None)
-        self._connection = self._world.kernel.fresh()
+        """Its connection ends. That is the answer to its request, or to the next one."""
+        self._broken = not self._asked and self._simulation.database.connected.get(self.id) is not None
+        self._simulation.database.connected.pop(self.id, None)
+        self._connection = self._simulation.kernel.fresh()
         if self._asked:
             self._tell(Lost("cut"))
 
@@ -142,18 +142,20 @@ class Server(GroupProgram):
             core.check_leader()
 
         self._asked = False
-        self._world.hosts[self.replica].do(hear)
+        self._simulation.hosts[self.replica].do(hear)
 
     def _do(self, core: Replica, task: SnapshotTask) -> None:
-        world = self._world
+        simulation = self._simulation
 
         def done(core: Replica) -> None:
-            header = world.database.rows.header
-            if world.kernel.now_us < world.away_until_us:
+            header = simulation.database.rows.header
+            if simulation.kernel.now_us < simulation.away_until_us:
                 pass
             elif isinstance(task, Save):
                 assert task.doubt < Doubt.LOSS, "all sessions end, and nothing was lost"
-                if world.database.save(task.term, self.id, self._storage.snapshot, *self._storage.whole_snapshot()):
+                if simulation.database.save(
+                    task.term, self.id, self._storage.snapshot, *self._storage.whole_snapshot()
+                ):
                     self._seen[f"database: a snapshot is {'saved' if core.paxos.ready else 'given back'}"] += 1
             elif header.slot:
                 core.snapshot_installed(header.slot, header.configuration, header.chain, header.promised, self._load())
@@ -161,10 +163,10 @@ class Server(GroupProgram):
             core.paxos.finished()
 
         if core is self.core:
-            world.hosts[self.replica].do(done)
+            simulation.hosts[self.replica].do(done)
 
 
-class DatabaseWorld(ClassesWorld):
+class DatabaseSimulation(ClassesSimulation):
     """See above."""
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
@@ -176,34 +178,34 @@ class DatabaseWorld(ClassesWorld):
         """Connections from this number on are to the present primary."""
         self._late_until_us = 0
         self._awaited: tuple[Any, int] | None = None  # the leader who is to give something back, and his last term
-        self._luck = self.kernel.luck("database")
+        self._rng = self.kernel.rng("database")
 
-    def _make_program(self, number: int, luck: random.Random) -> GroupProgram:
-        return Server(self, number, luck, **self._habits())
+    def _make_program(self, number: int, rng: random.Random) -> GroupProgram:
+        return Server(self, number, rng, **self._habits())
 
     def delay_us(self) -> int:
-        is_late = self.kernel.now_us < self._late_until_us and self._luck.random() < 0.3
-        return self._luck.randint(100, 900_000 if is_late else 3_000)
+        is_late = self.kernel.now_us < self._late_until_us and self._rng.random() < 0.3
+        return self._rng.randint(100, 900_000 if is_late else 3_000)
 
     def _troubled(self, span_us: int) -> None:
         for host in self.hosts.values():
             host.troubled_us = max(host.troubled_us, self.kernel.now_us + span_us)
 
-    def _strike(self, kind: str, luck: random.Random) -> None:
+    def _strike(self, kind: str, rng: random.Random) -> None:
         if self._awaited is not None:
             log, term = self._awaited
             if not log.ready or log.ballot.round == term:
                 return  # he alone knows all
             self._awaited = None
         if self.scene.peace or kind not in OWN:
-            super()._strike(kind, luck)
+            super()._strike(kind, rng)
             return
         self.kernel.note(f"mishap {kind}")
-        span_us = luck.randint(0, 3_000_000)
+        span_us = rng.randint(0, 3_000_000)
         match kind:
             case "cut connection":
                 self._troubled(0)
-                luck.choice([*self.programs.values()]).cut()
+                rng.choice([*self.programs.values()]).cut()
             case "late answers":
                 self._troubled(span_us + 5_000_000)
                 self._late_until_us = self.kernel.now_us + span_us
@@ -212,9 +214,9 @@ class DatabaseWorld(ClassesWorld):
                 self.away_until_us = self.kernel.now_us + span_us
                 self._replace_primary()
             case _:
-                self._lose_the_end(luck)
+                self._lose_the_end(rng)
 
-    def _lose_the_end(self, luck: random.Random) -> None:
+    def _lose_the_end(self, rng: random.Random) -> None:
         rows = self.database.rows
         for host in self.hosts.values():
             is_well = host.well_since_us is not None and host.well_since_us < self.kernel.now_us
@@ -223,7 +225,7 @@ class DatabaseWorld(ClassesWorld):
                     return
                 self._troubled(0)
                 self._awaited = host.core.paxos, rows.term
-                self.database.fail_over(luck.choice([rows, *(past for past in self.past if past.term == rows.term)]))
+                self.database.fail_over(rng.choice([rows, *(past for past in self.past if past.term == rows.term)]))
                 self.past.clear()
                 self._replace_primary()
                 return

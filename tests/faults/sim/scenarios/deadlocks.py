@@ -33,9 +33,9 @@ from tests.faults.sim.clients.programs import LOSSES
 from tests.faults.sim.core import virtual_threads
 from tests.faults.sim.group.plan import Part, Plan
 from tests.faults.sim.scenarios import coroutines, user_programs
-from tests.faults.sim.scenarios.coroutines import CoroutinesWorld, run_loop
+from tests.faults.sim.scenarios.coroutines import CoroutinesSimulation, run_loop
 
-__all__ = ["DeadlocksWorld", "plan_of"]
+__all__ = ["DeadlocksSimulation", "plan_of"]
 
 ROOM: Final = {"a": 1, "b": 1, "c": 1, "permits": 2}
 """The objects, and for how many each has room."""
@@ -55,7 +55,7 @@ THREADS_FROM: Final = 10**9
 
 
 def plan_of(seed: int) -> Plan:
-    """The world of a seed: calm, or with connections and leaders that change, or with outages."""
+    """The simulation of a seed: calm, or with connections and leaders that change, or with outages."""
     plan = user_programs.plan_of(seed)
     brief = tuple(one._replace(at_us=3 * one.at_us) for one in coroutines.plan_of(2 * seed).mishaps)
     return plan._replace(
@@ -80,7 +80,7 @@ class Want(NamedTuple):
     since_us: int
 
 
-class DeadlocksWorld(CoroutinesWorld):
+class DeadlocksSimulation(CoroutinesSimulation):
     """See above."""
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
@@ -124,26 +124,26 @@ class DeadlocksWorld(CoroutinesWorld):
         process.line.heard = hears
         for program in (self._thread, self._tasks, *self._signalling(process)):
             number = self.scene.thread_number()
-            party, luck = Party(process, str(number)), self.kernel.luck(f"party {number}")
-            process.run(partial(program, party, luck), THREADS_FROM + number)
+            party, rng = Party(process, str(number)), self.kernel.rng(f"party {number}")
+            process.run(partial(program, party, rng), THREADS_FROM + number)
 
     # --- the programs
 
-    def _names(self, luck: random.Random) -> list[str]:
+    def _names(self, rng: random.Random) -> list[str]:
         """One may stand twice, unless holds get lost: the second release would be of somebody else's."""
-        return luck.sample([*ROOM], 2) if self.plan.mishaps else luck.choices([*ROOM], [*ROOM.values()], k=2)
+        return rng.sample([*ROOM], 2) if self.plan.mishaps else rng.choices([*ROOM], [*ROOM.values()], k=2)
 
-    def _thread(self, me: Party, luck: random.Random) -> None:
+    def _thread(self, me: Party, rng: random.Random) -> None:
         objects = _objects(dthreading)
 
         def take(names: list[str]) -> None:
-            me.process.sleep(_work_s(luck))
+            me.process.sleep(_work_s(rng))
             if not names:
                 return
             name, *rest = names
             with contextlib.ExitStack() as held:
-                if luck.random() < 0.15:
-                    if not objects[name].acquire(timeout=luck.uniform(3, 5)):
+                if rng.random() < 0.15:
+                    if not objects[name].acquire(timeout=rng.uniform(3, 5)):
                         return
                     held.callback(objects[name].release)
                 else:
@@ -153,19 +153,19 @@ class DeadlocksWorld(CoroutinesWorld):
                     take(rest)
 
         while self.scene.busy():
-            me.process.sleep(luck.uniform(0, 2))
+            me.process.sleep(rng.uniform(0, 2))
             with contextlib.suppress(dthreading.Deadlock, *LOSSES):
-                take(self._names(luck))
+                take(self._names(rng))
 
-    def _tasks(self, me: Party, luck: random.Random) -> None:
+    def _tasks(self, me: Party, rng: random.Random) -> None:
         async def take(objects: dict[str, Any], names: list[str]) -> None:
-            await asyncio.sleep(_work_s(luck))
+            await asyncio.sleep(_work_s(rng))
             if not names:
                 return
             name, *rest = names
             async with contextlib.AsyncExitStack() as held:
-                if luck.random() < 0.15:
-                    async with asyncio.timeout(luck.uniform(3, 5)):
+                if rng.random() < 0.15:
+                    async with asyncio.timeout(rng.uniform(3, 5)):
                         await held.enter_async_context(objects[name])
                 else:
                     with self._wanting(me, name):
@@ -176,10 +176,10 @@ class DeadlocksWorld(CoroutinesWorld):
         async def play() -> None:
             objects = _objects(dthreading.asyncio)
             while self.scene.busy():
-                await asyncio.sleep(luck.uniform(0, 2))
-                task = asyncio.ensure_future(take(objects, self._names(luck)))
-                if luck.random() < 0.4:  # which ends a deadlock at any stage of its discovery
-                    task.get_loop().call_later(luck.uniform(0.5, 4), task.cancel)
+                await asyncio.sleep(rng.uniform(0, 2))
+                task = asyncio.ensure_future(take(objects, self._names(rng)))
+                if rng.random() < 0.4:  # which ends a deadlock at any stage of its discovery
+                    task.get_loop().call_later(rng.uniform(0.5, 4), task.cancel)
                 with contextlib.suppress(asyncio.CancelledError, TimeoutError, dthreading.Deadlock, *LOSSES):
                     await task
 
@@ -274,9 +274,9 @@ class DeadlocksWorld(CoroutinesWorld):
         self.kernel.at(LOOK_US, self._look)
 
 
-def _work_s(luck: random.Random) -> float:
+def _work_s(rng: random.Random) -> float:
     """Now and then for so long that those who wait for it are looked at."""
-    return luck.uniform(0, 0.3) if luck.random() < 0.9 else 4.0
+    return rng.uniform(0, 0.3) if rng.random() < 0.9 else 4.0
 
 
 def _objects(module: Any) -> dict[str, Any]:

@@ -22,7 +22,7 @@ from dthreading._client.primitives import kept_locks, locks, signals
 from dthreading._client.proxies import holds, process_records
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
-from tests.faults.mutants.import_hook import PLANTED
+from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.sim.checkers.models.locks import Lock
 from tests.faults.sim.checkers.models.signals import Semaphore
 from tests.faults.sim.clients.processes import Process
@@ -35,21 +35,23 @@ if TYPE_CHECKING:
 
     from tests.faults.sim.workloads.base import Scene
 
-__all__ = ["KeepingWorld", "plan_of"]
+__all__ = ["KeepingSimulation", "plan_of"]
 
-TROUBLE_US: Final = 12_000_000
+FAULTS_US: Final = 12_000_000
 USES: Final = 3
-"""In the place of the product's number: a world has more ends of keeping for its time."""
+"""In the place of the product's number: a simulation has more ends of keeping for its time."""
 STOPPED_IN: Final = frozenset(module.__file__ for module in (keep_protocol, holds, kept_locks, locks, signals))
 PARTS: Final = ("c1", "c2")
 
 
 def plan_of(seed: int) -> Plan:
-    """The world of a seed. In every third one nothing goes wrong with replicas and processes; half have semaphores."""
+    """The simulation of a seed. In every third one nothing goes wrong with replicas and processes; half have
+    semaphores.
+    """
     plan = user_programs.plan_of(seed)
-    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < TROUBLE_US and seed % 3)
+    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < FAULTS_US and seed % 3)
     return plan._replace(
-        trouble_us=TROUBLE_US,
+        trouble_us=FAULTS_US,
         delay_us=(50, 300) if seed % 2 else (100, 3_000),
         clients=tuple(Part(name, ("permits" if seed % 4 > 1 else "locks",), 0.02) for name in PARTS),
         mishaps=strikes,
@@ -61,14 +63,14 @@ def plan_of(seed: int) -> Plan:
 class Stops:
     """What befalls one thread between two lines."""
 
-    def __init__(self, process: Process, luck: random.Random) -> None:
-        self._process, self._luck = process, luck
+    def __init__(self, process: Process, rng: random.Random) -> None:
+        self._process, self._rng = process, rng
         self._lines_to_strike = -1
 
     @contextlib.contextmanager
     def watching(self, *, strikes: bool) -> Iterator[None]:
         """While the body runs. `strikes`: once at most, Ctrl-C does."""
-        self._lines_to_strike = self._luck.randint(1, 120) if strikes else -1
+        self._lines_to_strike = self._rng.randint(1, 120) if strikes else -1
         before = sys.gettrace()
         sys.settrace(self._call)
         try:
@@ -85,7 +87,7 @@ class Stops:
         return isinstance(stops, Stops) and stops._lines_to_strike > 0
 
     def _call(self, frame: FrameType, *_: object) -> Any:
-        return self._line if frame.f_code.co_filename.partition(PLANTED)[0] in STOPPED_IN else None
+        return self._line if frame.f_code.co_filename.partition(MUTANT_MARK)[0] in STOPPED_IN else None
 
     def _line(self, frame: FrameType, event: str, _argument: object) -> Any:
         if event == "line" and self._process.alive:
@@ -94,8 +96,8 @@ class Stops:
                 self._lines_to_strike -= 1
                 if not self._lines_to_strike:
                     raise KeyboardInterrupt
-            if self._luck.random() < 0.04:
-                self._process.sleep(self._luck.choice((0.0, 0.0002, 0.002, 0.01)))
+            if self._rng.random() < 0.04:
+                self._process.sleep(self._rng.choice((0.0, 0.0002, 0.002, 0.01)))
         return self._line
 
 
@@ -121,13 +123,13 @@ class Locks(Program):
         super().__init__(scene)
         self._is_calm = not scene._moments
         self._guarded = {name: Guarded() for name in PARTS}
-        self._kinds = {name: scene.kernel.luck(name).choice((dthreading.Lock, dthreading.RLock)) for name in PARTS}
+        self._kinds = {name: scene.kernel.rng(name).choice((dthreading.Lock, dthreading.RLock)) for name in PARTS}
 
-    def threads(self, process: Process, luck: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+    def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
         own = process.name.partition(".")[0]
-        for _ in range(luck.choice((1, 2, 4))):
-            yield partial(self._work, process, random.Random(luck.random()), own, think_s)
-        yield partial(self._visit, process, random.Random(luck.random()), next(name for name in PARTS if name != own))
+        for _ in range(rng.choice((1, 2, 4))):
+            yield partial(self._work, process, random.Random(rng.random()), own, think_s)
+        yield partial(self._visit, process, random.Random(rng.random()), next(name for name in PARTS if name != own))
 
     def _make(self, name: str) -> Any:
         return self._kinds[name](name=name)
@@ -145,41 +147,41 @@ class Locks(Program):
         lock._proxy_settle()  # that takes a lock of the interpreter, under which no thread may be stopped here
         return lock
 
-    def _work(self, process: Process, luck: random.Random, name: str, think_s: float) -> None:
+    def _work(self, process: Process, rng: random.Random, name: str, think_s: float) -> None:
         lock = self._lock(name)
         told = self._told(lock)
         proxies = [lock]  # all stay: the collector would end them at other moments in each run
         while self.scene.busy():
-            if luck.random() < 0.03:
+            if rng.random() < 0.03:
                 proxies.append(self._lock(name))
-            process.sleep(luck.uniform(0.3, 1.3) if luck.random() < 0.01 else luck.uniform(0, think_s))
-            self._turn(process, luck, proxies[-1], told)
+            process.sleep(rng.uniform(0.3, 1.3) if rng.random() < 0.01 else rng.uniform(0, think_s))
+            self._turn(process, rng, proxies[-1], told)
 
-    def _visit(self, process: Process, luck: random.Random, name: str) -> None:
+    def _visit(self, process: Process, rng: random.Random, name: str) -> None:
         lock = self._lock(name)
         while self.scene.busy():
-            process.sleep(luck.uniform(0.3, 1.5))
-            self._turn(process, luck, lock, None)
+            process.sleep(rng.uniform(0.3, 1.5))
+            self._turn(process, rng, lock, None)
             process.forget(lock._proxy_target)
 
-    def _turn(self, process: Process, luck: random.Random, lock: Any, told: Any) -> None:
-        guarded, stops = self._guarded[lock.name], Stops(process, luck)
+    def _turn(self, process: Process, rng: random.Random, lock: Any, told: Any) -> None:
+        guarded, stops = self._guarded[lock.name], Stops(process, rng)
         is_quiet = guarded.quiet_us < self.scene.kernel.now_us and self._is_calm
         is_free = is_quiet and guarded.users < self._places(lock.name)
         guarded.users += 1
         guarded.begun = begun = guarded.begun + 1
-        losses, way = process.losses, luck.random()
+        losses, way = process.losses, rng.random()
         try:
             if way < (0.8 if told else 0.3):
                 with stops.watching(strikes=way < 0.04), lock:
-                    self._hold(process, luck, lock, told, losses)
+                    self._hold(process, rng, lock, told, losses)
                 if way < 0.04:
                     guarded.quiet_us = self.scene.kernel.now_us + 100_000
                 return
             with stops.watching(strikes=False):
-                if lock.acquire(timeout=luck.choice((0, 0, 0.001, 0.1))):
+                if lock.acquire(timeout=rng.choice((0, 0, 0.001, 0.1))):
                     try:
-                        self._hold(process, luck, lock, told, losses)
+                        self._hold(process, rng, lock, told, losses)
                     finally:
                         lock.release()
                 else:
@@ -191,9 +193,9 @@ class Locks(Program):
         finally:
             guarded.users -= 1
 
-    def _hold(self, process: Process, luck: random.Random, lock: Any, told: Any, losses: int) -> None:
+    def _hold(self, process: Process, rng: random.Random, lock: Any, told: Any, losses: int) -> None:
         """What is done with the lock held."""
-        guarded, way = self._guarded[lock.name], luck.random()
+        guarded, way = self._guarded[lock.name], rng.random()
         if told is not None and way < 0.01:
             told.wait(0.01)
         if process.losses != losses:
@@ -204,7 +206,7 @@ class Locks(Program):
         try:
             if lock._proxy_holds.kept is not None and lock._proxy_holds.kept.holder(kept_locks.ANYBODY):
                 process.saw("keeping: a local hold")
-            process.sleep(luck.uniform(0.5, 1.5) if luck.random() < 0.004 else luck.choice((0.0, 0.0005, 0.004)))
+            process.sleep(rng.uniform(0.5, 1.5) if rng.random() < 0.004 else rng.choice((0.0, 0.0005, 0.004)))
             if 0.01 < way < 0.03:
                 fence = lock.fence
                 assert fence > guarded.fence or process.losses != losses, f"fence {fence} after {guarded.fence}"
@@ -239,18 +241,18 @@ class Permits(Locks):
     def _told(self, lock: Any) -> Any:
         return True
 
-    def _hold(self, process: Process, luck: random.Random, lock: Any, told: Any, losses: int) -> None:
+    def _hold(self, process: Process, rng: random.Random, lock: Any, told: Any, losses: int) -> None:
         with self._counted(process, lock, losses):
             if (local := lock._proxy_taken.kept) is not None and local.holder(kept_locks.ANYBODY):
                 process.saw("keeping: a local hold")
-            process.sleep(luck.uniform(0.5, 1.5) if luck.random() < 0.004 else luck.choice((0.0, 0.0005, 0.004)))
-            way = luck.random()
+            process.sleep(rng.uniform(0.5, 1.5) if rng.random() < 0.004 else rng.choice((0.0, 0.0005, 0.004)))
+            way = rng.random()
             if way < 0.02:
                 assert lock._value < self._places(lock.name) or process.losses != losses
             elif way < 0.15 and not Stops.may_strike():
-                self._take_another(process, luck, lock)
+                self._take_another(process, rng, lock)
 
-    def _take_another(self, process: Process, luck: random.Random, lock: Any) -> None:
+    def _take_another(self, process: Process, rng: random.Random, lock: Any) -> None:
         """Now and then a new thread gives it back."""
         guarded, losses = self._guarded[lock.name], process.losses
         guarded.users += 1
@@ -267,7 +269,7 @@ class Permits(Locks):
             return
         with self._counted(process, lock, losses):
             process.sleep(0.001)
-        if self._is_calm and luck.random() < 0.2:
+        if self._is_calm and rng.random() < 0.2:
             process.run(give_back, self.scene.thread_number())
         else:
             give_back()
@@ -284,7 +286,7 @@ class Permits(Locks):
             inside.remove((process, losses))
 
 
-class KeepingWorld(user_programs.ProgramsWorld):
+class KeepingSimulation(user_programs.ProgramsSimulation):
     """See above."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"locks": Locks, "permits": Permits}

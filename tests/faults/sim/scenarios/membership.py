@@ -14,20 +14,20 @@ from replicas.machine.core import Machine
 from replicas.paxos.values import Member
 from replicas.replica.core import Replica
 from replicas.replica.members import reconfiguration
-from tests.faults.sim.checkers.invariants.members import MEMBERS_MAX, NEAR_ENTRIES, MembersWatch, Newcomer
+from tests.faults.sim.checkers.invariants.members import MEMBERS_MAX, NEAR_ENTRIES, Learner, MembersWatch
 from tests.faults.sim.core.disk import SimulatedDisk
 from tests.faults.sim.group.join_requests import Asking, node_of
 from tests.faults.sim.group.membership_replica import Join, MovingProgram, Neighbourhood
 from tests.faults.sim.group.operator_actions import steps_of
 from tests.faults.sim.group.operators import Errand
-from tests.faults.sim.group.simulation import NOBODY, World
+from tests.faults.sim.group.simulation import NOBODY, Simulation
 from tests.faults.sim.injectors.common import leads
 
 if TYPE_CHECKING:
     from tests.faults.sim.core.host import Host
     from tests.faults.sim.group.replica import GroupProgram
 
-__all__ = ["MovingWorld"]
+__all__ = ["MovingSimulation"]
 
 OPERATORS = 5_000
 """Where they sit in the network."""
@@ -36,7 +36,7 @@ CALM_US = 3_000_000
 OFF = "switched off by its operator"
 
 
-class MovingWorld(World):
+class MovingSimulation(Simulation):
     """See above."""
 
     watch: MembersWatch
@@ -49,12 +49,12 @@ class MovingWorld(World):
         self.errands: list[Errand] = []
         return MembersWatch(self.kernel, self.configuration)
 
-    def _make_program(self, number: int, luck: random.Random, join: Join | None = None) -> MovingProgram:
+    def _make_program(self, number: int, rng: random.Random, join: Join | None = None) -> MovingProgram:
         around = Neighbourhood(self.kernel, self.programs, self._redial)
-        return MovingProgram(self.watch, number, self.configuration, luck, around=around, join=join, **self._habits())
+        return MovingProgram(self.watch, number, self.configuration, rng, around=around, join=join, **self._habits())
 
-    def _install(self, number: int, program: GroupProgram, luck: random.Random) -> Host:
-        host = super()._install(number, program, luck)
+    def _install(self, number: int, program: GroupProgram, rng: random.Random) -> Host:
+        host = super()._install(number, program, rng)
         assert isinstance(program, MovingProgram)
 
         def became(core: Any) -> None:
@@ -67,31 +67,31 @@ class MovingWorld(World):
         if (source, target) in self.network.links:
             self.network.mend(self.network.cut_each([(source, target)]))
 
-    def start_machine(self, luck: random.Random, replaces: str = "") -> Host:
+    def start_machine(self, rng: random.Random, replaces: str = "") -> Host:
         """A new machine, whose replica asks to be let in."""
         number = max(self.hosts) + 1
-        own_luck = self.kernel.luck(f"replica {number}")
-        host = self._install(number, self._make_program(number, own_luck, self._join("", luck, replaces)), own_luck)
+        own_rng = self.kernel.rng(f"replica {number}")
+        host = self._install(number, self._make_program(number, own_rng, self._join("", rng, replaces)), own_rng)
         self.fair_game.append(host)
         self.kernel.note(f"machine {number} joins")
         host.start()
         return host
 
-    def move_to_new_group(self, host: Host, luck: random.Random, replaces: str = "") -> bool:
+    def move_to_new_group(self, host: Host, rng: random.Random, replaces: str = "") -> bool:
         """A machine whose data is gone is started on an empty disk. False: somebody has done that already."""
         program = self.programs[host.number]
         if not program.spoilt:
             return False
         self.kernel.note(f"machine {host.number} begins anew")
         host.crash()
-        program.move_in(SimulatedDisk(random.Random(luck.random())), self._join(program.address, luck, replaces))
+        program.move_in(SimulatedDisk(random.Random(rng.random())), self._join(program.address, rng, replaces))
         host.gone = ""
         host.start()
         return True
 
-    def _join(self, own: str, luck: random.Random, replaces: str) -> Join:
+    def _join(self, own: str, rng: random.Random, replaces: str) -> Join:
         servers = [address for address in self._member_addresses if address != own] or ["r1"]
-        return Join(tuple(luck.sample(servers, luck.randint(1, len(servers)))), replaces)
+        return Join(tuple(rng.sample(servers, rng.randint(1, len(servers)))), replaces)
 
     @property
     def running(self) -> int:
@@ -164,18 +164,18 @@ class MovingWorld(World):
         program = self.programs[host.number]
         gone = bool(host.gone) and (program.replica not in self.members or not program.incarnation)
         return gone or any(
-            newcomer.address == program.address and not self._has_place(newcomer)
-            for newcomer in self.watch.members.newcomers.values()
+            learner.address == program.address and not self._has_place(learner)
+            for learner in self.watch.members.learners.values()
         )
 
-    def _has_place(self, newcomer: Newcomer) -> bool:
+    def _has_place(self, learner: Learner) -> bool:
         """Another may have taken it, where no more may vote: an operator who looks sees that it waits, and for what."""
-        return len(self.members) < MEMBERS_MAX or newcomer.replaces in self.members
+        return len(self.members) < MEMBERS_MAX or learner.replaces in self.members
 
-    def is_newcomer(self, host: Host) -> bool:
+    def is_learner(self, host: Host) -> bool:
         """Whether the log waits for somebody at that address."""
         address = self.programs[host.number].address
-        return any(newcomer.address == address for newcomer in self.watch.members.newcomers.values())
+        return any(learner.address == address for learner in self.watch.members.learners.values())
 
     # --- lost disks
 
@@ -221,14 +221,14 @@ class MovingWorld(World):
         finally:
             reconfiguration.NEAR_ENTRIES = near  # type: ignore[misc]
 
-    def act(self, kind: str, luck: random.Random) -> None:
+    def act(self, kind: str, rng: random.Random) -> None:
         """An operator begins with that."""
         if self.scene.peace:
             return
         self.kernel.note(f"action {kind}")
         self.kernel.seen[f"action: {kind}"] += 1
         number = len(self.errands)
-        steps = steps_of(self, kind, luck)
+        steps = steps_of(self, kind, rng)
         self.errands.append(
             Errand(
                 self.kernel,
@@ -237,16 +237,16 @@ class MovingWorld(World):
                 f"{number} ({kind})",
                 steps,
                 lambda: self._member_addresses,
-                luck,
+                rng,
             )
         )
 
-    def _addresses(self, luck: random.Random) -> list[int]:
+    def _addresses(self, rng: random.Random) -> list[int]:
         """Some know one member only, and others that are gone; some know everybody who ever was."""
         nodes = [node_of(address) for address in self._member_addresses]
         former = [node for node in self.hosts if node not in nodes]
-        if luck.random() < 0.5:
-            return [luck.choice(nodes), *luck.sample(former, min(len(former), 2)), NOBODY]
+        if rng.random() < 0.5:
+            return [rng.choice(nodes), *rng.sample(former, min(len(former), 2)), NOBODY]
         return [*nodes, *former]
 
     # --- peace
@@ -270,22 +270,22 @@ class MovingWorld(World):
         self._replace_the_stranded()
         return (
             all(async_call.over for async_call in self.errands)
-            and not any(self._is_coming(newcomer) for newcomer in self.watch.members.newcomers)
+            and not any(self._is_coming(learner) for learner in self.watch.members.learners)
             and not any(self._lingers(program) for program in self.programs.values())
             and all(self._has_followed(client) for client in self.clients)
             and super()._all_is_well()
         )
 
-    def _is_coming(self, newcomer: int) -> bool:
+    def _is_coming(self, learner: int) -> bool:
         """It will be a member soon."""
-        host = self.host_of(newcomer)
-        return host is not None and host.alive and self._has_place(self.watch.members.newcomers[newcomer])
+        host = self.host_of(learner)
+        return host is not None and host.alive and self._has_place(self.watch.members.learners[learner])
 
     def _lingers(self, program: MovingProgram) -> bool:
         """A removed replica that somebody could tell, and that serves on."""
         known = self.watch.members
         replica = program.replica
-        if not isinstance(program.core, Replica) or replica in self.members or replica in known.newcomers:
+        if not isinstance(program.core, Replica) or replica in self.members or replica in known.learners:
             return False
         told = {node_of(address) for address in program.links.values()}
         join_request = program.join_request
@@ -316,7 +316,7 @@ class MovingWorld(World):
     def describe(self) -> str:
         """Where everybody stands, for a failure's message."""
         known = self.watch.members
-        lines = [f"members {known.configuration.ids}, newcomers {known.newcomers}, lost {self.lost}"]
+        lines = [f"members {known.configuration.ids}, newcomers {known.learners}, lost {self.lost}"]
         lines += [f"machine {node} lingers" for node, program in self.programs.items() if self._lingers(program)]
         lines += [f"{client.name} lags" for client in self.clients if not self._has_followed(client)]
         lines += [f"machine {node} is replica {program.replica}" for node, program in self.programs.items()]

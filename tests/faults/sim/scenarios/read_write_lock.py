@@ -14,7 +14,7 @@ from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.faults.sim.checkers.invariants.documented_errors import heard
 from tests.faults.sim.clients.programs import LOSSES, NEVER, Program
 from tests.faults.sim.scenarios import user_programs
-from tests.faults.sim.scenarios.user_programs import ProgramsWorld
+from tests.faults.sim.scenarios.user_programs import ProgramsSimulation
 
 if TYPE_CHECKING:
     from dthreading._client.primitives.read_write_lock import Side
@@ -23,11 +23,11 @@ if TYPE_CHECKING:
     from tests.faults.sim.group.plan import Plan
     from tests.faults.sim.workloads.base import Scene
 
-__all__ = ["ReadWriteWorld", "plan_of"]
+__all__ = ["ReadWriteSimulation", "plan_of"]
 
 
 def plan_of(seed: int) -> Plan:
-    """The world of a seed: that of programs, with this one alone."""
+    """The simulation of a seed: that of programs, with this one alone."""
     plan = user_programs.plan_of(seed)
     return plan._replace(clients=tuple(part._replace(uses=("sharing",)) for part in plan.clients), read_write=True)
 
@@ -39,34 +39,34 @@ class Sharing(Program):
         super().__init__(scene)
         self._inside: dict[object, tuple[Process, ClientSession, bool]] = {}
 
-    def threads(self, process: Process, luck: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+    def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
         for _ in range(2):
-            yield from super().threads(process, luck, think_s)
+            yield from super().threads(process, rng, think_s)
 
-    def begin(self, process: Process, luck: random.Random) -> Callable[[], None]:
-        return partial(self._turn, process, luck, dthreading.ReadWriteLock(name="shared"))
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.ReadWriteLock(name="shared"))
 
-    def _turn(self, process: Process, luck: random.Random, lock: dthreading.ReadWriteLock) -> None:
-        writes, limit = luck.random() < 0.35, luck.choice((NEVER, NEVER, 0.05, 1.0))
+    def _turn(self, process: Process, rng: random.Random, lock: dthreading.ReadWriteLock) -> None:
+        writes, limit = rng.random() < 0.35, rng.choice((NEVER, NEVER, 0.05, 1.0))
         held = [lock.writer if writes else lock.reader]
         with heard(process, "`acquire` of a lock or semaphore", within_s=None if limit < 0 else limit):
             if not held[0].acquire(timeout=limit):
                 process.saw("read-write: waited in vain")
                 return
         with suppress(*LOSSES):
-            self._stay(process, luck, held[0], writes=writes)
-            if luck.random() < 0.4:
+            self._stay(process, rng, held[0], writes=writes)
+            if rng.random() < 0.4:
                 with heard(process, "`acquire` of an `RLock` by the thread that holds it"):
                     assert lock.reader.acquire()
                 held.append(lock.reader)
                 held.pop(0).release()
                 process.saw("read-write: went on as a reader" if writes else "read-write: read again")
-                self._stay(process, luck, held[0], writes=False)
+                self._stay(process, rng, held[0], writes=False)
         for side in held:
             with suppress(*LOSSES), heard(process, "`release` of a lock"):
                 side.release()
 
-    def _stay(self, process: Process, luck: random.Random, side: Side, *, writes: bool) -> None:
+    def _stay(self, process: Process, rng: random.Random, side: Side, *, writes: bool) -> None:
         assert side.fence is not None  # or it raises LockLost
         others = [
             other_writes
@@ -76,11 +76,11 @@ class Sharing(Program):
         assert not (others if writes else any(others)), f"{process.name} enters, and others are inside: {others}"
         self.scene.saw("read-write: readers met", bool(others))
         self._inside[side] = process, process.session, writes
-        process.sleep(self.scene.until_trouble(luck) / luck.choice((1, 10)))
+        process.sleep(self.scene.until_trouble(rng) / rng.choice((1, 10)))
         del self._inside[side]
 
 
-class ReadWriteWorld(ProgramsWorld):
+class ReadWriteSimulation(ProgramsSimulation):
     """See above."""
 
     kinds: ClassVar = {"sharing": Sharing}

@@ -9,14 +9,14 @@ from typing import TYPE_CHECKING, Final
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.faults.sim.classes import VERSIONS, Version
 from tests.faults.sim.group.class_workers import ClassHosts
-from tests.faults.sim.group.join_requests import Questions
+from tests.faults.sim.group.join_requests import Queries
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient
-from tests.faults.sim.group.simulation import World
+from tests.faults.sim.group.simulation import Simulation
 
 if TYPE_CHECKING:
     from tests.faults.sim.group.plan import Bring
 
-__all__ = ["ClassesWorld"]
+__all__ = ["ClassesSimulation"]
 
 BRINGERS: Final = 7_000
 """Where they sit in the network."""
@@ -27,33 +27,33 @@ AGAIN_US: Final = 100_000
 class Bringer:
     """Asks one replica after the other for a class to be known, until one says that it is."""
 
-    def __init__(self, world: ClassesWorld, node: int, version: Version, seed: int) -> None:
+    def __init__(self, simulation: ClassesSimulation, node: int, version: Version, seed: int) -> None:
         self.over = False
         self.said = ""
-        self._world = world
+        self._simulation = simulation
         self._version = version
-        self._luck = random.Random(seed)
-        self._questions = Questions(
-            world.kernel.fresh, lambda to, message: world.network.send(node, to, message, message.connection)
+        self._rng = random.Random(seed)
+        self._queries = Queries(
+            simulation.kernel.fresh, lambda to, message: simulation.network.send(node, to, message, message.connection)
         )
-        world.network.attach(node, self._receive)
+        simulation.network.attach(node, self._receive)
 
     def ask(self) -> None:
         """And again in a while."""
         if not self.over:
             about = ("simulated", self._version.number, self._version.program, False)
-            self._questions.ask(f"r{self._luck.choice([*self._world.hosts])}", "objects.add", about)
-            self._world.kernel.at(self._luck.randint(AGAIN_US, 5 * AGAIN_US), self.ask)
+            self._queries.ask(f"r{self._rng.choice([*self._simulation.hosts])}", "objects.add", about)
+            self._simulation.kernel.at(self._rng.randint(AGAIN_US, 5 * AGAIN_US), self.ask)
 
     def _receive(self, source: int, message: ToClient | ConnectionEnded) -> None:
-        answer = self._questions.heard(message) if self._questions.owns(message) else None
+        answer = self._queries.heard(message) if self._queries.owns(message) else None
         if isinstance(answer, dict):
             self.said = str(answer.get("say"))
             newer = answer.get("refused") and "and this is version" in self.said
             self.over = self.over or bool(answer.get("done") or newer)
 
 
-class ClassesWorld(World):
+class ClassesSimulation(Simulation):
     """See above."""
 
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()

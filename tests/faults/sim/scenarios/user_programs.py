@@ -13,41 +13,41 @@ from tests.faults.sim import injectors
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import PROGRAMS, Program
 from tests.faults.sim.group.plan import Mishap, Part, Plan
-from tests.faults.sim.group.simulation import RATES, TTL_MS, World
+from tests.faults.sim.group.simulation import RATES, TTL_MS, Simulation
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Mapping
 
-__all__ = ["ProgramsWorld", "plan_of"]
+__all__ = ["ProgramsSimulation", "plan_of"]
 
-TROUBLE_US: Final = 30_000_000
+FAULTS_US: Final = 30_000_000
 EVERY_US: Final = 4_000_000
 """Between two mishaps, at most: sessions need time to be lost, and the next ones to hold something."""
 
 
 def plan_of(seed: int) -> Plan:
-    """The world of a seed."""
-    luck = random.Random(f"{seed}/programs")
+    """The simulation of a seed."""
+    rng = random.Random(f"{seed}/programs")
     now_us, strikes = 0, []
-    while (now_us := now_us + luck.randint(200_000, EVERY_US)) < TROUBLE_US:
-        (kind,) = luck.choices([*injectors.OUTAGES], [*injectors.OUTAGES.values()])
-        strikes.append(Mishap(f"m{len(strikes)}", now_us, kind, luck.getrandbits(32)))
+    while (now_us := now_us + rng.randint(200_000, EVERY_US)) < FAULTS_US:
+        (kind,) = rng.choices([*injectors.OUTAGES], [*injectors.OUTAGES.values()])
+        strikes.append(Mishap(f"m{len(strikes)}", now_us, kind, rng.getrandbits(32)))
     return Plan(
         seed=seed,
-        replicas=luck.choice((1, 3, 3)),
-        trouble_us=TROUBLE_US,
+        replicas=rng.choice((1, 3, 3)),
+        trouble_us=FAULTS_US,
         core_only=False,
-        delay_us=luck.choice(((50, 300), (100, 3_000), (1_000, 20_000))),
+        delay_us=rng.choice(((50, 300), (100, 3_000), (1_000, 20_000))),
         straggle=0.0,
-        snapshot_every=luck.choice((50, 1_000_000)),
-        clients=tuple(Part(f"c{number}", tuple(PROGRAMS), luck.choice((0.1, 0.5))) for number in range(1, 4)),
+        snapshot_every=rng.choice((50, 1_000_000)),
+        clients=tuple(Part(f"c{number}", tuple(PROGRAMS), rng.choice((0.1, 0.5))) for number in range(1, 4)),
         mishaps=tuple(strikes),
         moments=tuple(strike.at_us for strike in strikes),
         programs=True,
     )
 
 
-class ProgramsWorld(World):
+class ProgramsSimulation(Simulation):
     """See above."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = PROGRAMS
@@ -90,5 +90,5 @@ class ProgramsWorld(World):
         self._parts[process] = part
         for use in part.uses:
             program = self._programs.get(use) or self._programs.setdefault(use, self.kinds[use](self.scene))
-            for thread in program.threads(process, self.kernel.luck(f"{process.name} {use}"), part.think_s):
+            for thread in program.threads(process, self.kernel.rng(f"{process.name} {use}"), part.think_s):
                 process.run(thread, self.scene.thread_number())

@@ -31,13 +31,13 @@ _CONFIGURATION: Final = Configuration("simulated", 1, (Member(1, "r1", b"1"),), 
 
 
 class Directory:
-    """The world of one seed."""
+    """The simulation of one seed."""
 
     def __init__(self, seed: int) -> None:
-        self._luck = luck = random.Random(f"{seed}/directory")
-        self.disk = SimulatedDisk(random.Random(luck.random()))
+        self._rng = rng = random.Random(f"{seed}/directory")
+        self.disk = SimulatedDisk(random.Random(rng.random()))
         self.kept = Kept()
-        self._segment_bytes = luck.choice((1, 1, 2, 16)) * SEGMENT_BYTES_MIN
+        self._segment_bytes = rng.choice((1, 1, 2, 16)) * SEGMENT_BYTES_MIN
         self._storage = Storage.open(self.disk, segment_bytes=self._segment_bytes)
         self._storage.format(b"1")
         self._storage.form(b"formed")
@@ -58,30 +58,30 @@ class Directory:
 
     def _live(self) -> bool:
         """One life, its end, and what the next process finds. False: the directory may be given up."""
-        luck = self._luck
-        damages = luck.random() < 0.2
+        rng = self._rng
+        damages = rng.random() < 0.2
         try:
-            for _ in range(luck.randint(0, DEEDS_MAX)):
+            for _ in range(rng.randint(0, DEEDS_MAX)):
                 self._do()
-            if damages and luck.random() < 0.5:
+            if damages and rng.random() < 0.5:
                 self._write_again()
-            elif luck.random() < 0.5:
-                self.disk.cut_power_after = luck.randint(0, 5)
-                luck.choice((self._write, self._cut, self._fetch))()
+            elif rng.random() < 0.5:
+                self.disk.cut_power_after = rng.randint(0, 5)
+                rng.choice((self._write, self._cut, self._fetch))()
         except PowerCut:
             self._story.append("in the middle")
         damage = self._last_batch() if damages else None
-        self._fall(crash=damage is None and luck.random() < 0.5)
+        self._fall(crash=damage is None and rng.random() < 0.5)
         if damage is not None:
             self._damage(*damage)
-        if luck.random() < 0.2:
+        if rng.random() < 0.2:
             # The next process does not come far, either.
-            self.disk.cut_power_after = luck.randint(0, 3)
+            self.disk.cut_power_after = rng.randint(0, 3)
             try:
                 Storage.open(self.disk, segment_bytes=self._segment_bytes)
             except PowerCut:
                 self._story.append("fell while it recovered")
-            self._fall(crash=luck.random() < 0.5)
+            self._fall(crash=rng.random() < 0.5)
         return self._begin(spoilt=damage is not None)
 
     def _fall(self, *, crash: bool) -> None:
@@ -107,30 +107,30 @@ class Directory:
     # --- what a process does
 
     def _do(self) -> None:
-        (deed,) = self._luck.choices((self._write, self._write_again, self._cut, self._fetch), (6, 2, 1, 1))
+        (deed,) = self._rng.choices((self._write, self._write_again, self._cut, self._fetch), (6, 2, 1, 1))
         deed()
 
     def _write(self) -> None:
         """The next slots."""
-        self._accept(self._last + 1, self._luck.randint(1, 4))
+        self._accept(self._last + 1, self._rng.randint(1, 4))
 
     def _write_again(self) -> None:
         """The latest slots again, with values as long as before, under a ballot that was promised for it."""
         self._promised = _turn(_count(self._promised) + 1)
-        first = max(self._floor + 1, self._last - self._luck.randint(0, 5))
+        first = max(self._floor + 1, self._last - self._rng.randint(0, 5))
         self._accept(first, self._last - first + 1)
         self._promised = _turn(_count(self._promised) + 1)
         self._accept(first, max(1, self._last - first + 1))
 
     def _accept(self, first: int, count: int) -> None:
-        luck = self._luck
-        records: list[Record] = [Promised(self._promised)] if luck.random() < 0.5 else []
+        rng = self._rng
+        records: list[Record] = [Promised(self._promised)] if rng.random() < 0.5 else []
         for slot in range(first, first + count):
             size = random.Random(f"{slot}").choice(SIZES)
-            value = b"%d.%d " % (slot, _count(self._promised)) + bytes([luck.randint(1, 255)]) * size
+            value = b"%d.%d " % (slot, _count(self._promised)) + bytes([rng.randint(1, 255)]) * size
             records.append(Entry(slot, self._promised, EntryKind.COMMAND, value))
-        if luck.random() < 0.5:
-            self._chosen = max(self._chosen, first + count - 1 - luck.randint(0, 3))
+        if rng.random() < 0.5:
+            self._chosen = max(self._chosen, first + count - 1 - rng.randint(0, 3))
             records.append(ChosenTo(self._chosen))
         self._story.append(f"write {first}..{first + count - 1}")
         self.kept.wrote(records)
@@ -142,27 +142,27 @@ class Directory:
 
     def _cut(self) -> None:
         """A snapshot of our own; the log goes on while it is written."""
-        slot = self._luck.randint(max(self._floor, self._last - 3), self._last)
+        slot = self._rng.randint(max(self._floor, self._last - 3), self._last)
         if slot <= self._floor:
             return
         writer = self._storage.begin_snapshot(self._header(slot, self._promised))
-        if self._luck.random() < 0.5:
+        if self._rng.random() < 0.5:
             writer.write(b"a state")
             self._write()
-        writer.write(b"x" * self._luck.choice(SIZES))
+        writer.write(b"x" * self._rng.choice(SIZES))
         self._story.append(f"snapshot of {slot}")
         self._installed(writer.finish())
 
     def _fetch(self) -> None:
         """A peer's snapshot, which may promise more than this replica has, or less."""
-        slot = self._luck.randint(self._floor + 1, self._last + AHEAD_MAX)
-        promised = _turn(max(1, _count(self._promised) + self._luck.randint(-2, 2)))
+        slot = self._rng.randint(self._floor + 1, self._last + AHEAD_MAX)
+        promised = _turn(max(1, _count(self._promised) + self._rng.randint(-2, 2)))
         source = SimulatedDisk(random.Random(0))
         theirs = Storage.open(source, segment_bytes=SEGMENT_BYTES_MIN)
         theirs.format(b"2")
         theirs.form(b"formed")
         written = theirs.begin_snapshot(self._header(slot, promised))
-        written.write(b"y" * self._luck.choice(SIZES))
+        written.write(b"y" * self._rng.choice(SIZES))
         header = written.finish()
         writer = self._storage.receive_snapshot(header)
         writer.write(theirs.read_snapshot(0, header.size))
@@ -192,15 +192,15 @@ class Directory:
 
     def _damage(self, name: str, offset: int, length: int) -> None:
         """Some of its bits flip, or a sector of an earlier batch has landed in it."""
-        luck, contents = self._luck, self.disk.contents(name)
+        rng, contents = self._rng, self.disk.contents(name)
         self._story.append("damage")
-        if length <= offset and length > SECTOR and luck.random() < 0.7:
-            at = offset + SECTOR * luck.randint(1, length // SECTOR - 1)
+        if length <= offset and length > SECTOR and rng.random() < 0.7:
+            at = offset + SECTOR * rng.randint(1, length // SECTOR - 1)
             for place, byte in enumerate(contents[at - length : at - length + SECTOR]):
                 self.disk.flip(name, at + place, contents[at + place] ^ byte)
             return
-        for _ in range(luck.choice((1, 1, 3))):
-            self.disk.flip(name, offset + luck.randrange(length), 1 << luck.randrange(8))
+        for _ in range(rng.choice((1, 1, 3))):
+            self.disk.flip(name, offset + rng.randrange(length), 1 << rng.randrange(8))
 
 
 def _count(ballot: Ballot) -> int:

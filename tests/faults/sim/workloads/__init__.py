@@ -79,7 +79,7 @@ OBJECTS = {
 }
 
 CLASSES = ("depot:d", "crew:w")
-"""Objects of users' classes, which a few worlds have besides (`Plan.brings`)."""
+"""Objects of users' classes, which a few simulations have besides (`Plan.brings`)."""
 
 
 def workload(use: str, scene: Scene) -> Workload:

@@ -22,60 +22,60 @@ class Gathering(Workload):
         self.indices = [0] * self.parties
         self.acting: tuple[SimulatedClient, object] | None = None
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         for _ in range(2):
-            yield self._party(client, luck, think_s)
+            yield self._party(client, rng, think_s)
         yield self._closer(client)
 
     def gone(self, client: SimulatedClient) -> None:
         if self.acting is not None and self.acting[0] is client:
             self.acting = None
 
-    def _party(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _party(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         barrier = target("Barrier", f"barrier {self.name}", self.parties)
         outcome = None
         while self.scene.busy():
-            if outcome is None or outcome.how != "lost" or luck.random() < 0.3:  # else it tries again at once
-                yield self.scene.thinks(luck, think_s / 2)
-            has_action = luck.random() < 0.3
-            patience = luck.choice((None, None, 3.0, 0.5, 0.1))
+            if outcome is None or outcome.how != "lost" or rng.random() < 0.3:  # else it tries again at once
+                yield self.scene.thinks(rng, think_s / 2)
+            has_action = rng.random() < 0.3
+            patience = rng.choice((None, None, 3.0, 0.5, 0.1))
             outcome = yield Ask(barrier, "wait", (has_action, number), calls.WAIT_BARRIER, patience)
             if outcome.how == "ok":
                 index, runs = outcome.value
                 assert has_action or not runs
                 self.indices[index] += 1
                 if runs:
-                    yield from self._act(client, barrier, outcome, luck)
+                    yield from self._act(client, barrier, outcome, rng)
                 self.scene.saw("barrier: all came", int(index == self.parties - 1))
             elif (
                 outcome.how != "interrupted"
                 and self.scene.busy()
-                and luck.random() < (0.3 if outcome.how == "lost" else 0.7)
+                and rng.random() < (0.3 if outcome.how == "lost" else 0.7)
             ):
                 assert outcome.how == "lost" or outcome.value == "broken", outcome
                 self.scene.saw("barrier: lost a session that waited", int(outcome.how == "lost"))
                 yield Ask(barrier, "reset", (), CHANGE_IN_TURN, None)
-            elif luck.random() < 0.1:
+            elif rng.random() < 0.1:
                 yield Ask(barrier, "abort", (), CHANGE_IN_TURN, None)
-            elif luck.random() < 0.2:
+            elif rng.random() < 0.2:
                 yield Ask(barrier, "state", (), calls.READ)
         yield from insist(Ask(barrier, "abort", (), CHANGE_IN_TURN))
 
     def _closer(self, client: SimulatedClient) -> Thread:
-        """Or two parties, who are all there are in a small world, would wait for a third."""
+        """Or two parties, who are all there are in a small simulation, would wait for a third."""
         barrier = target("Barrier", f"barrier {self.name}", self.parties)
         while self.scene.busy():
             yield Sleep(1.0)
         yield from insist(Ask(barrier, "abort", (), CHANGE_IN_TURN))
 
-    def _act(self, client: SimulatedClient, barrier: calls.Target, outcome: object, luck: random.Random) -> Thread:
+    def _act(self, client: SimulatedClient, barrier: calls.Target, outcome: object, rng: random.Random) -> Thread:
         """The action: one at a time, as far as those who run it know."""
         me = (client, object())
         self.acting = me
         self.scene.saw("barrier: a party runs the action")
-        yield Sleep(luck.choice((0.0, 0.05, 0.4, 1.5)))
-        well = luck.random() < 0.8
+        yield Sleep(rng.choice((0.0, 0.05, 0.4, 1.5)))
+        well = rng.random() < 0.8
         if lives(client, outcome):  # type: ignore[arg-type]
             assert self.acting is me, "two actions at one time"
             done = yield Ask(barrier, "action_done", (well,), calls.END_ACTION)

@@ -24,9 +24,9 @@ def target(kind: str, name: str, *arguments: Any) -> calls.Target:
     return calls.Target("simulated", name, kind, arguments, Lifetime.NAMED)
 
 
-def padded(luck: random.Random, item: bytes) -> bytes:
+def padded(rng: random.Random, item: bytes) -> bytes:
     """An item, now and then so long that it takes many sectors of a disk, and several messages fill a page."""
-    return item if luck.random() < 0.9 else item + b"." * luck.choice((400, 4_000, luck.randint(500, 12_000)))
+    return item if rng.random() < 0.9 else item + b"." * rng.choice((400, 4_000, rng.randint(500, 12_000)))
 
 
 def lives(client: SimulatedClient, outcome: Outcome) -> bool:
@@ -50,13 +50,13 @@ WORDS_PASSED = 0.15
 
 
 class Scene:
-    """What every workload of one world may use."""
+    """What every workload of one simulation may use."""
 
     def __init__(self, kernel: Kernel, *, whole: bool = True, moments: Iterable[int] = ()) -> None:
         self.kernel = kernel
         self.peace = False
         self.whole = whole
-        """Whether peace will mend all: else a part of the threads never comes back, and nobody may count on them."""
+        """Whether peace will repair all: else a part of the threads never comes back, and nobody may count on them."""
         self.clients: list[SimulatedClient] = []
         """All processes that there are at present."""
         self._moments = sorted(moments)
@@ -77,40 +77,40 @@ class Scene:
         self._numbers += 1
         return self._numbers
 
-    def thinks(self, luck: random.Random, think_s: float) -> Sleep:
+    def thinks(self, rng: random.Random, think_s: float) -> Sleep:
         """Mostly a long while and often next to nothing: that is how threads come to meet. Some of them wake at one
         beat, so that they meet each other, and some when a mishap is about to strike, so that it finds them at work.
         """
-        way, now_us = luck.random(), self.kernel.now_us
+        way, now_us = rng.random(), self.kernel.now_us
         if way < 0.25:
-            return Sleep(luck.expovariate(1 / 0.01))
+            return Sleep(rng.expovariate(1 / 0.01))
         if way < 0.4:
             beat_us = max(1, int(2 * think_s * 1e6))
-            return Sleep(min(THINK_S_MAX, (beat_us - now_us % beat_us + luck.randint(0, 20_000)) / 1e6))
+            return Sleep(min(THINK_S_MAX, (beat_us - now_us % beat_us + rng.randint(0, 20_000)) / 1e6))
         if way < 0.6:
-            later_us = now_us + int(luck.uniform(0.3, 2.0) * think_s * 1e6)
+            later_us = now_us + int(rng.uniform(0.3, 2.0) * think_s * 1e6)
             index = bisect_right(self._moments, later_us)
             if index < len(self._moments):
-                moment_us = max(now_us, self._moments[index] - luck.randint(-10_000, 60_000))
+                moment_us = max(now_us, self._moments[index] - rng.randint(-10_000, 60_000))
                 return Sleep(min(THINK_S_MAX, 2 * think_s, (moment_us - now_us) / 1e6))
-        return Sleep(min(THINK_S_MAX, luck.expovariate(1 / (1.4 * think_s))))
+        return Sleep(min(THINK_S_MAX, rng.expovariate(1 / (1.4 * think_s))))
 
-    def until_trouble(self, luck: random.Random) -> float:
+    def until_trouble(self, rng: random.Random) -> float:
         """So many seconds from now a mishap will just have struck, if one is near; else it is some short while."""
         now_us = self.kernel.now_us
         index = bisect_right(self._moments, now_us)
         if index < len(self._moments) and self._moments[index] < now_us + 1_500_000:
-            return (self._moments[index] - now_us + luck.randint(0, 300_000)) / 1e6
-        return luck.choice((0.0, 0.1, 0.5))
+            return (self._moments[index] - now_us + rng.randint(0, 300_000)) / 1e6
+        return rng.choice((0.0, 0.1, 0.5))
 
     def pass_the_word(
-        self, luck: random.Random, client: SimulatedClient, done: calls.Target, *reads: str, asks: tuple[Any, ...] = ()
+        self, rng: random.Random, client: SimulatedClient, done: calls.Target, *reads: str, asks: tuple[Any, ...] = ()
     ) -> None:
         """Somebody in another process hears of what was done here, by another way than the group, and looks at once."""
         others = [other for other in self.clients if other is not client and other.alive]
-        if others and luck.random() < WORDS_PASSED:
-            other = luck.choice(others)
-            other.spawn(self._look(other, done, luck.choice(reads), asks))
+        if others and rng.random() < WORDS_PASSED:
+            other = rng.choice(others)
+            other.spawn(self._look(other, done, rng.choice(reads), asks))
 
     def _look(self, client: SimulatedClient, done: calls.Target, read: str, arguments: tuple[Any, ...]) -> Thread:
         key = (client, done.namespace, done.name)
@@ -125,7 +125,7 @@ class Workload:
 
     Args:
         name: of the object, or the beginning of the names of all it uses.
-        scene: the world, as far as it matters.
+        scene: the simulation, as far as it matters.
 
     """
 
@@ -133,7 +133,7 @@ class Workload:
         self.name = name
         self.scene = scene
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         """What one client process runs of it. Threads end by themselves soon after `scene.busy()` has become False."""
         raise NotImplementedError
 
@@ -181,8 +181,8 @@ class Inside:
 class Resource:
     """What a lock guards, as a user would build it: reads and writes carry the fence, and stale ones are refused.
 
-    Its unfenced twin takes every write, and shows what would have been spoilt. Both count what their users did: each
-    reads the number, and writes one more.
+    Its unfenced counterpart takes every write, and shows what would have been spoilt. Both count what their users did:
+    each reads the number, and writes one more.
     """
 
     def __init__(self, name: str, scene: Scene) -> None:
@@ -190,7 +190,7 @@ class Resource:
         self.stale_refused = 0
         self.stale_accepted = 0
         self.spoilt = 0
-        """How often somebody else's work was overwritten in the unfenced twin."""
+        """How often somebody else's work was overwritten in the unfenced counterpart."""
         self._scene = scene
         self._granted: set[int] = set()
         self._fence = 0

@@ -100,26 +100,26 @@ class Meeting(Workload):
         super().__init__(name, scene)
         self.inside = Inside(f"room {name}")
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         for _ in range(2):
-            yield self._user(client, luck, 1.5 * think_s)
+            yield self._user(client, rng, 1.5 * think_s)
 
-    def _user(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _user(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         room = Room(self, client, "RLock", "meeting")
         me = object()
         while self.scene.busy():
-            yield self.scene.thinks(luck, think_s)
+            yield self.scene.thinks(rng, think_s)
             if not (yield from room.enter()):
                 continue
             assert room.held is not None
             self.inside.enter(me, client, room.held)
-            if luck.random() < 0.6:
+            if rng.random() < 0.6:
                 self.inside.leave(me)
-                if not (yield from room.wait("meeting", luck.choice((0.05, 0.4, 3.0)))):
+                if not (yield from room.wait("meeting", rng.choice((0.05, 0.4, 3.0)))):
                     continue
                 self.inside.enter(me, client, room.held)
             else:
-                yield from room.notify("meeting", luck.choice((1, 2, -1)))
+                yield from room.notify("meeting", rng.choice((1, 2, -1)))
             self.inside.leave(me)
             yield from room.leave()
 
@@ -134,9 +134,9 @@ class Buffer(Workload):
         self.made = self.taken = 0
         self.more = MORE_TURNS
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         for makes in (True, False):
-            yield self._worker(client, luck, think_s, makes)
+            yield self._worker(client, rng, think_s, makes)
 
     def settled(self) -> bool:
         return not self.more and self.made == self.taken
@@ -147,11 +147,11 @@ class Buffer(Workload):
     def _can(self, makes: bool) -> bool:
         return self.made - self.taken < self.room if makes else self.made > self.taken
 
-    def _worker(self, client: SimulatedClient, luck: random.Random, think_s: float, makes: bool) -> Thread:
+    def _worker(self, client: SimulatedClient, rng: random.Random, think_s: float, makes: bool) -> Thread:
         room = Room(self, client, "Lock", "not full", "not empty")
         mine, theirs = ("not full", "not empty") if makes else ("not empty", "not full")
         while not self._over(makes):
-            yield self.scene.thinks(luck, think_s) if self.scene.busy() else Sleep(0.01)
+            yield self.scene.thinks(rng, think_s) if self.scene.busy() else Sleep(0.01)
             if not (yield from room.enter()):
                 continue
             while room.holds and not self._can(makes) and not self._over(makes):
@@ -180,18 +180,18 @@ class PingPong(Workload):
         self.turn = 0
         self.more = MORE_TURNS
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         for parity in (0, 1):
-            yield self._player(client, luck, think_s, parity)
+            yield self._player(client, rng, think_s, parity)
 
     def settled(self) -> bool:
         return not self.more
 
-    def _player(self, client: SimulatedClient, luck: random.Random, think_s: float, parity: int) -> Thread:
+    def _player(self, client: SimulatedClient, rng: random.Random, think_s: float, parity: int) -> Thread:
         room = Room(self, client, "RLock", "turn 0", "turn 1")
         over: Callable[[], bool] = lambda: not self.more  # noqa: E731 - it is asked in three places
         while not over():
-            yield self.scene.thinks(luck, think_s) if self.scene.busy() else Sleep(0.01)
+            yield self.scene.thinks(rng, think_s) if self.scene.busy() else Sleep(0.01)
             if not (yield from room.enter()):
                 continue
             while room.holds and self.turn % 2 != parity and not over():

@@ -27,20 +27,20 @@ class Handed(Workload):
         self._made = 0
         self._known: list[str] = []
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._user(client, luck, think_s)
-        yield self._user(client, luck, think_s)
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield self._user(client, rng, think_s)
+        yield self._user(client, rng, think_s)
 
-    def _user(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _user(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         while self.scene.busy():
-            yield self.scene.thinks(luck, think_s)
-            creates = not self._known or luck.random() < 0.3
+            yield self.scene.thinks(rng, think_s)
+            creates = not self._known or rng.random() < 0.3
             if creates:
                 self._made += 1
                 name = f"private {self.name} {self._made}"
             else:
-                name = luck.choice(self._known[-4:])
+                name = rng.choice(self._known[-4:])
             lock = calls.Target("simulated", name, "Lock", (), int(Lifetime.PRIVATE), create=creates)
             seen = yield Ask(lock, "locked", (), calls.READ)
             if seen.how != "ok":
@@ -50,8 +50,8 @@ class Handed(Workload):
                 continue
             if creates:
                 self._known.append(name)
-            for _ in range(luck.choice((1, 2))):
-                patience = luck.choice((None, 0.2))
+            for _ in range(rng.choice((1, 2))):
+                patience = rng.choice((None, 0.2))
                 outcome = yield Ask(lock, "acquire", (True, number), calls.ACQUIRE, patience)
                 if outcome.how == "error":
                     assert outcome.value == "gone", outcome
@@ -59,7 +59,7 @@ class Handed(Workload):
                     break
                 if outcome.how != "ok" or outcome.value is False:
                     continue
-                yield Sleep(luck.choice((0.0, 0.05, 0.5)))
+                yield Sleep(rng.choice((0.0, 0.05, 0.5)))
                 if lives(client, outcome):
                     yield Ask(lock, "release", (outcome.value,), calls.RELEASE)
             self._let_go(client, lock)
@@ -73,23 +73,23 @@ class Handed(Workload):
 class Automatic(Workload):
     """Events and semaphores that were not named, in the namespaces of several programs."""
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._user(client, luck, think_s)
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield self._user(client, rng, think_s)
 
-    def _user(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _user(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         while self.scene.busy():
-            yield self.scene.thinks(luck, think_s)
-            namespace = f"{self.name} {luck.randrange(NAMESPACES)}"
-            lifetime = luck.choice((Lifetime.AUTOMATIC, Lifetime.AUTOMATIC, Lifetime.NAMED))
+            yield self.scene.thinks(rng, think_s)
+            namespace = f"{self.name} {rng.randrange(NAMESPACES)}"
+            lifetime = rng.choice((Lifetime.AUTOMATIC, Lifetime.AUTOMATIC, Lifetime.NAMED))
             event = calls.Target(namespace, "module.event", "Event", (), int(Lifetime.AUTOMATIC))
             permits = calls.Target(namespace, "module.permits", "Semaphore", (1,), int(lifetime))
-            yield Ask(event, luck.choice(("set", "clear")), (), calls.CHANGE)
+            yield Ask(event, rng.choice(("set", "clear")), (), calls.CHANGE)
             yield Ask(event, "wait", (number,), calls.WAIT_EVENT, 0.1)
             yield Ask(permits, "acquire", (True, number), calls.ACQUIRE, 0.1)
-            yield Ask(permits, "release", (luck.choice((1, 1, 2)),), calls.CHANGE)
+            yield Ask(permits, "release", (rng.choice((1, 1, 2)),), calls.CHANGE)
             for proxy in (event, permits):
-                if luck.random() < 0.7:
+                if rng.random() < 0.7:
                     client.session.detach(proxy)
 
 
@@ -103,21 +103,21 @@ class Misfits(Workload):
         ("Event", ()),
     )
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._user(client, luck, think_s)
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield self._user(client, rng, think_s)
 
-    def _user(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _user(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         while self.scene.busy():
-            yield self.scene.thinks(luck, 1.5 * think_s)
-            kind, arguments = luck.choice(self.faces)
-            lifetime = luck.choice((Lifetime.AUTOMATIC, Lifetime.PRIVATE))
+            yield self.scene.thinks(rng, 1.5 * think_s)
+            kind, arguments = rng.choice(self.faces)
+            lifetime = rng.choice((Lifetime.AUTOMATIC, Lifetime.PRIVATE))
             thing = calls.Target("simulated", f"misfit {self.name}", kind, arguments, int(lifetime))
             if kind == "Event":
-                outcome = yield Ask(thing, luck.choice(("set", "clear")), (), calls.CHANGE)
+                outcome = yield Ask(thing, rng.choice(("set", "clear")), (), calls.CHANGE)
             else:
                 outcome = yield Ask(thing, "acquire", (False, number), calls.TRY_ACQUIRE)
-                yield Sleep(luck.choice((0.0, 0.3, 1.0)))
+                yield Sleep(rng.choice((0.0, 0.3, 1.0)))
                 if outcome.how == "ok" and outcome.value is not False and lives(client, outcome):
                     given = (1, outcome.session.id) if kind == "Semaphore" else (outcome.value,)
                     yield Ask(thing, "release", given, calls.CHANGE if kind == "Semaphore" else calls.RELEASE)
@@ -128,14 +128,14 @@ class Misfits(Workload):
 class Crowd(Workload):
     """Many short-lived threads, each with proxies of its own: call slots are borrowed and come back, handles grow."""
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._mother(client, luck, think_s)
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield self._mother(client, rng, think_s)
 
-    def _mother(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _mother(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         while self.scene.busy():
-            yield self.scene.thinks(luck, 3 * think_s)
-            for _ in range(luck.choice((2, 5, 9))):
-                client.spawn(self._child(client, luck.choice((0.0, 0.05))))
+            yield self.scene.thinks(rng, 3 * think_s)
+            for _ in range(rng.choice((2, 5, 9))):
+                client.spawn(self._child(client, rng.choice((0.0, 0.05))))
             self.scene.saw("crowd: threads were started")
 
     def _child(self, client: SimulatedClient, holds_s: float) -> Thread:

@@ -19,39 +19,39 @@ class LockUse(Workload):
         self.inside = Inside(f"lock {name}")
         self.resource = Resource(f"lock {name}", scene)
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._user(client, luck, think_s)
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield self._user(client, rng, think_s)
 
-    def _user(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _user(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         lock = target("Lock", f"lock {self.name}")
         me = object()
         while self.scene.busy():
-            yield self.scene.thinks(luck, think_s)
+            yield self.scene.thinks(rng, think_s)
             policy, blocking = calls.ACQUIRE, True
-            timeout = luck.choice((None, None, 0.01, 0.2))
-            if luck.random() < 0.15:
+            timeout = rng.choice((None, None, 0.01, 0.2))
+            if rng.random() < 0.15:
                 policy, blocking, timeout = calls.TRY_ACQUIRE, False, None
             outcome = yield Ask(lock, "acquire", (blocking, number), policy, timeout)
             if outcome.how != "ok" or outcome.value is False:
                 assert outcome.how in {"ok", "interrupted"}, outcome
                 continue
             fence = outcome.value
-            self.scene.pass_the_word(luck, client, lock, "locked", "holder")
+            self.scene.pass_the_word(rng, client, lock, "locked", "holder")
             self.resource.granted(fence)
             self.inside.enter(me, client, outcome)
             read = self.resource.read(fence)
-            yield Sleep(luck.choice((0.0, 0.002, 0.05, 0.3, 0.3, 3.0 * (luck.random() < 0.4))))
+            yield Sleep(rng.choice((0.0, 0.002, 0.05, 0.3, 0.3, 3.0 * (rng.random() < 0.4))))
             # Nobody looks at the lease before the write, as nobody does whose process stands still just here.
             self.resource.write(fence, read)
             self.inside.leave(me)
             if lives(client, outcome):
                 released = yield Ask(lock, "release", (fence,), calls.RELEASE)
                 assert released.how in {"ok", "lost", "interrupted"} or released.value == "lock_lost", released
-                self.scene.pass_the_word(luck, client, lock, "locked", "holder")
+                self.scene.pass_the_word(rng, client, lock, "locked", "holder")
                 continue
             self.scene.saw("lock: lost while it was held")
-            if luck.random() < 0.5:
+            if rng.random() < 0.5:
                 # A proxy would not even send it. The group frees nobody else's hold by it all the same.
                 stale = yield Ask(lock, "release", (fence,), calls.RELEASE)
                 self.scene.saw("lock: a stale release was refused", int(stale.value == "lock_lost"))
@@ -65,29 +65,29 @@ class NestedUse(Workload):
         super().__init__(name, scene)
         self.inside = Inside(f"rlock {name}")
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._user(client, luck, think_s)
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield self._user(client, rng, think_s)
 
-    def _user(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _user(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         lock = target("RLock", f"rlock {self.name}")
         me = object()
         while self.scene.busy():
-            yield self.scene.thinks(luck, think_s)
-            blocking = luck.random() < 0.8
+            yield self.scene.thinks(rng, think_s)
+            blocking = rng.random() < 0.8
             policy = calls.ACQUIRE if blocking else calls.TRY_ACQUIRE
-            timeout = luck.choice((None, 0.1)) if blocking else None
+            timeout = rng.choice((None, 0.1)) if blocking else None
             acquire = Ask(lock, "acquire", (blocking, number), policy, timeout)
             outcome = yield acquire
             if outcome.how != "ok" or outcome.value is False:
                 continue
-            self.scene.pass_the_word(luck, client, lock, "holder")
+            self.scene.pass_the_word(rng, client, lock, "holder")
             depth = 1
             nested = acquire._replace(policy=calls.REENTER if blocking else calls.TRY_REENTER)
-            for _ in range(luck.choice((0, 0, 1, 2))):
+            for _ in range(rng.choice((0, 0, 1, 2))):
                 if not lives(client, outcome):
                     break
-                client.interrupt_answers += luck.random() < 0.05
+                client.interrupt_answers += rng.random() < 0.05
                 deeper = yield nested
                 if deeper.how != "ok" or deeper.value is False:
                     self.scene.saw("rlock: lost on the way deeper", int(deeper.how == "lost"))
@@ -96,14 +96,14 @@ class NestedUse(Workload):
                 depth, outcome = depth + 1, deeper
                 assert deeper.value[1] == depth, f"{depth} deep, and the answer is {deeper.value}"
             self.inside.enter(me, client, outcome)
-            yield Sleep(luck.choice((0.0, 0.01, 0.1)))
+            yield Sleep(rng.choice((0.0, 0.01, 0.1)))
             self.inside.leave(me)
             fence = outcome.value[0]
-            if luck.random() < 0.3 and lives(client, outcome):
+            if rng.random() < 0.3 and lives(client, outcome):
                 saved = yield Ask(lock, "release_save", (number, fence), calls.RELEASE)
                 if saved.how == "ok":
                     assert saved.value == (depth, fence), saved
-                    yield Sleep(luck.choice((0.0, 0.05)))
+                    yield Sleep(rng.choice((0.0, 0.05)))
                     outcome = yield Ask(lock, "acquire_restore", (number, depth), calls.RESTORE)
                     if outcome.how != "ok":
                         continue

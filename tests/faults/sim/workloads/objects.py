@@ -19,33 +19,33 @@ class Shared(Workload):
     versions: tuple[Version, ...]
     made_with: tuple[Any, ...]
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         for _ in range(2):
-            yield self._user(client, luck, think_s)
+            yield self._user(client, rng, think_s)
 
-    def _user(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _user(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         version = 0
         while self.scene.busy():
             shared = target("Object", f"shared {self.name}", *made_of(self.versions[version], *self.made_with))
             while self.scene.busy():
-                yield self.scene.thinks(luck, think_s)
-                outcome = yield from self._use(shared, luck)
+                yield self.scene.thinks(rng, think_s)
+                outcome = yield from self._use(shared, rng)
                 if outcome.value == "class_mismatch":
                     break
-                self.scene.pass_the_word(luck, client, shared, "look", asks=SIGHT)
+                self.scene.pass_the_word(rng, client, shared, "look", asks=SIGHT)
             client.session.detach(shared)
             version = (version + 1) % len(self.versions)
 
-    def _use(self, shared: calls.Target, luck: random.Random) -> Generator[Ask, Outcome, Outcome]:
-        if luck.random() < 0.15:
+    def _use(self, shared: calls.Target, rng: random.Random) -> Generator[Ask, Outcome, Outcome]:
+        if rng.random() < 0.15:
             return (yield Ask(shared, "look", SIGHT, calls.READ))
-        if luck.random() < 0.01:
+        if rng.random() < 0.01:
             return (yield Ask(shared, "reset", (), calls.CALL))
-        name, values, policy = self._drawn(luck)
-        patience = luck.choice((0.05, 0.5, 3.0)) if policy.parks else None
+        name, values, policy = self._drawn(rng)
+        patience = rng.choice((0.05, 0.5, 3.0)) if policy.parks else None
         return (yield Ask(shared, "call", (name, DATA.dumps(values)), policy, patience))
 
-    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
+    def _drawn(self, rng: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
         """A call: its method, the arguments, and whether it may wait."""
         raise NotImplementedError
 
@@ -60,9 +60,9 @@ class Storing(Shared):
         super().__init__(name, scene)
         self._items = 0
 
-    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
+    def _drawn(self, rng: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
         self._items += 1
-        drawn = luck.random()
+        drawn = rng.random()
         if drawn < 0.02:
             return "crash", [], calls.CALL
         if drawn < 0.1:
@@ -76,5 +76,5 @@ class Sailing(Shared):
     versions = CREWS
     made_with = (2, 1.5)
 
-    def _drawn(self, luck: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
-        return luck.choice(("meet", "lease", "lease")), [], calls.CALL_GUARDED
+    def _drawn(self, rng: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
+        return rng.choice(("meet", "lease", "lease")), [], calls.CALL_GUARDED

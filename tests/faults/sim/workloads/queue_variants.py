@@ -30,12 +30,12 @@ class Parcels(Workload):
         self._put: set[bytes] = set()
         self._taken: Counter[bytes] = Counter()
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._producer(client, luck, think_s)
-        for _ in range(luck.choice((1, 2))):
-            yield self._consumer(client, luck, think_s)
-        if luck.random() < 0.4:
-            yield self._joiner(client, luck, think_s)
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield self._producer(client, rng, think_s)
+        for _ in range(rng.choice((1, 2))):
+            yield self._consumer(client, rng, think_s)
+        if rng.random() < 0.4:
+            yield self._joiner(client, rng, think_s)
         yield self._closer()
 
     def _queue(self, generation: int | None = None) -> calls.Target:
@@ -44,28 +44,28 @@ class Parcels(Workload):
         redelivers = (which + self.scene.kernel.seed) % 2 == 0
         return target(self.kind, f"{self.kind} {self.name} {which}", CAPACITY, redelivers)
 
-    def _producer(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _producer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         while self.scene.busy():
-            yield self.scene.thinks(luck, think_s)
-            generation, queue, way = self.generation, self._queue(), luck.random()
+            yield self.scene.thinks(rng, think_s)
+            generation, queue, way = self.generation, self._queue(), rng.random()
             if way < 0.05:
-                yield Ask(queue, "set_maxsize", (luck.choice((0, 1, CAPACITY)),), calls.CHANGE)
+                yield Ask(queue, "set_maxsize", (rng.choice((0, 1, CAPACITY)),), calls.CHANGE)
             elif way < 0.1:
-                yield Ask(queue, luck.choice(("qsize", "state")), (), calls.READ)
+                yield Ask(queue, rng.choice(("qsize", "state")), (), calls.READ)
             elif way < 0.12:
-                over = yield Ask(queue, "shutdown", (luck.random() < 0.5,), calls.CHANGE)
+                over = yield Ask(queue, "shutdown", (rng.random() < 0.5,), calls.CHANGE)
                 if over.how == "ok" and self.generation == generation:
                     self.generation += 1
                 continue
-            item = padded(luck, b"parcel %d.%d" % (number, len(self._put)))
+            item = padded(rng, b"parcel %d.%d" % (number, len(self._put)))
             self._put.add(item)
             waits = way < 0.8
-            policy, patience = (calls.PUT, luck.choice((None, 0.2))) if waits else (calls.PUT_NOWAIT, None)
-            arguments = (waits, item, luck.randrange(4) if self.kind == "PriorityQueue" else None, number)
+            policy, patience = (calls.PUT, rng.choice((None, 0.2))) if waits else (calls.PUT_NOWAIT, None)
+            arguments = (waits, item, rng.randrange(4) if self.kind == "PriorityQueue" else None, number)
             outcome = yield Ask(queue, "put", arguments, policy, patience)
             self._judge(outcome, "full", generation)
-            self.scene.pass_the_word(luck, client, queue, "qsize", "state")
+            self.scene.pass_the_word(rng, client, queue, "qsize", "state")
         yield from self._close()
 
     def _closer(self) -> Thread:
@@ -79,15 +79,15 @@ class Parcels(Workload):
         every = [Ask(self._queue(each), "shutdown", (True,), calls.CHANGE) for each in range(self.generation + 1)]
         yield from insist(*every)
 
-    def _consumer(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _consumer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         while self.scene.busy():
-            if luck.random() < 0.3:
-                yield self.scene.thinks(luck, think_s)
+            if rng.random() < 0.3:
+                yield self.scene.thinks(rng, think_s)
                 continue  # in peace nobody ends a queue that is followed by another so late
             generation, queue = self.generation, self._queue()
-            waits = luck.random() < 0.9
-            policy, patience = (calls.GET, luck.choice((None, 0.3, think_s))) if waits else (calls.GET_NOWAIT, None)
+            waits = rng.random() < 0.9
+            policy, patience = (calls.GET, rng.choice((None, 0.3, think_s))) if waits else (calls.GET_NOWAIT, None)
             outcome = yield Ask(queue, "get", (waits, number), policy, patience)
             self._judge(outcome, "empty", generation)
             if outcome.how != "ok":
@@ -95,14 +95,14 @@ class Parcels(Workload):
                 continue
             self._take(outcome.value)
             held = [outcome]
-            while len(held) < 3 and luck.random() < 0.3:
+            while len(held) < 3 and rng.random() < 0.3:
                 more = yield Ask(queue, "get", (False, number), calls.GET_NOWAIT)
                 self._judge(more, "empty", generation)
                 if more.how != "ok":
                     break
                 self._take(more.value)
                 held.append(more)
-            yield Sleep(luck.choice((0.0, 0.02, 0.3, 1.0)))
+            yield Sleep(rng.choice((0.0, 0.02, 0.3, 1.0)))
             for one in held:
                 yield from self._done(queue, number, one)
 
@@ -111,10 +111,10 @@ class Parcels(Workload):
         # Too many can only be where the queue has been shut down at once: it counts what is in hands no more.
         assert done.how in {"ok", "lost"} or done.value in {"lock_lost", "value"}, done
 
-    def _joiner(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _joiner(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         while self.scene.busy():
-            yield self.scene.thinks(luck, think_s)
+            yield self.scene.thinks(rng, think_s)
             if not self.scene.busy():
                 break
             joined = yield Ask(self._queue(), "join", (number,), calls.JOIN)
@@ -156,29 +156,29 @@ class SimpleParcels(Workload):
         super().__init__(name, scene)
         self._made = 0
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._producer(client, luck, think_s)
-        yield self._consumer(client, luck, think_s)
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield self._producer(client, rng, think_s)
+        yield self._consumer(client, rng, think_s)
 
     def _put(self, item: bytes, number: int) -> Ask:
         queue = target("SimpleQueue", f"simple {self.name}")
         return Ask(queue, "put", (False, item, None, number), calls.PUT_SIMPLE)
 
-    def _producer(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _producer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         while self.scene.busy():
-            yield self.scene.thinks(luck, think_s)
+            yield self.scene.thinks(rng, think_s)
             self._made += 1
             yield self._put(b"%d" % self._made, number)
         yield from insist(self._put(PILL, number))
 
-    def _consumer(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _consumer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
         queue = target("SimpleQueue", f"simple {self.name}")
         while True:
             if self.scene.busy():
-                yield self.scene.thinks(luck, think_s / 2)
-            patience = luck.choice((None, None, 0.5))
+                yield self.scene.thinks(rng, think_s / 2)
+            patience = rng.choice((None, None, 0.5))
             outcome = yield Ask(queue, "get", (True, number), calls.GET, patience)
             if outcome.how == "ok" and outcome.value == PILL:
                 break

@@ -29,10 +29,10 @@ class Goods(Workload):
         self._producers: set[SimulatedClient] = set()
         self._made = 0
 
-    def threads(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Iterable[Thread]:
-        yield self._producer(client, luck, think_s)
-        for _ in range(luck.choice((1, 2))):
-            yield self._consumer(client, luck, think_s)
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        yield self._producer(client, rng, think_s)
+        for _ in range(rng.choice((1, 2))):
+            yield self._consumer(client, rng, think_s)
 
     def gone(self, client: SimulatedClient) -> None:
         self._producers.discard(client)
@@ -40,34 +40,34 @@ class Goods(Workload):
     def settled(self) -> bool:
         return not self._producers and self.put <= self.done | self.perhaps_done
 
-    def _producer(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _producer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         """Puts items, and notes of which it does not know whether they are in."""
         number = self.scene.thread_number()
         queue = target("Queue", f"goods {self.name}", CAPACITY, True)
         self._producers.add(client)
         while self.scene.busy():
-            yield self.scene.thinks(luck, think_s)
+            yield self.scene.thinks(rng, think_s)
             self._made += 1
-            item = padded(luck, b"item %d" % self._made)
+            item = padded(rng, b"item %d" % self._made)
             self.unknown.add(item)
-            waits = luck.random() < 0.8
-            policy, patience = (calls.PUT, luck.choice((None, 0.1))) if waits else (calls.PUT_NOWAIT, None)
+            waits = rng.random() < 0.8
+            policy, patience = (calls.PUT, rng.choice((None, 0.1))) if waits else (calls.PUT_NOWAIT, None)
             outcome = yield Ask(queue, "put", (waits, item, None, number), policy, patience)
             if outcome.how == "ok":
                 self.unknown.discard(item)
                 self.put.add(item)
-                self.scene.pass_the_word(luck, client, queue, "qsize", "state")
+                self.scene.pass_the_word(rng, client, queue, "qsize", "state")
             elif outcome.how == "error":
                 assert outcome.value == "full", outcome
                 self.unknown.discard(item)
         self._producers.discard(client)
 
-    def _consumer(self, client: SimulatedClient, luck: random.Random, think_s: float) -> Thread:
+    def _consumer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         """Takes items and does them; goes on after the others have stopped until there are no more."""
         number = self.scene.thread_number()
         queue = target("Queue", f"goods {self.name}", CAPACITY, True)
         while self.scene.busy() or not self.settled():
-            outcome = yield Ask(queue, "get", (True, number), calls.GET, luck.choice((0.3, think_s)))
+            outcome = yield Ask(queue, "get", (True, number), calls.GET, rng.choice((0.3, think_s)))
             if outcome.how != "ok":
                 assert outcome.how == "interrupted" or outcome.value == "empty", outcome
                 continue
@@ -77,9 +77,9 @@ class Goods(Workload):
             self._take(item)
             # From here until task_done is applied the item comes again if this session ends.
             self.may_repeat[item] += 1
-            self.scene.pass_the_word(luck, client, queue, "qsize", "state")
-            yield Sleep(luck.choice((0.0, 0.01, 0.3, 1.0)))
-            looks = luck.random() < 0.5
+            self.scene.pass_the_word(rng, client, queue, "qsize", "state")
+            yield Sleep(rng.choice((0.0, 0.01, 0.3, 1.0)))
+            looks = rng.random() < 0.5
             if looks and not lives(client, outcome):
                 continue
             self.perhaps_done.add(item)

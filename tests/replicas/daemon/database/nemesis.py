@@ -41,8 +41,8 @@ class Faults(Striker):
         self._postgres, self._servers = postgres, servers
         self.kinds: Counter[str] = Counter()
 
-    def _strike(self, kind: str, luck: random.Random, seconds: float) -> None:
-        fault = NEMESES[kind](self._servers, luck) if kind in OF_SERVERS else self._fault(kind, luck)
+    def _strike(self, kind: str, rng: random.Random, seconds: float) -> None:
+        fault = NEMESES[kind](self._servers, rng) if kind in OF_SERVERS else self._fault(kind, rng)
         with fault as done:
             self.kinds[kind] += 1
             self._struck(f"{done}, for {seconds:.2f} s")
@@ -51,7 +51,7 @@ class Faults(Striker):
         self._postgres.primary.until(lambda: self._postgres.primary.ask("SELECT doubt = 0 FROM dthreading_group"))
 
     @contextlib.contextmanager
-    def _fault(self, kind: str, luck: random.Random) -> Iterator[str]:
+    def _fault(self, kind: str, rng: random.Random) -> Iterator[str]:
         postgres, servers = self._postgres, self._servers
         match kind:
             case "stop":
@@ -63,7 +63,7 @@ class Faults(Striker):
                 yield "all servers are killed"
                 servers.start()
             case "cut":
-                yield f"{postgres.cut(luck.choice(('true', 'random() < 0.5')))} connections are cut"
+                yield f"{postgres.cut(rng.choice(('true', 'random() < 0.5')))} connections are cut"
             case "cut-off":
                 backend = postgres.primary.ask(
                     "SELECT backend FROM dthreading_server s, dthreading_group WHERE s.id = leader"
@@ -80,7 +80,7 @@ class Faults(Striker):
                 with postgres.holding_appends():
                     yield "appends wait"
             case "restart":
-                postgres.primary.stop(luck.choice((signal.SIGINT, signal.SIGQUIT)))
+                postgres.primary.stop(rng.choice((signal.SIGINT, signal.SIGQUIT)))
                 yield "the database is away"
                 postgres.primary.start()
             case _:

@@ -308,9 +308,9 @@ def test_corrupt_batch_with_no_live_server(postgres: Postgres, hasty: Servers, p
     node = hasty.nodes[0]
     for _ in range(2):
         hasty.until(lambda: node.start(wait=False).wait() == 2)  # with 1 if a busy machine has cost it a connection
-        sentence = node.log().splitlines()[-1]
-        assert f"is damaged behind slot {sound}" in sentence
-    postgres.primary.ask(sentence.split("`")[1])
+        message = node.log().splitlines()[-1]
+        assert f"is damaged behind slot {sound}" in message
+    postgres.primary.ask(message.split("`")[1])
     hasty.start()
     holder.has_lost_its_session()
     assert holder.does("drain()") == holder.items[:5]

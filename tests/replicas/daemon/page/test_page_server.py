@@ -165,8 +165,8 @@ def test_leader_loss_is_shown() -> None:
             kinds = [event["kind"] for event in overview["events"]]
             return roles == ["follower", "leader", "silent"] and kinds.count("election") > 1 and "worry" in kinds
 
-        worries = seen(url, lambda overview: is_shown(overview) and overview["worries"])["worries"]
-        assert sum(f"at {leader.address}: start it" in worry for worry in worries) == 1
+        problems = seen(url, lambda overview: is_shown(overview) and overview["worries"])["worries"]
+        assert sum(f"at {leader.address}: start it" in problem for problem in problems) == 1
 
 
 def test_non_loopback_page_uses_tls_and_command_prints_certificate() -> None:

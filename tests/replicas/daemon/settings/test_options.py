@@ -111,7 +111,7 @@ def test_listen_fd_takes_address_from_socket() -> None:
 
 
 @pytest.mark.parametrize(
-    ("family", "name", "sentence"),
+    ("family", "name", "message"),
     [
         (socket.AF_UNIX, "\0here", "the abstract socket @here"),
         (socket.AF_UNIX, "", "no such socket"),
@@ -120,14 +120,14 @@ def test_listen_fd_takes_address_from_socket() -> None:
     ],
 )
 def test_listen_fd_with_unusable_socket_is_refused(
-    family: int, name: Any, sentence: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    family: int, name: Any, message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """Nobody can be told of it, or nobody could dial it. (systemd takes `ListenStream=@here`.)"""
     monkeypatch.chdir(tmp_path)
     with socket.socket(family, socket.SOCK_RAW if family == socket.AF_NETLINK else socket.SOCK_STREAM) as bound:
         if name:
             bound.bind(name)
-        with pytest.raises(BadOptions, match=sentence):
+        with pytest.raises(BadOptions, match=message):
             parse(["--listen-fd", str(bound.fileno())], {})
 
 
@@ -158,7 +158,7 @@ def test_invalid_address_raises_bad_options(text: str) -> None:
 
 
 @pytest.mark.parametrize(
-    ("argv", "sentence"),
+    ("argv", "message"),
     [
         (["--listen", "0.0.0.0:7450"], "name with --advertise"),
         (["--listen", "[::]:7450"], "name with --advertise"),
@@ -191,15 +191,15 @@ def test_invalid_address_raises_bad_options(text: str) -> None:
         (["--listen-fd", "9999"], "not a bound socket"),
     ],
 )
-def test_invalid_options_raise_one_line_message(argv: list[str], sentence: str) -> None:
+def test_invalid_options_raise_one_line_message(argv: list[str], message: str) -> None:
     with pytest.raises(BadOptions) as refusal:
         parse(argv, {})
-    assert sentence in str(refusal.value)
+    assert message in str(refusal.value)
     assert "\n" not in str(refusal.value)
 
 
 @pytest.mark.parametrize(
-    ("text", "sentence"),
+    ("text", "message"),
     [
         ("listen = 3", "must be a string"),
         ("lease = '3'", "must be a number"),
@@ -211,12 +211,12 @@ def test_invalid_options_raise_one_line_message(argv: list[str], sentence: str) 
         ("= 3", "not a TOML file"),
     ],
 )
-def test_config_file_errors_include_file_name(tmp_path: Path, text: str, sentence: str) -> None:
+def test_config_file_errors_include_file_name(tmp_path: Path, text: str, message: str) -> None:
     file = tmp_path / "replica.toml"
     file.write_text(text)
     with pytest.raises(BadOptions) as refusal:
         parse(["--config", str(file)], {})
-    assert sentence in str(refusal.value)
+    assert message in str(refusal.value)
     assert str(file) in str(refusal.value)
 
 
@@ -227,12 +227,12 @@ def test_config_file_with_byte_order_mark_is_accepted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(
-    ("encoding", "sentence"), [("utf-16", "UTF-16: save it as UTF-8"), ("latin-1", r"UTF-8 \(line 2\)")]
+    ("encoding", "message"), [("utf-16", "UTF-16: save it as UTF-8"), ("latin-1", r"UTF-8 \(line 2\)")]
 )
-def test_config_file_in_other_encoding_is_refused(tmp_path: Path, encoding: str, sentence: str) -> None:
+def test_config_file_in_other_encoding_is_refused(tmp_path: Path, encoding: str, message: str) -> None:
     file = tmp_path / "replica.toml"
     file.write_text("lease = 3.0\n# für alle\n", encoding=encoding)
-    with pytest.raises(BadOptions, match=sentence):
+    with pytest.raises(BadOptions, match=message):
         parse(["--config", str(file)], {})
 
 
@@ -266,7 +266,7 @@ def test_route53_disables_name_server_unless_dns_listen_is_set() -> None:
 
 
 @pytest.mark.parametrize(
-    ("arguments", "sentence"),
+    ("arguments", "message"),
     [
         (["--dns-listen", "127.0.0.1:5353"], "--domain gives: it is missing"),
         (["--route53", "Z0123"], "say with --domain which name in it is ours"),
@@ -280,8 +280,8 @@ def test_route53_disables_name_server_unless_dns_listen_is_set() -> None:
         (["--domain", "example.org", "--dns-listen", "53"], "is not an address"),
     ],
 )
-def test_invalid_domain_options_are_refused(arguments: list[str], sentence: str) -> None:
-    with pytest.raises(BadOptions, match=sentence):
+def test_invalid_domain_options_are_refused(arguments: list[str], message: str) -> None:
+    with pytest.raises(BadOptions, match=message):
         parse([*arguments, "--memory"], {})
 
 

@@ -218,13 +218,13 @@ def test_bad_connection_warnings_are_rate_limited(caplog: pytest.LogCaptureFixtu
     """A stranger must not be able to fill the disk with our log."""
 
     async def story(bench: Bench) -> None:
-        luck = random.Random(4)
+        rng = random.Random(4)
         healthy = await bench.connect()
         await healthy.shake_hands()
         for beat in range(100):
             stranger = await bench.connect()
             # A first byte that makes the length impossible, so that every one of them ends by itself.
-            stranger.writer.write(b"\x7f" + luck.randbytes(luck.randrange(3, 300)))
+            stranger.writer.write(b"\x7f" + rng.randbytes(rng.randrange(3, 300)))
             assert await stranger.is_cut()
             assert await healthy.is_served(beat)
 
@@ -412,7 +412,7 @@ def test_oversized_call_reply_becomes_limit_exceeded() -> None:
 
 
 def test_too_many_pending_queries_disconnect_operator() -> None:
-    """A read of the socket brings thousands of questions, and an answer may take as much as a frame."""
+    """A read of the socket brings thousands of queries, and an answer may take as much as a frame."""
 
     async def story(bench: Bench) -> None:
         asked: list[int] = []

@@ -77,14 +77,12 @@ def test_each_request_gets_expected_status_and_body() -> None:
 
 def test_random_bytes_do_not_break_server() -> None:
     """Some of them look like a request in part. Each visit ends, with an answer of HTTP or none."""
-    luck = random.Random(5)
+    rng = random.Random(5)
     pieces = [piece for request in REQUESTS for piece in request[:99].split(b" ")]
 
     async def story(place: Place) -> None:
         for _ in range(300):
-            noise = [
-                luck.choice(pieces) if luck.random() < 0.7 else luck.randbytes(luck.randrange(40)) for _ in range(5)
-            ]
+            noise = [rng.choice(pieces) if rng.random() < 0.7 else rng.randbytes(rng.randrange(40)) for _ in range(5)]
             answer = await said(place, b" ".join(noise), ends=True)
             assert not answer or answer.startswith(b"HTTP/1.1 ")
         assert b"good" in await said(place, b"GET /good HTTP/1.1\r\n\r\n")

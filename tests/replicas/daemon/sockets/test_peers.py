@@ -106,8 +106,8 @@ class FakeReplica:
             return PeerRefusal(REMOVED, f"replica {introduction.replica} was removed")
         return None
 
-    def removed(self, sentence: str) -> None:
-        self.told_removed.append(sentence)
+    def removed(self, message: str) -> None:
+        self.told_removed.append(message)
         self.changed.set()
 
     def on_peer_message(self, source: int, message: object) -> None:
@@ -118,7 +118,7 @@ class FakeReplica:
         self.ups.append(replica)
         self.changed.set()
 
-    def luck(self) -> float:
+    def rng(self) -> float:
         return 0.0
 
 
@@ -262,7 +262,7 @@ def test_resolver_failure_is_logged_with_resolver_message(caplog: pytest.LogCapt
     async def story() -> None:
         first = FakeReplica(1)
         first.loop.getaddrinfo = unknown
-        first.luck = lambda: first.changed.set() or 0.0
+        first.rng = lambda: first.changed.set() or 0.0
         first.peers.link({2: Address("gone.invalid", 7450)})
         await first.until(lambda: caplog.messages)
         first.close()
@@ -272,7 +272,7 @@ def test_resolver_failure_is_logged_with_resolver_message(caplog: pytest.LogCapt
 
 
 def test_link_reset_while_dialing_reconnects_without_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What was hung up before it was connected says nothing on the connection, so nobody must wait for it to."""
+    """What was disconnected before it was connected says nothing on the connection, so nobody must wait for it to."""
     monkeypatch.setattr(peers, "HANDSHAKE_S", 3600.0)
 
     async def story() -> None:
@@ -308,13 +308,13 @@ def test_unreachable_peer_is_logged_once(
         first = FakeReplica(1)
         tries = 0
 
-        def luck() -> float:
+        def rng() -> float:
             nonlocal tries
             tries += 1
             first.changed.set()
             return 0.0
 
-        first.luck = luck
+        first.rng = rng
         first.peers.link({2: Address.parse(nobody)})
         await first.until(lambda: tries > 10)
         first.close()

@@ -29,8 +29,8 @@ class Host:
     def admitted(self, admission: object) -> None:
         raise AssertionError("nobody was admitted")
 
-    def fail(self, code: object, sentence: str) -> None:
-        raise AssertionError(sentence)
+    def fail(self, code: object, message: str) -> None:
+        raise AssertionError(message)
 
     def has_leader(self) -> bool:
         return False
@@ -78,7 +78,7 @@ def test_malformed_join_answer_is_reported_as_error(
 
 
 def test_join_in_progress_is_not_reported_as_blocked(tmp_path: Path) -> None:
-    """Every newcomer is told so; that an operator has to do something first is another matter."""
+    """Every learner is told so; that an operator has to do something first is another matter."""
     options = options_module.parse(
         ["--join", "127.0.0.1:1", "--data-dir", str(tmp_path), "--listen", "127.0.0.1:2"], {}
     )
@@ -104,7 +104,7 @@ GO_AWAY = {"refused": True, "removed": True, "say": "go away"}
 
 @pytest.mark.parametrize("words", [[WELCOME, Answer(1, {}), Answer(2, GO_AWAY)], [Answer(2, GO_AWAY)]])
 def test_member_that_skips_challenge_is_not_trusted(words: list[Any], tmp_path: Path) -> None:
-    """Or whoever has taken a member's port could send a newcomer away, or into a group of his own."""
+    """Or whoever has taken a member's port could send a learner away, or into a group of his own."""
 
     class Impostor(Connection):
         def opened(self) -> None:

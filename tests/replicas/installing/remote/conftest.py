@@ -7,10 +7,10 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.ssh_hosts import World, new_world
+from tests.ssh_hosts import Simulation, new_simulation
 
 
 @pytest.fixture
-def world() -> Iterator[World]:
-    with new_world() as made:
+def simulation() -> Iterator[Simulation]:
+    with new_simulation() as made:
         yield made

@@ -54,7 +54,7 @@ def test_address_port_is_optional(written: str, meant: str, tmp_path: Path) -> N
 
 
 @pytest.mark.parametrize(
-    ("text", "sentence"),
+    ("text", "message"),
     [
         ("", "names no host"),
         ("[one", "is not a TOML file"),
@@ -82,6 +82,6 @@ def test_address_port_is_optional(written: str, meant: str, tmp_path: Path) -> N
         (f'{ONE}[two]\naddress = "localhost"', "where the other hosts cannot reach it"),
     ],
 )
-def test_invalid_plan_raises_bad_options(text: str, sentence: str, tmp_path: Path) -> None:
-    with pytest.raises(BadOptions, match=re.escape(sentence)):
+def test_invalid_plan_raises_bad_options(text: str, message: str, tmp_path: Path) -> None:
+    with pytest.raises(BadOptions, match=re.escape(message)):
         plan_of(text, tmp_path)

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.ssh_hosts import FOLDER, ROOT, WAIT_S, World
+from tests.ssh_hosts import FOLDER, ROOT, WAIT_S, Simulation
 
 pytestmark = pytest.mark.deep
 
@@ -29,15 +29,15 @@ with dthreading.Lock(name="held"):
 GET = "import dthreading.queue; print(dthreading.queue.Queue(name='items').get(timeout=100))"
 
 
-def follow(world: World, said: str) -> None:
+def follow(simulation: Simulation, said: str) -> None:
     """The user types the line that `up` ends with."""
-    world.environment |= dict(word.split("=") for word in said.rpartition("export ")[2].split())
+    simulation.environment |= dict(word.split("=") for word in said.rpartition("export ")[2].split())
 
 
-def members(world: World) -> dict[str, int]:
+def members(simulation: Simulation) -> dict[str, int]:
     """Their ids by their hosts' names, as a program on the user's machine finds them. All is well with them."""
-    names = {f"{host.address}:7450": name for name, host in world.hosts.items()}
-    answers = json.loads(world.type("dthreading", "status", "--json"))["replicas"]
+    names = {f"{host.address}:7450": name for name, host in simulation.hosts.items()}
+    answers = json.loads(simulation.type("dthreading", "status", "--json"))["replicas"]
     return {names[answer["address"]]: answer["replica"] for answer in answers}
 
 
@@ -49,171 +49,175 @@ def restarts(said: str) -> list[str]:
     return sorted(names)
 
 
-def test_up_installs_group_and_reconfigures_it_while_serving(world: World) -> None:
-    world.add("one", "two", "three")
-    world.script(world.home("two") / "bin/python3", f'echo "Welcome {{"\nexec {Path(sys.executable).resolve()} "$@"')
-    world.write(one="", two="", three="")
-    follow(world, world.up())
-    assert members(world) == {"one": 1, "two": 2, "three": 3}
-    secret = Path(world.environment["DTHREADING_SECRET_FILE"]).read_text().strip()
-    assert (world.home("one") / FOLDER / "secret").stat().st_mode & 0o777 == 0o600
+def test_up_installs_group_and_reconfigures_it_while_serving(simulation: Simulation) -> None:
+    simulation.add("one", "two", "three")
+    simulation.script(
+        simulation.home("two") / "bin/python3", f'echo "Welcome {{"\nexec {Path(sys.executable).resolve()} "$@"'
+    )
+    simulation.write(one="", two="", three="")
+    follow(simulation, simulation.up())
+    assert members(simulation) == {"one": 1, "two": 2, "three": 3}
+    secret = Path(simulation.environment["DTHREADING_SECRET_FILE"]).read_text().strip()
+    assert (simulation.home("one") / FOLDER / "secret").stat().st_mode & 0o777 == 0o600
 
-    files = world.files()
-    assert "Nothing was changed." in world.up()
-    assert "Nothing was changed." in world.up("upgrade")
-    assert world.files() == files
+    files = simulation.files()
+    assert "Nothing was changed." in simulation.up()
+    assert "Nothing was changed." in simulation.up("upgrade")
+    assert simulation.files() == files
 
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
-    holder = world.user.start(
-        sys.executable, "-c", HOLDER, env={**world.environment, "DTHREADING_LEASE": "120"}, **pipes
+    holder = simulation.user.start(
+        sys.executable, "-c", HOLDER, env={**simulation.environment, "DTHREADING_LEASE": "120"}, **pipes
     )
     assert holder.stdout.readline() == "holds\n"
 
-    world.write(one="", two='zone = "b"', three="")
-    assert restarts(world.up()) == ["two"]
+    simulation.write(one="", two='zone = "b"', three="")
+    assert restarts(simulation.up()) == ["two"]
 
     # The user has a newer version now.
     for package in ("dthreading", "replicas"):
-        shutil.copytree(ROOT / package, world.folder / package)
-    with (world.folder / "replicas/__init__.py").open("a") as file:
+        shutil.copytree(ROOT / package, simulation.folder / package)
+    with (simulation.folder / "replicas/__init__.py").open("a") as file:
         file.write("# newer\n")
-    world.environment["PYTHONPATH"] = str(world.folder)
-    assert "another version than this machine: one, two, three" in world.up()
-    assert restarts(world.up("upgrade")) == ["one", "three", "two"]
-    for name in world.hosts:
-        (library,) = (world.home(name) / FOLDER).glob("lib/*")
+    simulation.environment["PYTHONPATH"] = str(simulation.folder)
+    assert "another version than this machine: one, two, three" in simulation.up()
+    assert restarts(simulation.up("upgrade")) == ["one", "three", "two"]
+    for name in simulation.hosts:
+        (library,) = (simulation.home(name) / FOLDER).glob("lib/*")
         assert (library / "replicas/__init__.py").read_text().endswith("# newer\n")
     holder.communicate(timeout=WAIT_S)
     assert holder.returncode == 0, "it has lost its lock"
 
-    assert "three: runs, without systemd" in world.up("status")
-    assert re.fullmatch(r"(two: .*\n)+", logs := world.up("logs", "two"))
+    assert "three: runs, without systemd" in simulation.up("status")
+    assert re.fullmatch(r"(two: .*\n)+", logs := simulation.up("logs", "two"))
     assert "dthreading-server ready" in logs
-    assert "items" in world.up("run", "locks", "--json")
-    assert "are stopped" in world.up("down")
-    assert "nothing was changed" in world.up("down")
-    assert "one: is stopped" in world.up("status", code=1)
-    world.up()
-    assert world.type(sys.executable, "-c", GET) == "kept\n"
-    assert secret not in (world.folder / "arguments").read_text()
+    assert "items" in simulation.up("run", "locks", "--json")
+    assert "are stopped" in simulation.up("down")
+    assert "nothing was changed" in simulation.up("down")
+    assert "one: is stopped" in simulation.up("status", code=1)
+    simulation.up()
+    assert simulation.type(sys.executable, "-c", GET) == "kept\n"
+    assert secret not in (simulation.folder / "arguments").read_text()
 
-    (world.folder / "other").write_text("ab" * 32)
-    (world.folder / "other").chmod(0o600)
-    world.write('secret-file = "other"', one="", two='zone = "b"', three="")
-    assert "is not the secret that one has" in world.up(code=2)
+    (simulation.folder / "other").write_text("ab" * 32)
+    (simulation.folder / "other").chmod(0o600)
+    simulation.write('secret-file = "other"', one="", two='zone = "b"', three="")
+    assert "is not the secret that one has" in simulation.up(code=2)
 
 
-def test_up_grows_group_across_zones_and_replaces_lost_members(world: World) -> None:
-    world.add("a1", "a2", "b1", "c1", "b2")
-    zones = {name: f'zone = "{name[0]}"' for name in world.hosts}
-    world.write("replicas = 1", **zones)
-    world.up()
-    assert "no majority serves" in world.up("replace", "a1", "a1", code=2)
-    world.write("replicas = 3", **zones)
-    follow(world, world.up())
-    before = members(world)
+def test_up_grows_group_across_zones_and_replaces_lost_members(simulation: Simulation) -> None:
+    simulation.add("a1", "a2", "b1", "c1", "b2")
+    zones = {name: f'zone = "{name[0]}"' for name in simulation.hosts}
+    simulation.write("replicas = 1", **zones)
+    simulation.up()
+    assert "no majority serves" in simulation.up("replace", "a1", "a1", code=2)
+    simulation.write("replicas = 3", **zones)
+    follow(simulation, simulation.up())
+    before = members(simulation)
     assert before.keys() == {"a1", "b1", "c1"}
-    assert "cluster" not in tomllib.loads((world.home("a1") / FOLDER / "server.toml").read_text())
-    world.type(sys.executable, "-c", HOLDER)
-    assert "a2 is no member" in world.up("replace", "a2", code=2)
+    assert "cluster" not in tomllib.loads((simulation.home("a1") / FOLDER / "server.toml").read_text())
+    simulation.type(sys.executable, "-c", HOLDER)
+    assert "a2 is no member" in simulation.up("replace", "a2", code=2)
 
-    world.switch_off("b1")
-    assert "replace b1" in world.up(code=1)
-    foreign = world.home("b2") / FOLDER / "secret"
+    simulation.switch_off("b1")
+    assert "replace b1" in simulation.up(code=1)
+    foreign = simulation.home("b2") / FOLDER / "secret"
     (foreign.parent / "lib/dthreading-former").mkdir(parents=True)
     foreign.write_text("ab" * 32)
-    assert "is not the secret that b2 has" in world.up("replace", "b1", code=2)
+    assert "is not the secret that b2 has" in simulation.up("replace", "b1", code=2)
     shutil.rmtree(foreign.parent)
-    follow(world, world.up("replace", "b1"))
-    assert members(world).keys() == {"a1", "b2", "c1"}
+    follow(simulation, simulation.up("replace", "b1"))
+    assert members(simulation).keys() == {"a1", "b2", "c1"}
 
-    world.switch_off("a1")
-    shutil.rmtree(world.home("a1") / FOLDER / "data")
-    world.boot("a1")
-    assert "a1: its data is gone" in world.up(code=1)
-    world.up("replace", "a1", "a1")
-    assert members(world)["a1"] != before["a1"]
+    simulation.switch_off("a1")
+    shutil.rmtree(simulation.home("a1") / FOLDER / "data")
+    simulation.boot("a1")
+    assert "a1: its data is gone" in simulation.up(code=1)
+    simulation.up("replace", "a1", "a1")
+    assert members(simulation)["a1"] != before["a1"]
 
-    follow(world, world.up("replace", "c1", "a2"))
-    assert members(world).keys() == {"a1", "a2", "b2"}
-    assert [*(world.home("c1") / FOLDER).glob("data-*/*")], "its data is put aside"
-    assert "Nothing was changed." in world.up()
-    assert world.type(sys.executable, "-c", GET) == "kept\n"
+    follow(simulation, simulation.up("replace", "c1", "a2"))
+    assert members(simulation).keys() == {"a1", "a2", "b2"}
+    assert [*(simulation.home("c1") / FOLDER).glob("data-*/*")], "its data is put aside"
+    assert "Nothing was changed." in simulation.up()
+    assert simulation.type(sys.executable, "-c", GET) == "kept\n"
 
 
-def test_up_reports_all_host_problems_before_changing_anything(world: World) -> None:
-    world.add("good", "old", "taken", "forgetful", "off", "walled", "late", "used")
-    world.script(world.home("old") / "bin/python3", "exit 1")
-    world.switch_off("off")
-    world.hosts["walled"].cut(world.hosts["good"])
+def test_up_reports_all_host_problems_before_changing_anything(simulation: Simulation) -> None:
+    simulation.add("good", "old", "taken", "forgetful", "off", "walled", "late", "used")
+    simulation.script(simulation.home("old") / "bin/python3", "exit 1")
+    simulation.switch_off("off")
+    simulation.hosts["walled"].cut(simulation.hosts["good"])
     late = "import sys, time; time.time = lambda now=time.time: now() - 3600; exec(sys.stdin.read())"
     python = Path(sys.executable).resolve()
-    world.script(world.home("late") / "bin/python3", f'test "$1" = -c || exec {python} -c "{late}"')
+    simulation.script(simulation.home("late") / "bin/python3", f'test "$1" = -c || exec {python} -c "{late}"')
     lines = {"taken": 'address = "10.77.0.3:22"', "forgetful": 'folder = "/run/replica"', "used": 'folder = "~"'}
-    world.write(**dict.fromkeys(world.hosts, "") | lines)
-    said = world.up(code=2)
-    for sentence in (
+    simulation.write(**dict.fromkeys(simulation.hosts, "") | lines)
+    said = simulation.up(code=2)
+    for message in (
         "old: it has no Python of 3.11 or later",
         "taken: it cannot listen at 10.77.0.3:22 (Address already in use)",
         "forgetful: /run does not keep what was synced (tmpfs)",
         "off: `ssh 10.77.0.5` fails: ssh: connect to host 10.77.0.5 port 22: Connection refused",
         "walled: it does not reach 10.77.0.1:7450 (timed out)",
         "late: its clock is 3",
-        f"used: {world.home('used')} holds other files",
+        f"used: {simulation.home('used')} holds other files",
         "Nothing was changed.",
     ):
-        assert sentence in said
-    assert not world.files()
-    assert not (world.folder / ".config").exists(), "not even a secret was made"
+        assert message in said
+    assert not simulation.files()
+    assert not (simulation.folder / ".config").exists(), "not even a secret was made"
 
 
-def test_up_resumes_after_partial_failure(world: World) -> None:
-    world.add("one", "two", "three")
-    world.script(world.home("two") / "bin/env", "echo no more processes; exit 1")
-    world.write(one="", two="", three="")
-    assert "no more processes" in world.up(code=1)
-    (world.home("two") / "bin/env").unlink()
-    (world.home("two") / "bin/env").symlink_to(shutil.which("env"))
-    follow(world, said := world.up())
+def test_up_resumes_after_partial_failure(simulation: Simulation) -> None:
+    simulation.add("one", "two", "three")
+    simulation.script(simulation.home("two") / "bin/env", "echo no more processes; exit 1")
+    simulation.write(one="", two="", three="")
+    assert "no more processes" in simulation.up(code=1)
+    (simulation.home("two") / "bin/env").unlink()
+    (simulation.home("two") / "bin/env").symlink_to(shutil.which("env"))
+    follow(simulation, said := simulation.up())
     assert set(re.findall(r"^(\w+): ", said, re.MULTILINE)) == {"two"}
-    assert members(world) == {"one": 1, "two": 2, "three": 3}
+    assert members(simulation) == {"one": 1, "two": 2, "three": 3}
 
     # A replica that cannot start ends the round: the others stay as they are, and serve.
-    world.write('metrics = "127.0.0.1:22"', one="", two="", three="")
-    said = world.up(code=1)
+    simulation.write('metrics = "127.0.0.1:22"', one="", two="", three="")
+    said = simulation.up(code=1)
     assert "has ended" in said
     assert "--metrics" in said
     (broken,) = restarts(said)
-    world.type(sys.executable, "-c", HOLDER)
-    world.write(one="", two="", three="")
-    assert set(re.findall(r"^(\w+): ", world.up(), re.MULTILINE)) == {broken}
+    simulation.type(sys.executable, "-c", HOLDER)
+    simulation.write(one="", two="", three="")
+    assert set(re.findall(r"^(\w+): ", simulation.up(), re.MULTILINE)) == {broken}
 
     # One that is killed is started again.
-    watcher = (world.home("one") / FOLDER / "pid").read_text()
-    world.type("ssh", "10.77.0.1", f"read pid _ < /proc/{watcher}/task/{watcher}/children; kill -9 $pid")
-    assert "Nothing was changed." in world.up()
+    watcher = (simulation.home("one") / FOLDER / "pid").read_text()
+    simulation.type("ssh", "10.77.0.1", f"read pid _ < /proc/{watcher}/task/{watcher}/children; kill -9 $pid")
+    assert "Nothing was changed." in simulation.up()
 
 
-def test_up_installs_systemd_user_unit_when_available(world: World) -> None:
-    world.add("one")
-    home = world.home("one")
+def test_up_installs_systemd_user_unit_when_available(simulation: Simulation) -> None:
+    simulation.add("one")
+    home = simulation.home("one")
     for program in ("systemctl", "loginctl", "journalctl"):
-        world.script(home / "bin" / program, f'exec python3 {Path(__file__).with_name("systemd.py")} {program} "$@"')
-    world.write(one='folder = "my replica"')
-    world.up()
+        simulation.script(
+            home / "bin" / program, f'exec python3 {Path(__file__).with_name("systemd.py")} {program} "$@"'
+        )
+    simulation.write(one='folder = "my replica"')
+    simulation.up()
     assert (home / "linger").exists()
     unit = (home / "enabled").resolve()
     assert unit == home / "my replica/dthreading-7450.service"
     if shutil.which("systemd-analyze"):
         assert subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, check=True).stderr == b""
-    assert "Nothing was changed." in world.up()
-    assert "one: runs, by systemd" in world.up("status")
-    assert "dthreading-server ready" in world.up("logs")
-    world.write(one='folder = "my replica"\nlease = 20')
-    assert restarts(world.up()) == ["one"]
-    world.write(one='folder = "another"')
-    assert "runs from another `folder`" in world.up(code=2)
-    world.write(one='folder = "my replica"')
-    world.up("down")
+    assert "Nothing was changed." in simulation.up()
+    assert "one: runs, by systemd" in simulation.up("status")
+    assert "dthreading-server ready" in simulation.up("logs")
+    simulation.write(one='folder = "my replica"\nlease = 20')
+    assert restarts(simulation.up()) == ["one"]
+    simulation.write(one='folder = "another"')
+    assert "runs from another `folder`" in simulation.up(code=2)
+    simulation.write(one='folder = "my replica"')
+    simulation.up("down")
     assert not (home / "enabled").exists()
-    assert "one: is stopped" in world.up("status", code=1)
+    assert "one: is stopped" in simulation.up("status", code=1)

@@ -11,7 +11,7 @@ import pytest
 
 from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
 from dthreading.wire.limits import PART_BYTES
-from dthreading.wire.vouchers import voucher_of
+from dthreading.wire.vouchers import item_ref_of
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Handle
@@ -26,26 +26,26 @@ def bench_of(version: int) -> Bench:
 
 
 def send(queue: Handle, number: int) -> bytes:
-    voucher = voucher_of(b"%016d" % number)
+    item_ref = item_ref_of(b"%016d" % number)
     for index in range(2):
-        queue.add_part(voucher, index, b"%d of %s" % (index, voucher))
-    return voucher
+        queue.add_part(item_ref, index, b"%d of %s" % (index, item_ref))
+    return item_ref
 
 
 def test_large_item_is_requeued_until_getter_confirms_it() -> None:
     bench = bench_of(3)
     ann, bob, cid = (bench.open().attach("Queue", "q", 0, False) for _ in range(3))
-    voucher = send(ann, 1)
-    ann.put(True, voucher)
+    item_ref = send(ann, 1)
+    ann.put(True, item_ref)
     ann.client.close()
-    assert bob.get(False) == voucher
+    assert bob.get(False) == item_ref
     bob.client.acknowledge(bob.client.last)
     with pytest.raises(LockLost):
-        cid.part(voucher, 0)
+        cid.part(item_ref, 0)
     bench.expire(bob.client)
-    assert cid.get(False) == voucher
-    assert [cid.part(voucher, index) for index in range(3)] == [b"0 of " + voucher, b"1 of " + voucher, None]
-    cid.arrived(voucher)
+    assert cid.get(False) == item_ref
+    assert [cid.part(item_ref, index) for index in range(3)] == [b"0 of " + item_ref, b"1 of " + item_ref, None]
+    cid.arrived(item_ref)
     cid.task_done()
     assert bench.object("q").is_initial()
 
@@ -55,31 +55,31 @@ def test_task_done_skips_item_still_being_fetched(redelivers: bool) -> None:
     """Though it is the session's oldest, and whoever says so has taken nothing: a callback of a pool, say."""
     bench = bench_of(3)
     queue = bench.open().attach("Queue", "q", 0, redelivers)
-    queue.put(True, voucher := send(queue, 1))
+    queue.put(True, item_ref := send(queue, 1))
     queue.put(True, b"small")
-    assert [queue.get(False, 1), queue.get(False, 2)] == [voucher, b"small"]
+    assert [queue.get(False, 1), queue.get(False, 2)] == [item_ref, b"small"]
     queue.task_done(3)
-    assert queue.part(voucher, 0) == b"0 of " + voucher
-    queue.give_up(voucher)
-    assert queue.get(False) == voucher
+    assert queue.part(item_ref, 0) == b"0 of " + item_ref
+    queue.give_up(item_ref)
+    assert queue.get(False) == item_ref
 
 
 def test_task_done_for_other_session_skips_item_being_fetched() -> None:
     bench = bench_of(3)
     ann, bob = (bench.open().attach("Queue", "q", 0, True) for _ in range(2))
     ann.put(True, b"small")
-    ann.put(True, voucher := send(ann, 1))
-    assert [ann.get(False), bob.get(False, 1)] == [b"small", voucher]
+    ann.put(True, item_ref := send(ann, 1))
+    assert [ann.get(False), bob.get(False, 1)] == [b"small", item_ref]
     bob.task_done(2)
-    assert bob.part(voucher, 0) == b"0 of " + voucher
+    assert bob.part(item_ref, 0) == b"0 of " + item_ref
 
 
 def test_unknown_reference_oversized_part_and_old_version_are_refused() -> None:
     queue = bench_of(3).open().attach("SimpleQueue", "q")
     with pytest.raises(OutcomeUnknown, match="was not put"):
-        queue.put(False, voucher_of(bytes(16)))
+        queue.put(False, item_ref_of(bytes(16)))
     with pytest.raises(LimitExceeded):
-        queue.add_part(voucher_of(bytes(16)), 0, bytes(PART_BYTES + 1))
+        queue.add_part(item_ref_of(bytes(16)), 0, bytes(PART_BYTES + 1))
     with pytest.raises(TypeError, match="has no operation"):
         send(bench_of(2).open().attach("SimpleQueue", "q"), 1)
 
@@ -87,32 +87,32 @@ def test_unknown_reference_oversized_part_and_old_version_are_refused() -> None:
 @pytest.mark.parametrize("seed", range(40))
 def test_random_transfers_deliver_each_item_once(seed: int) -> None:
     """Any step of any put or get, with ends of sessions, interrupts and snapshots between them."""
-    luck, bench, redelivers = random.Random(seed), bench_of(3), seed % 2 == 1
-    kind = luck.choice(("Queue", "LifoQueue", "PriorityQueue"))
+    rng, bench, redelivers = random.Random(seed), bench_of(3), seed % 2 == 1
+    kind = rng.choice(("Queue", "LifoQueue", "PriorityQueue"))
     users = [bench.open().attach(kind, "q", 2, redelivers) for _ in range(3)]
-    vouchers, arrived = [send(users[0], 0)], []
+    item_refs, arrived = [send(users[0], 0)], []
     for step in range(1, 200):
-        at, voucher = luck.randrange(3), luck.choice(vouchers[-4:])
+        at, item_ref = rng.randrange(3), rng.choice(item_refs[-4:])
         user = users[at]
         with suppress(Empty, Full, RuntimeError, ShutDown, ValueError):
-            match luck.choice("ssppoggguaaadec" + "x" * (seed % 4 > 1 and step > 150)):
+            match rng.choice("ssppoggguaaadec" + "x" * (seed % 4 > 1 and step > 150)):
                 case "s":
-                    vouchers.append(send(user, step))
+                    item_refs.append(send(user, step))
                 case "p":
-                    user.put(luck.random() < 0.3, voucher)
+                    user.put(rng.random() < 0.3, item_ref)
                 case "o":
-                    user.offer(voucher, None, 0)
+                    user.offer(item_ref, None, 0)
                     user.client.withdraw(user.client.last, undo=True)
                 case "g":
-                    user.get(luck.random() < 0.3)
-                    if luck.random() < 0.2:
+                    user.get(rng.random() < 0.3)
+                    if rng.random() < 0.2:
                         user.client.withdraw(user.client.last, undo=True)
                 case "u":
-                    user.give_up(voucher)
+                    user.give_up(item_ref)
                 case "a":
-                    assert user.part(voucher, 1) == b"1 of " + voucher
-                    user.arrived(voucher)
-                    arrived.append(voucher)
+                    assert user.part(item_ref, 1) == b"1 of " + item_ref
+                    user.arrived(item_ref)
+                    arrived.append(item_ref)
                 case "d" if redelivers or arrived:
                     user.task_done()
                 case "e":
@@ -130,9 +130,9 @@ def test_random_transfers_deliver_each_item_once(seed: int) -> None:
     for user in users:
         bench.expire(user.client)
     while last.qsize():
-        voucher = last.get(False)
-        assert last.part(voucher, 0) == b"0 of " + voucher
-        last.arrived(voucher)
+        item_ref = last.get(False)
+        assert last.part(item_ref, 0) == b"0 of " + item_ref
+        last.arrived(item_ref)
         with suppress(ValueError):
             last.task_done()
     left = bench.object("q")

@@ -299,7 +299,7 @@ def test_every_unacknowledged_notify_passes_on_at_session_end(
 
 
 def test_condition_wait_timeout_reacquires_lock(ann: Client, bob: Client) -> None:
-    """The verdict of a timed out wait comes with the lock, and is: not notified."""
+    """The outcome of a timed out wait comes with the lock, and is: not notified."""
     a, b = Guarded(ann), Guarded(bob)
     a.acquire()
     waiting = a.wait()

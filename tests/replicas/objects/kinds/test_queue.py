@@ -70,7 +70,7 @@ def test_waiting_getters_and_putters_are_served_in_order(bench: Bench, ann: Clie
 
 
 def test_withdrawn_put_and_get_raise_full_and_empty(ann: Client) -> None:
-    """Full and Empty are the verdicts; once granted they stand."""
+    """Full and Empty are the outcomes; once granted they stand."""
     queue = queue_of(ann, 1)
     getting = queue.parked("get", True)
     with pytest.raises(Empty):

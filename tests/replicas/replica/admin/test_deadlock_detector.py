@@ -10,7 +10,7 @@ import pytest
 from dthreading._system.nonces import marked
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
-from dthreading.wire.admin.problems import Kind, worries_of
+from dthreading.wire.admin.problems import Kind, problems_of
 from dthreading.wire.auth.rights import Rights
 from replicas.machine import wait_graph
 from replicas.objects.machine_limits import MACHINE_VERSION
@@ -116,9 +116,9 @@ def test_all_replicas_detect_deadlock_and_report_it_once(group: Group) -> None:
     ]
     assert behind.heard(wire.Probe)
     assert not behind.heard(wire.Deadlocked)
-    (worry,) = worries_of({**group.replicas[1].status(), "cluster": "test", "address": "r1"}, 0.0)
-    assert worry.kind is Kind.DEADLOCK
-    assert "of 'b' for (b) at test.py:7" in worry.text
+    (problem,) = problems_of({**group.replicas[1].status(), "cluster": "test", "address": "r1"}, 0.0)
+    assert problem.kind is Kind.DEADLOCK
+    assert "of 'b' for (b) at test.py:7" in problem.text
 
 
 def test_youngest_opted_in_waiter_raises(group: Group) -> None:

@@ -39,9 +39,9 @@ def group() -> Group:
     return group
 
 
-def asked(group: Group, number: int, question: str, *arguments: Any) -> dict[str, Any]:
-    """An operator's question to that replica, and its answer."""
-    group.say(number, OPERATOR, wire.Query(1, question, arguments))
+def asked(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
+    """An operator's query to that replica, and its answer."""
+    group.say(number, OPERATOR, wire.Query(1, query_name, arguments))
     group.pass_ms(100)
     answer = group.said[OPERATOR].pop()
     assert isinstance(answer.value, dict)
@@ -51,37 +51,39 @@ def asked(group: Group, number: int, question: str, *arguments: Any) -> dict[str
 
 @pytest.mark.parametrize(("address", "incarnation"), [("h:1", b"i" * 2000), ("h" * 2000 + ":1", b"i" * 16)])
 @pytest.mark.parametrize(
-    ("question", "before", "after"), [("add", (), ()), ("replace", ("1",), ()), ("join", (), ("", 0))]
+    ("query_name", "before", "after"), [("add", (), ()), ("replace", ("1",), ()), ("join", (), ("", 0))]
 )
 def test_oversized_member_arguments_are_refused_before_the_log(
-    group: Group, question: str, before: tuple[str, ...], address: str, incarnation: bytes, after: tuple[Any, ...]
+    group: Group, query_name: str, before: tuple[str, ...], address: str, incarnation: bytes, after: tuple[Any, ...]
 ) -> None:
-    """Each newcomer's stand in the roster of every replica, in each snapshot, and in all that is said about members."""
+    """Each learner's stand in the roster of every replica, in each snapshot, and in all that is said about members."""
     for number in group.replicas:
-        answer = asked(group, number, f"members.{question}", *before, address, incarnation, *after)
+        answer = asked(group, number, f"members.{query_name}", *before, address, incarnation, *after)
         assert answer["refused"]
         assert "NAME_BYTES_MAX" in answer["say"]
-    assert not any(replica.machine.roster.newcomers for replica in group.replicas.values())
+    assert not any(replica.machine.roster.learners for replica in group.replicas.values())
 
 
 @pytest.mark.parametrize(
-    ("question", "arguments"), [("members." + "\0" * 5_000_000, ()), ("members.remove", ("x" * 15_000_000,))]
+    ("query_name", "arguments"), [("members." + "\0" * 5_000_000, ()), ("members.remove", ("x" * 15_000_000,))]
 )
-def test_leader_reply_to_forwarded_query_fits_a_frame(group: Group, question: str, arguments: tuple[Any, ...]) -> None:
+def test_leader_reply_to_forwarded_query_fits_a_frame(
+    group: Group, query_name: str, arguments: tuple[Any, ...]
+) -> None:
     """Or it would end, and the next leader as well when it is asked again."""
     follower = next(number for number in group.replicas if number != group.leader())
-    assert asked(group, follower, question, *arguments)["refused"]
+    assert asked(group, follower, query_name, *arguments)["refused"]
 
 
 def test_member_list_larger_than_a_frame_is_reported_as_too_long(group: Group) -> None:
-    """A log of old may hold newcomers with addresses of any length."""
+    """A log of old may hold learners with addresses of any length."""
     leader = group.leader()
     follower = next(number for number in group.replicas if number != leader)
     for replica in group.replicas.values():
         first = replica.paxos.configuration.members[0]
         for number in (8, 9):
-            newcomer = (number, "x" * 9_000_000 + str(number), b"%d" % number, 0, True)
-            replica.machine.roster.load(9, (first,), (newcomer, *replica.machine.roster.newcomers.values()), (), ())
+            learner = (number, "x" * 9_000_000 + str(number), b"%d" % number, 0, True)
+            replica.machine.roster.load(9, (first,), (learner, *replica.machine.roster.learners.values()), (), ())
     assert "too long" in asked(group, follower, "members.list")["say"]
 
 

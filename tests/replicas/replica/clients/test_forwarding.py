@@ -92,12 +92,12 @@ def test_stream_id_increases_across_restarts() -> None:
 
 def test_leader_accepts_stream_without_gaps_or_duplicates() -> None:
     """Whatever gets lost: what is taken of a stream is a beginning of it."""
-    luck = random.Random(7)
+    rng = random.Random(7)
     streams, taken = Streams(), dict[tuple[int, int], list[int]]()
     for stream in range(200):
         source = stream % 3
-        for number in range(luck.randint(1, 6)):
-            if luck.random() < 0.3:
+        for number in range(rng.randint(1, 6)):
+            if rng.random() < 0.3:
                 continue
             if streams.takes(source, Forward(stream, number, (b"x",))):
                 taken.setdefault((source, stream), []).append(number)

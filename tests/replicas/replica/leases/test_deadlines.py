@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dthreading.wire import messages as wire
 from replicas.replica.leases.deadlines import Leases
-from replicas.replica.leases.leader_duties import ENDED_AT_ONCE, LeaderDuties, PendingKeepalive
+from replicas.replica.leases.leader_duties import ENDED_AT_ONCE, LeaderTasks, PendingKeepalive
 from tests.histories import histories
 from tests.replicas.replica.harness import TTL_MS, Group
 
@@ -90,7 +90,7 @@ def test_simultaneous_expiries_are_batched() -> None:
     replica = group.replicas[leader]
     sessions = [group.open(leader, connection) for connection in range(2 * ENDED_AT_ONCE + 50)]
     # From one moment on, as under a new leader.
-    replica._leadership = leadership = LeaderDuties(
+    replica._leadership = leadership = LeaderTasks(
         replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard
     )
     late = group.now_ms + TTL_MS
@@ -111,7 +111,7 @@ def test_leader_reads_keepalives_after_pause_before_expiring() -> None:
     leader = group.leader()
     replica = group.replicas[leader]
     heard, silent = group.open(leader, 1), group.open(leader, 2)
-    leadership = LeaderDuties(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
+    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     woken = group.now_ms + TTL_MS + 10 + 60_000
     assert leadership.expired(woken, 60_000) == []
     assert leadership.heard(PendingKeepalive(None, heard, 1, woken))
@@ -134,7 +134,7 @@ def test_idle_namespace_resets_are_batched() -> None:
         group.say(leader, connection, wire.Call(session, 0, 1, 1, "set", (), False))
         group.say(leader, connection, wire.Close(session))
     assert len(replica.machine.idle_namespaces) == ENDED_AT_ONCE + 1
-    leadership = LeaderDuties(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
+    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     assert [len(leadership.expired(group.now_ms + look, 0)) for look in range(3)] == [ENDED_AT_ONCE, 1, 0]
 
 
@@ -144,7 +144,7 @@ def test_session_silent_for_half_its_lease_counts_as_endangered() -> None:
     leader = group.leader()
     replica = group.replicas[leader]
     heard, silent = group.open(leader, 1), group.open(leader, 2)
-    leadership = LeaderDuties(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
+    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     half = group.now_ms + TTL_MS // 2
     assert leadership.count_in_jeopardy((heard, silent), half) == 0
     assert leadership.count_in_jeopardy((heard, silent), half + 1) == 2

@@ -37,7 +37,7 @@ class Clients:
             for at, connection, session in living:
                 self.group.say(at, connection, wire.Keepalive(session, beat))
 
-    def hangs_up(self) -> None:
+    def disconnects(self) -> None:
         self.core.client_gone(7)
         self.group.settle()
 
@@ -89,18 +89,18 @@ def test_ineligible_session_gets_no_grace_period(why: str, monkeypatch: pytest.M
         clients.group.attach(clients.leader, 8, other)
         clients.group.say(clients.leader, 8, wire.Call(other, 0, 1, 1, "acquire", (True, 1), False))
     elif why == "its connection has ended":
-        clients.hangs_up()
+        clients.disconnects()
     elif why == "it holds nothing":
         clients.group.say(clients.leader, 7, wire.Call(clients.holder, 0, 2, 1, "release", (None,), False))
     else:
-        monkeypatch.setattr(grace_period, "SPARED_MS_MAX", TTL_MS // 2)
+        monkeypatch.setattr(grace_period, "GRACE_PERIOD_MS_MAX", TTL_MS // 2)
     clients.leases_pass((clients.leader, 8, other))
     assert not clients.lives
 
 
 def test_open_after_exec_ends_previous_session() -> None:
     clients = Clients()
-    clients.hangs_up()
+    clients.disconnects()
     clients.opens(8, stack=320)
     assert not clients.lives
 
@@ -111,7 +111,7 @@ def test_open_after_exec_ends_previous_session() -> None:
 def test_unrelated_open_does_not_end_session(who: str) -> None:
     """The holder is between two connections."""
     clients = Clients()
-    clients.hangs_up()
+    clients.disconnects()
     clients.opens(
         6 if who == "a late one" else 8,
         stack=160 if who == "the same program" else 320,
@@ -126,7 +126,7 @@ def test_unrelated_open_does_not_end_session(who: str) -> None:
 def test_open_from_cloned_machine_does_not_end_connected_session(where: str) -> None:
     clients = Clients()
     if where == "elsewhere":
-        clients.hangs_up()
+        clients.disconnects()
         resume = wire.Resume(clients.holder, clients.core.machine.sessions[clients.holder].nonce)
         clients.group.say(clients.leader % 3 + 1, 70, resume)
     clients.opens(8, stack=320)

@@ -43,7 +43,7 @@ class Machine:
         self.group.say(at, 7, wire.Call(session, 0, 1, 1, "get", (False, 1), False))
         self.group.say(at, 7, wire.Acknowledge(session, ((0, 1),)))
 
-    def hangs_up(self, at: int, connection: int = 7) -> None:
+    def disconnects(self, at: int, connection: int = 7) -> None:
         self.group.replicas[at].client_gone(connection)
         self.group.settle()
 
@@ -78,13 +78,13 @@ def test_process_death_ends_session_and_keeps_acknowledgements(first: str) -> No
     machine.takes_an_item(machine.here, session)
     assert machine.watched == {session: PROCESS}
     if first == "the connection":
-        machine.hangs_up(machine.here)
+        machine.disconnects(machine.here)
         assert machine.lives(session)
         machine.dies(session)
     else:
         machine.dies(session)
         assert machine.lives(session), "there may be more to be read"
-        machine.hangs_up(machine.here)
+        machine.disconnects(machine.here)
     assert not machine.lives(session)
     assert machine.items == 0
     assert machine.watched == {session: 0}
@@ -98,7 +98,7 @@ def test_session_end_waits_for_commands_at_another_replica() -> None:
     machine.dies(session)
     machine.group.pass_ms(ELSEWHERE_MS - 100)
     assert machine.lives(session)
-    machine.hangs_up(machine.other)
+    machine.disconnects(machine.other)
     machine.group.pass_ms(200)
     assert not machine.lives(session)
     assert machine.items == 0
@@ -108,7 +108,7 @@ def test_stale_session_end_after_resume_elsewhere_is_ignored() -> None:
     """What it says of the session's end is of the time before, and counts for nothing."""
     machine = Machine()
     session = machine.opens(machine.here)
-    machine.hangs_up(machine.here)
+    machine.disconnects(machine.here)
     machine.group.cut.add((machine.leader, machine.here))
     own = machine.group.replicas[machine.leader].machine.sessions[session].nonce
     machine.group.say(machine.leader, 8, wire.Resume(session, own))
@@ -137,7 +137,7 @@ def test_session_end_is_proposed_again_after_leader_change() -> None:
     """What was proposed for one leader counts for nothing under the next, and is said again."""
     machine = Machine()
     session = machine.opens(machine.here)
-    machine.hangs_up(machine.here)
+    machine.disconnects(machine.here)
     machine.group.held = {Forward}
     machine.dies(session)
     machine.group.replicas[machine.leader].hand_over()
@@ -156,7 +156,7 @@ def test_remote_process_is_not_watched(home: bytes) -> None:
     session = machine.opens(machine.here, home=home)
     assert machine.watched == {}
     machine.dies(session)
-    machine.hangs_up(machine.here)
+    machine.disconnects(machine.here)
     machine.group.pass_ms(2 * ELSEWHERE_MS)
     assert machine.lives(session)
 

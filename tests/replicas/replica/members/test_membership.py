@@ -13,7 +13,7 @@ from dthreading.wire import messages as wire
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Admit
-from replicas.machine.roster import NEWCOMERS_MAX, Roster
+from replicas.machine.roster import LEARNERS_MAX, Roster
 from replicas.paxos import log
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Chosen
@@ -21,7 +21,7 @@ from replicas.paxos.values import Configuration, Member
 from replicas.replica.members import reconfiguration
 from replicas.replica.members.admission import Admission
 from replicas.replica.members.known_peers import LATER, REMOVED
-from replicas.replica.members.reconfiguration import ABSENT_MS, NEAR_ENTRIES, PARTNER_MS, Learner
+from replicas.replica.members.reconfiguration import ABSENT_MS, NEAR_ENTRIES, PARTNER_MS, LearnerProgress
 from replicas.replica.peer_messages import Learning, SnapshotPart
 from replicas.replica.snapshot_policy import SnapshotFetch
 from tests.replicas.replica.harness import Group
@@ -161,7 +161,7 @@ def test_learner_loading_snapshot_is_not_caught_up() -> None:
 
 def test_learner_progress_shows_total_rate_and_time_left() -> None:
     """An operator waits for it, and wants to know how long."""
-    learner = Learner(Learning(0, 0), 1000)
+    learner = LearnerProgress(Learning(0, 0), 1000)
     learner.heard(Learning(0, 2_000_000, 12_000_000), 2000)
     assert learner.describe(90_000) == "fetches a snapshot: 2.0 of 12.0 MB, 2.0 MB a second, about 6 s left"
     learner.heard(Learning(0, 12_000_000, 12_000_000), 3000)
@@ -171,7 +171,7 @@ def test_learner_progress_shows_total_rate_and_time_left() -> None:
     assert learner.describe(90_000) == "catches up: 60,000 of 90,000 entries, 60,000 a second, about 1 s left"
     learner.heard(Learning(89_000, 0), 5000)
     assert learner.describe(90_000) == "has caught up with 89,000 entries"
-    assert Learner(Learning(0, 0), 1000).describe(90_000) == "catches up: 0 of 90,000 entries, 0 a second"
+    assert LearnerProgress(Learning(0, 0), 1000).describe(90_000) == "catches up: 0 of 90,000 entries, 0 a second"
 
 
 def test_snapshot_fetch_reports_bytes_received() -> None:
@@ -187,7 +187,7 @@ def test_snapshot_fetch_reports_bytes_received() -> None:
 
 
 def test_follower_forwards_member_query_to_leader() -> None:
-    """It carries the question to the leader; one that hears no leader says so."""
+    """It carries the query to the leader; one that hears no leader says so."""
     made, leader = group(3)
     follower = next(number for number in made.replicas if number != leader)
     answer = made.ask(follower, "list")
@@ -322,7 +322,7 @@ def test_leader_does_not_hand_over_to_member_being_replaced() -> None:
     changing = made.replicas[leader]._members._reconfiguration
     assert changing is not None
     third = ({1, 2, 3} - {leader, other}).pop()
-    new = changing._with(list(made.replicas[leader].machine.roster.newcomers.values()))
+    new = changing._with(list(made.replicas[leader].machine.roster.learners.values()))
     assert new.keys() == {third, 4, 5}
     assert changing.successors(new) == [third]
     assert other in changing.successors((1, 2, 3)), "it is there"
@@ -348,7 +348,7 @@ def test_replace_works_after_learner_was_promoted() -> None:
 
 
 def test_replace_chosen_just_after_promotion_proceeds() -> None:
-    """The request was on its way when the newcomer became a member; nobody is told that it cannot be done."""
+    """The request was on its way when the learner became a member; nobody is told that it cannot be done."""
     made, leader = group(3)
     old = leader % 3 + 1
     new = made.join("new")
@@ -375,7 +375,7 @@ def test_member_is_replaced_only_once() -> None:
     made.settle()
     assert not made.ask(leader, "replace", str(old), "a", b"a").get("refused"), "the first goes on"
     assert made.ask(leader, "replace", str(old), "b", b"b")["refused"]
-    new = core._members._reconfiguration._with(list(core.machine.roster.newcomers.values()))  # type: ignore[union-attr]
+    new = core._members._reconfiguration._with(list(core.machine.roster.learners.values()))  # type: ignore[union-attr]
     assert len(new) == 3
     assert 4 in new
 
@@ -473,7 +473,7 @@ def test_transfer_moves_leadership_to_target() -> None:
 
 
 def test_former_leader_does_not_claim_to_lead_after_transfer() -> None:
-    """Two operators' questions may arrive in one turn, and after the first it has stood back already."""
+    """Two operators' queries may arrive in one turn, and after the first it has stood back already."""
     made, leader = group(3)
     other = leader % 3 + 1
     core = made.replicas[leader]
@@ -519,7 +519,7 @@ def test_learner_redirects_clients() -> None:
     two = made.join("r2")
     made.say(two, 9, wire.Open(b"n", 10_000, "test", "lost"))
     assert any(isinstance(message, wire.MoveOn) for message in made.said[9])
-    assert 9 in made.hung_up
+    assert 9 in made.disconnected
 
 
 def test_replica_serves_clients_only_while_a_member() -> None:
@@ -549,15 +549,15 @@ def test_learner_joins_after_all_founders_have_left(
     del made.replicas[1]
     three = made.join("r3")
     made.queue.clear()
-    newcomer, made.held = made.replicas[three], {Chosen}
+    learner, made.held = made.replicas[three], {Chosen}
     for _ in range(100):
         made.pass_ms(200)
         if made.queue:
             source, _, page = made.queue[0]
-            newcomer.on_peer_message(source, page)
+            learner.on_peer_message(source, page)
             made.take(three)
-        made.queue.clear()  # its next question gets lost, and it has to think of somebody to ask
-    assert newcomer.paxos.configuration.ids == (two, three)
+        made.queue.clear()  # its next query gets lost, and it has to think of somebody to ask
+    assert learner.paxos.configuration.ids == (two, three)
 
 
 def test_learner_joins_when_only_a_former_learner_remains(
@@ -567,14 +567,14 @@ def test_learner_joins_when_only_a_former_learner_remains(
     monkeypatch.setattr(reconfiguration, "NEAR_ENTRIES", 0)
     made, _ = group(1)
     two, three = made.join("r2", replaces="1"), made.join("r3")
-    newcomer = made.replicas[three]
-    while two not in newcomer.machine.roster.newcomers:
+    learner = made.replicas[three]
+    while two not in learner.machine.roster.learners:
         assert made.members(1) == (1,)
         made.pass_ms(1, step_ms=1)
     made.cut = {(1, three), (three, 1), (two, three), (three, two)}
     made.pass_ms(2 * PARTNER_MS)
     assert made.members(two) == (two,)
-    assert newcomer.paxos.configuration.ids == (1,)
+    assert learner.paxos.configuration.ids == (1,)
     del made.replicas[1]
     made.cut.clear()
     made.pass_ms(2 * PARTNER_MS)
@@ -611,9 +611,9 @@ def test_roster_assigns_unique_ids_and_survives_snapshot() -> None:
     roster = machine.roster
     roster.admit(Admit("x", b"x", 0, False))
     roster.admit(Admit("x", b"x", 2, False))
-    assert roster.newcomers[3].replaces == 2
+    assert roster.learners[3].replaces == 2
     roster.admit(Admit("x", b"made anew", 0, True))
-    assert list(roster.newcomers) == [4], "its directory was made anew: another replica"
+    assert list(roster.learners) == [4], "its directory was made anew: another replica"
     roster.dismiss(4)
     roster.dismiss(4)
     assert [replica for replica in range(8) if roster.has_left(replica)] == [3, 4]
@@ -626,10 +626,10 @@ def test_roster_assigns_unique_ids_and_survives_snapshot() -> None:
     assert copy.dump() == machine.dump()
     roster.admit(Admit("y", b"y", 0, True))
     assert not roster.unasked
-    for number in range(2 * NEWCOMERS_MAX):
+    for number in range(2 * LEARNERS_MAX):
         roster.admit(Admit(f"n{number}", b"n%d" % number, 0, True))
-    assert len(roster.newcomers) == NEWCOMERS_MAX
-    assert roster.top == 5 + NEWCOMERS_MAX
+    assert len(roster.learners) == LEARNERS_MAX
+    assert roster.top == 5 + LEARNERS_MAX
     assert Roster().find(b"nobody") == 0
 
 
@@ -645,7 +645,7 @@ def test_roster_never_reuses_id_under_random_changes(seed: int) -> None:
             case 0:
                 roster.dismiss(chance.randrange(1, roster.top + 2))
             case 1:
-                promoted = [Member(*newcomer[:3]) for newcomer in roster.newcomers.values() if chance.random() < 0.3]
+                promoted = [Member(*learner[:3]) for learner in roster.learners.values() if chance.random() < 0.3]
                 stay = [member for member in roster.members.values() if chance.random() < 0.9]
                 members = (*(stay or roster.members.values()), *promoted)[-7:]
                 roster.configure(Configuration("c", step + 2, tuple(members), b""))
@@ -659,13 +659,13 @@ def test_roster_never_reuses_id_under_random_changes(seed: int) -> None:
                 asked = chance.random() < 0.5
                 roster.admit(Admit(f"{directory % 10}", b"%d" % directory, replaces, asked))
                 replica = roster.find(b"%d" % directory)
-                if asked and (replica in roster.newcomers or not replaces):
+                if asked and (replica in roster.learners or not replaces):
                     named.add(replica)
-        known = {one.id: one.incarnation for one in (*roster.members.values(), *roster.newcomers.values())}
+        known = {one.id: one.incarnation for one in (*roster.members.values(), *roster.learners.values())}
         for replica, directory in known.items():
             assert owners.setdefault(replica, directory) == directory
             assert roster.find(directory) == replica
-        assert {one.id for one in roster.newcomers.values() if one.asked} == named & roster.newcomers.keys()
+        assert {one.id for one in roster.learners.values() if one.asked} == named & roster.learners.keys()
         assert roster.unasked.keys() == roster.members.keys() - named - {1, 2}, "whom an operator has named stays named"
         left = {replica for replica in range(roster.top + 9) if roster.has_left(replica)}
         assert left == owners.keys() - known.keys()

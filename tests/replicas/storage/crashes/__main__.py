@@ -17,7 +17,7 @@ import time
 from collections import Counter
 
 from tests.replicas.storage.crashes import corruption, disk_errors
-from tests.replicas.storage.crashes.mutants import PLANTED, hunt
+from tests.replicas.storage.crashes.mutants import MUTANTS, hunt
 from tests.replicas.storage.crashes.package_copy import load
 from tests.replicas.storage.crashes.replay import replay
 from tests.replicas.storage.crashes.search import TORN_SHARE, Search
@@ -38,7 +38,7 @@ def main() -> int:
         print(replay(load("small"), options.replay))
         return 0
     if options.planted:
-        return _planted()
+        return _mutant()
     if options.rot:
         return _rot(options.seed, options.stories)
     if options.failing:
@@ -64,14 +64,14 @@ def _crashes(states: int, seed: int, torn: float) -> int:
     return 1
 
 
-def _planted() -> int:
+def _mutant() -> int:
     missed = 0
     print(f"{'search':8} {'states':>7}  planted bug")
-    for planted in PLANTED:
-        caught = hunt(planted)
+    for mutant in MUTANTS:
+        caught = hunt(mutant)
         missed += caught is None
         states = f"{caught.states:7,}" if caught is not None else " MISSED"
-        print(f"{planted.by:8} {states}  {planted.name}", flush=True)
+        print(f"{mutant.by:8} {states}  {mutant.name}", flush=True)
         print(f"{'':18}  {caught.how[:100]}" if caught is not None else "")
     return 1 if missed else 0
 
@@ -86,8 +86,8 @@ def _rot(seed: int, stories: int) -> int:
         search.all(corruption.flips(files))
         told += search.told
         problems += search.problems
-    for (what, verdict), count in sorted(told.items()):
-        print(f"{count:10,}  {what:12} {verdict}")
+    for (what, outcome), count in sorted(told.items()):
+        print(f"{count:10,}  {what:12} {outcome}")
     print(f"{sum(told.values()):10,}  damages of {stories} directories")
     print("\n".join(problems[:10]))
     return 1 if problems else 0

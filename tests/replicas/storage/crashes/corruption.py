@@ -121,12 +121,12 @@ class RotSearch:
         if isinstance(outcome, str):
             self._problem(damage, outcome)
             return
-        verdict, objection = self._judged(damage, outcome)
-        if objection is None and verdict in ("saved", "doubtful", "as if never written"):
+        result, objection = self._judged(damage, outcome)
+        if objection is None and result in ("saved", "doubtful", "as if never written"):
             _, again, _ = opened(self.package, disk.files())
             objection = None if again == outcome else f"mended and opened again it says: {again}"
-        self.told[damage.what, verdict] += 1
-        if objection is None and verdict == "doubtful" and self.told[damage.what, verdict] % GO_ON_EVERY == 1:
+        self.told[damage.what, result] += 1
+        if objection is None and result == "doubtful" and self.told[damage.what, result] % GO_ON_EVERY == 1:
             objection = self._goes_on(disk.files(), outcome)
         if objection is not None:
             self._problem(damage, f"{brief(outcome)}\n  {objection}")
@@ -230,7 +230,7 @@ def flips(files: Files, patterns: tuple[str, ...] = (ONE_BIT, ALL_BITS), every: 
                 yield Damaged(pattern, name, offset, offset + 1, files | {name: changed})
 
 
-def sectors(story: Story, files: Files, luck: random.Random, misdirected: int = 12) -> Iterator[Damaged]:
+def sectors(story: Story, files: Files, rng: random.Random, misdirected: int = 12) -> Iterator[Damaged]:
     """Each sector zeroed, holding what belongs to another, holding what it held in an earlier life."""
     places = [(name, at) for name, data in sorted(files.items()) for at in range(0, len(data), SECTOR)]
     former = _former_sectors(story)
@@ -238,9 +238,9 @@ def sectors(story: Story, files: Files, luck: random.Random, misdirected: int = 
         data = files[name]
         end = min(at + SECTOR, len(data))
         yield _sector("zeroed", files, name, at, bytes(end - at))
-        yield _sector("garbage", files, name, at, luck.randbytes(end - at))
+        yield _sector("garbage", files, name, at, rng.randbytes(end - at))
         others = [place for place in places if place != (name, at)]
-        for other, position in luck.sample(others, min(misdirected, len(others))):
+        for other, position in rng.sample(others, min(misdirected, len(others))):
             sector = files[other][position : position + SECTOR]
             yield _sector("misdirected", files, name, at, sector[: end - at].ljust(end - at, b"\0"))
         for stale in sorted(former.get((name, at), ())):

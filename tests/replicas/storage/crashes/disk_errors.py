@@ -51,7 +51,7 @@ def _after(package: ModuleType, story: Story) -> tuple[str | None, int]:
     prefix = len(life.ops)
     afloat, allowed = life.afloat(prefix), Allowed(life.allowed(prefix))
     tried = 0
-    for state in states.lawful(afloat, story.luck, states.FEW):
+    for state in states.lawful(afloat, story.rng, states.FEW):
         tried += 1
         _, outcome, _ = opened(package, state.files)
         if isinstance(outcome, str):

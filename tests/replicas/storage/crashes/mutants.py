@@ -14,7 +14,7 @@ from tests.replicas.storage.crashes import corruption, disk_errors
 from tests.replicas.storage.crashes.package_copy import Edit, load
 from tests.replicas.storage.crashes.search import Search
 
-__all__ = ["PLANTED", "Caught", "Planted", "hunt"]
+__all__ = ["MUTANTS", "Caught", "Mutant", "hunt"]
 
 STATES_MAX: Final = 20_000
 """After so many states of a search a bug counts as missed by it."""
@@ -42,7 +42,7 @@ SEEDS: Final = {
 """And elsewhere for those that show only in some runs, so that continuous integration need not wait for them."""
 
 
-class Planted(NamedTuple):
+class Mutant(NamedTuple):
     """A mistake. `by` is the search that is to find it first: crashes, rot, or failing disks."""
 
     name: str
@@ -51,7 +51,7 @@ class Planted(NamedTuple):
 
 
 class Caught(NamedTuple):
-    """How a planted bug was found."""
+    """How a mutant was found."""
 
     name: str
     by: str
@@ -59,17 +59,17 @@ class Caught(NamedTuple):
     how: str
 
 
-def _planted(name: str, by: str, *edits: tuple[str, str, str]) -> Planted:
-    return Planted(name, by, tuple(Edit(*edit) for edit in edits))
+def _mutant(name: str, by: str, *edits: tuple[str, str, str]) -> Mutant:
+    return Mutant(name, by, tuple(Edit(*edit) for edit in edits))
 
 
-PLANTED: Final = (
-    _planted(
+MUTANTS: Final = (
+    _mutant(
         "a batch is acknowledged without a sync",
         "crashes",
         ("WriteAheadLog.write", "confuses", "write_durable with write"),
     ),
-    _planted(
+    _mutant(
         "a batch is synced before it is written",
         "crashes",
         (
@@ -78,13 +78,13 @@ PLANTED: Final = (
             "write_durable: self._file.sync(); self._file.write(self._position, sectors)",
         ),
     ),
-    _planted("a segment is named before its zeros are synced", "crashes", ("SegmentMaker.slice", "skips", "file sync")),
-    _planted("a segment's name is not synced", "crashes", ("SegmentMaker.slice", "skips", "disk sync")),
-    _planted("the identity is renamed before it is synced", "crashes", ("write_identity", "skips", "aside sync")),
-    _planted("the identity's name is not synced", "crashes", ("write_identity", "skips", "disk sync")),
-    _planted("a snapshot is renamed before it is synced", "crashes", ("SnapshotWriter.close", "skips", "sync")),
-    _planted("a snapshot's name is not synced", "crashes", ("Snapshots.put_in_place", "skips", "sync")),
-    _planted(
+    _mutant("a segment is named before its zeros are synced", "crashes", ("SegmentMaker.slice", "skips", "file sync")),
+    _mutant("a segment's name is not synced", "crashes", ("SegmentMaker.slice", "skips", "disk sync")),
+    _mutant("the identity is renamed before it is synced", "crashes", ("write_identity", "skips", "aside sync")),
+    _mutant("the identity's name is not synced", "crashes", ("write_identity", "skips", "disk sync")),
+    _mutant("a snapshot is renamed before it is synced", "crashes", ("SnapshotWriter.close", "skips", "sync")),
+    _mutant("a snapshot's name is not synced", "crashes", ("Snapshots.put_in_place", "skips", "sync")),
+    _mutant(
         "segments are dropped before the snapshot is in place",
         "crashes",
         (
@@ -96,62 +96,60 @@ PLANTED: Final = (
             ),
         ),
     ),
-    _planted("segments are dropped together, with no sync between", "crashes", ("WriteAheadLog.drop", "skips", "sync")),
-    _planted(
+    _mutant("segments are dropped together, with no sync between", "crashes", ("WriteAheadLog.drop", "skips", "sync")),
+    _mutant(
         "a segment is dropped that holds more than the snapshot",
         "crashes",
         ("WriteAheadLog.drop", "false", "last_slot"),
     ),
-    _planted("opening does not make the names durable that it found", "crashes", ("Storage.recover", "skips", "sync")),
-    _planted("opening does not make the batch durable that it found", "crashes", ("repair", "skips", "write_durable")),
-    _planted(
-        "mending drops the newest whole batch", "crashes", ("repair", "replaces", "blank: _blank(file, position)")
-    ),
-    _planted("mending leaves the torn tail", "crashes", ("repair", "skips", "blank")),
-    _planted("mending does not sync its zeros", "crashes", ("blank", "skips", "sync")),
-    _planted("mending removes the segment that it stands in", "crashes", ("remove_after", "true", "later index")),
-    _planted("mending takes a segment for new that holds something", "crashes", ("maker_after", "false", "strip")),
-    _planted(
+    _mutant("opening does not make the names durable that it found", "crashes", ("Storage.recover", "skips", "sync")),
+    _mutant("opening does not make the batch durable that it found", "crashes", ("repair", "skips", "write_durable")),
+    _mutant("mending drops the newest whole batch", "crashes", ("repair", "replaces", "blank: _blank(file, position)")),
+    _mutant("mending leaves the torn tail", "crashes", ("repair", "skips", "blank")),
+    _mutant("mending does not sync its zeros", "crashes", ("blank", "skips", "sync")),
+    _mutant("mending removes the segment that it stands in", "crashes", ("remove_after", "true", "later index")),
+    _mutant("mending takes a segment for new that holds something", "crashes", ("maker_after", "false", "strip")),
+    _mutant(
         "mending zeroes only where the torn tail begins",
         "crashes",
         ("blank", "replaces", "reached: sectors = batches.reached(data)[:1]"),
     ),
-    _planted(
+    _mutant(
         "the identity is written over itself",
         "crashes",
         ("write_identity", "confuses", "IDENTITY_ASIDE with IDENTITY_NAME"),
     ),
-    _planted(
+    _mutant(
         "a received snapshot's promise hides that of the one before",
         "crashes",
         ("Storage.receive_snapshot", "false", "former"),
     ),
-    _planted("an older snapshot replaces a newer one", "crashes", ("SnapshotWriter.close", "false", "current slot")),
-    _planted(
+    _mutant("an older snapshot replaces a newer one", "crashes", ("SnapshotWriter.close", "false", "current slot")),
+    _mutant(
         "a segment's last slot is that of its last batch",
         "crashes",
         ("WriteAheadLog.write", "replaces", "last_slot: segment.last_slot = last"),
     ),
-    _planted(
+    _mutant(
         "a segment's last slot is that of its last batch, when it is read again",
         "crashes",
         ("Reader.follow", "replaces", "last_slot: segment.last_slot = header.last"),
     ),
-    _planted("the last segment is dropped, too", "crashes", ("WriteAheadLog.drop", "false", "len")),
-    _planted(
+    _mutant("the last segment is dropped, too", "crashes", ("WriteAheadLog.drop", "false", "len")),
+    _mutant(
         "a doubtful slot counts as chosen",
         "rot",
         ("durable", "replaces", "min: chosen = min(state.chosen, entries[-1].slot if entries else floor)"),
     ),
-    _planted("a slot that was written again stays doubtful", "rot", ("LogState.keep", "skips", "discard")),
-    _planted("a snapshot that is gone is not missed", "rot", ("durable", "false", "FIRST_INDEX")),
-    _planted(
+    _mutant("a slot that was written again stays doubtful", "rot", ("LogState.keep", "skips", "discard")),
+    _mutant("a snapshot that is gone is not missed", "rot", ("durable", "false", "FIRST_INDEX")),
+    _mutant(
         "mending drops what can be saved of a doubtful batch",
         "rot",
         ("replace_doubtful", "replaces", "encode_entry: saved = []"),
     ),
-    _planted("a torn tail is taken for rot", "crashes", ("judge", "confuses", "TORN with ROT")),
-    _planted(
+    _mutant("a torn tail is taken for rot", "crashes", ("judge", "confuses", "TORN with ROT")),
+    _mutant(
         "the promise of older batches is forgotten",
         "crashes",
         (
@@ -165,33 +163,33 @@ PLANTED: Final = (
         ),
         ("LogState.keep", "replaces", "promised: self.promised = header.promised"),
     ),
-    _planted("the promise of a snapshot is forgotten", "crashes", ("durable", "false", "header")),
-    _planted(
+    _mutant("the promise of a snapshot is forgotten", "crashes", ("durable", "false", "header")),
+    _mutant(
         "a snapshot that was damaged on its way is taken", "crashes", ("SnapshotWriter.close", "false", "received")
     ),
-    _planted(
+    _mutant(
         "rot is taken for a torn tail",
         "rot",
         ("was_durable", "returns", "False"),
         ("judge", "confuses", "ROT with TORN"),
     ),
-    _planted("a doubtful batch is taken for a torn one", "rot", ("judge", "confuses", "DOUBTFUL with TORN")),
-    _planted(
+    _mutant("a doubtful batch is taken for a torn one", "rot", ("judge", "confuses", "DOUBTFUL with TORN")),
+    _mutant(
         "a batch's checksum is not checked", "rot", ("read", "false", "chain"), ("read", "false", "stream HEADER_BYTES")
     ),
-    _planted("a batch's header is not checked", "rot", ("parse", "false", "crc32"), ("read", "false", "chain")),
-    _planted(
+    _mutant("a batch's header is not checked", "rot", ("parse", "false", "crc32"), ("read", "false", "chain")),
+    _mutant(
         "a record's checksum and length are not checked",
         "rot",
         ("decode_all", "false", "end"),
         ("decode_all", "false", "crc32"),
     ),
-    _planted("a batch of another place or life is accepted", "rot", ("Reader.wanted_batch", "true", "place")),
-    _planted("a snapshot's contents are not checked", "rot", ("Snapshots.load", "false", "digest")),
-    _planted("a snapshot's header is not checked", "rot", ("read_header", "false", "crc32")),
-    _planted("the identity is not checked", "rot", ("read_identity", "false", "crc32")),
-    _planted("after a failed sync it goes on", "failing", ("Fuse.blow", "skips", "self reason")),
-    _planted(
+    _mutant("a batch of another place or life is accepted", "rot", ("Reader.wanted_batch", "true", "place")),
+    _mutant("a snapshot's contents are not checked", "rot", ("Snapshots.load", "false", "digest")),
+    _mutant("a snapshot's header is not checked", "rot", ("read_header", "false", "crc32")),
+    _mutant("the identity is not checked", "rot", ("read_identity", "false", "crc32")),
+    _mutant("after a failed sync it goes on", "failing", ("Fuse.blow", "skips", "self reason")),
+    _mutant(
         "a failed sync is tried again",
         "failing",
         (
@@ -203,31 +201,31 @@ PLANTED: Final = (
 )
 
 
-def hunt(planted: Planted) -> Caught | None:
+def hunt(mutant: Mutant) -> Caught | None:
     """Runs the search that is to find it. None when it was missed."""
-    package = load(f"planted_{PLANTED.index(planted)}", planted.edits)
-    if planted.by == "crashes":
+    package = load(f"planted_{MUTANTS.index(mutant)}", mutant.edits)
+    if mutant.by == "crashes":
         tried = 0
         for broad in (True, False):
             search = Search(package, STATES_MAX, broad=broad)
-            found = search.run(SEEDS.get(planted.name, SEED))
+            found = search.run(SEEDS.get(mutant.name, SEED))
             tried += search.distinct
             if found is not None:
-                return Caught(planted.name, planted.by, tried, found.objection.splitlines()[0])
+                return Caught(mutant.name, mutant.by, tried, found.objection.splitlines()[0])
         return None
-    if planted.by == "rot":
-        return _hunt_rot(planted, package)
+    if mutant.by == "rot":
+        return _hunt_rot(mutant, package)
     problems, tried = disk_errors.every_failure(package, SEED)
-    return Caught(planted.name, planted.by, tried, problems[0].splitlines()[-1]) if problems else None
+    return Caught(mutant.name, mutant.by, tried, problems[0].splitlines()[-1]) if problems else None
 
 
-def _hunt_rot(planted: Planted, package: object) -> Caught | None:
+def _hunt_rot(mutant: Mutant, package: object) -> Caught | None:
     search = corruption.RotSearch(package, corruption.bare(load("small"), BARE_SEED))  # type: ignore[arg-type]
     search.all(corruption.wholes(search.files))
     tried = search.count
     if search.problems:
-        return Caught(planted.name, planted.by, tried, search.problems[0].splitlines()[-1].strip())
-    first = SEEDS.get(planted.name, SEED)
+        return Caught(mutant.name, mutant.by, tried, search.problems[0].splitlines()[-1].strip())
+    first = SEEDS.get(mutant.name, SEED)
     for seed in range(first, first + 3):
         story, files = corruption.settled(
             load("small"), seed
@@ -239,6 +237,6 @@ def _hunt_rot(planted: Planted, package: object) -> Caught | None:
                 search.one(damage)
                 if search.problems:
                     how = search.problems[0].splitlines()[-1].strip()
-                    return Caught(planted.name, planted.by, tried + search.count, f"{damage.what}: {how}")
+                    return Caught(mutant.name, mutant.by, tried + search.count, f"{damage.what}: {how}")
         tried += search.count
     return None

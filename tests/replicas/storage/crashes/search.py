@@ -34,11 +34,11 @@ DEPTH_MAX: Final = 3
 TORN_SHARE: Final = 0.01
 """Of the cuts inside a sector, so many are tried where nobody asks for more: there are two for each byte written."""
 
-MENDING_EVERY: Final = 16
-"""Of torn states, and of states found while mending, so many have their own mending crashed. All others have."""
+REPAIR_EVERY: Final = 16
+"""Of torn states, and of states found while repairing, so many have their own repairing crashed. All others have."""
 
 GO_ON_EVERY: Final = 16
-"""Of the states whose opening mends nothing, so many are also added to. All others are."""
+"""Of the states whose opening repairs nothing, so many are also added to. All others are."""
 
 LATER: Final = Ballot(1000, 1)
 
@@ -67,14 +67,14 @@ class Search:
     states: int
     torn_share: float = TORN_SHARE
     broad: bool = False
-    """Whole sectors only, and no crashes while mending: more stories for the same time."""
+    """Whole sectors only, and no crashes while repairing: more stories for the same time."""
     counts: Counter[str] = field(default_factory=Counter)
     stories: int = 0
     openings: int = 0
     failure: Failure | None = None
     known: set[bytes] = field(default_factory=set)
     """The digests of all states so far; several searches may share them, so that none counts twice."""
-    _mended: set[bytes] = field(default_factory=set)
+    _repaired: set[bytes] = field(default_factory=set)
     _judged: set[tuple[bytes, object]] = field(default_factory=set)
 
     def run(self, seed: int) -> Failure | None:
@@ -111,8 +111,8 @@ class Search:
     def _moment(self, afloat: Afloat, allowed: Allowed, name: str, depth: int) -> None:
         """All crashes that are tried at one moment."""
         kind = "mending, " if depth else ""
-        luck = random.Random(name)
-        for number, state in enumerate(states.lawful(afloat, luck, states.FEW if depth else None)):
+        rng = random.Random(name)
+        for number, state in enumerate(states.lawful(afloat, rng, states.FEW if depth else None)):
             self._state(state.files, allowed, f"{name}:{number}", kind + "whole sectors", depth)
         if not self.broad and depth < 2 and allowed.lawful and any(atom.op.kind == "write" for atom in afloat.atoms):
             not_lawful = allowed.torn()
@@ -140,16 +140,16 @@ class Search:
             if disk.files() != files and storage is not None and _damages(files, disk.files()):
                 self._fail(name, "it changed files although it refused or found rot", brief(outcome))
             return
-        mends = _is_mending(disk, files)
+        mends = _is_repairing(disk, files)
         deepest = DEPTH_MAX if allowed.lawful else 1  # a torn sector is enough; what comes of it may end in whole ones
-        often = 1 if allowed.lawful and not depth else MENDING_EVERY
-        if mends and not self.broad and depth < deepest and digest[0] % often == 0 and digest not in self._mended:
-            self._mended.add(digest)
-            self._mending(list(disk.ops), files, allowed.said(outcome), name, depth)
+        often = 1 if allowed.lawful and not depth else REPAIR_EVERY
+        if mends and not self.broad and depth < deepest and digest[0] % often == 0 and digest not in self._repaired:
+            self._repaired.add(digest)
+            self._repairing(list(disk.ops), files, allowed.said(outcome), name, depth)
         if (mends and allowed.lawful) or self.openings % GO_ON_EVERY == 0:
             self._goes_on(disk, storage, outcome, name)
 
-    def _mending(self, ops: list[Op], files: Files, allowed: Allowed, name: str, depth: int) -> None:
+    def _repairing(self, ops: list[Op], files: Files, allowed: Allowed, name: str, depth: int) -> None:
         """A crash at each moment of the opening. Whatever it says then, it says again."""
         afloat = Afloat(files)
         for prefix, op in enumerate(ops, 1):
@@ -233,7 +233,7 @@ def _is_worth_it(ops: list[Op], prefix: int) -> bool:
     return prefix == len(ops) or ops[prefix].kind not in CHANGES or ops[prefix].failed
 
 
-def _is_mending(disk: RecordingDisk, files: Files) -> bool:
+def _is_repairing(disk: RecordingDisk, files: Files) -> bool:
     """Whether opening did more than to write once more what stood there."""
     return any(
         op.kind in ("create", "truncate", "rename", "remove")

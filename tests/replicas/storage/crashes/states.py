@@ -31,7 +31,7 @@ class Limits(NamedTuple):
 
 THOROUGH: Final = Limits(8, 8, 48)
 FEW: Final = Limits(3, 3, 3)
-"""While mending: most of what can happen there can happen to each of very many states."""
+"""While repairing: most of what can happen there can happen to each of very many states."""
 
 FILLS: Final = ("garbage", "ones", "zeros", "garbage in its second half", "garbage in its first half")
 
@@ -46,27 +46,25 @@ class CrashState(NamedTuple):
     files: Files
 
 
-def lawful(afloat: Afloat, luck: random.Random, limits: Limits | None = None) -> Iterator[CrashState]:
+def lawful(afloat: Afloat, rng: random.Random, limits: Limits | None = None) -> Iterator[CrashState]:
     """Each set of survivors once. Those of whole operations come first, since most mistakes show there."""
     atoms, limits = afloat.atoms, limits or THOROUGH
     seen: set[tuple[int, ...]] = set()
-    parts = _of_operations(atoms, luck, limits), _of_sectors(atoms, luck, limits), _mixed(atoms, luck, limits)
+    parts = _of_operations(atoms, rng, limits), _of_sectors(atoms, rng, limits), _mixed(atoms, rng, limits)
     for masks in itertools.chain(*parts):
         if masks not in seen:
             seen.add(masks)
             yield CrashState(masks, None, afloat.after(masks))
 
 
-def torn(
-    afloat: Afloat, luck: random.Random, cuts_share: float, fills_share: float
-) -> Iterator[tuple[int, CrashState]]:
+def torn(afloat: Afloat, rng: random.Random, cuts_share: float, fills_share: float) -> Iterator[tuple[int, CrashState]]:
     """Each write that is afloat, torn inside each of its sectors: cut at a byte, or filled with something else.
 
     Of the cuts and of the fills about these shares. With each comes its number among all, whatever the shares are.
     """
     atoms = afloat.atoms
     first = 0
-    thinning = random.Random(luck.random())
+    thinning = random.Random(rng.random())
     for position, atom in enumerate(atoms):
         if atom.op.kind != "write":
             continue
@@ -111,7 +109,7 @@ def listing(afloat: Afloat, state: CrashState) -> list[str]:
 # --- of whole sectors -------------------------------------------------------------------------------------------------
 
 
-def _of_operations(atoms: list[Atom], luck: random.Random, limits: Limits) -> Iterator[tuple[int, ...]]:
+def _of_operations(atoms: list[Atom], rng: random.Random, limits: Limits) -> Iterator[tuple[int, ...]]:
     whole = tuple(atom.all for atom in atoms)
     nothing = (0,) * len(atoms)
     yield whole
@@ -127,10 +125,10 @@ def _of_operations(atoms: list[Atom], luck: random.Random, limits: Limits) -> It
             yield tuple(0 if position in chosen else mask for position, mask in enumerate(whole))
             yield tuple(mask if position in chosen else 0 for position, mask in enumerate(whole))
     for _ in range(limits.sample):
-        yield tuple(mask if luck.random() < 0.5 else 0 for mask in whole)
+        yield tuple(mask if rng.random() < 0.5 else 0 for mask in whole)
 
 
-def _of_sectors(atoms: list[Atom], luck: random.Random, limits: Limits) -> Iterator[tuple[int, ...]]:
+def _of_sectors(atoms: list[Atom], rng: random.Random, limits: Limits) -> Iterator[tuple[int, ...]]:
     """One write in parts; of the other operations all, those before it, those after it, or none."""
     whole = tuple(atom.all for atom in atoms)
     nothing = (0,) * len(atoms)
@@ -143,11 +141,11 @@ def _of_sectors(atoms: list[Atom], luck: random.Random, limits: Limits) -> Itera
             for after in (whole[position + 1 :], nothing[position + 1 :])
         }
         for before, after in sorted(others, reverse=True):
-            for mask in _masks(atom, luck, limits):
+            for mask in _masks(atom, rng, limits):
                 yield (*before, mask, *after)
 
 
-def _masks(atom: Atom, luck: random.Random, limits: Limits) -> Iterator[int]:
+def _masks(atom: Atom, rng: random.Random, limits: Limits) -> Iterator[int]:
     count = len(atom.pieces)
     yield atom.size_only
     if count <= limits.sectors:
@@ -160,21 +158,21 @@ def _masks(atom: Atom, luck: random.Random, limits: Limits) -> Iterator[int]:
         yield atom.all & ~(1 << hole)
         yield 1 << hole
     for _ in range(limits.sample):
-        yield luck.getrandbits(count)
+        yield rng.getrandbits(count)
 
 
-def _mixed(atoms: list[Atom], luck: random.Random, limits: Limits) -> Iterator[tuple[int, ...]]:
+def _mixed(atoms: list[Atom], rng: random.Random, limits: Limits) -> Iterator[tuple[int, ...]]:
     """Several writes in parts at a time."""
     if sum(atom.op.kind == "write" for atom in atoms) > 1:
         for _ in range(limits.sample):
-            yield tuple(luck.choice((0, atom.all, luck.randint(0, atom.all), atom.size_only)) for atom in atoms)
+            yield tuple(rng.choice((0, atom.all, rng.randint(0, atom.all), atom.size_only)) for atom in atoms)
 
 
 # --- inside sectors ---------------------------------------------------------------------------------------------------
 
 
-def _few(luck: random.Random, numbers: range, share: float) -> list[int]:
-    return sorted(luck.sample(numbers, min(len(numbers), int(len(numbers) * share + luck.random()))))
+def _few(rng: random.Random, numbers: range, share: float) -> list[int]:
+    return sorted(rng.sample(numbers, min(len(numbers), int(len(numbers) * share + rng.random()))))
 
 
 def _tear(number: int, written: bytes, before: bytes) -> tuple[bytes, str]:

@@ -75,7 +75,7 @@ class Story:
         fail_with: int = errno.EIO,
     ) -> None:
         self.package = package
-        self.luck = random.Random(seed)
+        self.rng = random.Random(seed)
         self.lives: list[Life] = []
         self.model = Model()
         self._under_way: list[Transition] = []
@@ -150,7 +150,7 @@ class Story:
 
     def _next(self) -> None:
         kinds = (self.batch, self.snapshot, self.receive, self.form, self.prepare, self.kill, self.crash)
-        (kind,) = self.luck.choices(kinds, (40, 14, 7, 3, 8, 8, 5))
+        (kind,) = self.rng.choices(kinds, (40, 14, 7, 3, 8, 8, 5))
         try:
             kind()
         except Killed:
@@ -159,43 +159,43 @@ class Story:
     def batch(self) -> None:
         """Records of every kind, in one sync; at times with another thread's work, or the end, in the middle of it."""
         model, records = self.model, []
-        for _ in range(self.luck.choice((1, 1, 2, 3, 6))):
+        for _ in range(self.rng.choice((1, 1, 2, 3, 6))):
             records.append(self._record(model))
             model = model.told(records[-1:])
-        if self.luck.random() < 0.35:
+        if self.rng.random() < 0.35:
             self.disk.during = self._on_another_thread
         with self.step(lambda model: model.told(records)):
             self.storage.sync(records)
         self.disk.during = None
 
     def _on_another_thread(self) -> None:
-        self.prepare() if self.luck.random() < 0.4 else self.snapshot()
+        self.prepare() if self.rng.random() < 0.4 else self.snapshot()
 
     def _record(self, model: Model) -> Record:
-        luck, promised = self.luck, model.promised
-        if luck.random() < 0.15:
-            return Promised(Ballot(promised.round + luck.randint(0, 2), max(promised.replica, luck.randint(1, 3))))
-        if luck.random() < 0.15:
-            return ChosenTo(luck.randint(min(model.last, max(model.floor, model.chosen)), model.last))
+        rng, promised = self.rng, model.promised
+        if rng.random() < 0.15:
+            return Promised(Ballot(promised.round + rng.randint(0, 2), max(promised.replica, rng.randint(1, 3))))
+        if rng.random() < 0.15:
+            return ChosenTo(rng.randint(min(model.last, max(model.floor, model.chosen)), model.last))
         slot = model.last + 1
-        if model.entries and luck.random() < 0.2:
-            slot = luck.randint(min(model.entries), model.last)
-        return Entry(slot, promised, luck.randint(0, 3), self._bytes())
+        if model.entries and rng.random() < 0.2:
+            slot = rng.randint(min(model.entries), model.last)
+        return Entry(slot, promised, rng.randint(0, 3), self._bytes())
 
     def _bytes(self) -> bytes:
-        size = self.luck.choice(SIZES)
+        size = self.rng.choice(SIZES)
         # With long zeros, as values have them: a sector of nothing but zeros must not be taken for an unreached one.
-        return self.luck.randbytes(size) if self.luck.random() < 0.8 else bytes(size)
+        return self.rng.randbytes(size) if self.rng.random() < 0.8 else bytes(size)
 
     def prepare(self) -> None:
-        for _ in range(self.luck.randint(1, 3)):
+        for _ in range(self.rng.randint(1, 3)):
             self.storage.prepare()
 
     def snapshot(self) -> None:
         """A part of making our own: it is begun, written, finished slice by slice, and batches come in between."""
         if self._cutting is None:
             if self.model.last > self.model.floor:
-                self._cutting = self._cut(self.luck.randint(self.model.floor + 1, self.model.last), self._bytes())
+                self._cutting = self._cut(self.rng.randint(self.model.floor + 1, self.model.last), self._bytes())
             return
         writer, rest, becomes, slot = self._cutting
         if rest:
@@ -206,7 +206,7 @@ class Story:
         if not self._finishing:
             self._finishing = True
             self._begin(becomes)
-        for _ in range(self.luck.randint(1, 6)):
+        for _ in range(self.rng.randint(1, 6)):
             if not writer.advance():
                 self._cutting, self._finishing = None, False
                 self._end(becomes)
@@ -227,18 +227,18 @@ class Story:
     def receive(self) -> None:
         """From a peer, which may be ahead of all that is accepted here, and have promised more; or be cut off."""
         model, contents = self.model, self._bytes()
-        slot = model.floor + self.luck.choice((1, 5, 50))
+        slot = model.floor + self.rng.choice((1, 5, 50))
         if self._cutting is not None:
             # As consensus does: what it learns is beyond what it has applied, so beyond any snapshot of its own.
             slot += self._cutting[3]
-        promised = Ballot(model.promised.round + self.luck.choice((-1, 0, 3)), self.luck.randint(1, 3))
+        promised = Ballot(model.promised.round + self.rng.choice((-1, 0, 3)), self.rng.randint(1, 3))
         promised = promised if promised.round >= 0 else model.promised
         header = self._header(slot, promised)._replace(size=len(contents), checksum=self._checksum(contents))
-        match self.luck.randrange(4):
+        match self.rng.randrange(4):
             case 0:  # cut off, and left behind or given up
                 writer = self.storage.receive_snapshot(header)
                 writer.write(contents[: len(contents) // 2])
-                if self.luck.random() < 0.5:
+                if self.rng.random() < 0.5:
                     writer.abort()
             case 1 if contents:  # damaged on its way
                 writer = self.storage.receive_snapshot(header)
@@ -275,18 +275,18 @@ class Story:
         """The process ends, now or at one of the next operations; another opens the same directory on the same
         machine.
         """
-        match self.luck.randrange(4):
+        match self.rng.randrange(4):
             case 0:
                 self._open_again()
             case 1:
-                self.disk.kill_at = len(self.disk.ops) + self.luck.randrange(8)
+                self.disk.kill_at = len(self.disk.ops) + self.rng.randrange(8)
             case _:
-                self.disk.kill_before = self.luck.choice(("sync", "sync range", "sync names", "sync names"))
+                self.disk.kill_before = self.rng.choice(("sync", "sync range", "sync names", "sync names"))
 
     def _open_again(self) -> None:
         self.disk.kill()
-        if self.luck.random() < 0.2:
-            self.disk.kill_at = len(self.disk.ops) + self.luck.randrange(4)
+        if self.rng.random() < 0.2:
+            self.disk.kill_at = len(self.disk.ops) + self.rng.randrange(4)
         self.open()
 
     def crash(self) -> None:
@@ -294,10 +294,10 @@ class Story:
         if self._only_one_life:
             return
         life = self.lives[-1]
-        prefix = self.luck.randint(max(0, len(life.ops) - 12), len(life.ops))
+        prefix = self.rng.randint(max(0, len(life.ops) - 12), len(life.ops))
         life_allowed = life.allowed(prefix)
         afloat = life.afloat(prefix)
-        found = self.luck.choice(list(states.lawful(afloat, self.luck)))
+        found = self.rng.choice(list(states.lawful(afloat, self.rng)))
         self._begin_life(found.files)
         self.lives[-1].marks.append((0, life_allowed))
         self.open()

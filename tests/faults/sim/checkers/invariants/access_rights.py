@@ -29,21 +29,21 @@ SKEW_S: Final = 0.5
 
 
 class Rightful:
-    """The world's secrets and files, and the judge of what is made of them.
+    """The simulation's secrets and files, and the judge of what is made of them.
 
     Args:
         ends_s: when the grant ends that does.
 
     """
 
-    def __init__(self, kernel: Kernel, hosts: dict[int, Host], luck: random.Random, ends_s: float) -> None:
+    def __init__(self, kernel: Kernel, hosts: dict[int, Host], rng: random.Random, ends_s: float) -> None:
         self.kernel = kernel
         self._hosts = hosts
         self.ends_s = ends_s
-        self.former, self.first, self.second, self.foreign = (luck.randbytes(32) for _ in range(4))
+        self.former, self.first, self.second, self.foreign = (rng.randbytes(32) for _ in range(4))
         self.present = self.first
         """What the files of clients hold, and what their grants are made of."""
-        self._skews = {replica: luck.uniform(-SKEW_S, SKEW_S) for replica in hosts}
+        self._skews = {replica: rng.uniform(-SKEW_S, SKEW_S) for replica in hosts}
         self._files = {replica: [(0, Keys.of(self.first))] for replica in hosts}
         """Of each replica: since when its file has held what."""
         self._dialed: dict[int, tuple[Guest, Key]] = {}

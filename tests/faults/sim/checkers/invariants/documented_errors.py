@@ -49,7 +49,7 @@ def heard(process: Process, call: str, *, within_s: float | None = None, waits: 
     Args:
         process: whose thread this is.
         call: what stands in the table.
-        within_s: its time limit, where it may go without a verdict when that is up.
+        within_s: its time limit, where it may go without an outcome when that is up.
         waits: it may wait; else nobody may answer in time, and then it has not happened.
 
     """

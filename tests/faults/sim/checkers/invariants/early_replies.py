@@ -36,7 +36,7 @@ def name_of(call: PendingCall) -> CallName:
 
 
 class Early:
-    """The early answers of a world."""
+    """The early answers of a simulation."""
 
     def __init__(self, told: Told) -> None:
         self._told = told

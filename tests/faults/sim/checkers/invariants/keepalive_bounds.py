@@ -12,25 +12,27 @@ if TYPE_CHECKING:
 
     from replicas.machine.core import Effects
 
-__all__ = ["Reigns"]
+__all__ = ["BallotsInForce"]
 
 
-class Reigns:
-    """The reigns so far."""
+class BallotsInForce:
+    """The ballots in force so far."""
 
     def __init__(self) -> None:
         self.silent_us: dict[int, int] = {}
-        """By session, when the last reign ended in which it was heard of."""
+        """By session, when the last ballot in force ended in which it was heard of."""
         self._heard: set[int] = set()
         self._is_told = False
         self._began_anew = False
 
     def begins(self) -> None:
-        """A replica starts, or goes on from another's snapshot: it cannot know who was heard of in this reign."""
+        """A replica starts, or goes on from another's snapshot: it cannot know who was heard of in this ballot in
+        force.
+        """
         self._began_anew = True
 
     def leads(self, sessions: Iterable[int], now_us: int) -> None:
-        """Another reign begins."""
+        """Another ballot in force begins."""
         ending = self._heard if self._is_told and not self._began_anew else sessions
         self.silent_us.update(dict.fromkeys(ending, now_us))
         self._heard, self._is_told, self._began_anew = set(), False, False

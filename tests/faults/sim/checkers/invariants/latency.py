@@ -24,7 +24,7 @@ CallName = tuple[int, int, int]
 
 GRACE_US = 600_000
 """On a way that has been well for long: many round trips of the slowest network that is drawn."""
-MENDING_US = 4_000_000
+REPAIR_US = 4_000_000
 """After something was wrong on the way: elections, a stream between replicas that begins again, a replica that catches
 up."""
 LOOK_EVERY_US = 100_000
@@ -77,7 +77,7 @@ class Promptness:
         began_us = client.words.began_us
         well_us = self.well_since_us(client, client.line.replica, client.words.began_us)
         if well_us is not None and not self.straggling_us() and well_us <= began_us < self._freshest_us:
-            assert began_us < well_us + MENDING_US, (
+            assert began_us < well_us + REPAIR_US, (
                 f"{client.name} was not taken up by replica {client.line.replica}, though all is well since"
                 f" {well_us / 1e6:.3f} and others are answered that began at {self._freshest_us / 1e6:.3f}"
             )
@@ -97,7 +97,7 @@ class Promptness:
             return True
         well_us = self.well_since_us(client, replica, said_us)
         assert well_us is None or (
-            self._freshest_us < max(well_us + MENDING_US, said_us + GRACE_US) + self.straggling_us()
+            self._freshest_us < max(well_us + REPAIR_US, said_us + GRACE_US) + self.straggling_us()
         ), f"{client.name} said goodbye at {said_us / 1e6:.3f}, and session {session} lives on"
         return False
 
@@ -111,15 +111,17 @@ class Promptness:
         if None in well_us:
             return
         steady_us = max(moment for moment in well_us if moment is not None)
-        # Whoever was cut off learned late of the reigns before its own.
+        # Whoever was cut off learned late of the ballots in force before its own.
         ways = [watch.network.troubled_us(leader.number, other) for other in watch.hosts if other != leader.number]
         known_us = max(ways, default=0)
         for session, (heard_us, ttl_us) in list(watch.streams.heard.items()):
             if session not in watch.reference.sessions:
                 del watch.streams.heard[session]
                 continue
-            silent_us = min(watch.reign_us, max(known_us, watch.reigns.silent_us.get(session, watch.reign_us)))
-            assert self._freshest_us < max(steady_us, heard_us, silent_us) + 1.01 * ttl_us + MENDING_US, (
+            silent_us = min(
+                watch.reign_us, max(known_us, watch.ballots_in_force.silent_us.get(session, watch.reign_us))
+            )
+            assert self._freshest_us < max(steady_us, heard_us, silent_us) + 1.01 * ttl_us + REPAIR_US, (
                 f"session {session} was heard of at {heard_us / 1e6:.3f}, and has not ended"
             )
 
@@ -128,7 +130,7 @@ class Promptness:
         if not pending or client.line.connection != client.words.connection or client.session.over:
             return
         well_us = self.well_since_us(client, client.line.replica, client.words.ready_us)
-        if well_us is None or self._freshest_us < well_us + MENDING_US:
+        if well_us is None or self._freshest_us < well_us + REPAIR_US:
             return
         session, straggling_us = client.session, self.straggling_us()
         for running, call in pending:
@@ -145,7 +147,7 @@ class Promptness:
 
     def _check(self, client: WatchedClient, what: object, well_us: int, due_us: int) -> None:
         self._watch.kernel.seen["calls that had to be answered promptly"] += 1
-        assert self._freshest_us < max(well_us + MENDING_US, due_us + GRACE_US), (
+        assert self._freshest_us < max(well_us + REPAIR_US, due_us + GRACE_US), (
             f"{client.name} still waits for {what}, due since {due_us / 1e6:.3f}, though all is well since"
             f" {well_us / 1e6:.3f} and others are answered that began at {self._freshest_us / 1e6:.3f}"
         )

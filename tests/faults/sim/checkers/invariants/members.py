@@ -53,17 +53,18 @@ MEMBERS_SOMETIMES: Final = (
 )
 """What every long run should have met of this."""
 
-NEWCOMERS_MAX: Final = 16
+LEARNERS_MAX: Final = 16
 MEMBERS_MAX: Final = 7
 SILENT_MS: Final = 1_700
 """As `reconfiguration.py` has it, with room for clocks and a turn of the loop."""
 KNOWN_US: Final = 2_500_000
 """So long after a replica has fallen every leader that has been well knows it."""
 NEAR_ENTRIES: Final = 60
-"""Whoever lacks no more may vote. A simulated log is short: in these worlds the product's own figure is this, too."""
+"""Whoever lacks no more may vote. A simulated log is short: in these simulations the product's own figure is this, too.
+"""
 
 
-class Newcomer(NamedTuple):
+class Learner(NamedTuple):
     """Whoever shall become a member."""
 
     address: str
@@ -81,7 +82,7 @@ class Members:
         """Of the present configuration's entry."""
         self.epochs: dict[int, tuple[int, Configuration]] = {configuration.epoch: (0, configuration)}
         """By epoch, where it stands and what it is."""
-        self.newcomers: dict[int, Newcomer] = {}
+        self.learners: dict[int, Learner] = {}
         self.top = max(configuration.ids)
         self.left: dict[int, str] = {}
         """Ids that are used up, and where they were."""
@@ -149,9 +150,9 @@ class Members:
             if member.id in former:
                 assert member == former[member.id], f"{member} was {former[member.id]}"
                 continue
-            newcomer = self.newcomers.pop(member.id, None)
-            assert newcomer is not None, f"{member} becomes a member, and was never admitted (or has left)"
-            assert (newcomer.address, newcomer.incarnation) == (member.address, member.incarnation), (member, newcomer)
+            learner = self.learners.pop(member.id, None)
+            assert learner is not None, f"{member} becomes a member, and was never admitted (or has left)"
+            assert (learner.address, learner.incarnation) == (member.address, member.incarnation), (member, learner)
             came += 1
             host = self._watch.hosts.get(int(member.address[1:]))
             if host is not None and not host.alive:
@@ -175,35 +176,35 @@ class Members:
             return
         if isinstance(command, log_commands.Admit):
             self._touched = True
-            self._admit(Newcomer(*command))
+            self._admit(Learner(*command))
         elif isinstance(command, log_commands.Dismiss):
             self._touched = True
-            newcomer = self.newcomers.pop(command.replica, None)
-            if newcomer is not None:
-                self.left[command.replica] = newcomer.address
+            learner = self.learners.pop(command.replica, None)
+            if learner is not None:
+                self.left[command.replica] = learner.address
                 self._watch.kernel.seen["members: a newcomer was dismissed"] += 1
 
-    def _admit(self, request: Newcomer) -> None:
+    def _admit(self, request: Learner) -> None:
         if any(member.incarnation == request.incarnation for member in self.configuration.members):
             return
-        for known, newcomer in self.newcomers.items():
-            if newcomer.incarnation == request.incarnation:
-                replaces = request.replaces or newcomer.replaces
-                self.newcomers[known] = newcomer._replace(replaces=replaces, asked=request.asked or newcomer.asked)
+        for known, learner in self.learners.items():
+            if learner.incarnation == request.incarnation:
+                replaces = request.replaces or learner.replaces
+                self.learners[known] = learner._replace(replaces=replaces, asked=request.asked or learner.asked)
                 return
-        for known in [known for known, newcomer in self.newcomers.items() if newcomer.address == request.address]:
-            self.left[known] = self.newcomers.pop(known).address
-        if len(self.newcomers) < NEWCOMERS_MAX:
+        for known in [known for known, learner in self.learners.items() if learner.address == request.address]:
+            self.left[known] = self.learners.pop(known).address
+        if len(self.learners) < LEARNERS_MAX:
             self.top += 1
-            self.newcomers[self.top] = request
+            self.learners[self.top] = request
             self.directories[self.top] = request.incarnation
 
     def _same_roster(self, machine: Machine) -> None:
         roster = machine.roster
         assert roster.top == self.top, f"the highest id is {roster.top}, and {self.top} was given"
         assert tuple(roster.members.values()) == self.configuration.members, (roster.members, self.configuration)
-        newcomers = {newcomer.id: Newcomer(*newcomer[1:]) for newcomer in roster.newcomers.values()}
-        assert newcomers == self.newcomers, (newcomers, self.newcomers)
+        learners = {learner.id: Learner(*learner[1:]) for learner in roster.learners.values()}
+        assert learners == self.learners, (learners, self.learners)
         assert machine.configuration_epoch == self.configuration.epoch
 
     def followed(self, machine: Machine, slot: int) -> None:
@@ -231,7 +232,7 @@ class Members:
         assert over, f"replica {teller} tells {replica} to go, before anything beyond slot {slot} is chosen"
 
     def admitted(self, seeds: tuple[tuple[int, str], ...]) -> None:
-        """A newcomer is told who the members are, as they were at some time since the group was formed."""
+        """A learner is told who the members are, as they were at some time since the group was formed."""
         known = [{member.id: member.address for member in one.members} for _, one in self.epochs.values()]
         assert dict(seeds) in known, f"a newcomer is told that the members are {seeds}, which they never were: {known}"
 
@@ -240,22 +241,22 @@ class Members:
     def overhear(self, program: MovingProgram, core: Replica) -> None:
         """Whatever this replica answers to operators, and proposes for them, from now on."""
         members = core._members
-        reign, reconfigure = members.start_leading, core.paxos.reconfigure
+        ballot_in_force, reconfigure = members.start_leading, core.paxos.reconfigure
 
-        def reigns(now_ms: int) -> None:
-            reign(now_ms)
+        def ballots_in_force(now_ms: int) -> None:
+            ballot_in_force(now_ms)
             requests = members._requests
             assert requests is not None
             answer = requests.answer
 
-            def answers(question: str, arguments: tuple[Any, ...], at_ms: int) -> dict[str, Any]:
+            def answers(query_name: str, arguments: tuple[Any, ...], at_ms: int) -> dict[str, Any]:
                 before = _state(core)
-                value = answer(question, arguments, at_ms)
+                value = answer(query_name, arguments, at_ms)
                 if value.get("refused"):
                     self._watch.kernel.seen["members: refused"] += 1
-                    assert _state(core) == before, f"{question}{arguments} was refused, and changed something"
+                    assert _state(core) == before, f"{query_name}{arguments} was refused, and changed something"
                 elif value.get("done"):
-                    self._reported(core, question.removeprefix("members."), arguments, value)
+                    self._reported(core, query_name.removeprefix("members."), arguments, value)
                 return value
 
             requests.answer = answers  # type: ignore[method-assign]
@@ -269,7 +270,7 @@ class Members:
                     strike(program.node)
             return slot
 
-        members.start_leading, core.paxos.reconfigure = reigns, proposes  # type: ignore[method-assign]
+        members.start_leading, core.paxos.reconfigure = ballots_in_force, proposes  # type: ignore[method-assign]
 
     def _reported(self, core: Replica, verb: str, arguments: tuple[Any, ...], value: dict[str, Any]) -> None:
         """An operator is told that it is so: by then it is so for ever, whoever is lost."""

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading.wire.messages import Close
 from replicas.machine.log_commands import Expire
 from replicas.replica.clients.acknowledgements import HOLD_MS
-from tests.faults.sim.checkers.invariants.latency import GRACE_US, MENDING_US
+from tests.faults.sim.checkers.invariants.latency import GRACE_US, REPAIR_US
 
 if TYPE_CHECKING:
     from dthreading._client.session.calls import PendingCall
@@ -63,4 +63,4 @@ class Arrivals:
     def _was_well(self, client: WatchedClient, replica: int, used_us: int) -> bool:
         well_us = self._watch.promptness.well_since_us(client, replica, 0)
         late_us = self._watch.promptness.straggling_us()
-        return well_us is not None and well_us + MENDING_US <= used_us < self._watch.kernel.now_us - KNOWN_US - late_us
+        return well_us is not None and well_us + REPAIR_US <= used_us < self._watch.kernel.now_us - KNOWN_US - late_us

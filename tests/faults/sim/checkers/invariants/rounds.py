@@ -43,7 +43,7 @@ class Rounds:
         """The last heartbeat that has left under that ballot, and (below) the last that each member has answered."""
         self._beats: dict[int, int] = {}
         self._asked: dict[Hashable, int] = {}
-        """By what was asked in this reign, the last heartbeat that had left by then."""
+        """By what was asked in this ballot in force, the last heartbeat that had left by then."""
         self._vouched: set[tuple[int, int]] = set()
         self._taken: dict[int, tuple[int, int]] = {}
         self._overhear()
@@ -61,7 +61,7 @@ class Rounds:
 
         def hears_peer(source: int, message: Any) -> None:
             if type(message) is Accepted:
-                self._reigns()
+                self._ballots_in_force()
                 if message.ballot == self._ballot:
                     self._beats[source] = max(self._beats.get(source, 0), message.heartbeat)
             elif type(message) is ConfirmKeepalive:
@@ -71,7 +71,7 @@ class Rounds:
             on_peer_message(source, message)
 
         def taken(source: int, forward: Forward) -> bool:
-            self._reigns()
+            self._ballots_in_force()
             if not takes(source, forward):
                 return False
             before = (forward.stream, forward.number)
@@ -84,7 +84,7 @@ class Rounds:
         core.on_client_message, core.on_peer_message = hears_client, hears_peer  # type: ignore[method-assign]
         core._streams.takes = taken  # type: ignore[method-assign]
 
-    def _reigns(self) -> None:
+    def _ballots_in_force(self) -> None:
         """Another ballot: nothing that was answered or taken before counts."""
         ballot = self._core.paxos.ballot
         if ballot != self._ballot:
@@ -93,14 +93,14 @@ class Rounds:
                 table.clear()
 
     def _asks(self, what: Hashable) -> None:
-        self._reigns()
+        self._ballots_in_force()
         if self._core.paxos.leads:
             self._asked.setdefault(what, self._beat)
 
     def sent(self, message: Any) -> None:
         """That has left for another replica."""
         if type(message) is Accept and message.heartbeat:
-            self._reigns()
+            self._ballots_in_force()
             if message.ballot == self._ballot:
                 self._beat = max(self._beat, message.heartbeat)
         elif type(message) is Forward:
@@ -111,7 +111,7 @@ class Rounds:
 
     def says(self, to_clients: list[tuple[int, Any]], send_now: list[tuple[int, Any]]) -> None:
         """The words of one turn."""
-        self._reigns()
+        self._ballots_in_force()
         for connection, message in to_clients:
             if type(message) is wire.Alive:
                 if (message.session, message.beat) not in self._vouched:

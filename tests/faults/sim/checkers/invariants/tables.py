@@ -14,7 +14,7 @@ from replicas.paxos.consensus import Role
 
 if TYPE_CHECKING:
     from replicas.replica.core import Replica
-    from replicas.replica.leases.leader_duties import LeaderDuties
+    from replicas.replica.leases.leader_duties import LeaderTasks
 
 __all__ = ["Tables"]
 
@@ -77,14 +77,14 @@ class Tables:
         self._met = self._met | core.known_peers._met.keys() if learns else set()
         if not core.known_peers.is_outdated(core.machine) and not core._postponed:
             own = paxos.replica
-            others = self._met | roster.members.keys() | roster.newcomers.keys()
+            others = self._met | roster.members.keys() | roster.learners.keys()
             forgotten = {replica for replica in others if not roster.has_left(replica)} - {own, *paxos.guides}
             assert not (forgotten and learns), f"it never asks {forgotten}, of whom it knows"
-            others = roster.members.keys() | roster.newcomers.keys() | core.known_peers._met.keys()
+            others = roster.members.keys() | roster.learners.keys() | core.known_peers._met.keys()
             unlinked = others - {own} - (others if self._links is None else self._links)
             assert not unlinked, f"it has no link with {unlinked}, of whom it knows"
 
-    def _leadership_is_sound(self, leadership: LeaderDuties) -> None:
+    def _leadership_is_sound(self, leadership: LeaderTasks) -> None:
         core, machine = self._core, self._core.machine
         assert core.paxos.ready, "it serves, and its LEADS is not chosen"
         assert leadership._machine is machine, "it serves from another state"

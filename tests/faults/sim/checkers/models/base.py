@@ -49,7 +49,7 @@ class Waiting:
     line: list[Waiting] | None
     thread: int = 0
     data: Any = None
-    reign: tuple[int, ...] = ()
+    ballot_in_force: tuple[int, ...] = ()
     """Who led when it began to wait."""
 
     def leave(self) -> None:

@@ -66,7 +66,7 @@ class Reference:
 
     def __init__(self) -> None:
         self.invented = True
-        """It is asked what no client would say; False where each thread of a world has a number of its own."""
+        """It is asked what no client would say; False where each thread of a simulation has a number of its own."""
         self.slot = 0
         self.fence = 0
         self.made = 0
@@ -366,7 +366,7 @@ class Reference:
     def waits(self, waiting: Waiting) -> None:
         """That call waits from now on."""
         session = self.sessions[waiting.caller.session]
-        waiting.reign = self.in_force
+        waiting.ballot_in_force = self.in_force
         session.waits[waiting.caller.call_slot] = waiting
         session.call_slots[waiting.caller.call_slot].waiting = waiting
 
@@ -374,7 +374,7 @@ class Reference:
         """It waits no more."""
         caller, model = waiting.caller, waiting.owner
         self.touched.add(model.key)
-        if waiting.reign != self.in_force:
+        if waiting.ballot_in_force != self.in_force:
             self.seen.append("woken under a later leader")
         session = self.sessions[caller.session]
         call_slot = session.call_slots[caller.call_slot]
