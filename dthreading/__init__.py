@@ -48,6 +48,7 @@ from dthreading._system import os_calls as _os_calls  # noqa: F401 - saves syste
 from dthreading._system import start_directory as _start_directory  # noqa: F401 - saves the working directory
 from dthreading.errors import (
     AmbiguousName,
+    Busy,
     Deadlock,
     DThreadingError,
     GroupUnreachable,
@@ -90,6 +91,7 @@ __all__ = [
     "Barrier",
     "BoundedSemaphore",
     "BrokenBarrierError",
+    "Busy",
     "Condition",
     "DThreadingError",
     "Deadlock",

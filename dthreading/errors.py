@@ -6,6 +6,7 @@
     │   ├── LockLost (RuntimeError)          you held it, and your lease ended before you were done
     │   ├── OutcomeUnknown (RuntimeError)    the session ended with the call on its way: it may have happened, once
     │   ├── GroupUnreachable (ConnectionError)   no replica answered for one lease
+    │   ├── Busy (TimeoutError)              within(): the lock or permit was not acquired in time
     │   ├── Deadlock (RuntimeError)          on_deadlock="raise": this call would have waited for ever
     │   ├── TasksLost (RuntimeError)         join(): getters died with n items taken and not done
     │   ├── ItemUnreadable (ValueError)      get(): the item was taken, and this process cannot make an object of it
@@ -34,6 +35,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "AmbiguousName",
+    "Busy",
     "ClassMismatch",
     "DThreadingError",
     "Deadlock",
@@ -69,6 +71,10 @@ class OutcomeUnknown(DThreadingError, RuntimeError):
 
 class GroupUnreachable(DThreadingError, ConnectionError):
     """No replica of the group answered for one lease."""
+
+
+class Busy(DThreadingError, TimeoutError):
+    """`within(seconds)` did not acquire the lock or permit in time. Nothing is held, and the block has not run."""
 
 
 class Deadlock(DThreadingError, RuntimeError):

@@ -12,7 +12,7 @@ from dthreading.wire.codec import pack, unpack
 
 __all__ = ["CLASSES_SINCE", "HOSTS_SINCE", "MACHINE_VERSION", "Limits"]
 
-MACHINE_VERSION: Final = 3
+MACHINE_VERSION: Final = 4
 """The highest version that this code can apply. Behaviour that differs between versions checks
 `Limits.machine_version`, which a configuration entry raises once every replica supports it.
 """
