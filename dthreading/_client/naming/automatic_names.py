@@ -87,7 +87,7 @@ def _warning(frame: FrameType, kind: str, advice: str, *, repeated: bool) -> Nam
     message = (
         f"this {kind}() {why}, so it is private: no other process shares it by name."
         f" To share it, name it, as in {advice};"
-        f" to keep it private and hear no more of it, set {NAMING_VARIABLE}=auto"
+        f" to keep it private and hear no more of it, pass private=True or set {NAMING_VARIABLE}=auto"
     )
     module = frame.f_globals.get("__name__", "<unknown>")
     registry = frame.f_globals.setdefault("__warningregistry__", {})

@@ -8,6 +8,7 @@ from the settings, or else from `projects`.
    the bytecode after the call, so no source is needed.
 3. Anywhere else each evaluation makes a new object, as in `threading`: a private one with a unique name, which other
    processes reach only through a pickled proxy. The same goes for an assignment in a loop, or one that runs again.
+4. `private=True` makes a private object anywhere.
 
 Most objects are made in functions, and few of them ever need a name. So for those only the call `Site` is kept.
 
@@ -36,10 +37,12 @@ __all__ = [
     "Name",
     "PrivateNameWarning",
     "Site",
+    "declared_private",
     "mint",
     "name_at",
     "name_for",
     "name_given",
+    "over_private_lock",
     "private_name",
     "private_site",
 ]
@@ -59,6 +62,8 @@ class Name(NamedTuple):
     """Where the module is that makes the object."""
     attribute: str = ""
     """The attribute of that module after which the object is named, if any."""
+    is_declared_private: bool = False
+    """Whether the object was made with `private=True`, so that no Condition may name it."""
 
     def of_lock(self) -> Self:
         """The name of the lock of a condition that has this one."""
@@ -106,7 +111,7 @@ def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = Fa
     place = None if frame is None else place_of(frame.f_globals, frame.f_code.co_filename)
     if type(given) is not str or not given.isascii() or not 0 < len(given) <= NAME_BYTES_MAX:
         given = _checked(given)
-    return _new_tuple(Name, (given, _NAMED, None, place, ""))
+    return _new_tuple(Name, (given, _NAMED, None, place, "", False))
 
 
 def _checked(name: object) -> str:
@@ -165,6 +170,35 @@ def name_for(instance: object, kind: str) -> Name:
         frame, kind, lambda: _advice_for_table(frame, kind), repeated=named is not None
     )
     return Name(mint(_location(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, warning, place)
+
+
+def declared_private(instance: object, given: str | None) -> Name:
+    """The name of `instance`, whose constructor is running and was given `private=True` and `name=given`.
+
+    Raises:
+        ValueError: it was given a name as well.
+
+    """
+    kind = type(instance).__name__
+    if given is not None:
+        raise ValueError(f"{kind}() takes name= or private=True, not both: a name shares it with other processes")
+    frame = _calling_frame(instance)
+    if frame is None:
+        return Name(mint(kind), Lifetime.PRIVATE, is_declared_private=True)
+    place = place_of(frame.f_globals, frame.f_code.co_filename)
+    return Name(mint(_location(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, None, place, "", True)
+
+
+def over_private_lock(given: str | None) -> bool:
+    """Returns True: a Condition whose lock was made with `private=True` is private too.
+
+    Raises:
+        ValueError: the condition was given a name, which would share its lock.
+
+    """
+    if given is not None:
+        raise ValueError(f"Condition(name={given!r}) would share its lock, which was made with private=True")
+    return True
 
 
 def private_name(hint: str, place: Place | None = None) -> Name:
