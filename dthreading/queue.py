@@ -89,6 +89,7 @@ class Queue(Taking, Generic[T]):
     Args:
         maxsize: at most so many items; 0 for no limit. May be assigned later.
         name: as for `dthreading.Lock`.
+        private: as for `dthreading.Lock`.
         redeliver: an item whose getter's process ends before it called task_done() goes back to the head. The default
             is DTHREADING_REDELIVER, or else False.
         serializer: turns items into bytes and back (`dumps`, `loads`), in place of msgpack and pickle.
@@ -110,6 +111,7 @@ class Queue(Taking, Generic[T]):
         maxsize: float = 0,
         *,
         name: str | None = None,
+        private: bool = False,
         redeliver: bool | None = None,
         serializer: Serializer | None = None,
     ) -> None:
@@ -119,7 +121,7 @@ class Queue(Taking, Generic[T]):
         if redeliver is None:
             redeliver = config.is_on(config.REDELIVER_VARIABLE, default=False)
         self._serializer = serializer
-        self._proxy_init(name, maxsize, bool(redeliver), stays=not redeliver)
+        self._proxy_init(name, maxsize, bool(redeliver), stays=not redeliver, private=private)
         self._init(maxsize)
 
     # --- in and out
@@ -313,6 +315,7 @@ class PriorityQueue(Queue[T]):
     Args:
         maxsize: as for `Queue`.
         name: as for `Queue`.
+        private: as for `Queue`.
         redeliver: as for `Queue`.
         serializer: as for `Queue`.
         key: returns the value by which an item is ordered.
@@ -327,11 +330,12 @@ class PriorityQueue(Queue[T]):
         maxsize: float = 0,
         *,
         name: str | None = None,
+        private: bool = False,
         redeliver: bool | None = None,
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
-        super().__init__(maxsize, name=name, redeliver=redeliver, serializer=serializer)
+        super().__init__(maxsize, name=name, private=private, redeliver=redeliver, serializer=serializer)
         self._key = key
 
     def _proxy_priority(self, item: T) -> Priority | None:
@@ -369,6 +373,7 @@ class SimpleQueue(Proxy, Generic[T]):
 
     Args:
         name: as for `dthreading.Lock`.
+        private: as for `dthreading.Lock`.
         serializer: as for `Queue`.
 
     """
@@ -378,8 +383,8 @@ class SimpleQueue(Proxy, Generic[T]):
     _proxy_probe = ("qsize", ())
 
     @named_by_keyword
-    def __init__(self, *, name: str | None = None, serializer: Serializer | None = None) -> None:
-        self._proxy_init(name)
+    def __init__(self, *, name: str | None = None, private: bool = False, serializer: Serializer | None = None) -> None:
+        self._proxy_init(name, private=private)
         self._serializer = serializer
         self._proxy_outbox = _Outbox()
 

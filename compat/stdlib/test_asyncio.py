@@ -108,7 +108,7 @@ def _swapped(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
             monkeypatch.setattr(
                 event_loops, "runtime", SimpleNamespace(client=lambda: client, has_group=runtime.has_group)
             )
-        monkeypatch.setattr(Shareable, "_proxy_choose_name", lambda made, _: names.private_name(made._proxy_kind))
+        monkeypatch.setattr(Shareable, "_proxy_choose_name", lambda made, *_: names.private_name(made._proxy_kind))
     with mock.patch.object(asyncio.BaseEventLoop, "get_debug", return_value=False):  # or it tells of slow steps
         yield
 

@@ -26,6 +26,7 @@ class Queue(Shareable, asyncio.Queue[T]):
     Args:
         maxsize: at most so many items; 0 for no limit.
         name: as for `Lock`.
+        private: as for `Lock`.
         redeliver: as for `dthreading.queue.Queue`.
         serializer: as for `dthreading.queue.Queue`.
 
@@ -39,10 +40,13 @@ class Queue(Shareable, asyncio.Queue[T]):
         maxsize: int = 0,
         *,
         name: str | None = None,
+        private: bool = False,
         redeliver: bool | None = None,
         serializer: Serializer | None = None,
     ) -> None:
-        if self._proxy_init(self._proxy_choose_name(name), maxsize, redeliver=redeliver, serializer=serializer):
+        if self._proxy_init(
+            self._proxy_choose_name(name, private), maxsize, redeliver=redeliver, serializer=serializer
+        ):
             super().__init__(maxsize)
 
     async def put(self, item: T) -> None:
@@ -105,11 +109,12 @@ class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
         maxsize: int = 0,
         *,
         name: str | None = None,
+        private: bool = False,
         redeliver: bool | None = None,
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
-        named = self._proxy_choose_name(name)
+        named = self._proxy_choose_name(name, private)
         if named is None and key is not None:  # asyncio's has no `key`
             named = names.private_name("PriorityQueue")
         if self._proxy_init(named, maxsize, redeliver=redeliver, serializer=serializer, key=key):

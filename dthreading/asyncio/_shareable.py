@@ -56,6 +56,7 @@ class Shareable:
     # While private:
     _proxy_conditions: Iterable[Any] = ()
     """The conditions over this lock."""
+    _proxy_is_declared_private = False
 
     if TYPE_CHECKING:
 
@@ -64,10 +65,14 @@ class Shareable:
             """The name under which the group knows it. A private one has none."""
             ...
 
-    def _proxy_choose_name(self, name: str | None) -> names.Name | None:
+    def _proxy_choose_name(self, name: str | None, private: bool) -> names.Name | None:
         """The name of the object whose constructor calls this. None: it is private."""
         if self._proxy_public is not None:  # as in `type(lock)()`
             self.__class__ = self._proxy_public
+        if private:
+            names.declared_private(self, name)
+            self._proxy_is_declared_private = True
+            return None
         if name is not None:
             return names.name_given(self, name, 1)
         if "_proxy_kind" in vars(type(self)) and names.private_site(2, self._proxy_kind) is not None:

@@ -44,14 +44,15 @@ class Lock(Shareable, asyncio.Lock):
     Args:
         name: the same name is the same lock everywhere, for coroutines and threads. Without it, a lock made at module
             level or in a class body is named after its place, and any other is private (and shared by pickling it).
+        private: if true, it is private wherever it is made, without a warning. With `name`, that is a ValueError.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Lock"
 
-    def __init__(self, *, name: str | None = None) -> None:
-        if self._proxy_init(self._proxy_choose_name(name)):
+    def __init__(self, *, name: str | None = None, private: bool = False) -> None:
+        if self._proxy_init(self._proxy_choose_name(name, private)):
             super().__init__()
 
     async def acquire(self) -> Literal[True]:
@@ -85,6 +86,7 @@ class ReadWriteLock(Shareable):
 
     Args:
         name: as for `Lock`.
+        private: as for `Lock`.
 
     """
 
@@ -103,8 +105,9 @@ class ReadWriteLock(Shareable):
             """The side that keeps everybody else out."""
             ...
 
-    def __init__(self, *, name: str | None = None) -> None:
-        self._proxy_share_as(self._proxy_kind, self._proxy_choose_name(name) or names.private_name(self._proxy_kind))
+    def __init__(self, *, name: str | None = None, private: bool = False) -> None:
+        named = self._proxy_choose_name(name, private)
+        self._proxy_share_as(self._proxy_kind, named or names.private_name(self._proxy_kind))
 
 
 class Condition(Shareable, asyncio.Condition):
@@ -113,14 +116,17 @@ class Condition(Shareable, asyncio.Condition):
     Args:
         lock: a Lock of this module; several conditions may share one. Without it, one of its own.
         name: as for `Lock`. A lock that has no name of its own becomes `<name>.lock`.
+        private: as for `Lock`.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Condition"
 
-    def __init__(self, lock: asyncio.Lock | None = None, *, name: str | None = None) -> None:
-        named = self._proxy_choose_name(name)
+    def __init__(self, lock: asyncio.Lock | None = None, *, name: str | None = None, private: bool = False) -> None:
+        if isinstance(lock, Lock) and lock._proxy_is_declared_private:
+            private = names.over_private_lock(name)
+        named = self._proxy_choose_name(name, private)
         if lock is None:
             lock = Lock.__new__(Lock)
             if named is not None:
@@ -178,14 +184,15 @@ class Semaphore(Shareable, asyncio.Semaphore):
     Args:
         value: how many permits there are at first.
         name: as for `Lock`.
+        private: as for `Lock`.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Semaphore"
 
-    def __init__(self, value: int = 1, *, name: str | None = None) -> None:
-        if self._proxy_init(self._proxy_choose_name(name), value):
+    def __init__(self, value: int = 1, *, name: str | None = None, private: bool = False) -> None:
+        if self._proxy_init(self._proxy_choose_name(name, private), value):
             super().__init__(value)
 
     async def acquire(self) -> Literal[True]:
@@ -211,8 +218,10 @@ class BoundedSemaphore(Semaphore, asyncio.BoundedSemaphore):
     __module__ = "dthreading.asyncio"
     _proxy_kind = "BoundedSemaphore"
 
-    def __init__(self, value: int = 1, *, name: str | None = None) -> None:  # so that errors name this class
-        if self._proxy_init(self._proxy_choose_name(name), value):
+    def __init__(
+        self, value: int = 1, *, name: str | None = None, private: bool = False
+    ) -> None:  # so that errors name this class
+        if self._proxy_init(self._proxy_choose_name(name, private), value):
             asyncio.BoundedSemaphore.__init__(self, value)
 
 
@@ -221,14 +230,15 @@ class Event(Shareable, asyncio.Event):
 
     Args:
         name: as for `Lock`.
+        private: as for `Lock`.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Event"
 
-    def __init__(self, *, name: str | None = None) -> None:
-        if self._proxy_init(self._proxy_choose_name(name)):
+    def __init__(self, *, name: str | None = None, private: bool = False) -> None:
+        if self._proxy_init(self._proxy_choose_name(name, private)):
             super().__init__()
 
     async def wait(self) -> Literal[True]:
@@ -257,14 +267,17 @@ class Barrier(Shareable, asyncio.Barrier):
     Args:
         parties: how many must arrive.
         name: as for `Lock`.
+        private: as for `Lock`.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Barrier"
 
-    def __init__(self, parties: int, *, name: str | None = None) -> None:
-        if self._proxy_init(self._proxy_choose_name(name), parties) or parties < 1:  # asyncio raises the ValueError
+    def __init__(self, parties: int, *, name: str | None = None, private: bool = False) -> None:
+        if (
+            self._proxy_init(self._proxy_choose_name(name, private), parties) or parties < 1
+        ):  # asyncio raises the ValueError
             super().__init__(parties)
 
     async def wait(self) -> int:

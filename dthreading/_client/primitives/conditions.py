@@ -9,6 +9,7 @@ import warnings
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
 from dthreading._client.calls import runtime
+from dthreading._client.naming import names
 from dthreading._client.primitives.arguments import as_count, named_by_keyword, timeout_in_seconds
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
 from dthreading._client.proxies import local
@@ -38,6 +39,7 @@ class Condition(Proxy):
     Args:
         lock: a Lock or RLock of this package; several conditions may share one. Without it, an RLock of its own.
         name: as for `Lock`. A lock that has no name of its own becomes `<name>.lock`.
+        private: as for `Lock`.
 
     """
 
@@ -46,16 +48,18 @@ class Condition(Proxy):
     _proxy_probe = ("waiters", ())
 
     @named_by_keyword
-    def __init__(self, lock: Lock | RLock | None = None, *, name: str | None = None) -> None:
+    def __init__(self, lock: Lock | RLock | None = None, *, name: str | None = None, private: bool = False) -> None:
         if lock is not None and not isinstance(lock, Ownable):
             raise TypeError(
                 f"a distributed Condition needs a Lock or RLock of dthreading, not a {type(lock).__qualname__}: its"
                 " waiters stand on the servers, which know nothing of a lock of one process"
             )
-        self._proxy_init(name, stays=lock is None or isinstance(lock, local.Local))
+        if lock is not None and (lock_name := getattr(lock, "_proxy_named", None)) and lock_name.is_declared_private:
+            private = names.over_private_lock(name)
+        self._proxy_init(name, stays=lock is None or isinstance(lock, local.Local), private=private)
         if isinstance(self, local.Local):
-            private: Any = self
-            private._local_bind_lock(lock)
+            condition: Any = self
+            condition._local_bind_lock(lock)
             return
         named = self._proxy_named.of_lock()
         if lock is None:

@@ -63,9 +63,12 @@ class Ownable(Keepable):
     _local_closing: Any
     """The latest `Closing`; None until a move begins."""
 
-    def __init__(self, *misplaced: Never, name: str | None = None) -> None:
+    def __init__(self, *misplaced: Never, name: str | None = None, private: bool = False) -> None:
         if misplaced:
             raise misplaced_argument(self, misplaced[0])
+        if private:
+            self._proxy_init(name, private=True)
+            return
         # The common cases of `_proxy_init`, inlined: programs make many locks.
         if name is not None:
             self._proxy_set_name(name_given(self, name, alone=type(self) in local_class_of), ())
@@ -259,6 +262,7 @@ class Lock(Ownable):
     Args:
         name: the same name is the same lock everywhere. Without it, a lock made at module level or in a class body is
             named after its place, and any other is private (and shared by pickling it).
+        private: if true, it is private wherever it is made, without a warning. With `name`, that is a ValueError.
 
     """
 
@@ -346,6 +350,7 @@ class RLock(Ownable):
 
     Args:
         name: as for `Lock`.
+        private: as for `Lock`.
 
     """
 

@@ -162,6 +162,7 @@ class ReadWriteLock(Proxy):
 
     Args:
         name: as for `Lock`.
+        private: as for `Lock`.
 
     """
 
@@ -171,10 +172,10 @@ class ReadWriteLock(Proxy):
     _proxy_probe = ("state", ())
     _proxy_holds: Levels
 
-    def __init__(self, *misplaced: Never, name: str | None = None) -> None:
+    def __init__(self, *misplaced: Never, name: str | None = None, private: bool = False) -> None:
         if misplaced:
             raise misplaced_argument(self, misplaced[0])
-        self._proxy_init(name)
+        self._proxy_init(name, private=private)
 
     @property
     def reader(self) -> Side:

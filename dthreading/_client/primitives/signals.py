@@ -57,6 +57,7 @@ class Semaphore(Taking, Keepable):
     Args:
         value: how many permits there are at first.
         name: as for `Lock`.
+        private: as for `Lock`.
 
     """
 
@@ -67,10 +68,10 @@ class Semaphore(Taking, Keepable):
     """The `generation` of the process that last acquired a permit through this proxy."""
 
     @named_by_keyword
-    def __init__(self, value: float = 1, *, name: str | None = None) -> None:
+    def __init__(self, value: float = 1, *, name: str | None = None, private: bool = False) -> None:
         if value < 0:
             raise ValueError("semaphore initial value must be >= 0")
-        self._proxy_init(name, as_count(value))
+        self._proxy_init(name, as_count(value), private=private)
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         """Acquire a permit. Returns False if none could be had at once, or in time."""
@@ -199,6 +200,7 @@ class Event(Proxy):
 
     Args:
         name: as for `Lock`.
+        private: as for `Lock`.
 
     """
 
@@ -209,10 +211,10 @@ class Event(Proxy):
     _local_readable: Any
     """While the event is local: `_local`, or None once that is closed."""
 
-    def __init__(self, *misplaced: Never, name: str | None = None) -> None:
+    def __init__(self, *misplaced: Never, name: str | None = None, private: bool = False) -> None:
         if misplaced:
             raise misplaced_argument(self, misplaced[0])
-        self._proxy_init(name)
+        self._proxy_init(name, private=private)
 
     def is_set(self) -> bool:
         """Whether the flag is set."""
@@ -255,6 +257,7 @@ class Barrier(Proxy):
         action: called by one of them when all have arrived, before any returns.
         timeout: the default timeout of wait().
         name: as for `Lock`.
+        private: as for `Lock`.
 
     """
 
@@ -270,12 +273,13 @@ class Barrier(Proxy):
         timeout: float | None = None,
         *,
         name: str | None = None,
+        private: bool = False,
     ) -> None:
         if parties < 1:
             _threading.Barrier(0)  # raises what the running version raises; older ones accept it
         self._action = action
         self._timeout = timeout
-        self._proxy_init(name, as_count(parties))
+        self._proxy_init(name, as_count(parties), private=private)
 
     def wait(self, timeout: float | None = None) -> int:
         """Wait for all parties.

@@ -91,15 +91,15 @@ class Proxy:
     else:
         name = _NameAttribute()
 
-    def _proxy_init(self, name: str | None, *arguments: Any, stays: bool = True) -> None:
+    def _proxy_init(self, name: str | None, *arguments: Any, stays: bool = True, private: bool = False) -> None:
         """Names the object under construction; or makes it local, if it is private and `stays` allows that."""
-        if name is not None:
+        if name is not None and not private:
             self._proxy_set_name(names.name_given(self, name, 1), arguments)
             return
         local = _local_of(type(self)) if stays else None
-        site = names.private_site(2, self._proxy_kind) if local is not None else None
+        site = names.private_site(2, self._proxy_kind) if local is not None and not private else None
         if site is None:
-            named = names.name_for(self, type(self).__name__)
+            named = names.declared_private(self, name) if private else names.name_for(self, type(self).__name__)
             if local is None or named.lifetime != Lifetime.PRIVATE:
                 self._proxy_set_name(named, arguments)
                 return
