@@ -5,10 +5,10 @@ from __future__ import annotations
 
 import importlib
 import sys
-from importlib.machinery import ModuleSpec
 
 TYPE_CHECKING = False  # `typing` is slow to import, and `import dthreading` loads this module
 if TYPE_CHECKING:
+    from importlib.machinery import ModuleSpec
     from types import ModuleType
 
 MOVED = {
@@ -49,6 +49,8 @@ class _Importer:
         package, _, former = name.partition(".")
         if package != "dthreading" or former not in FORMER_NAMES:
             return None
+        from importlib.machinery import ModuleSpec  # noqa: PLC0415 - keeps `import dthreading` light
+
         return ModuleSpec(name, self, is_package=former not in MOVED)  # type: ignore[arg-type]  # `importlib.abc` is slow
 
     def create_module(self, _spec: ModuleSpec) -> None:

@@ -22,7 +22,7 @@ import dthreading.asyncio
 from compat.stdlib.ledger import ledger
 from dthreading._client.calls import event_loops, runtime
 from dthreading._client.naming import names
-from dthreading._client.session.calls import CHANGE, Question, Target
+from dthreading._client.session.calls import CHANGE, Request, Target
 from dthreading.asyncio._shareable import Shareable
 from dthreading.wire.messages import Lifetime
 
@@ -57,7 +57,7 @@ class Instant:
 
     def __init__(self) -> None:
         self._client = runtime.client()
-        self._nothing = Question(Target("compat", "nothing", "Event", (), Lifetime.NAMED), "clear", (), CHANGE)
+        self._nothing = Request(Target("compat", "nothing", "Event", (), Lifetime.NAMED), "clear", (), CHANGE)
 
     def __getattr__(self, name: str) -> Any:
         value = getattr(self._client, name)

@@ -33,7 +33,7 @@ class _Completion(argparse.Action):
         try:
             import shtab  # noqa: PLC0415 - an extra
         except ImportError:
-            parser.error("--completion needs one more package: pip install 'dthreading[completion]'")
+            parser.error("--completion needs one more package: pip install shtab")
         _name_files(parser, {"FILE": shtab.FILE, "DIR": shtab.DIRECTORY})
         sys.stdout.write(shtab.complete(parser, shell=str(values)))
         parser.exit()

@@ -47,7 +47,7 @@ class ProblemLog:
         return lasting is not None and bool(lasting.logged)
 
     def update(self, now_ms: int, problems: list[Problem], members: Collection[int]) -> tuple[list[str], list[str]]:
-        """The lines to log now: of problems that have begun, and of those that are over. `members`: the members' ids."""
+        """The lines to log now: of problems that have begun, and of those that ended. `members`: the members' ids."""
         begun: list[str] = []
         former, self._lasting = self._lasting, {}
         for problem in problems:

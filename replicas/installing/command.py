@@ -150,7 +150,7 @@ def _check(parsed: options.Options, values: dict[str, Any], root: str) -> None:
     if not parsed.address.is_local and importlib.util.find_spec("cryptography") is None:
         raise BadOptions(NEEDED)
     if parsed.metrics and importlib.util.find_spec("prometheus_client") is None:
-        raise BadOptions("--metrics needs more packages: pip install 'dthreading[metrics]'")
+        raise BadOptions("--metrics needs one more package: pip install prometheus_client")
     data = Path(root + values.get("data_dir", DATA))
     if data != Path(root + DATA) and data.exists():
         names = {path.name for path in data.iterdir()} - {"lost+found"}

@@ -157,7 +157,7 @@ def test_import_loads_few_modules():
 
 def test_start_directory_is_recorded_at_import(tmp_path):
     """It may go elsewhere in between: what was typed in belongs to the folder that it was started in."""
-    ask = "import dthreading, os; os.chdir('/'); print(dthreading._client.settings.projects.STARTED_IN)"
+    ask = "import dthreading, os; os.chdir('/'); print(dthreading.projects.STARTED_IN)"
     command = [sys.executable, "-c", f"import sys; sys.path += {sys.path!r}\n{ask}"]
     done = subprocess.run(command, check=True, capture_output=True, text=True, cwd=tmp_path)
     assert done.stdout.strip() == str(tmp_path)

@@ -584,7 +584,7 @@ def test_garbage_collection_runs_no_library_code():
     sys.setprofile(lambda frame, event, _: ran.append(frame.f_code.co_filename))
     gc.collect()
     sys.setprofile(None)
-    assert not [file for file in ran if "/dthreading/" in file]
+    assert not [file for file in ran if file.startswith(dthreading.__path__[0])]
 
 
 def test_simple_queue_has_no_task_methods():

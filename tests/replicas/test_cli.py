@@ -152,7 +152,7 @@ def test_conflicting_replicas_package_is_reported() -> None:
     """Two distributions may own one top-level package, and pip says nothing."""
     program = (
         "import replicas, sys; replicas.__version__ = {}; from replicas import cli;"
-        "from replicas.daemon import distribution;"
+        "from replicas.daemon.process import distribution;"
         "distribution.version = lambda: '0.1.0'; sys.exit(cli.main([]))"
     )
     for version in ("'9.9.9'", "None"):

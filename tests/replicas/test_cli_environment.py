@@ -92,8 +92,9 @@ NOBODY = 65534
 AS_NOBODY = f"""
 import concurrent.futures.thread, encodings.idna, os, sys
 from replicas import cli
-from replicas.daemon import distribution, lifecycle
-from replicas.daemon.disk import offline
+from replicas.daemon.process import distribution
+from replicas.daemon import lifecycle
+from replicas.daemon import offline
 from replicas.daemon.settings import options
 distribution.version(), distribution.foreign_package()  # imports that nobody might not be allowed
 if os.geteuid() == 0:
@@ -351,7 +352,7 @@ def test_server_sigint_exits_without_traceback(place: str, options: str, code: i
     """To read a large directory takes long enough for somebody to think better of it."""
     program = (
         "import signal, sys; from replicas import cli;"
-        "from replicas.daemon import lifecycle; from replicas.daemon.disk import offline;"
+        "from replicas.daemon import lifecycle, offline;"
         f"{place} = lambda *_: signal.raise_signal(signal.SIGINT);"
         f"sys.exit(cli.main({options.split()}))"
     )
@@ -363,7 +364,7 @@ def test_server_sigint_exits_without_traceback(place: str, options: str, code: i
 
 def test_status_command_sigint_exits_without_traceback() -> None:
     program = (
-        "import signal, sys; from dthreading.commands import cli, status;"
+        "import signal, sys; from dthreading.commands import cli; from dthreading.commands.show import status;"
         "status.ask_all = lambda *_: signal.raise_signal(signal.SIGINT); sys.exit(cli.main(['status']))"
     )
     result = subprocess.run(

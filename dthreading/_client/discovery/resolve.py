@@ -108,7 +108,7 @@ def _of_group(domain: str) -> list[Endpoint]:
     asked = _name_servers()
     if asked is None:
         raise GroupUnreachable(
-            f"the servers are given as the DNS name {domain!r}, which needs dnspython: pip install 'dthreading[dns]',"
+            f"the servers are given as the DNS name {domain!r}, which needs dnspython: pip install dnspython,"
             " or give host:port"
         )
     services = asked.services(domain)

@@ -326,7 +326,7 @@ def _close_free(lock: LocalOwnable) -> bool:
 
 
 def _close_held(lock: LocalOwnable) -> None:
-    """Acquires the counterpart for the present holder and closes the local lock, unless that holder leaves meanwhile."""
+    """Acquires the counterpart for the holder and closes the local lock, unless the holder leaves meanwhile."""
     owner, depth = _holder(lock)
     if not depth:
         return

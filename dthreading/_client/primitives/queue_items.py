@@ -101,7 +101,7 @@ def send(queue: Proxy, body: bytes) -> bytes:
 
 
 def _give_up(queue: Proxy, item: bytes) -> None:
-    """Cleans up after a failed put or get: drops parts that were not put, or returns the item reference to its queue."""
+    """Cleans up after a failed put or get: drops parts that were not put, or returns the item to its queue."""
     if is_item_ref(item):
         with suppress(DThreadingError):  # then the end of the session does it
             queue._proxy_call("give_up", (item,), CALL)

@@ -36,8 +36,7 @@ def servers(name: str, value: str | None) -> tuple[str, ...]:
             raise ValueError(f"{name} {value!r}: {server!r} has no port: write {server}:7450, or where it listens")
         if _is_name(server) and not _has_dnspython():
             raise ValueError(
-                f"{name} {value!r}: the DNS name {server!r} needs dnspython: pip install 'dthreading[dns]', or give"
-                " host:port"
+                f"{name} {value!r}: the DNS name {server!r} needs dnspython: pip install dnspython, or give host:port"
             )
     return servers
 

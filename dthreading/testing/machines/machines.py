@@ -174,7 +174,7 @@ class Machines:
 
     def _make_network(self) -> Network | NotHere:
         if self._group and importlib.util.find_spec("cryptography") is None:
-            return NotHere("links between machines are encrypted, which needs: pip install 'dthreading[server]'")
+            return NotHere("links between machines are encrypted, which needs: pip install cryptography")
         try:
             network = self._cleanup.enter_context(Network())
             if self._group:

@@ -18,7 +18,7 @@ BEGINS: Final = dt.datetime(2000, 1, 1, tzinfo=dt.UTC)
 ENDS: Final = dt.datetime(9999, 12, 31, 23, 59, 59, tzinfo=dt.UTC)
 """The X.509 convention for a certificate that never expires."""
 
-NEEDED: Final = "the group's certificate is made with the package `cryptography`: pip install 'dthreading[server]'"
+NEEDED: Final = "the group's certificate is made with the package `cryptography`: pip install cryptography"
 
 
 def make_certificate(secret: bytes, group: str) -> tuple[bytes, bytes]:

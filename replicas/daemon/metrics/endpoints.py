@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Monitoring"]
 
-MISSING: Final = "/metrics needs one more package here: pip install 'dthreading[metrics]'"
+MISSING: Final = "/metrics needs one more package here: pip install prometheus_client"
 
 
 class Monitoring(HttpServer):

@@ -38,9 +38,9 @@ def domain_options(values: dict[str, Any], members: tuple[Address, ...], listen:
         if dns_listen:
             raise BadOptions("--dns-listen answers questions for the name that --domain gives: it is missing")
         return None
-    for module, option, extra in (("dns", "--domain", "server"), ("boto3", "--route53", "route53")):
-        if importlib.util.find_spec(module) is None and (route53 or extra == "server"):
-            raise BadOptions(f"{option} needs more packages: pip install 'dthreading[{extra}]'")
+    for module, option, package in (("dns", "--domain", "dnspython"), ("boto3", "--route53", "boto3")):
+        if importlib.util.find_spec(module) is None and (route53 or module == "dns"):
+            raise BadOptions(f"{option} needs one more package: pip install {package}")
     domain = _checked(domain)
     for member in members:
         if member.path:

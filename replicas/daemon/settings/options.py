@@ -251,7 +251,7 @@ def _check_database(values: dict[str, Any]) -> None:
                     f" goes without --{name.replace('_', '-')}"
                 )
     if ("database" in values or values.get("print_schema")) and importlib.util.find_spec("psycopg") is None:
-        raise BadOptions("--database needs one more package here: pip install 'dthreading[postgres]'")
+        raise BadOptions("--database needs one more package here: pip install 'psycopg[binary]'")
 
 
 def _secret_file(values: dict[str, Any], environment: Mapping[str, str]) -> Path | None:

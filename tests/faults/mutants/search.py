@@ -81,7 +81,7 @@ def trial(mutant: str, simulations: Sequence[str], catches: int = 1) -> list[Sim
 
 @functools.cache
 def unsound(simulation: str) -> str | None:
-    """By which check this simulation fails without any bug, if it does: then it catches nothing, whatever is planted."""
+    """The check that this simulation fails without a mutant, if any. Such a simulation catches no mutant."""
     (ran,) = trial(NO_BUG, [simulation])
     return ran.check
 

@@ -69,7 +69,8 @@ def test_files_root_creates_in_home_belong_to_home_owner(home: Path) -> None:
     """The data, the secret, and all folders on the way: afterwards the user runs the same himself."""
     program = """
 from replicas import cli
-from replicas.daemon import distribution, lifecycle, server
+from replicas.daemon.process import distribution
+from replicas.daemon import lifecycle, server
 from replicas.daemon.settings import options
 distribution.version(), distribution.foreign_package()
 if len(sys.argv) > 1: os.setgid(int(sys.argv[1])); os.setuid(int(sys.argv[1]))
@@ -88,7 +89,7 @@ sys.exit(cli.main(["--listen", "127.0.0.1:0"]))
 
 def test_embedded_group_of_root_is_in_roots_home(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Root unpickles what stands in his group, so it is not the user's; and the user's place stays free for his own."""
-    where = "from dthreading._client.connection import embedded; print(embedded.directory())"
+    where = "from dthreading._client.discovery import embedded; print(embedded.directory())"
     for state in ({}, {"XDG_STATE_HOME": str(home / ".state")}):
         place = run(where, home, **state)
         assert place.stdout.startswith(f"{Path('~root').expanduser()}/.local/state/dthreading/"), place.stderr

@@ -30,7 +30,7 @@ KEEPING = """
             lock.release()
 
     def never_idle():
-        from dthreading._client.connection import keep_protocol
+        from dthreading._client.calls import keep_protocol
         from dthreading._client.primitives import kept_locks
         keep_protocol.IDLE_S = kept_locks.IDLE_S = 3600
 
@@ -281,8 +281,9 @@ def test_ctrl_c_at_any_line_leaves_kept_lock_free(start: Programs, make: str) ->
     program = start(
         keeping(f"""
         import itertools
-        from dthreading._client.connection import keep_protocol
-        from dthreading._client.primitives import holds, kept_locks, locks, process_records, signals
+        from dthreading._client.calls import keep_protocol
+        from dthreading._client.primitives import kept_locks, locks, signals
+        from dthreading._client.proxies import holds, process_records
         from tests.tracing import interrupted_at
         process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 2
         lock = threading.{make}(name="x")
@@ -311,7 +312,7 @@ def test_finalizer_in_service_thread_can_use_kept_lock(start: Programs, use: str
     """It speaks in a session of its own, and while it waits nobody would answer a recall."""
     program = start(
         keeping(f"""
-        from dthreading._client.connection import runtime
+        from dthreading._client.calls import runtime
         lock, done, client = threading.RLock(name="x"), threads.Event(), runtime.client()
         def finalizer(now):
             try:
@@ -650,7 +651,7 @@ def test_deleting_own_kept_lock_gives_new_lock(start: Programs) -> None:
     """Though the recall is late."""
     program = start(
         keeping("""
-        from dthreading._client.connection import runtime
+        from dthreading._client.calls import runtime
         never_idle()
         hold_kept(old := threading.Semaphore(name="x"))
         is_busy, is_done = threads.Event(), threads.Event()

@@ -187,7 +187,7 @@ def test_lock_in_childs_first_fork_hook_uses_own_session(group: Group, start: Pr
     program = start(
         """
         import logging
-        from dthreading._client.connection import runtime
+        from dthreading._client.calls import runtime
         lock, other = threading.Lock(name="x"), threading.Lock(name="y")
         class Handler(logging.Handler):
             def _at_fork_reinit(self):

@@ -144,7 +144,7 @@ def test_lease_expires_across_macos_sleep(system: str, start: Programs) -> None:
             awake, slept = time.clock_gettime, [0]
             time.clock_gettime = lambda clock: awake(clock) + slept[0]
             import dthreading
-            from dthreading._client.connection import runtime
+            from dthreading._client.calls import runtime
             lock = dthreading.Lock(name="orders")
             lock.acquire()
             before = runtime.client()._clock()

@@ -10,7 +10,7 @@ def test_fork_with_private_locks_needs_no_group(group: Group, start: Programs) -
     """A process of one thread has one at its fork, since CPython warns of others; then both sides share the locks."""
     program = start(
         """
-        from dthreading._client.connection import runtime
+        from dthreading._client.calls import runtime
         def main():
             free, used = threading.Lock(), threading.RLock()
             with used:

@@ -23,7 +23,7 @@ SECONDS = float(os.environ.get("DTHREADING_STORM_S", "2"))
 
 PROGRAM = """
 import faulthandler, gc, itertools, os, random, signal, sys, threading, time, warnings
-from dthreading._client.connection import runtime
+from dthreading._client.calls import runtime
 from dthreading.errors import *
 from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, WAIT_EVENT, Target
 from dthreading.wire.messages import Lifetime

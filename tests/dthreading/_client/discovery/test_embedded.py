@@ -59,7 +59,7 @@ def replicas_in(path: Path) -> list[int]:
 
 PROGRAM = """
 import os, sys
-from dthreading._client.connection import runtime
+from dthreading._client.calls import runtime
 from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
 from dthreading.wire.messages import Lifetime
 lock = Target("test", "orders", "Lock", (), Lifetime.NAMED)
@@ -300,7 +300,7 @@ def test_killed_group_restarts_with_its_state(home: Path) -> None:
     """It is durable: the client's session and its lock outlive `kill -9` of the replica."""
     one = program("""
         import os
-        from dthreading._client.connection import runtime
+        from dthreading._client.calls import runtime
         from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
         from dthreading.wire.messages import Lifetime
         lock = Target("test", "orders", "Lock", (), Lifetime.NAMED)

@@ -243,7 +243,7 @@ def test_name_without_address_raises_unreachable(server: str, said: str, serve: 
 def test_missing_dnspython_error_names_the_extra(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.delitem(sys.modules, name_servers.__name__)
     monkeypatch.setitem(sys.modules, "dns.exception", None)  # type: ignore[arg-type]
-    with pytest.raises(GroupUnreachable, match=r"pip install .dthreading\[dns\]."):
+    with pytest.raises(GroupUnreachable, match=r"pip install dnspython"):
         resolve.endpoints("locks.example.org")
 
 

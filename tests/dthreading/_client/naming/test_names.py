@@ -23,8 +23,6 @@ from dthreading.errors import AmbiguousName
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 
-pytestmark = pytest.mark.usefixtures("_quiet_names")
-
 
 class Thing:
     """Named as a primitive is: in its constructor."""
@@ -233,7 +231,7 @@ def test_main_folder_is_named_after_folder(tmp_path):
     folder = tmp_path / "till"
     folder.mkdir()
     (folder / "__main__.py").write_text(
-        "from dthreading._client.primitives import naming\n"
+        "from dthreading._client.naming import names as naming\n"
         "class Thing:\n"
         "    def __init__(self): self.name = naming.name_for(self, 'Thing').text\n"
         "lock = Thing()\nprint(lock.name)\n"

@@ -217,7 +217,7 @@ class Guest(SimulatedClient):
         self._go_on(running, Outcome("refused", call.error, None))
 
     def _work(self) -> Thread:
-        """Until its last call, in peace, has ended as it should: whoever waits for that for ever fails his simulation."""
+        """Until its last call, made without faults, has ended correctly. If it never does, the simulation fails."""
         rng, done = self.rng, False
         thread = 1000 + int(self.name[1:])  # the reference tells threads of all clients by their numbers
         lock = calls.Target(self.kind.namespace, "gate", "Lock", (), Lifetime.NAMED)

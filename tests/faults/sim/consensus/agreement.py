@@ -76,7 +76,7 @@ class Agreement:
         slot, ballot = self._proposed[entry.value]
         assert slot == entry.slot, f"{entry.value!r} was proposed for slot {slot} and is chosen at {entry.slot}"
         assert ballot == self.ballot_in_force, (
-            f"{entry.value!r} was proposed under {tuple(ballot)} and is chosen in the reign of {tuple(self.ballot_in_force)}"
+            f"{entry.value!r} was proposed under {tuple(ballot)} and is chosen under {tuple(self.ballot_in_force)}"
         )
 
     def up_to_date(self, replica: int, core: Paxos) -> None:

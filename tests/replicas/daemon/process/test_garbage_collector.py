@@ -57,7 +57,7 @@ print("fine")
 
 THRESHOLD = """
 import gc
-from replicas.daemon import garbage_collector
+from replicas.daemon.process import garbage_collector
 
 class Loop:
     later = []
