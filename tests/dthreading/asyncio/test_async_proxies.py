@@ -33,7 +33,7 @@ def test_other_names_come_from_stdlib_asyncio(monkeypatch):
 
 
 def test_naming_rules_match_threading_classes():
-    assert by_its_place.name.endswith("test_shared.by_its_place")
+    assert by_its_place.name.endswith("test_async_proxies.by_its_place")
     assert asyncio.Queue[int](name="given").name == "given"
     assert not hasattr(asyncio.Lock(), "name")
     assert not hasattr(type(by_its_place)(), "name")
