@@ -16,16 +16,16 @@ STARTED = time.monotonic()
 
 
 def say(text: str) -> None:
-    """One line of the story, with the seconds since its beginning."""
+    """Prints one line, with the seconds since the start."""
     print(f"{time.monotonic() - STARTED:6.1f} s  {text}", flush=True)
 
 
 class Failed(Exception):
-    """The story went wrong; the message says where."""
+    """A step of the demo failed; the message says where."""
 
 
 class Child:
-    """A process started here: its output is passed on line by line under its name, and kept."""
+    """A process started here: its output is kept, line by line."""
 
     def __init__(self, name: str, command: list[str], stage: "Stage", log: Path | None = None) -> None:
         self.name = name
@@ -65,8 +65,6 @@ class Child:
         with self._changed:
             self.lines.append(line)
             self._changed.notify_all()
-        if self._log is None:
-            say(f"    {self.name}: {line}")
 
     def wait_for(self, what: Callable[[str], bool], deadline: float) -> None:
         """Wait until a line of output answers to `what`."""
@@ -74,7 +72,7 @@ class Child:
             while not any(what(line) for line in self.lines):
                 left = deadline - time.monotonic()
                 if left <= 0 or self._over:
-                    raise Failed(f"{self.name} did not say what was waited for; its last words: {self.last_words()}")
+                    raise Failed(f"{self.name} did not print the expected line; its last output: {self.last_words()}")
                 self._changed.wait(left)
 
     def last_words(self) -> str:
@@ -90,7 +88,7 @@ class Child:
             raise Failed(f"{self.name} did not end in time") from None
         self._reader.join(5)
         if code != 0:
-            raise Failed(f"{self.name} ended with code {code}")
+            raise Failed(f"{self.name} ended with code {code}: {self.last_words()}")
 
     def send(self, number: int) -> None:
         """Send it a signal, if it is still there."""
