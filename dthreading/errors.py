@@ -196,7 +196,19 @@ def from_wire(code: str, message: str, details: tuple[Any, ...] = ()) -> Excepti
         return cls(message, *details)
     if code in _NO_MESSAGE and not message:
         return cls()
-    return cls(message)
+    error = cls(message)
+    if cls is TypeError:
+        vars(error)["_machine_version"] = details[0] if details else 0
+    return error
+
+
+def is_too_old(error: BaseException, version: int) -> bool:
+    """Whether `error` is a refusal by a group that is older than this machine version.
+
+    A group refuses an operation or a kind that it lacks with a TypeError, and from version 4 on it adds its version.
+    One that adds none counts as older than every version. An error that was raised in this process gives False.
+    """
+    return bool(vars(error).get("_machine_version", version) < version)
 
 
 def is_code(code: str) -> bool:
