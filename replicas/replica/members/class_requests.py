@@ -68,7 +68,7 @@ class ClassRequests:
         if not 0 < version < VERSION_MAX or len(namespace.encode(errors="replace")) > NAME_BYTES_MAX:
             return refuse(f"versions are numbers from 1 on, and namespaces have up to {NAME_BYTES_MAX} bytes")
         if self._machine.limits.machine_version < HOSTS_SINCE:
-            missing = ", ".join(map(str, self._upgrade.missing(self._machine)))
+            missing = ", ".join(map(str, self._upgrade.missing(self._machine, HOSTS_SINCE)))
             return wait(f"classes need all members up and upgraded, and replica {missing or 'none'} is awaited")
         classes = self._machine.classes
         try:

@@ -1,11 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Upgrades a group to the newest machine version, once every member has reported that it knows it."""
+"""Upgrades a group to the newest machine version that every member has reported to know.
+
+The embedded group upgrades on demand, and only as far as a client needs, since older code may have to start it next.
+"""
 
 from __future__ import annotations
 
 import zlib
 from collections.abc import Callable
 from dataclasses import replace
+from math import inf
 from typing import Final
 
 from dthreading.wire.limits import COMMAND_BYTES_MAX
@@ -13,12 +17,13 @@ from dthreading.wire.messages import Attach, Call, Query, ToReplica
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
-from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
+from replicas.objects.base import Replicated
+from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE, MACHINE_VERSION
 from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import MemberQuery
 
-__all__ = ["KNOWS", "VersionUpgrade", "needs_newest_version"]
+__all__ = ["KNOWS", "VersionUpgrade"]
 
 KNOWS: Final = "objects.knows"
 """A follower's report to its leader. It has the form of a query, since leaders of all versions tolerate those."""
@@ -26,62 +31,108 @@ KNOWS: Final = "objects.knows"
 SAY_MS: Final = 250
 """How often it is sent."""
 
-_NEWER: Final = frozenset(
-    {"call", "look"} | {name for cls in KINDS.values() for name, one in cls.operations.items() if one.since > 1}
-)
-"""Operations that a group of an older version does not serve."""
+REPORT_VALID_MS: Final = 4 * SAY_MS
+"""How long a report counts. A replica that is restarted with older code stops sending it."""
 
 
-def needs_newest_version(message: ToReplica) -> bool:
-    """Whether a client asks for what older machine versions do not have."""
-    match message:
-        case Call(operation=operation):
-            return operation in _NEWER
-        case Attach(kind=kind):
-            return kind in KINDS and KINDS[kind].since > 1
-    return isinstance(message, Query) and message.question == "objects.add"
+def _needs() -> dict[str, dict[str, int]]:
+    """By operation and kind, the version that a call needs, for the calls that version 1 does not serve."""
+    needs: dict[str, dict[str, int]] = {}
+    for kind, cls in KINDS.items():
+        for name, operation in cls.operations.items():
+            if (version := max(cls.since, operation.since)) > 1:
+                needs.setdefault(name, {})[kind] = version
+    return needs
+
+
+_NEEDS: Final = _needs()
 
 
 class VersionUpgrade:
-    """One replica's side: a follower reports its version, and a leader makes the change."""
+    """One replica's side: a follower reports its versions, and a leader makes the change."""
 
     def __init__(self, paxos: Consensus, submit: Callable[[log_commands.Logged], None]) -> None:
+        self.wanted = 0
+        """The version that this replica would have the group go on to."""
+        self.holds_back = False
+        """Whether calls must wait, because one of them needs an upgrade that could not be proposed yet."""
         self._paxos = paxos
         self._submit = submit
-        self._heard: dict[int, int] = {}
-        """By replica, the time of its last report. One that is restarted with older code stops reporting."""
+        self._heard: dict[tuple[int, int], int] = {}
+        """By replica and version, the time of the last report."""
+        self._attaching: dict[tuple[int, int], str] = {}
+        """By session and handle, the kind of each `Attach` that may not be applied yet."""
         self._say_ms = self._now_ms = 0
         self._offered = 0
         """The slot in which this leader's state is to be adopted; -1: it is too large."""
 
-    def knows(self, source: int, *version: object) -> None:
-        """Records the newest version that a replica knows."""
-        if version == (MACHINE_VERSION,):
-            self._heard[source] = self._now_ms
+    def note_demand(self, message: ToReplica, machine: Machine, output: ReplicaOutput) -> None:
+        """Upgrades the group ahead of a client's message, if its present version cannot serve that."""
+        needed = 0
+        if type(message) is Call:
+            if kinds := _NEEDS.get(message.operation):
+                needed = kinds.get(self._kind_of(message, machine), 0)
+        elif type(message) is Attach and message.kind in KINDS:
+            self._attaching[message.session, message.handle] = message.kind
+            needed = KINDS[message.kind].since
+        elif type(message) is Query and message.question == "objects.add":
+            needed = HOSTS_SINCE
+        if needed == CLASSES_SINCE:
+            needed = HOSTS_SINCE  # no group goes on to version 2 any more
+        if needed > max(1, self.wanted, machine.limits.machine_version):
+            self.wanted, self.holds_back = needed, True
+            self.advance(machine, output)
 
-    def missing(self, machine: Machine) -> list[int]:
-        """The replicas that a leader waits for."""
-        others = [
-            one for one in (*self._paxos.configuration.ids, *machine.roster.learners) if one != self._paxos.replica
+    def _kind_of(self, call: Call, machine: Machine) -> str:
+        session = machine.sessions.get(call.session)
+        target = None if session is None else session.handles.get(call.handle)
+        return target.kind if isinstance(target, Replicated) else self._attaching.get((call.session, call.handle), "")
+
+    def knows(self, source: int, *arguments: object) -> None:
+        """Records that a replica knows a version, and so all the earlier ones."""
+        match arguments:
+            case (int(newest),):
+                for version in range(HOSTS_SINCE, min(newest, MACHINE_VERSION) + 1):
+                    self._heard[source, version] = self._now_ms
+
+    def missing(self, machine: Machine, version: int) -> list[int]:
+        """The replicas that a leader waits for before the group can go on to that version."""
+        replicas = (*self._paxos.configuration.ids, *machine.roster.learners)
+        oldest_ms = self._now_ms - REPORT_VALID_MS
+        return [
+            one for one in replicas if one != self._paxos.replica and self._heard.get((one, version), -inf) < oldest_ms
         ]
-        return [one for one in others if one not in self._heard or self._now_ms - self._heard[one] > 4 * SAY_MS]
 
     def tick(self, machine: Machine, now_ms: int, output: ReplicaOutput) -> None:
-        """To be called often, while the group has an older version."""
-        paxos, self._now_ms = self._paxos, now_ms
-        if paxos.leader not in {None, paxos.replica} and now_ms >= self._say_ms:
-            assert paxos.leader is not None
+        """To be called often."""
+        leader, self._now_ms = self._paxos.leader, now_ms
+        for session, handle in tuple(self._attaching):
+            if session not in machine.sessions or handle <= machine.sessions[session].handle_top:
+                del self._attaching[session, handle]
+        if leader is not None and leader != self._paxos.replica and now_ms >= self._say_ms:
             self._say_ms = now_ms + SAY_MS
-            output.send_now.append((paxos.leader, MemberQuery(0, KNOWS, (MACHINE_VERSION,))))
-        present = paxos.configuration
-        if not paxos.ready or paxos.changing or present.epoch != machine.configuration_epoch or self.missing(machine):
-            return
+            # One report for each version: a leader of release 0.2.0 counts only those that name its own.
+            output.send_now += [(leader, MemberQuery(0, KNOWS, (version,))) for version in self._ahead(machine)]
+        self.advance(machine, output)
+
+    def _ahead(self, machine: Machine) -> range:
+        """The versions that the group might go on to, the newest first."""
+        return range(self.wanted, max(machine.limits.machine_version, CLASSES_SINCE), -1)
+
+    def advance(self, machine: Machine, output: ReplicaOutput) -> None:
+        """Proposes an upgrade, if this replica leads and one is possible now."""
+        paxos, present = self._paxos, self._paxos.configuration
+        version = next((version for version in self._ahead(machine) if not self.missing(machine, version)), 0)
         alone = len(present.members) == 1 and not machine.roster.learners
+        self.holds_back = self.holds_back and alone and version > 0
+        if not version or not paxos.ready or paxos.changing or present.epoch != machine.configuration_epoch:
+            return
         if machine.limits.machine_version == CLASSES_SINCE and not alone and not self._is_adopted(machine, output):
             return
-        settings = replace(machine.limits, machine_version=MACHINE_VERSION).to_settings()
+        settings = replace(machine.limits, machine_version=version).to_settings()
         if paxos.reconfigure(present._replace(epoch=present.epoch + 1, settings=settings)) is not None:
-            output.notices.append(f"all members know machine version {MACHINE_VERSION}: the group goes on to it")
+            self.holds_back = False
+            output.notices.append(f"all members know machine version {version}: the group goes on to it")
 
     def _is_adopted(self, machine: Machine, output: ReplicaOutput) -> bool:
         """Calls of users' classes in a log of version 2 are journalled, not run, so each replica's state depends on

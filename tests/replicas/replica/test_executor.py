@@ -15,7 +15,7 @@ from dthreading.wire.classes.data import Data
 from replicas.classes.host import Host
 from replicas.classes.host_messages import MAKING, Failed
 from replicas.classes.library import Clock
-from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
+from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE, MACHINE_VERSION
 from replicas.paxos.messages import Accepted
 from replicas.replica.executor import IDLE_MS
 from replicas.replica.peer_messages import MemberQuery
@@ -107,7 +107,7 @@ def test_on_demand_upgrade_precedes_first_call_that_needs_it(operation: str) -> 
     arguments = (7,) if operation == "meet" else (False, 7)
     group.say(leader, 1, wire.Call(session, 0, 1, 1, operation, arguments, False))
     assert [reply.status for reply in group.replies(1)] == [wire.Status.OK]
-    assert group.replicas[leader].machine.limits.machine_version == (MACHINE_VERSION if operation == "meet" else 1)
+    assert group.replicas[leader].machine.limits.machine_version == (HOSTS_SINCE if operation == "meet" else 1)
 
 
 def test_replicas_adopt_leader_state_before_leaving_version_2() -> None:

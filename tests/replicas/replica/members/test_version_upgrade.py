@@ -1,0 +1,143 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which machine version a group goes on to, and how a client recognises a group that is too old."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dthreading import errors
+from dthreading.wire import codec
+from dthreading.wire import messages as wire
+from replicas.objects import KINDS
+from replicas.objects.machine_limits import HOSTS_SINCE, MACHINE_VERSION
+from replicas.replica.members import version_upgrade
+from replicas.replica.peer_messages import MemberQuery
+from tests.replicas.replica.harness import Group
+
+
+def versions(group: Group) -> set[int]:
+    return {replica.machine.limits.machine_version for replica in group.replicas.values()}
+
+
+def attached(group: Group, kind: str, *arguments: object) -> int:
+    """A session on connection 1 of the leader, whose handle 1 is an object of that kind."""
+    session = group.open(group.leader(), 1)
+    group.attach(group.leader(), 1, session, kind, *arguments)
+    return session
+
+
+def error_of(group: Group, call: wire.Call) -> Exception:
+    group.say(group.leader(), 1, call)
+    reply = group.replies(1)[-1]
+    assert reply.status == wire.Status.ERROR
+    return errors.from_wire(*reply.value)
+
+
+def fixed_group(version: int) -> Group:
+    """A group that stays at that version, since its leader hears no reports."""
+    group = Group(version=version)
+    group.held = {MemberQuery}
+    return group
+
+
+@pytest.fixture
+def new_qsize(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Makes `qsize` an operation that the newest version has added to LifoQueue, while other kinds always had it."""
+    operations = KINDS["LifoQueue"].operations
+    monkeypatch.setitem(operations, "qsize", replace(operations["qsize"], since=MACHINE_VERSION))
+    monkeypatch.setattr(version_upgrade, "_NEEDS", version_upgrade._needs())
+
+
+def test_upgrade_stops_at_version_of_oldest_member() -> None:
+    group = Group(version=1)
+    old = 3
+    group.replicas[old].upgrading.wanted = HOSTS_SINCE
+    group.pass_ms(3_000)
+    assert group.leader() != old
+    assert versions(group) == {HOSTS_SINCE}
+    group.replicas[old].upgrading.wanted = MACHINE_VERSION
+    group.pass_ms(1_000)
+    assert versions(group) == {MACHINE_VERSION}
+
+
+def test_follower_reports_each_version_that_an_older_leader_may_wait_for() -> None:
+    group = fixed_group(1)
+    group.leader()
+    group.pass_ms(500)
+    assert {message.arguments for _, _, message in group.queue} == {(n,) for n in range(3, MACHINE_VERSION + 1)}
+
+
+def test_report_expires_when_member_restarts_with_older_code() -> None:
+    group = fixed_group(HOSTS_SINCE)
+    leader = group.replicas[group.leader()]
+    first, second = (number for number in group.replicas if number != leader.paxos.replica)
+    leader.upgrading.knows(first, MACHINE_VERSION)
+    group.pass_ms(2_000)
+    leader.upgrading.knows(first, HOSTS_SINCE)
+    leader.upgrading.knows(second, MACHINE_VERSION)
+    group.pass_ms(200)
+    assert versions(group) == {HOSTS_SINCE}
+    leader.upgrading.knows(first, MACHINE_VERSION + 1)
+    group.pass_ms(200)
+    assert versions(group) == {MACHINE_VERSION}
+
+
+@pytest.mark.usefixtures("new_qsize")
+@pytest.mark.parametrize(("kind", "expected"), [("Queue", 1), ("LifoQueue", MACHINE_VERSION)])
+@pytest.mark.parametrize("is_applied", [False, True])
+def test_on_demand_upgrade_depends_on_kind_of_object(kind: str, expected: int, is_applied: bool) -> None:
+    group = Group(1, version=1, on_demand=True)
+    session = group.open(group.leader(), 1)
+    attach = wire.Attach(session, 1, "test", "x", kind, (0, False), 0, True)
+    group.replicas[1].on_client_message(1, attach, codec.encode(attach))
+    if is_applied:
+        group.pass_ms(100)
+    group.say(1, 1, wire.Call(session, 0, 1, 1, "qsize", (), False))
+    group.pass_ms(100)
+    assert group.replies(1) == [wire.Reply(0, 1, wire.Status.OK, 0)]
+    assert versions(group) == {expected}
+
+
+@pytest.mark.usefixtures("new_qsize")
+def test_call_waits_for_second_upgrade_while_first_is_in_progress() -> None:
+    group = Group(1, version=1, on_demand=True)
+    session = attached(group, "LifoQueue", 0, False)
+    offer = wire.Call(session, 0, 1, 1, "offer", (b"item", None, 1), False)
+    group.replicas[1].on_client_message(1, offer, codec.encode(offer))
+    group.say(1, 1, wire.Call(session, 1, 1, 1, "qsize", (), False))
+    group.pass_ms(100)
+    assert [reply.status for reply in group.replies(1)] == [wire.Status.OK] * 2
+    assert versions(group) == {MACHINE_VERSION}
+
+
+@pytest.mark.usefixtures("new_qsize")
+@pytest.mark.parametrize("operation", ["qsize", "unknown_to_this_replica"])
+def test_is_too_old_when_group_lacks_operation(operation: str) -> None:
+    group = fixed_group(HOSTS_SINCE)
+    error = error_of(group, wire.Call(attached(group, "LifoQueue", 0, False), 0, 1, 1, operation, (), False))
+    assert type(error) is TypeError
+    assert errors.is_too_old(error, MACHINE_VERSION)
+
+
+def test_is_too_old_when_kind_was_refused_before_upgrade() -> None:
+    group = fixed_group(1)
+    session = attached(group, "ReadWriteLock")
+    group.held = set()
+    group.pass_ms(1_000)
+    assert versions(group) == {MACHINE_VERSION}
+    assert errors.is_too_old(error_of(group, wire.Call(session, 0, 1, 1, "release", (), False)), HOSTS_SINCE)
+
+
+@pytest.mark.parametrize(("operation", "arguments"), [("put", (True, b"item", b"x", "no thread")), ("qsize", (1,))])
+def test_is_too_old_is_false_for_type_error_of_new_group(operation: str, arguments: tuple[object, ...]) -> None:
+    group = fixed_group(MACHINE_VERSION)
+    error = error_of(group, wire.Call(attached(group, "Queue", 0, False), 0, 1, 1, operation, arguments, False))
+    assert type(error) is TypeError
+    assert not errors.is_too_old(error, MACHINE_VERSION)
+    assert errors.is_too_old(error, MACHINE_VERSION + 1)
+
+
+def test_is_too_old_is_false_for_local_error() -> None:
+    assert not errors.is_too_old(TypeError("cannot pickle"), MACHINE_VERSION)
