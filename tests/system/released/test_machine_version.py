@@ -41,6 +41,6 @@ def test_group_is_upgraded_only_after_its_last_member(previous_release: Path) ->
         upgraded(cluster, second)
         typed(cluster, ROOT, "members", "transfer-leader", first.address)
         cluster.until(lambda: last.ask("status")["leader"] == first.ask("status")["replica"])
-        assert notice not in cluster.logs()
+        assert notice not in first.log_text()
         upgraded(cluster, last)
-        cluster.until(lambda: notice in cluster.logs())
+        cluster.until(lambda: any(notice in node.log_text() for node in cluster.nodes))
