@@ -6,7 +6,7 @@ object that is not written yet, its *image* is taken (copy on write). Images are
 were taken, so replicas with the same history write the same bytes.
 
 A snapshot is a sequence of records, each a length and a msgpack array that begins with its type. A record belongs to
-the last session or object before it, and holds nothing longer than one answer or one queue item.
+the last session or object before it, and holds nothing longer than one answer, one queue item or one run of small ones.
 """
 
 from __future__ import annotations

@@ -3,17 +3,25 @@
 
 An entry is (priority, serial, item, putter). The serial grows with every put, so equal priorities are first come, first
 served, and a requeued entry gets its old place. The putter is a session, or 0 after loading a snapshot.
+
+From machine version 4 on, snapshots and audits see a store as *runs*: rows of many entries each, which are packed and
+unpacked without a step of Python for each entry.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_left, insort
+import struct
+from bisect import bisect, bisect_left, insort
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from io import BytesIO
+from itertools import accumulate, chain, islice, repeat
 from operator import itemgetter
-from typing import Any, Final, Protocol, TypeAlias
+from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
-__all__ = ["ROW", "Entry", "Fifo", "Lifo", "Sorted", "Store"]
+from dthreading.wire.codec import pack_state, unpack_state
+
+__all__ = ["ROW", "RUNS_SINCE", "Entry", "Fifo", "Lifo", "Sorted", "Store"]
 
 Entry: TypeAlias = tuple[Any, int, bytes, int]
 
@@ -28,19 +36,72 @@ OLDER_MAX: Final = 1024
 seeks, and an entry that is gone must not cost a scan of a million.
 """
 
+RUNS_SINCE: Final = 4
+"""The machine version that added runs. Below it each entry is a row, which older releases can load and compare."""
+
+RUN_ENTRIES_MAX: Final = 512
+"""The most entries in a run. The row itself costs as much as some twenty entries in it."""
+
+RUN_BYTES_MAX: Final = 128 * 1024
+"""The most bytes of items, and of priorities, in a run of several entries: a row is written within one turn of the
+replica's loop, and must stay within what `unpack_state` accepts.
+"""
+
 _last: Final = itemgetter(-1)
 
 
+class _Run(NamedTuple):
+    """Consecutive entries, by column."""
+
+    begins_block: bool
+    priorities: bytes
+    """Packed; empty if the store has no priorities."""
+    serials: bytes
+    sizes: bytes
+    items: bytes
+
+    def entries(self) -> list[Entry]:
+        count = len(self.serials) // 8
+        priorities = unpack_state(self.priorities) if self.priorities else repeat(None)
+        items = map(BytesIO(self.items).read, struct.unpack(f">{count}I", self.sizes))
+        return list(zip(priorities, struct.unpack(f">{count}Q", self.serials), items, repeat(0)))
+
+
+def _runs(block: list[Entry]) -> Iterator[tuple[Any, ...]]:
+    """The entries as rows. Their boundaries depend on nothing but the entries, so all replicas have the same."""
+    start, most = 0, RUN_ENTRIES_MAX
+    while start < len(block):
+        priorities, serials, items, _ = zip(*block[start : start + most], strict=True)
+        sizes = list(map(len, items))
+        count = max(1, bisect(list(accumulate(sizes)), RUN_BYTES_MAX))
+        while len(packed := _pack_priorities(priorities[:count])) > RUN_BYTES_MAX and count > 1:
+            count //= 2
+        columns = struct.pack(f">{count}Q", *serials[:count]), struct.pack(f">{count}I", *sizes[:count])
+        yield tuple(_Run(start == 0, packed, *columns, b"".join(items[:count])))
+        start, most = start + count, min(2 * count, RUN_ENTRIES_MAX)  # after large items, few are likely to fit
+
+
+def _pack_priorities(priorities: tuple[Any, ...]) -> bytes:
+    return b"" if priorities[0] is None else pack_state(priorities)
+
+
 class Store(Protocol):
-    """What a queue needs of its storage. `append` may raise TypeError, and then has changed nothing."""
+    """What a queue needs of its storage. `append` may raise TypeError, and then has changed nothing; `extend` keeps
+    the entries before the one that raised.
+    """
 
     def __len__(self) -> int: ...
     def append(self, entry: Entry) -> None: ...
+    def extend(self, entries: Iterable[Entry]) -> None: ...
     def pop(self) -> Entry: ...
+    def pop_many(self, n: int) -> list[Entry]: ...
+    def peek(self, n: int) -> Iterable[Entry]: ...
     def put_back(self, entries: list[Entry]) -> None: ...
     def take_out(self, priority: Any, serial: int) -> Entry | None: ...
     def dump_rows(self) -> Iterable[Any]: ...
     def load_row(self, row: Any) -> Entry: ...
+    def dump_runs(self) -> Iterable[Any]: ...
+    def load_run(self, row: Any) -> int: ...
 
 
 class Fifo:
@@ -55,8 +116,19 @@ class Fifo:
     def append(self, entry: Entry) -> None:
         self._entries.append(entry)
 
+    def extend(self, entries: Iterable[Entry]) -> None:
+        self._entries.extend(entries)
+
     def pop(self) -> Entry:
         return self._entries.popleft()
+
+    def pop_many(self, n: int) -> list[Entry]:
+        """The next `n` entries, which it must have."""
+        return list(map(deque.popleft, repeat(self._entries, n)))
+
+    def peek(self, n: int) -> Iterable[Entry]:
+        """The next `n` entries that `pop` would return, or all."""
+        return islice(self._entries, n)
 
     def put_back(self, entries: list[Entry]) -> None:
         """To the head, the first of them first."""
@@ -80,12 +152,27 @@ class Fifo:
         self._entries.append((*row, 0))
         return self._entries[-1]
 
+    def dump_runs(self) -> Iterable[Any]:
+        return _runs(list(self._entries))
+
+    def load_run(self, row: Any) -> int:
+        """Appends one of `dump_runs`. Returns the size of its items."""
+        run = _Run(*row)
+        self._entries.extend(run.entries())
+        return len(run.items)
+
 
 class Lifo(Fifo):
     """Last in, first out."""
 
     def pop(self) -> Entry:
         return self._entries.pop()
+
+    def pop_many(self, n: int) -> list[Entry]:
+        return list(map(deque.pop, repeat(self._entries, n)))
+
+    def peek(self, n: int) -> Iterable[Entry]:
+        return islice(reversed(self._entries), n)
 
     def put_back(self, entries: list[Entry]) -> None:
         """To the top, the first of them topmost."""
@@ -122,6 +209,10 @@ class Sorted:
             self._blocks.insert(index + 1, block[half:])
             del block[half:]
 
+    def extend(self, entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            self.append(entry)
+
     def pop(self) -> Entry:
         block = self._blocks[0]
         entry = block.pop(0)
@@ -129,6 +220,20 @@ class Sorted:
         if not block:
             self._blocks.popleft()
         return entry
+
+    def pop_many(self, n: int) -> list[Entry]:
+        entries: list[Entry] = []
+        while (left := n - len(entries)) > 0:
+            block = self._blocks[0]
+            entries += block[:left]
+            del block[:left]
+            if not block:
+                self._blocks.popleft()
+        self._length -= n
+        return entries
+
+    def peek(self, n: int) -> Iterable[Entry]:
+        return islice(chain.from_iterable(self._blocks), n)
 
     def put_back(self, entries: list[Entry]) -> None:
         """Each to its old place. One that cannot be compared with the entries put meanwhile goes to the head."""
@@ -167,3 +272,15 @@ class Sorted:
         self._blocks[-1].append((*entry, 0))
         self._length += 1
         return self._blocks[-1][-1]
+
+    def dump_runs(self) -> Iterable[Any]:
+        return chain.from_iterable(map(_runs, [block[:] for block in self._blocks]))
+
+    def load_run(self, row: Any) -> int:
+        run = _Run(*row)
+        entries = run.entries()
+        if run.begins_block:
+            self._blocks.append([])
+        self._blocks[-1] += entries
+        self._length += len(entries)
+        return len(run.items)
