@@ -19,7 +19,7 @@ from dthreading.wire.vouchers import is_item_ref
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
 from replicas.objects.kinds.deliveries import COUNT, FORGET, KEEP, Deliveries
 from replicas.objects.kinds.large_items import LargeItems
-from replicas.objects.kinds.stores import Entry, Fifo, Lifo, Sorted, Store
+from replicas.objects.kinds.stores import RUNS_SINCE, Entry, Fifo, Lifo, Sorted, Store
 from replicas.objects.usage import add_count
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
@@ -28,6 +28,7 @@ __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]
 _STORE: Final = 0
 _DELIVERY: Final = 1
 _PART: Final = 2
+_RUN: Final = 3
 
 LARGE_ITEMS_SINCE: Final = 3
 """The machine version that added large items."""
@@ -343,14 +344,18 @@ class SimpleQueue(Replicated):
         self.maxsize, self.serial, self.unfinished, self.is_shutdown, self.discards, self.deliveries.ticket = state
 
     def dump_rows(self) -> Iterable[Any]:
-        stored, handed = self.store.dump_rows(), self.deliveries.dump_rows()
+        has_runs = self.machine.limits.machine_version >= RUNS_SINCE
+        which, stored = (_RUN, self.store.dump_runs()) if has_runs else (_STORE, self.store.dump_rows())
+        handed = self.deliveries.dump_rows()
         parts = [(_PART, row) for row in self.large_items.dump_rows()]
-        return chain(((_STORE, row) for row in stored), ((_DELIVERY, row) for row in handed), parts)
+        return chain(((which, row) for row in stored), ((_DELIVERY, row) for row in handed), parts)
 
     def load_row(self, row: Any) -> None:
         which, value = row
         if which == _PART:
             self.large_items.load_row(value)
+        elif which == _RUN:
+            self.add_bytes(0, self.store.load_run(value))
         elif which == _STORE:
             _, _, item, putter = self.store.load_row(value)
             self.add_bytes(putter, len(item))

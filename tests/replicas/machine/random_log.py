@@ -205,8 +205,7 @@ def _check_usages(machine: Machine) -> None:
 
 def _size(queue: SimpleQueue) -> int:
     """Bytes of what is in it, of what waits for room, and of what would come back."""
-    rows = [row for which, row in queue.dump_rows() if which == 0]
-    items = [(row[0] if len(row) == 2 else row)[2] for row in rows]
+    items = [item for _, _, item, _ in queue.store.peek(len(queue.store))]
     items += [waiter.payload[1] for waiter in queue.putters]
     items += [item for _, _, item, _ in queue.deliveries.kept()]
     items += [part for large in queue.large_items.values() for part in large.parts]
