@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A withdrawal that overtakes its call, for each policy of the table: the call counts as never made."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable
+from typing import Any
+
+import pytest
+from client_fake import Fake
+
+from dthreading._client.calls import event_loops, runtime
+from dthreading._client.calls.client import Client
+from dthreading._client.session import calls
+from dthreading._client.session.calls import READ, Answer, CallPolicy, Request
+from dthreading.errors import from_wire
+from dthreading.wire.messages import WITHDRAWN, Call, Reply, Status, Withdraw
+from tests.call_helpers import said, target, until
+
+POLICIES = {name: policy for name, policy in vars(calls).items() if isinstance(policy, CallPolicy)}
+
+
+def each_policy(condition: Callable[[CallPolicy], bool] = bool) -> pytest.MarkDecorator:
+    return pytest.mark.parametrize(
+        "policy", [pytest.param(policy, id=name) for name, policy in POLICIES.items() if condition(policy)]
+    )
+
+
+@pytest.fixture(autouse=True)
+def _withdrawals_overtake(fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The group applies no call of the operation "held", and answers its withdrawal as the replicas do."""
+
+    def withdraw(peer: Any, message: Withdraw) -> None:
+        peer.say(Reply(message.call_slot, message.number, Status.ERROR, WITHDRAWN))
+
+    fake.on_call = lambda call: call.operation == "held"
+    monkeypatch.setattr(fake, "_withdraw", withdraw)
+    monkeypatch.setattr(runtime, "client", lambda: client)
+    client.call(target(), "echo", (), READ)
+
+
+async def cancel_when_sent(fake: Fake, async_call: event_loops.AsyncCall) -> None:
+    task = asyncio.create_task(async_call.answer())
+    await asyncio.sleep(0)
+    until(lambda: any(call.operation == "held" for call in said(fake, Call)))
+    task.cancel()
+    with pytest.raises(asyncio.CancelledError):
+        await task
+
+
+@each_policy()
+def test_outcome_of_cancelled_call_is_none(fake: Fake, policy: CallPolicy) -> None:
+    async def main() -> Answer | None:
+        async_call = event_loops.AsyncCall(Request(target(), "held", (), policy))
+        await cancel_when_sent(fake, async_call)
+        return await async_call.outcome()
+
+    assert asyncio.run(main()) is None
+
+
+@each_policy(lambda policy: not policy.interrupt_keeps)
+def test_cancelled_call_passes_no_answer_on(fake: Fake, client: Client, policy: CallPolicy) -> None:
+    unheard: list[Answer] = []
+
+    async def main() -> None:
+        async_call = event_loops.AsyncCall(Request(target(), "held", (), policy), unheard.append)
+        await cancel_when_sent(fake, async_call)
+        async_call.leave()
+
+    asyncio.run(main())
+    until(lambda: said(fake, Withdraw))
+    client.call(target(), "echo", (), READ)  # answered after the withdrawal
+    assert not unheard
+
+
+@each_policy(lambda policy: policy.parks)
+def test_timed_out_call_returns_false_or_raises_its_policys_error(client: Client, policy: CallPolicy) -> None:
+    call = client.begin(target(), "held", (), policy)
+    until(lambda: call.sent)
+    with pytest.raises(type(from_wire(policy.expired, ""))) if policy.expired else contextlib.nullcontext():
+        assert client.end(call, 0.0).value is False
