@@ -396,7 +396,7 @@ class Client:
         assert call.session is not None
         answer = Answer(call.value, call.session.id)
         call.session.finish(call)
-        if kept is not None:
+        if kept is not None and not call.expired:
             kept(answer)
 
     def _deadline(self, policy: CallPolicy, timeout: float | None) -> Deadline:
@@ -565,8 +565,13 @@ class Client:
         return call
 
     def collect(self, call: PendingCall) -> Answer | None:
-        """Returns the answer to a settled call, or raises its error. None: it has to be launched again."""
+        """Returns the answer to a settled call, or raises its error. None: it has had no effect, because it was
+        withdrawn in time, or because its session has ended and it has to be launched again.
+        """
         session = call.session
+        if call.expired and call.sent and session is not None:
+            session.finish(call)
+            return None
         if call.status == _OK and not call.lost and session is not None and call.call_slot is not None:
             answer = _answer((call.value, session.id))
             if not call.policy.uses_up or self._service.received(call):

@@ -151,10 +151,10 @@ class PendingCall:
     """
 
     __slots__ = (
-        "abandoned", "arguments", "call_slot", "due", "error", "finished", "frame", "is_copy", "is_deadlocked",
-        "is_long", "lost", "noted", "number", "operation", "others", "parked_at", "policy", "read_until", "reading",
-        "sent", "session", "settled", "status", "taking", "target", "tell", "turn", "unconfirmed", "unwaited", "value",
-        "wake", "withdrawn", "within",
+        "abandoned", "arguments", "call_slot", "due", "error", "expired", "finished", "frame", "is_copy",
+        "is_deadlocked", "is_long", "lost", "noted", "number", "operation", "others", "parked_at", "policy",
+        "read_until", "reading", "sent", "session", "settled", "status", "taking", "target", "tell", "turn",
+        "unconfirmed", "unwaited", "value", "wake", "withdrawn", "within",
     )  # fmt: skip
 
     def __init__(
@@ -200,6 +200,8 @@ class PendingCall:
         """For a caller without a timer of its own: the call is withdrawn if it is not sent by then. 0: never."""
         self.withdrawn = False
         """It has timed out, and its caller waits only for the final answer."""
+        self.expired = False
+        """It was withdrawn before the group applied it, so its outcome is no answer of the object."""
         self.finished = False
         """Its caller has the answer, and the call slot is free."""
         self.parked_at: float | None = None
@@ -220,8 +222,8 @@ class PendingCall:
         """Records the status and value of a reply."""
         if status != _ERROR:
             self.target.known = True
-        elif self.withdrawn and self.policy is CALL_GUARDED and value == WITHDRAWN:  # while a host ran it
-            self.status, self.value, self.settled = Status.OK, False, True
+        elif self.withdrawn and value == WITHDRAWN:  # the withdrawal has overtaken it, as while a host runs a method
+            self.expire(self.policy.expired)
             return
         if status != _PARKED:
             self.status = status
@@ -229,6 +231,12 @@ class PendingCall:
             self.settled = True
         elif self.parked_at is None:
             self.parked_at = now
+
+    def expire(self, code: str) -> None:
+        """Settles a call that was withdrawn before the group applied it: with the error `code`, or else with False."""
+        self.expired = True
+        self.status, self.value = (Status.ERROR, (code, "", ())) if code else (Status.OK, False)
+        self.settled = True
 
     def copy(self) -> "PendingCall":
         """An unwaited copy of this call, on the same call slot."""

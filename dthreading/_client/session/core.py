@@ -259,7 +259,7 @@ class ClientSession:
             self._send(wire.Withdraw(self.id, call_slot.index, call.number, False))
             return
         self.abandon(call)
-        call.status, call.value = (wire.Status.ERROR, (code, "", ())) if code else (wire.Status.OK, False)
+        call.expire(code)
         self._settle(call)
 
     def abandon(self, call: PendingCall) -> None:
