@@ -23,7 +23,7 @@ from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies.permits_and_tasks import Taking
 from dthreading._client.proxies.proxy import Proxy
-from dthreading._client.session.calls import CHANGE, JOIN, PUT, PUT_NOWAIT, PUT_SIMPLE, READ
+from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, PUT, PUT_NOWAIT, PUT_SIMPLE, READ
 from dthreading._client.settings import config
 from dthreading.errors import ShutDown
 from dthreading.wire.values import encode_item, priority_of
@@ -198,7 +198,7 @@ class Queue(Taking, Generic[T]):
             arguments = (token, taken_in) if taken_in else (token,)
             # For an item that was taken here the call cannot be one too many, so there is no need to wait.
             if not taken_in or not runtime.client().tell(self._proxy_target, "task_done", arguments, CHANGE, taken_in):
-                self._proxy_call("task_done", arguments, CHANGE)
+                self._proxy_call("task_done", arguments, GIVE_BACK)
             parts.popleft()
 
     def join(self) -> None:

@@ -43,6 +43,8 @@ class CallPolicy(NamedTuple):
     """It returns no value, so a finalizer that runs in the service thread does not wait for it."""
     early: bool = False
     """The leader may answer it before it is chosen. Its caller goes on, and the session keeps it until then."""
+    gives_back: bool = False
+    """It only returns what was taken, so it is made even if its caller has lost a lock: see `fencing`."""
     expired: str = ""
     """The error code of a timed call that expires before it is sent or retried. With "" it returns False."""
 
@@ -65,8 +67,10 @@ PUT_NOWAIT: Final = CallPolicy(parks=False, on_lost=CHANGES)
 PUT_SIMPLE: Final = CallPolicy(parks=False, on_lost=CHANGES, silent=True)
 """Into a queue that is never full."""
 CHANGE: Final = CallPolicy(parks=False, on_lost=CHANGES, silent=True)
-"""Event.set and clear, task_done, shutdown, set_maxsize."""
-RELEASE_PERMITS: Final = CHANGE._replace(early=True)
+"""Event.set and clear, shutdown, set_maxsize."""
+GIVE_BACK: Final = CHANGE._replace(gives_back=True)
+"""task_done."""
+RELEASE_PERMITS: Final = GIVE_BACK._replace(early=True)
 END_ACTION: Final = CallPolicy(parks=False, on_lost=ACTS, silent=True)
 GET: Final = CallPolicy(parks=True, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True, expired="empty")
 GET_NOWAIT: Final = CallPolicy(parks=False, hands_out=True, on_lost=TAKES, carries_item=True, uses_up=True)

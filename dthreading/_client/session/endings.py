@@ -29,6 +29,10 @@ class Ending(NamedTuple):
     before: OnLost
     during: OnLost
 
+    def without_retry(self) -> "Ending":
+        """The row for a call that depends on a hold, and so cannot be made in another session."""
+        return Ending(*(OnLost.LOCK_LOST if how is OnLost.RETRY else how for how in self))
+
 
 TAKES: Final = Ending(before=OnLost.RETRY, during=OnLost.RETRY)
 """acquire, get, Event.wait, join, and whatever only reads."""

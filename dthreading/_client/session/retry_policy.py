@@ -90,4 +90,5 @@ def lost_error(call: PendingCall) -> Exception:
 
 
 def _on_lost(call: PendingCall) -> OnLost:
-    return call.policy.on_lost.during if call.sent else call.policy.on_lost.before
+    ending = call.policy.on_lost.without_retry() if call.within else call.policy.on_lost
+    return ending.during if call.sent else ending.before

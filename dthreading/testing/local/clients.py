@@ -211,7 +211,7 @@ class LocalClient:
         """The current session, opened if there is none. Raises if the request belongs to an earlier one."""
         if request.within and request.within != self.session:
             what = f"{request.operation} of {request.target}"
-            raise loss(request.policy.on_lost.before, what, "the group has ended it")
+            raise loss(request.policy.on_lost.without_retry().before, what, "the group has ended it")
         while not (current := self._current).id:
             with self._opening:
                 if not self.session:
