@@ -28,7 +28,7 @@ if TYPE_CHECKING:
 
     from dthreading._client.settings.config import Settings
 
-__all__ = ["Reporter", "holders"]
+__all__ = ["Reporter", "holders", "on_session_lost"]
 
 NAMES_MAX: Final = 8
 """Objects named in a log line; a client may use thousands."""
@@ -44,6 +44,9 @@ PAUSE_S: Final = 1.0
 
 holders: Final[list[Callable[[int], bool]]] = []
 """Each tells whether this process holds anything in the session with the given id."""
+
+on_session_lost: Final[list[Callable[[int], object]]] = []
+"""Each is called with the id of a lost session, unless the program has set `on_lost`. They must not block."""
 
 
 class Reporter:
@@ -75,6 +78,9 @@ class Reporter:
         if state is known and session is self._session:
             return
         self._session, self._known = session, state
+        if state is State.LOST and self._settings.on_lost is None:
+            for notify in on_session_lost:
+                notify(session.id)
         if state is State.JEOPARDY:
             self._log_jeopardy = logger.warning if self._has_state_to_lose(session) else logger.info
             self._log_jeopardy(

@@ -7,6 +7,7 @@ import contextlib
 import threading
 from typing import TYPE_CHECKING, Any, Protocol
 
+from dthreading._client.connection.session_events import on_session_lost
 from dthreading._client.connection.unused_objects import UnusedObjects
 from dthreading._client.process.thread_ids import rename, thread_token
 from dthreading._client.session.calls import Answer, CallPolicy, Request, Target
@@ -201,6 +202,9 @@ class LocalClient:
         """Called when the session has ended."""
         former, self._current = self._current, Session(0)
         former.end()
+        if self.settings.on_lost is None:
+            for notify in on_session_lost:
+                notify(former.id)
 
     # --- the parts of a call ---
 
