@@ -31,6 +31,8 @@ if TYPE_CHECKING:
 
 __all__ = ["decode", "get", "has_arrived", "put", "receive", "send", "split", "too_large"]
 
+_ENDS_TRANSFER = CALL._replace(gives_back=True)
+
 
 def put(queue: Proxy, body: bytes, priority: Priority | None, policy: CallPolicy, seconds: float | None = None) -> None:
     """Puts an encoded item, whatever its size. It waits for room if the policy is PUT."""
@@ -104,7 +106,7 @@ def _give_up(queue: Proxy, item: bytes) -> None:
     """Cleans up after a failed put or get: drops parts that were not put, or returns the item to its queue."""
     if is_item_ref(item):
         with suppress(DThreadingError):  # then the end of the session does it
-            queue._proxy_call("give_up", (item,), CALL)
+            queue._proxy_call("give_up", (item,), _ENDS_TRANSFER)
 
 
 def receive(queue: Proxy, item_ref: bytes) -> bytes | None:
@@ -128,7 +130,7 @@ def has_arrived(queue: Proxy, item_ref: bytes) -> bool:
     """Confirms the arrival. False: the item reference has already gone back to the queue."""
     try:
         with suppress(OutcomeUnknown):  # deliver twice rather than never, as for a small item
-            queue._proxy_call("arrived", (item_ref,), CALL)
+            queue._proxy_call("arrived", (item_ref,), _ENDS_TRANSFER)
     except LockLost:
         return False
     return True
