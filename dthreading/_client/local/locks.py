@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
 from dthreading._client.process.interpreter import NOBODY, Decisions, Exit, Forwarded, Holder, holder_of, wait_for_exits
 from dthreading._client.process.thread_ids import token_of, token_of_unknown_holder
+from dthreading._client.proxies import fencing
 from dthreading._client.proxies.holds import Hold, generation, is_inherited
 from dthreading._client.proxies.local import Local, forget, has_warning, local_objects, share, share_timeout_s, sharing
 from dthreading._client.session.calls import ACQUIRE, RELEASE, RESTORE
@@ -348,6 +349,7 @@ def _close_held(lock: LocalOwnable) -> None:
             if inside is NOBODY or inside.ident != owner:
                 break
             counterpart._proxy_holds.note(token, Hold(fence, session, 1, inner=inside.depth - 1))
+            fencing.note_moved(counterpart._proxy_holds, token, session)
             closing.close(inside)
     finally:
         if is_local(lock):

@@ -11,6 +11,7 @@ from itertools import takewhile
 from dthreading._client.local.monitor import Monitor, Monitored, Moved, moved_to
 from dthreading._client.primitives.read_write_lock import Level, ReadWriteLock, refuse_upgrade, without_last
 from dthreading._client.process.thread_ids import token_of
+from dthreading._client.proxies import fencing
 from dthreading._client.proxies.local import share
 from dthreading._client.session.calls import TRY_ACQUIRE
 
@@ -118,6 +119,7 @@ class LocalReadWriteLock(ReadWriteLock, Monitored, shared=ReadWriteLock):
             for writes in sorted({level.writes for level in levels}, reverse=True):
                 granted[writes] = Level(writes, *self._proxy_call("acquire", (False, thread, writes), TRY_ACQUIRE))
             self._proxy_holds.note(thread, tuple(granted[level.writes] for level in levels))
+            fencing.note_moved(self._proxy_holds, thread, granted[levels[0].writes].session)
 
     def _local_inherited(self, why: object) -> None:  # noqa: ARG002 - used by queues
         """Keeps this thread's holds, since the child may be inside its parent's `with`. The other threads are gone."""

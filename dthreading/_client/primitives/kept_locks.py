@@ -21,6 +21,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.calls.keep_protocol import IDLE_S, KeepProtocol
 from dthreading._client.primitives.with_statement import WithBlock
 from dthreading._client.process.interpreter import Decisions
+from dthreading._client.proxies import fencing
 from dthreading._client.proxies.holds import Hold, Holds
 from dthreading._client.proxies.process_records import USES, KeepableRecord
 from dthreading._client.proxies.proxy import Proxy
@@ -73,7 +74,8 @@ class Kept(KeepProtocol):
         super().__init__(client, session, pin.target)
         self._places: int = self.target.arguments[0] if self.target.arguments else 1
         """How many may hold it at one time."""
-        self._record = record
+        self.session_id = session.id
+        self.record = record
         self._pin: Pin | None = pin
         """Keeps the attachment alive even if its proxy is collected."""
         self._line = [_OPENING]
@@ -124,6 +126,14 @@ class Kept(KeepProtocol):
                 return None if self.is_closed else turn
         return None
 
+    def fences(self, thread: int, session: int) -> bool:
+        """Whether the thread holds it here, in that session. If not, the record shows all that it holds."""
+        if self.holder(thread) is not None:
+            return session == self.session_id
+        if self.is_closed:
+            self.close()  # the thread that began to close it may not have recorded the holders yet
+        return False
+
     def is_open(self) -> bool:
         """Whether the line is still open and the lease runs, so that what was just read from the line is valid."""
         if self.clock() >= self._trusted_until or _getpid() != self._pid:
@@ -161,7 +171,7 @@ class Kept(KeepProtocol):
 
     def is_valid(self) -> bool:
         """Whether the holds that were handed over to the group are still valid."""
-        return self._client.holds_are_valid(self._session.id)
+        return self._client.holds_are_valid(self.session_id)
 
     def _is_full(self) -> bool:
         return len(self._holders()) == self._places and not self.is_closed
@@ -219,7 +229,7 @@ class Kept(KeepProtocol):
         self.is_closed = True
         turns, held, unrecorded = self._outcome.decide("holder", self._holds_in(list(self._line)))
         self._give_back(held)
-        self._record.note_once(unrecorded)  # after `give_back`, which a holder's release must not overtake
+        self.record.note_once(unrecorded)  # after `give_back`, which a holder's release must not overtake
         for turn in turns:
             with contextlib.suppress(ValueError):
                 self._line.remove(turn)
@@ -230,15 +240,15 @@ class Kept(KeepProtocol):
     # --- the service thread, which alone sets `record.kept`
 
     def _begin(self) -> bool:
-        if self._record.kept is None:
-            self._record.kept = self
-        return self._record.kept is self
+        if self.record.kept is None:
+            self.record.kept = self
+        return self.record.kept is self
 
     def _open(self) -> None:
         self.remove_turn(_OPENING)
 
     def _end(self, *, idle: bool) -> None:
-        record = self._record
+        record = self.record
         self._pin = None
         if record.kept is self:
             record.kept = None
@@ -249,35 +259,35 @@ class Kept(KeepProtocol):
 class KeptLock(Kept):
     """A Lock or RLock."""
 
-    _record: Holds
+    record: Holds
     _opening_s = IDLE_S
 
     def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
         thread, _, inner = line[0] if line else _OPENING
-        holds = [(thread, Hold(self.fence, self._session.id, 1, inner=inner))] if thread else []
+        holds = [(thread, Hold(self.fence, self.session_id, 1, inner=inner))] if thread else []
         return line[: inner + 1], thread, iter(holds)
 
     def _forget(self) -> None:
-        self._record.forget(Hold(self.fence, self._session.id, 1))
+        self.record.forget(Hold(self.fence, self.session_id, 1))
 
     def _end(self, *, idle: bool) -> None:
-        self._record.stay_attached(self._pin)
+        self.record.stay_attached(self._pin)
         super()._end(idle=idle)
 
 
 class KeptSemaphore(Kept):
     """A semaphore. A thread releases here only what it has acquired here; any other release goes to the group."""
 
-    _record: Taken
+    record: Taken
     _opening_s = OPENING_S
 
     def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
         turns = line[: 1 if _OPENING in line else self._places]
-        permits = [(thread, self._session.id) for thread, _, _ in turns if thread]
+        permits = [(thread, self.session_id) for thread, _, _ in turns if thread]
         return turns, len(permits), iter(permits)
 
     def _forget(self) -> None:
-        self._record.forget(self._session.id)
+        self.record.forget(self.session_id)
 
     def is_crowded(self) -> bool:
         """Whether too many permits are held to go on keeping it."""
@@ -322,6 +332,8 @@ class Keepable(WithBlock, Proxy):
         try:
             granted = kept.enter(turn, blocking, timeout)
             if granted is not None:
+                if granted:
+                    fencing.note(kept.record, thread, kept.session_id)
                 return granted
             if outer:
                 kept.remove_turn(turn)

@@ -305,6 +305,7 @@ class Lock(Ownable):
             self._release_once(0, hold)
             self._proxy_holds.forget(hold)
         except LockLost as lost:
+            self._proxy_holds.note_left(hold)
             if not runtime.client().holds_are_valid(hold.session):
                 raise
             raise LockLost(
@@ -313,6 +314,7 @@ class Lock(Ownable):
                 " releases, in both directions, use a Semaphore(1), whose permits are nobody's"
             ) from lost
         except (DThreadingError, RecursionError):
+            self._proxy_holds.note_left(hold)
             raise
         except RuntimeError:
             self._proxy_holds.forget(hold)  # another process released it meanwhile

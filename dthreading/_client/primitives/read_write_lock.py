@@ -13,6 +13,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.primitives.arguments import misplaced_argument, timeout_in_seconds
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX, WithBlock
 from dthreading._client.process.logger import logger
+from dthreading._client.proxies import fencing
 from dthreading._client.proxies.holds import is_in_fork
 from dthreading._client.proxies.process_records import Record, outliving, record_of
 from dthreading._client.proxies.proxy import Proxy
@@ -69,6 +70,13 @@ class Levels(Record):
             outliving.discard(self)
         if self.by_thread and self._outlives_proxies:  # no `else`: another thread may have come in between
             outliving.add(self)
+        if levels:
+            fencing.note(self, thread, levels[0].session)
+
+    def fences(self, thread: int, session: int) -> bool:
+        """See `fencing`."""
+        levels = self.by_thread.get(thread)
+        return levels is not None and levels[0].session == session
 
     def has(self, session: int) -> bool:
         return any(levels[0].session == session for levels in list(self.by_thread.values()))

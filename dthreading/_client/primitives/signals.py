@@ -19,6 +19,7 @@ from dthreading._client.session.calls import (
     ACQUIRE,
     CHANGE,
     END_ACTION,
+    GIVE_BACK,
     READ,
     RELEASE_PERMITS,
     TRY_ACQUIRE,
@@ -161,7 +162,7 @@ class Semaphore(Taking, Keepable):
         counter. A refusal raises, except in a fork hook, as for locks.
         """
         try:
-            self._proxy_call("release", (n, PARENTS), CHANGE)
+            self._proxy_call("release", (n, PARENTS), GIVE_BACK)
         except LockLost as lost:
             if not is_in_fork():
                 raise LockLost(_LEFT_TO_PARENT.format(self._proxy_target)) from lost

@@ -14,6 +14,7 @@ from collections.abc import Iterator
 from types import CodeType, FrameType
 from typing import Any, Final, NamedTuple
 
+from dthreading._client.proxies import fencing
 from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving
 
 __all__ = ["Hold", "Holds", "generation", "is_in_fork", "is_inherited"]
@@ -26,7 +27,7 @@ class Hold(NamedTuple):
     session: int
     depth: int
     left: int = 0
-    """RLock levels whose release got no answer. The thread has left them, unless it retries."""
+    """Levels whose release failed or got no answer. The thread has left them, unless it retries."""
     inner: int = 0
     """RLock levels beyond `depth`, of which only this process knows."""
 
@@ -69,6 +70,13 @@ class Holds(KeepableRecord):
     def has(self, session: int) -> bool:
         return any(hold.session == session for hold in list(self._by_thread.values()))
 
+    def fences(self, thread: int, session: int) -> bool:
+        """See `fencing`."""
+        if (kept := self.kept) is not None and kept.fences(thread, session):
+            return True
+        hold = self._by_thread.get(thread)
+        return hold is not None and hold.session == session and hold.left < hold.depth + hold.inner
+
     def inner(self, fence: int) -> int:
         """The inner levels of the hold with that fence, whatever thread of this process has it."""
         return next((hold.inner for hold in list(self._by_thread.values()) if hold.fence == fence), 0)
@@ -78,6 +86,13 @@ class Holds(KeepableRecord):
         self._by_thread[thread] = hold
         if self._outlives_proxies:
             outliving.add(self)
+        fencing.note(self, thread, hold.session)
+
+    def note_left(self, hold: Hold) -> None:
+        """Notes that the release of a Lock has failed. The hold stays on record, but no longer fences its thread."""
+        for thread, other in list(self._by_thread.items()):
+            if other is hold:
+                self._by_thread[thread] = hold._replace(left=1)
 
     def note_once(self, holds: Iterator[tuple[int, Hold]]) -> None:
         self._by_thread.update(holds)

@@ -87,6 +87,7 @@ class Local(Proxy, metaclass=LocalClass):
 
     __slots__ = ()
 
+    _proxy_is_fenced: ClassVar[bool] = False
     _local_methods: ClassVar[Callable[[type[Proxy]], Any]]
     """Gets from a class the methods that this local class overrides."""
     _local_replaces: ClassVar[Any]

@@ -17,6 +17,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.thread_ids import thread_token
+from dthreading._client.proxies import fencing
 from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving, record_of
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import LockLost
@@ -66,6 +67,19 @@ class Taken(KeepableRecord):
         with self._updating:
             self._count_handed()
             self._count(self._own.counts, session, n)
+        if self.excludes:
+            fencing.note(self, thread_token(), session)
+
+    def fences(self, thread: int, session: int) -> bool:
+        """See `fencing`. Only the thread's latest permits count: another process may have released the earlier ones,
+        as a consumer does for its producer.
+        """
+        if (kept := self.kept) is not None and kept.fences(thread, session):
+            return True
+        with self._updating:
+            self._count_handed()
+            latest = max(filter(is_own, list(self._own.counts)), default=0)
+            return session == latest and session in self._counts and not self._is_disowned
 
     def note_once(self, holds: Iterator[tuple[int, int]]) -> None:
         self._handed.extend(holds)

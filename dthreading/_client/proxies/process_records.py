@@ -36,10 +36,14 @@ class Record:
 
     """
 
-    __slots__ = ("__weakref__", "_outlives_proxies")
+    __slots__ = ("__weakref__", "_outlives_proxies", "excludes", "label")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         self._outlives_proxies = outlives_proxies
+        self.label = ""
+        """The object, as errors name it."""
+        self.excludes = False
+        """Whether it is a lock, or a semaphore that does not begin as a counter."""
 
     def has(self, session: int) -> bool:
         """Whether anything on record may have been granted to this session."""
@@ -73,6 +77,10 @@ class KeepableRecord(Record):
         """The `Kept`, while this process keeps the object. Its holders are recorded only when it closes."""
         self.uses_needed, self.uses_left = USES, 1
         self.counted_since = float("-inf")
+
+    def fences(self, thread: int, session: int) -> bool:
+        """See `fencing`."""
+        raise NotImplementedError
 
     def count_use(self) -> bool:
         """Counts a grant by the group. Returns whether there have been enough to ask to keep the object."""
@@ -121,7 +129,12 @@ def record_of(kind: type[R], target: Target) -> R:
         known = _known.get(place)
         if known is None:
             known = _known[place] = kind(outlives_proxies=target.lifetime != Lifetime.PRIVATE)
+            known.label, known.excludes = repr(target), _excludes(target)
         return cast("R", known)
+
+
+def _excludes(target: Target) -> bool:
+    return bool(target.arguments[0]) if target.kind.endswith("Semaphore") else target.kind.endswith("Lock")
 
 
 def _takers(namespace: str, name: str, session: int) -> dict[int, int]:

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming import names
-from dthreading._client.proxies import exit_warning, legacy_pickles, lifetimes
+from dthreading._client.proxies import exit_warning, fencing, legacy_pickles, lifetimes
 from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.session.calls import READ, Target
 from dthreading._client.settings import config
@@ -69,6 +69,8 @@ class Proxy:
     """The kind's name on the wire."""
     _proxy_probe: ClassVar[tuple[str, tuple[Any, ...]]]
     """The cheapest operation that changes nothing, with its arguments."""
+    _proxy_is_fenced: ClassVar[bool] = True
+    """False for local classes, whose calls only copy their state to the group."""
 
     _local: Any
     """The state of a local object; for a lock, its `LockGroup`, if it has conditions."""
@@ -158,9 +160,12 @@ class Proxy:
         within: int = 0,
         begun: Callable[[], object] | None = None,
     ) -> Answer:
+        """As `Client.call`. A change is made in the session of the caller's holds, if it has any."""
         if not self._proxy_settled:
             self._proxy_settle()
         target = self._proxy_target
+        if not within and self._proxy_is_fenced:
+            within = fencing.session_for(target, operation, policy)
         return runtime.client().call(
             target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
         )
