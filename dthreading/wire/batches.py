@@ -13,7 +13,10 @@ from typing import Final
 
 from dthreading.wire.limits import PART_BYTES
 
-__all__ = ["BATCH_BYTES_MAX", "BATCH_ITEMS_MAX", "SIZE_BYTES", "cut", "joined", "sizes_of"]
+__all__ = ["BATCHES_SINCE", "BATCH_BYTES_MAX", "BATCH_ITEMS_MAX", "SIZE_BYTES", "cut", "joined", "sizes_of"]
+
+BATCHES_SINCE: Final = 4
+"""The machine version that added batches, `with task()` blocks and the counting of deliveries."""
 
 BATCH_ITEMS_MAX: Final = 4096
 """The most items of one command. Other calls wait while it is applied, which takes about a millisecond."""

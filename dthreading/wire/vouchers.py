@@ -3,11 +3,13 @@
 
 from typing import Final
 
-__all__ = ["RANDOM_BYTES", "is_item_ref", "item_ref_of"]
+__all__ = ["ITEM_REF_BYTES", "RANDOM_BYTES", "is_item_ref", "item_ref_of"]
 
 RANDOM_BYTES: Final = 16
 
 _MARK: Final = b"large item "
+
+ITEM_REF_BYTES: Final = len(_MARK) + RANDOM_BYTES
 
 
 def item_ref_of(fresh: bytes) -> bytes:
@@ -17,4 +19,4 @@ def item_ref_of(fresh: bytes) -> bytes:
 
 def is_item_ref(item: bytes) -> bool:
     """Whether that item is an item reference."""
-    return len(item) == len(_MARK) + RANDOM_BYTES and item.startswith(_MARK)
+    return len(item) == ITEM_REF_BYTES and item.startswith(_MARK)

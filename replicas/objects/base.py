@@ -148,6 +148,9 @@ class Services(Protocol):
     def find(self, namespace: str, name: str) -> Replicated | None:
         """The object of that name, if it exists."""
 
+    def make(self, namespace: str, name: str, kind: str, arguments: tuple[Any, ...], lifetime: int) -> Replicated:
+        """Makes an object to which nobody is attached; raises Refused if that is not possible."""
+
     def tell_parked(self, waiter: Waiter) -> None:
         """Tells the caller that it is waiting."""
 
@@ -354,6 +357,15 @@ class Replicated:
         raise NotImplementedError
 
     # --- what a class may define
+
+    @classmethod
+    def version_needed(cls, arguments: tuple[Any, ...]) -> int:  # noqa: ARG003 - for subclasses
+        """The machine version that an object with these unchecked arguments needs."""
+        return cls.since
+
+    def is_needed(self) -> bool:
+        """Whether a private object to which nobody is attached must be kept for another object."""
+        return False
 
     def admit(self, arguments: tuple[Any, ...]) -> bool:
         """Whether an Attach with these arguments matches this object. Raises Refused if the client may not use it."""

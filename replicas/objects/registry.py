@@ -172,13 +172,14 @@ class Registry:
 
     def sweep(self) -> None:
         """Drops the marked objects that are unused."""
-        marked, self.marked = self.marked, []
-        for obj in marked:
-            if obj.attached or any(obj.queues) or obj.fault is GONE:
-                continue
-            initial = obj.fault is None and obj.is_initial()
-            if initial or obj.lifetime == Lifetime.PRIVATE:
-                self.drop(obj)
+        while self.marked:  # dropping one object may mark another
+            marked, self.marked = self.marked, []
+            for obj in marked:
+                if obj.attached or any(obj.queues) or obj.fault is GONE:
+                    continue
+                initial = obj.fault is None and obj.is_initial()
+                if initial or (obj.lifetime == Lifetime.PRIVATE and not obj.is_needed()):
+                    self.drop(obj)
 
     def drop(self, dropped: Replicated) -> None:
         """Removes an object that has no waiters."""

@@ -3,19 +3,20 @@
 
 A delivered item passes through two stages. *Unacknowledged*: the answer may never have reached the client, so in every
 kind of queue the item goes back to the head if the session ends. *Taken*: the client has it and works on it. Taken
-items are only counted, unless the queue redelivers; then they are stored until their `task_done`.
+items are only counted, unless the queue redelivers or a `with task()` block has them; then they are *kept* until their
+task ends.
 """
 
 from __future__ import annotations
 
 from collections import OrderedDict
 from collections.abc import Iterator
-from itertools import islice
+from dataclasses import dataclass
 from typing import Any, Final
 
 from replicas.objects.kinds.stores import ROW, Entry
 
-__all__ = ["Deliveries"]
+__all__ = ["Deliveries", "Delivery"]
 
 FORGET: Final = "forget"
 """The modes say what is stored of an acknowledged item. SimpleQueue: nothing."""
@@ -25,44 +26,77 @@ KEEP: Final = "keep"
 """Queue(redeliver=True): the item itself."""
 
 
+@dataclass(slots=True)
+class Delivery:
+    """The items of one answer."""
+
+    call_slot: int
+    thread: int
+    """The getter's token; for a `with task()` block, the token of that block."""
+    entries: list[Entry]
+    is_block: bool = False
+    """Whether a `with task()` block has the items. No `task_done` ends such a delivery."""
+    has_arrived: bool = False
+
+
 class _Taker:
     """The deliveries to one session."""
 
     __slots__ = ("call_slots", "count", "items", "threads")
 
     def __init__(self) -> None:
-        # Invariants: call_slots holds the unacknowledged ones among items. threads orders the tickets of items by
-        # thread. count is 0 unless COUNT.
+        # Invariants: call_slots holds the tickets of the deliveries that have not arrived. threads orders the tickets
+        # by thread. count is 0 unless COUNT. No delivery is empty.
         self.count = 0
-        self.items: OrderedDict[int, tuple[int, int, Any]] = OrderedDict()
-        """ticket -> (call_slot, thread, entry), in the order they were handed out."""
+        self.items: OrderedDict[int, Delivery] = OrderedDict()
+        """By ticket, in the order in which they were handed out."""
         self.call_slots: dict[int, int] = {}
         self.threads: dict[int, OrderedDict[int, None]] = {}
 
-    def add(self, ticket: int, call_slot: int, thread: int, entry: Any) -> None:
-        self.items[ticket] = (call_slot, thread, entry)
-        self.threads.setdefault(thread, OrderedDict())[ticket] = None
+    def add(self, ticket: int, delivery: Delivery) -> None:
+        self.items[ticket] = delivery
+        self.threads.setdefault(delivery.thread, OrderedDict())[ticket] = None
+        if not delivery.has_arrived:
+            self.call_slots[delivery.call_slot] = ticket
 
-    def remove(self, ticket: int) -> Any:
-        call_slot, thread, entry = self.items.pop(ticket)
-        of_thread = self.threads[thread]
+    def remove(self, ticket: int) -> Delivery:
+        delivery = self.items.pop(ticket)
+        of_thread = self.threads[delivery.thread]
         del of_thread[ticket]
         if not of_thread:
-            del self.threads[thread]
-        if self.call_slots.get(call_slot) == ticket:
-            del self.call_slots[call_slot]
-        return entry
+            del self.threads[delivery.thread]
+        if not delivery.has_arrived:
+            del self.call_slots[delivery.call_slot]
+        return delivery
 
-    def oldest(self) -> list[int]:
-        """The ticket of the oldest item that the client may have, as a list of at most one. It cannot have a large item
-        that it is still fetching, whose call slot is negative.
+    def remove_oldest(self, thread: int, n: int) -> list[Entry]:
+        """Removes up to `n` entries: the thread's oldest, and then the session's."""
+        removed: list[Entry] = []
+        while (left := n - len(removed)) and (ticket := self._oldest(thread)):
+            entries = self.items[ticket].entries
+            removed += entries[:left]
+            if left < len(entries):
+                del entries[:left]
+            else:
+                self.remove(ticket)
+        return removed
+
+    def _oldest(self, thread: int) -> int:
+        """The ticket that a `task_done` of that thread refers to; 0: none. The client cannot have a large item that it
+        is still fetching, whose call slot is negative.
         """
-        tickets = (
-            ticket
-            for ticket, (call_slot, _, _) in self.items.items()
-            if call_slot >= 0 or call_slot not in self.call_slots
-        )
-        return list(islice(tickets, 1))
+        for ticket in self.threads.get(thread, ()):
+            if not self.items[ticket].is_block:
+                return ticket
+        for ticket, delivery in self.items.items():
+            if not delivery.is_block and (delivery.call_slot >= 0 or delivery.has_arrived):
+                return ticket
+        return 0
+
+    @property
+    def tasks(self) -> int:
+        """How many items the session has."""
+        return self.count + sum(len(delivery.entries) for delivery in self.items.values())
 
     @property
     def is_empty(self) -> bool:
@@ -83,19 +117,34 @@ class Deliveries:
         # Invariant: no taker is empty, and each is a live session.
         self.takers: dict[int, _Taker] = {}
         self.ticket = 0
+        self.in_blocks = 0
+        """How many items all `with task()` blocks have."""
 
     def __contains__(self, session: int) -> bool:
         return session in self.takers
 
-    def handed(self, session: int, call_slot: int, thread: int, entry: Any) -> None:
-        """Records that `entry` answers the get of this call slot."""
+    def keeps(self, delivery: Delivery) -> bool:
+        """Whether its entries are stored until their tasks end."""
+        return self.mode == KEEP or delivery.is_block
+
+    def handed(self, session: int, delivery: Delivery) -> None:
+        """Records the answer to a get."""
         taker = self.takers.get(session)
         if taker is None:
             taker = self.takers[session] = _Taker()
         self.ticket += 1
-        assert call_slot not in taker.call_slots, "a call slot's next call acknowledges its answer"
-        taker.add(self.ticket, call_slot, thread, entry)
-        taker.call_slots[call_slot] = self.ticket
+        assert delivery.call_slot not in taker.call_slots, "a call slot's next call acknowledges its answer"
+        taker.add(self.ticket, delivery)
+        self._count_block(delivery, 1)
+
+    def _count_block(self, delivery: Delivery, sign: int) -> None:
+        if delivery.is_block:
+            self.in_blocks += sign * len(delivery.entries)
+
+    def in_transit(self, session: int, call_slot: int) -> Delivery | None:
+        """The answer of that call slot, if it is not acknowledged."""
+        taker = self.takers.get(session)
+        return None if taker is None or call_slot not in taker.call_slots else taker.items[taker.call_slots[call_slot]]
 
     def acknowledged(self, session: int, call_slot: int) -> None:
         """The answer of that call slot has arrived."""
@@ -105,73 +154,85 @@ class Deliveries:
             self._drop_if_empty(session, taker)
 
     def _received(self, taker: _Taker, ticket: int) -> None:
-        call_slot = taker.items[ticket][0]
-        if self.mode == KEEP:
-            del taker.call_slots[call_slot]
+        delivery = taker.items[ticket]
+        if self.keeps(delivery):
+            delivery.has_arrived = True
+            del taker.call_slots[delivery.call_slot]
             return
         taker.remove(ticket)
         if self.mode == COUNT:
-            taker.count += 1
+            taker.count += len(delivery.entries)
 
     def kept(self) -> Iterator[Entry]:
         """The entries that are stored until their tasks are done."""
-        if self.mode == KEEP:
-            for taker in self.takers.values():
-                for _, _, entry in taker.items.values():
-                    yield entry
+        for taker in self.takers.values():
+            for delivery in filter(self.keeps, taker.items.values()):
+                yield from delivery.entries
 
-    def done(self, session: int, thread: int) -> list[Entry]:
-        """A `task_done` ends the thread's oldest task, or else the session's. (One for another session's task cannot be
-        attributed, and only lowers the queue's own count.)
+    def done(self, session: int, thread: int, n: int) -> list[Entry]:
+        """A `task_done` ends the thread's oldest `n` tasks, or else the session's. (One for another session's task
+        cannot be attributed, and only lowers the queue's own count.)
 
-        It also acknowledges the thread's earlier gets. Returns the entries that were stored for the task.
+        It also acknowledges the thread's earlier gets. Returns the entries that were stored for the tasks.
         """
-        taker = self.takers.get(session)
+        taker = self.takers[session]
         kept: list[Entry] = []
-        if taker is None:
-            return kept
         if self.mode == KEEP:
-            kept += map(taker.remove, list(islice(taker.threads.get(thread, ()), 1)) or taker.oldest())
+            kept = taker.remove_oldest(thread, n)
         else:
             for ticket in list(taker.threads.get(thread, ())):
-                self._received(taker, ticket)
-            if taker.count:
-                taker.count -= 1
-            else:
-                for ticket in taker.oldest():
-                    taker.remove(ticket)
+                if not taker.items[ticket].is_block:
+                    self._received(taker, ticket)
+            counted = min(n, taker.count)
+            taker.count -= counted
+            taker.remove_oldest(thread, n - counted)
         self._drop_if_empty(session, taker)
         return kept
 
-    def taken_back(self, session: int, call_slot: int) -> list[Any]:
-        """Undoes the get of that call slot. Returns its entry, as a list of at most one."""
+    def end_block(self, session: int, block: int) -> list[Entry]:
+        """Removes and returns the entries of the `with task()` block that has this token."""
+        taker = self.takers.get(session)
+        if taker is None:
+            return []
+        tickets = [ticket for ticket in taker.threads.get(block, ()) if taker.items[ticket].is_block]
+        entries = [entry for ticket in tickets for entry in taker.remove(ticket).entries]
+        self.in_blocks -= len(entries)
+        self._drop_if_empty(session, taker)
+        return entries
+
+    def taken_back(self, session: int, call_slot: int) -> Delivery | None:
+        """Undoes the get of that call slot. Returns its delivery, unless that has arrived."""
         taker = self.takers.get(session)
         if taker is None or call_slot not in taker.call_slots:
-            return []
-        entry = taker.remove(taker.call_slots[call_slot])
+            return None
+        delivery = taker.remove(taker.call_slots[call_slot])
+        self._count_block(delivery, -1)
         self._drop_if_empty(session, taker)
-        return [entry]
+        return delivery
 
-    def ended(self, session: int) -> tuple[list[Any], int]:
-        """Removes a session. Returns the entries to requeue, in the order of delivery, and the number of lost tasks."""
+    def ended(self, session: int) -> tuple[list[Delivery], int]:
+        """Removes a session. Returns its deliveries in their order, and the number of lost tasks."""
         taker = self.takers.pop(session, None)
         if taker is None:
             return [], 0
-        return [entry for _, _, entry in taker.items.values()], taker.count
+        for delivery in taker.items.values():
+            self._count_block(delivery, -1)
+        return list(taker.items.values()), taker.count
 
     def _drop_if_empty(self, session: int, taker: _Taker) -> None:
         if taker.is_empty:
             del self.takers[session]
 
     def dump_rows(self) -> list[tuple[Any, ...]]:
-        """(session, count) of each taker, followed by (session, ticket, call slot, thread, entry, unacknowledged)."""
+        """(session, count) of each taker, followed by (session, ticket, call slot, thread, entry, unacknowledged) of
+        each entry. The rows of a block have one more field.
+        """
         rows: list[tuple[Any, ...]] = []
         for session, taker in self.takers.items():
             rows.append((session, taker.count))
-            rows.extend(
-                (session, ticket, call_slot, thread, entry[ROW], taker.call_slots.get(call_slot) == ticket)
-                for ticket, (call_slot, thread, entry) in taker.items.items()
-            )
+            for ticket, one in taker.items.items():
+                flags = (not one.has_arrived, True) if one.is_block else (not one.has_arrived,)
+                rows += [(session, ticket, one.call_slot, one.thread, entry[ROW], *flags) for entry in one.entries]
         return rows
 
     def load_row(self, row: tuple[Any, ...]) -> None:
@@ -181,7 +242,9 @@ class Deliveries:
             self.takers[session] = _Taker()
             self.takers[session].count = count
             return
-        session, ticket, call_slot, thread, entry, unacknowledged = row
-        self.takers[session].add(ticket, call_slot, thread, (*entry, 0))
-        if unacknowledged:
-            self.takers[session].call_slots[call_slot] = ticket
+        session, ticket, call_slot, thread, entry, unacknowledged, *is_block = row
+        taker = self.takers[session]
+        if ticket not in taker.items:
+            taker.add(ticket, Delivery(call_slot, thread, [], bool(is_block), not unacknowledged))
+        taker.items[ticket].entries.append((*entry, 0))
+        self.in_blocks += bool(is_block)

@@ -71,6 +71,14 @@ class LargeItems(dict[bytes, LargeItem]):
                 del self[item]
                 self._add_bytes(large.putter, -sum(map(len, large.parts)))
 
+    def move(self, item: bytes, to: LargeItems) -> None:
+        """If `item` is an item reference, gives its parts to another queue, into which it can then be put."""
+        if (large := self.find(item)) is not None:
+            self.drop(item)
+            to.drop(item)
+            to[item] = LargeItem(0, large.putter, parts=large.parts)
+            to._add_bytes(large.putter, sum(map(len, large.parts)))
+
     def dump_rows(self) -> list[tuple[Any, ...]]:
         """A row for each part."""
         return [(item_ref, one.holder, one.is_put, part) for item_ref, one in self.items() for part in one.parts]

@@ -70,7 +70,7 @@ class Quotas:
             self._near.clear()
         batch = 1 if self._is_near(session, target) else BATCH
         if batch == 1 and _takes(target, call) and not _is_copy(session, call):
-            why = self._excess(session, target, stores=call.operation in {"put", "offer", "add_part"})
+            why = self._excess(session, target, stores=call.operation in {"put", "put_many", "offer", "add_part"})
             if why:
                 return 0, why
         for whose in (session.id, target.namespace):
