@@ -74,7 +74,7 @@ class VersionUpgrade:
                 needed = kinds.get(self._kind_of(message, machine), 0)
         elif type(message) is Attach and message.kind in KINDS:
             self._attaching[message.session, message.handle] = message.kind
-            needed = KINDS[message.kind].since
+            needed = KINDS[message.kind].version_needed(message.arguments)
         elif type(message) is Query and message.question == "objects.add":
             needed = HOSTS_SINCE
         if needed == CLASSES_SINCE:
