@@ -6,12 +6,14 @@
 from __future__ import annotations
 
 import warnings
-from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, ParamSpec, TypeVar
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming import names
 from dthreading._client.primitives.arguments import as_count, named_by_keyword, timeout_in_seconds
+from dthreading._client.primitives.decorators import holding
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
+from dthreading._client.primitives.with_statement import Within
 from dthreading._client.proxies import local
 from dthreading._client.proxies.holds import Hold
 from dthreading._client.proxies.proxy import Proxy
@@ -27,6 +29,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Condition"]
 
+P = ParamSpec("P")
 T = TypeVar("T")
 
 
@@ -98,6 +101,14 @@ class Condition(Proxy):
     def fence(self) -> int | None:
         """The fence of the underlying lock."""
         return self._lock.fence
+
+    def within(self, seconds: float | None) -> Within:
+        """As `Lock.within`, for the underlying lock."""
+        return Within(self._lock, seconds)
+
+    def __call__(self, function: Callable[P, T], /) -> Callable[P, T]:
+        """Decorate a function, so that each call of it holds the underlying lock."""
+        return holding(self, function)
 
     def __enter__(self) -> bool:
         return self._lock.__enter__()

@@ -299,8 +299,6 @@ class Keepable(WithBlock, Proxy):
 
     __slots__ = ()
 
-    acquire: Callable[..., bool]
-
     def _ask_to_acquire(self, blocking: bool, timeout: float, begun: Callable[[], object] | None = None) -> bool:
         """Asks the group. `timeout`: as a Lock's. `begun`: as for `Client.call`."""
         raise NotImplementedError

@@ -153,7 +153,7 @@ class Side(WithBlock):
             self._release_quietly()
 
     def _for_log(self) -> object:
-        return self._lock.name
+        return f"the {'writer' if self._writes else 'reader'} of ReadWriteLock {self._lock.name!r}"
 
     def __reduce__(self) -> tuple[Any, ...]:
         return getattr, (self._lock, "writer" if self._writes else "reader")

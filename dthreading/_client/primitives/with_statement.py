@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The `with` statement of locks and semaphores, and how it handles interrupts and errors.
+"""The `with` statement of locks and semaphores, with or without a timeout, and how it handles interrupts and errors.
 
 An interrupt between a grant and the caller's next line releases the grant, and still reaches the caller. An error of
 the release never hides an error of the body.
@@ -7,16 +7,21 @@ the release never hides an error of the body.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any, Final
+from _thread import TIMEOUT_MAX
+from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
 
+from dthreading._client.primitives.decorators import holding
 from dthreading._client.process.logger import logger
+from dthreading.errors import Busy
 
 if TYPE_CHECKING:
     from collections.abc import Callable
     from types import TracebackType
 
-__all__ = ["INTERRUPTS_MAX", "WithBlock"]
+__all__ = ["INTERRUPTS_MAX", "WithBlock", "Within", "busy", "within_seconds"]
 
+P = ParamSpec("P")
+R = TypeVar("R")
 
 INTERRUPTS_MAX: Final = 1000
 """How often a clean-up is retried. Nobody presses Ctrl-C that often in one lease; such interrupts will not stop."""
@@ -27,13 +32,32 @@ class WithBlock:
 
     __slots__ = ()
 
-    def acquire(self) -> bool:
-        """Acquire it. Returns whether that succeeded."""
-        raise NotImplementedError
+    acquire: Callable[..., bool]
 
     def release(self) -> None:
         """Release it."""
         raise NotImplementedError
+
+    def within(self, seconds: float | None) -> Within:
+        """A context manager and decorator that acquires it, and raises `Busy` if that takes longer than `seconds`.
+
+        Args:
+            seconds: how long to wait. 0 only tries, and None waits without limit.
+
+        Raises:
+            ValueError: `seconds` is negative.
+
+        """
+        return Within(self, seconds)
+
+    def __call__(self, function: Callable[P, R], /) -> Callable[P, R]:
+        """Decorate a function, so that each call of it runs inside `with` this object.
+
+        Raises:
+            TypeError: it is a coroutine function or a generator function, whose body would run after the release.
+
+        """
+        return holding(self, function)
 
     def _for_log(self) -> object:
         """Identifies it in a log line, without a call to the group."""
@@ -50,7 +74,7 @@ class WithBlock:
         try:
             (self.release if release is None else release)()
         except Exception:
-            logger.warning("%r could not be given back after an interrupt", self._for_log(), exc_info=True)
+            logger.warning("%s could not be given back after an interrupt", self._for_log(), exc_info=True)
 
     def __enter__(self) -> bool:
         entered = False
@@ -75,7 +99,61 @@ class WithBlock:
         except Exception:
             if kind is None:
                 raise
-            logger.warning("%r was not released properly after an error in its body", self._for_log(), exc_info=True)
+            logger.warning("%s was not released properly after an error in its body", self._for_log(), exc_info=True)
         except BaseException:
             self._exit_interrupted(before)
             raise
+
+
+class Within:
+    """The result of `lock.within(seconds)`. It has no state, so it can be reused, also by several threads at once."""
+
+    __slots__ = ("_lock", "_seconds")
+
+    def __init__(self, lock: WithBlock, seconds: float | None) -> None:
+        self._lock = lock
+        self._seconds = within_seconds(seconds)
+
+    def __enter__(self) -> bool:
+        lock, seconds, entered = self._lock, self._seconds, False
+        try:
+            if seconds is None:
+                entered = lock.acquire()
+            else:
+                entered = lock.acquire(True, seconds) if seconds else lock.acquire(False)
+            if entered:
+                return entered
+        except BaseException:
+            if entered:
+                lock._release_quietly()  # noqa: SLF001 - the underscore is for users
+            raise
+        raise busy(lock._for_log(), seconds)  # noqa: SLF001 - as above
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
+    ) -> None:
+        # Not a subclass's `__exit__`, which may rely on its `__enter__`.
+        WithBlock.__exit__(self._lock, kind, error, traceback)
+
+    def __call__(self, function: Callable[P, R], /) -> Callable[P, R]:
+        """Decorate a function, as the lock itself does. A call raises `Busy` if the lock is not acquired in time."""
+        return holding(self, function)
+
+    def __repr__(self) -> str:
+        return f"<{self._lock._for_log()} within {self._seconds} s>"  # noqa: SLF001 - as above
+
+
+def within_seconds(seconds: float | None) -> float | None:
+    """Checks the argument of `within`. None: there is no limit."""
+    if seconds is None:
+        return None
+    if not hasattr(seconds, "__float__"):
+        raise TypeError(f"within() takes a number of seconds, not {type(seconds).__name__}")
+    if not float(seconds) >= 0:  # also NaN
+        raise ValueError(f"within() takes a non-negative number of seconds, not {seconds!r}")
+    return float(seconds) if seconds < TIMEOUT_MAX else None
+
+
+def busy(lock: object, seconds: float | None) -> Busy:
+    """The error of `within`."""
+    return Busy(f"{lock} was not acquired within {seconds:g} s" if seconds else f"{lock} is not free")

@@ -1,0 +1,176 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`within` and the decorators, for each kind of lock: named, private, and private but shared on the way."""
+
+import contextlib
+import datetime as dt
+import functools
+import inspect
+import itertools
+import pickle
+
+import pytest
+
+import dthreading
+from dthreading._client.primitives import with_statement
+from tests.tracing import interrupted_at
+
+pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
+
+KINDS = ["Lock", "RLock", "Condition", "Semaphore", "BoundedSemaphore", "reader", "writer"]
+
+
+@pytest.fixture(params=itertools.product(KINDS, ["guard", None]), ids=str)
+def pair(request):
+    """A lock, and what another thread holds to keep it out."""
+    kind, name = request.param
+    if kind in {"reader", "writer"}:
+        both = dthreading.ReadWriteLock(name=name)
+        return getattr(both, kind), both.writer
+    lock = getattr(dthreading, kind)(name=name)
+    return lock, lock
+
+
+@pytest.fixture
+def is_free(pair, background):
+    def attempt():
+        if acquired := pair[1].acquire(False):
+            pair[1].release()
+        return acquired
+
+    return lambda: background(attempt).result()
+
+
+@pytest.mark.parametrize("seconds", [0, 5, None, float("inf")])
+def test_within_holds_free_lock_for_the_block(pair, is_free, seconds):
+    with pair[0].within(seconds):
+        assert not is_free()
+    assert is_free()
+
+
+@pytest.mark.parametrize(("seconds", "message"), [(0, "is not free"), (0.001, "not acquired within 0.001 s")])
+def test_within_raises_busy_and_skips_the_block(pair, is_free, background, seconds, message):
+    def enter():
+        with pytest.raises(dthreading.Busy, match=message) as raised, pair[0].within(seconds):
+            raise AssertionError
+        return raised.value
+
+    with pair[1]:
+        assert isinstance(background(enter).result(), TimeoutError)
+    assert is_free()
+
+
+def test_within_releases_lock_that_was_shared_in_the_block(pair, is_free):
+    with pair[0].within(0):
+        pickle.dumps(pair[0])
+    assert is_free()
+
+
+@pytest.mark.parametrize("decorator", [lambda lock: lock, lambda lock: lock.within(0)])
+def test_decorated_function_runs_under_the_lock(pair, is_free, decorator):
+    @decorator(pair[0])
+    def divide(a, *, by):
+        """Divides."""
+        assert not is_free()
+        return a / by
+
+    assert divide(6, by=2) == 3
+    with pytest.raises(ZeroDivisionError):
+        divide(6, by=0)
+    assert is_free()
+    assert (divide.__name__, divide.__doc__, str(inspect.signature(divide))) == ("divide", "Divides.", "(a, *, by)")
+
+
+def test_decorated_method_raises_busy():
+    lock = dthreading.Lock(name="guard")
+
+    class Report:
+        @lock.within(0)
+        def write(self):
+            return self
+
+    report = Report()
+    assert report.write() is report
+    with lock, pytest.raises(dthreading.Busy, match="Lock 'guard'"):
+        report.write()
+
+
+def test_within_reports_lost_lock(late_group):
+    with pytest.raises(dthreading.LockLost), dthreading.Lock(name="guard").within(1):
+        late_group.lose(late_group.own)
+
+
+@pytest.mark.parametrize(
+    ("seconds", "error"),
+    [
+        (-1, ValueError),
+        (float("nan"), ValueError),
+        ("1", TypeError),
+        (print, TypeError),
+        (dt.timedelta(1), TypeError),
+    ],
+)
+def test_within_refuses_bad_seconds(seconds, error):
+    with pytest.raises(error, match="number of seconds"):
+        dthreading.Lock().within(seconds)
+
+
+def test_interrupted_within_leaves_lock_free():
+    lock = dthreading.Lock(name="guard")
+    within = lock.within(1)
+    for step in itertools.count(1):
+        if not interrupted_at(step, within.__enter__, [with_statement.__file__]):
+            break
+        assert not lock.locked(), step
+    assert step > 3
+
+
+async def coroutine():
+    pass
+
+
+def generator():
+    yield
+
+
+async def asynchronous_generator():
+    yield
+
+
+class Handler:
+    async def __call__(self):
+        pass
+
+
+@pytest.mark.parametrize(
+    "function", [coroutine, generator, asynchronous_generator, functools.partial(coroutine), Handler()]
+)
+def test_decorator_refuses_function_whose_body_runs_later(function):
+    for decorator in (dthreading.Lock(), dthreading.Semaphore().within(0)):
+        with pytest.raises(TypeError, match="runs after the call has returned"):
+            decorator(function)
+
+
+@pytest.mark.parametrize("function", [lambda: coroutine(), contextlib.contextmanager(generator)])  # noqa: PLW0108
+def test_call_raises_if_wrapper_hides_that_body_runs_later(function):
+    with pytest.raises(TypeError, match="runs after the call has returned"):
+        dthreading.Lock()(function)()
+
+
+def test_wrapper_that_exhausts_generator_is_accepted():
+    assert dthreading.Lock()(functools.wraps(generator)(lambda: list(generator())))() == [None]
+
+
+@pytest.mark.parametrize("other", [5, Handler, staticmethod(print), classmethod(print), property(print)])
+def test_decorator_refuses_what_is_not_a_function(other):
+    with pytest.raises(TypeError, match="a lock decorates"):
+        dthreading.Lock()(other)
+
+
+def test_subclass_may_have_its_own_within():
+    class Timed(dthreading.Lock):
+        def __init__(self):
+            super().__init__(name="guard")
+            self.within = 3
+
+    lock = Timed()
+    assert lock(lock.locked)()
