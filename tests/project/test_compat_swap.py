@@ -12,8 +12,6 @@ import dthreading
 import dthreading.queue
 from compat.swap import hook
 
-pytestmark = pytest.mark.usefixtures("_quiet_names")
-
 SOURCES = {
     "__init__.py": (
         "import threading, queue as q\nfrom threading import Lock as L, current_thread\nfrom . import inner\n"
