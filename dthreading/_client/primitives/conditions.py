@@ -159,7 +159,7 @@ class Condition(Proxy):
         arguments = (lock, thread, None if hold is None else hold.fence)
 
         def reacquired(answer: Answer) -> None:
-            fence, session = answer.value[1], answer.session
+            (_, fence), session = answer
             now = Hold(fence, session, 1) if hold is None else hold._replace(fence=fence, session=session)
             self._lock._proxy_holds.note(thread, now)
 
@@ -173,7 +173,8 @@ class Condition(Proxy):
                     holds.note(thread, hold)
                 return False
             reacquired(answer)
-            return bool(answer.value[0])
+            notified, _ = answer.value
+            return bool(notified)
         except BaseException:
             if answer is not None and answer.value is not False:
                 reacquired(answer)

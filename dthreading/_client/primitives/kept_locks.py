@@ -15,7 +15,7 @@ import _thread
 import contextlib
 import functools
 import os
-from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from dthreading._client.calls import runtime
 from dthreading._client.calls.keep_protocol import IDLE_S, KeepProtocol
@@ -37,8 +37,16 @@ if TYPE_CHECKING:
 
 __all__ = ["ANYBODY", "Keepable", "Kept", "KeptLock", "KeptSemaphore", "Turn"]
 
-Turn: TypeAlias = tuple[int, _thread.LockType, int]
-"""An entry of the line: the thread, the lock that it sleeps on, and how many outer levels of an RLock it holds."""
+
+class Turn(NamedTuple):
+    """An entry of the line."""
+
+    thread: int
+    wake: _thread.LockType
+    """The lock that the thread sleeps on."""
+    outer: int
+    """How many outer levels of an RLock the thread holds."""
+
 
 ANYBODY: Final = 0
 """In place of a thread's number, since a Lock has no owner."""
@@ -57,11 +65,13 @@ that is held for long delays that permission, and must not leave the other permi
 HOLDERS_MAX: Final = 200
 """A semaphore with more holders than this goes back to the group: each acquire and release scans the holders."""
 
-_OPENING: Final[Turn] = (ANYBODY, _thread.allocate_lock(), 0)
+_OPENING: Final = Turn(ANYBODY, _thread.allocate_lock(), 0)
 """Stands first in line until the group answers. Threads that already wait in the group go first; new ones wait here."""
 
 _getpid: Final = os.getpid
 _get_ident: Final = _thread.get_ident
+_new_turn: Final = functools.partial(tuple.__new__, Turn)
+"""Skips the Python-level `__new__` of a NamedTuple, for the cost of a pair in `benchmarks/latency/kept_locks.py`."""
 
 
 class Kept(KeepProtocol):
@@ -122,7 +132,7 @@ class Kept(KeepProtocol):
     def holder(self, thread: int) -> Turn | None:
         """The turn by which that thread holds the lock or a permit; of an RLock, the innermost one."""
         for turn in self._holders():
-            if not thread or thread == turn[0]:
+            if not thread or thread == turn.thread:
                 return None if self.is_closed else turn
         return None
 
@@ -145,11 +155,11 @@ class Kept(KeepProtocol):
         `remove_turn` once it has asked, so that the waiters keep their order.
         """
         line = self._line
-        if not turn[2] and (not blocking or timeout == 0) and self._is_full():
+        if not turn.outer and (not blocking or timeout == 0) and self._is_full():
             return False
         if self.clock() >= self._trusted_until or _getpid() != self._pid or _get_ident() == self._service.ident:
             self._renew()
-        if turn[2]:
+        if turn.outer:
             line.insert(0, turn)
         else:
             line.append(turn)
@@ -161,7 +171,7 @@ class Kept(KeepProtocol):
         if self._wait(turn, seconds) and self.is_open():
             return True
         if self.hands_over(turn):
-            if turn[2] or self.is_valid():
+            if turn.outer or self.is_valid():
                 return True
             self._forget()
         elif turn not in list(line):
@@ -178,7 +188,7 @@ class Kept(KeepProtocol):
 
     def _wait(self, turn: Turn, seconds: float) -> bool:
         """Sleeps until the turn holds or, in a closed line, is first. False: it timed out, or the line has closed."""
-        line, wake, was_closed = self._line, turn[1], self.is_closed
+        line, wake, was_closed = self._line, turn.wake, self.is_closed
         until = self.clock() + seconds
         wake.acquire(False)
         # Search a copy: without the GIL, a search of the line itself could miss an entry that moves up.
@@ -234,7 +244,7 @@ class Kept(KeepProtocol):
             with contextlib.suppress(ValueError):
                 self._line.remove(turn)
             with contextlib.suppress(RuntimeError):
-                turn[1].release()
+                turn.wake.release()
         self._wake_front()
 
     # --- the service thread, which alone sets `record.kept`
@@ -325,7 +335,7 @@ class Keepable(WithBlock, Proxy):
         """Acquires through the line. `outer`: how many levels of the RLock this thread holds already."""
         if self._proxy_target is not kept.target and not self._join_keeping(kept):
             return self._ask_to_acquire(blocking, timeout)
-        turn = (thread, _thread.allocate_lock(), outer)
+        turn = _new_turn((thread, _thread.allocate_lock(), outer))
         since = kept.clock() if timeout > 0 else 0.0
         try:
             granted = kept.enter(turn, blocking, timeout)

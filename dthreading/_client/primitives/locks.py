@@ -9,7 +9,7 @@ raises LockLost.
 from __future__ import annotations
 
 import _thread
-from typing import TYPE_CHECKING, Any, ClassVar, Never
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Never
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming import names
@@ -32,6 +32,15 @@ if TYPE_CHECKING:
     from dthreading._client.session.calls import Answer
 
 __all__ = ["Lock", "Ownable", "RLock"]
+
+
+class _Holder(NamedTuple):
+    """The group's answer to `holder`."""
+
+    session: int
+    thread: int
+    fence: int
+    depth: int
 
 
 class Ownable(Keepable):
@@ -143,7 +152,7 @@ class Ownable(Keepable):
             )
 
     def _undo_turn(self, kept: Kept, turn: Turn) -> None:
-        if (hold := self._proxy_holds.of(turn[0])) is not None and hold.fence == kept.fence:
+        if (hold := self._proxy_holds.of(turn.thread)) is not None and hold.fence == kept.fence:
             self._release_quietly()
 
     def _ask_to_acquire(
@@ -230,10 +239,10 @@ class Ownable(Keepable):
     def _is_released(self, thread: int, hold: Hold) -> bool:
         """Asks the group whether the release has happened, and if so updates the record."""
         held = self._proxy_call("holder", (), READ).value
-        if held is None or held[2] != hold.fence:
+        if held is None or (holder := _Holder(*held)).fence != hold.fence:
             self._proxy_holds.forget(hold)
-        elif held[3] < hold.depth:
-            self._proxy_holds.note(thread, hold._replace(depth=held[3]))
+        elif holder.depth < hold.depth:
+            self._proxy_holds.note(thread, hold._replace(depth=holder.depth))
         else:
             return False
         return True
@@ -369,7 +378,7 @@ class RLock(Ownable):
             thread = runtime.thread_token()
             if (kept := self._proxy_holds.kept_for(thread)) is not None:
                 if (turn := kept.holder(thread)) is not None:
-                    return self._acquire_kept(kept, thread, turn[2] + 1, blocking, timeout)
+                    return self._acquire_kept(kept, thread, turn.outer + 1, blocking, timeout)
                 if not kept.is_closed:
                     return self._acquire_kept(kept, thread, 0, blocking, timeout)
         hold = self._own_hold()
@@ -435,7 +444,7 @@ class RLock(Ownable):
         if hold is None:
             return
         if before is not None and not isinstance(before, Hold):
-            before = hold._replace(depth=1, left=0, inner=before[2])
+            before = hold._replace(depth=1, left=0, inner=before.outer)
         if before in {None, hold}:
             self._release_quietly()
 
@@ -510,14 +519,14 @@ class RLock(Ownable):
         self._release_save()
 
     def _acquire_restore(self, state: tuple[int, int]) -> None:
-        thread = runtime.thread_token()
+        thread, (depth, _) = runtime.thread_token(), state
         answer: Answer | None = None
         try:
-            answer = self._proxy_call("acquire_restore", (thread, state[0]), RESTORE)
-            self._proxy_holds.note(thread, Hold(answer.value, answer.session, state[0]))
+            answer = self._proxy_call("acquire_restore", (thread, depth), RESTORE)
+            self._proxy_holds.note(thread, Hold(answer.value, answer.session, depth))
         except BaseException:
             if answer is not None:
-                self._proxy_holds.note(thread, Hold(answer.value, answer.session, state[0]))
+                self._proxy_holds.note(thread, Hold(answer.value, answer.session, depth))
             raise
 
     def _is_locked_by_thread(self) -> bool:
@@ -527,7 +536,10 @@ class RLock(Ownable):
         held = self._proxy_peek("holder") if self._proxy_peek("locked") else ()
         state = "unknown" if held is None else "locked" if held else "unlocked"
         # The owner is (session, thread): `dthreading locks` says which process that is.
-        owner, depth = (f"{held[0]}/{held[1]}", held[3] + self._proxy_holds.inner(held[2])) if held else ("0", 0)
+        owner, depth = "0", 0
+        if held:
+            holder = _Holder(*held)
+            owner, depth = f"{holder.session}/{holder.thread}", holder.depth + self._proxy_holds.inner(holder.fence)
         cls = type(self)
         name = f"{cls.__module__}.{cls.__qualname__}"
         return f"<{state} {name} object owner={owner} count={depth} {self._proxy_place()}>"

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import threading as _threading
 import warnings
-from typing import TYPE_CHECKING, Any, ClassVar, Never
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Never
 
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.arguments import as_count, misplaced_argument, named_by_keyword, timeout_in_seconds
@@ -100,7 +100,7 @@ class Semaphore(Taking, Keepable):
             if answer.value is True:
                 self._proxy_taken.note(answer.session)
                 self._acquired_in = generation()
-                if self._proxy_target.arguments[0]:  # else it is a counter
+                if self._proxy_taken.excludes:
                     KeptSemaphore.consider(self._proxy_taken, self._proxy_pin)
             return answer.value is True
         except BaseException:
@@ -247,6 +247,14 @@ class Event(Proxy):
         return self._proxy_repr(state)
 
 
+class _BarrierState(NamedTuple):
+    """The group's answer to `state`."""
+
+    parties: int
+    waiting: int
+    broken: bool
+
+
 class Barrier(Proxy):
     """`threading.Barrier` for all processes that use the group.
 
@@ -341,14 +349,15 @@ class Barrier(Proxy):
     @property
     def n_waiting(self) -> int:
         """How many are waiting now."""
-        return int(self._proxy_call("state", (), READ).value[1])
+        return _BarrierState(*self._proxy_call("state", (), READ).value).waiting
 
     @property
     def broken(self) -> bool:
         """Whether it is broken."""
-        return bool(self._proxy_call("state", (), READ).value[2])
+        return _BarrierState(*self._proxy_call("state", (), READ).value).broken
 
     def __repr__(self) -> str:
-        state = self._proxy_peek("state")
-        shown = "unknown" if state is None else "broken" if state[2] else f"waiters={state[1]}/{state[0]}"
-        return self._proxy_repr(shown)
+        if (answer := self._proxy_peek("state")) is None:
+            return self._proxy_repr("unknown")
+        state = _BarrierState(*answer)
+        return self._proxy_repr("broken" if state.broken else f"waiters={state.waiting}/{state.parties}")

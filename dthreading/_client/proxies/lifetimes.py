@@ -9,7 +9,7 @@ import contextlib
 import sys
 import weakref
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading._client.calls import runtime
 from dthreading._client.connection.unused_objects import is_collecting
@@ -44,14 +44,23 @@ class Pin:
         _drop_or_linger(self.target, weakref.ref(self) if is_collecting() else None)
 
 
+class _Lingering(NamedTuple):
+    """A target that stays attached although its last proxy is gone."""
+
+    since: float
+    target: Target
+    pin: Callable[[], object] | None
+
+
 def _drop_or_linger(target: Target, pin: Callable[[], object] | None) -> None:
     if target in travelling:
-        _lingering.append((monotonic(), target, pin))
+        _lingering.append(_Lingering(monotonic(), target, pin))
     else:
         runtime.drop(target, pin)
-    while _lingering and _lingering[0][0] + LINGER_S <= monotonic():
+    while _lingering and _lingering[0].since + LINGER_S <= monotonic():
         with contextlib.suppress(IndexError):  # somebody else was faster
-            runtime.drop(*_lingering.popleft()[1:])
+            oldest = _lingering.popleft()
+            runtime.drop(oldest.target, oldest.pin)
 
 
 LINGER_S: Final = 60.0
@@ -59,7 +68,7 @@ LINGER_S: Final = 60.0
 attached yet. `Process(args=(Lock(),)).start()` keeps nothing of its arguments once the child runs.
 """
 
-_lingering: Final[deque[tuple[float, Target, Callable[[], object] | None]]] = deque()
+_lingering: Final[deque[_Lingering]] = deque()
 
 
 def delete(name: str, *, namespace: str | None = None) -> bool:

@@ -132,9 +132,10 @@ class Local(Proxy, metaclass=LocalClass):
 
     def _local_seed(self, seed: str) -> None:
         """Sets the seed from which parent and child derive the same name."""
-        site = self._local_site
-        if site is not None and not site[3]:
-            self._local_site = (site[0], site[1], site[2], seed)
+        if (site := self._local_site) is not None:
+            module_globals, code, offset, earlier_seed = site
+            if not earlier_seed:
+                self._local_site = module_globals, code, offset, seed
 
     def _local_rename(self, named: Name) -> None:
         """Renames the object, which is possible while the group does not know it."""

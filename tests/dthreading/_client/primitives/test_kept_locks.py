@@ -11,7 +11,7 @@ import pytest
 
 from dthreading._client.calls.client import Client
 from dthreading._client.primitives import kept_locks as module
-from dthreading._client.primitives.kept_locks import KeptLock
+from dthreading._client.primitives.kept_locks import KeptLock, Turn
 from dthreading._client.proxies.holds import Hold, Holds
 from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.session.calls import Target
@@ -44,7 +44,7 @@ def test_thread_detects_lease_expiry_without_service_thread() -> None:
     """As when a stopped process goes on. Its hold is on record then, so that the release hears LockLost."""
     now = [0.0]
     local, holds = kept(now)
-    turn = (THREAD, _thread.allocate_lock(), 0)
+    turn = Turn(THREAD, _thread.allocate_lock(), 0)
     assert local.enter(turn, True, -1)
     now[0] = 10.0
     assert not local.leave(turn)
@@ -55,7 +55,7 @@ def test_leave_during_recall_reports_whether_group_has_hold() -> None:
     """Also where the closer has seen him inside, and is stopped before he takes him out of the line."""
     for step in itertools.count(1):
         local, holds = kept([0.0])
-        turn, left = (THREAD, _thread.allocate_lock(), 0), []
+        turn, left = Turn(THREAD, _thread.allocate_lock(), 0), []
         assert local.enter(turn, True, -1)
         with calling_at(step, lambda _: left.append(local.leave(turn)), [module.__file__]):
             local.close()
