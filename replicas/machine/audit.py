@@ -4,7 +4,7 @@
 A part is an object, a session, or the head (the global records). Its digest covers the records that a snapshot would
 hold, read from memory each time, so it also detects memory corruption in a part that no command has touched. The
 leader's `Audit` entry names the parts. It goes through them in pieces of a fixed size, so the cost of an entry does not
-grow with the state.
+grow with their number.
 """
 
 from __future__ import annotations
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 __all__ = ["FORM", "HEAD", "PART_BYTES", "AuditCursor", "AuditDigester", "digests"]
 
 FORM: Final = 2
-"""Raised whenever an image changes its shape. Replicas with different forms are not compared, or the first one to be
-upgraded would look corrupt.
+"""Raised whenever an image changes its shape within a machine version. Replicas with different forms are not compared,
+or the first one to be upgraded would look corrupt.
 """
 
 PIECE: Final = 256
@@ -67,19 +67,22 @@ class AuditDigester:
             if obj is not None:
                 self._images[number] = _try_image(image_of_object, obj)
                 self._names[number] = (obj.kind, obj.name, obj.namespace)
+        self.weight = 0
+        """Of all that was hashed so far."""
         self._parts: list[bytes] = []
         self._hash = blake2b(digest_size=_DIGEST_BYTES)
 
     def step(self, budget: int) -> bool:
         """Hashes images of about `budget` in `weight`. True when all are done."""
+        until = self.weight + budget
         while self._images:
             key, image = next(iter(self._images.items()))
             try:
                 for record in image:
                     body = pack_state(record)
                     self._hash.update(body)
-                    budget -= weight(record, body)
-                    if budget <= 0:
+                    self.weight += weight(record, body)
+                    if self.weight >= until:
                         return False
             except MemoryError:
                 raise

@@ -34,6 +34,14 @@ AUDIT_ENTRIES: Final = 4096
 is a quarter of a microsecond an entry.
 """
 
+WEIGHT_PER_MS: Final = 2048
+"""One part may be a queue of a million items. So the pause after an audit grows with its weight, by a millisecond for
+each so much: auditing then takes a few percent of a core at most.
+"""
+
+WEIGHT_PER_ENTRY: Final = 128
+"""Likewise, the number of entries that make the next audit due sooner grows by one for each so much."""
+
 SLICE_BYTES: Final = 64 * 1024
 """How much of the images is digested in one turn of the loop: well under a millisecond."""
 
@@ -137,6 +145,8 @@ class Auditor:
         self._round = AuditCursor()
         self._next_ms = now_ms + audit_ms
         self._last = 0  # the slot of the newest audit
+        self._weight = 0  # of the newest audit that was digested
+        self._rest_until_ms = 0  # the end of the pause that this weight asks for
         self._open: deque[AuditDigester] = deque()
         self._slots: dict[int, _Slot] = {}
         self._reported: set[int] = set()  # replicas that a notice has named
@@ -149,7 +159,8 @@ class Auditor:
         """The audit that this leader is to propose now, if one is due."""
         since = machine.applied - self._last
         hunts = now_ms < self._hunt_until_ms
-        is_time = now_ms >= self._next_ms or since >= AUDIT_ENTRIES
+        is_time = now_ms >= self._next_ms and (hunts or now_ms >= self._rest_until_ms)
+        is_time = is_time or since >= max(AUDIT_ENTRIES, self._weight // WEIGHT_PER_ENTRY)
         if not self._audit_ms or self._open or not (since or hunts) or not is_time:
             return []
         self._next_ms = now_ms + (HUNT_STEP_MS if hunts else self._audit_ms)
@@ -186,6 +197,8 @@ class Auditor:
         output.outcome = self._outcome  # the account behind it has been sent, so the others know as well
         if self._open and self._open[0].step(SLICE_BYTES):
             inventory = self._open.popleft()
+            self._weight = inventory.weight
+            self._rest_until_ms = self._now_ms + inventory.weight // WEIGHT_PER_MS
             account = AuditDigests(inventory.slot, FORM, inventory.parts)
             slot = self._slot(inventory.slot)
             slot.inventory, slot.due_ms = inventory, self._now_ms + PATIENCE_MS

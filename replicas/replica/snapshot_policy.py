@@ -23,6 +23,11 @@ ENTRIES: Final = 50_000
 LOG_BYTES: Final = 32 * 1024 * 1024
 """The same for the bytes of those entries, so that a log of large items stays bounded as well."""
 
+ENTRY_WEIGHT: Final = 512
+"""A snapshot also waits until the log weighs as much as the last snapshot, or a long queue would be written again and
+again. An entry weighs its bytes and this, for the memory that it takes and the time to replay it.
+"""
+
 SLICE_BYTES: Final = 64 * 1024
 """How much of a snapshot is serialized in one turn of the loop: well under a millisecond."""
 
@@ -39,9 +44,15 @@ class _SnapshotInProgress(NamedTuple):
 
 
 class SnapshotTaker:
-    """When and how this replica writes snapshots of its own state."""
+    """When and how this replica writes snapshots of its own state.
 
-    def __init__(self, slot: int) -> None:
+    Args:
+        slot: of the snapshot that the replica starts from.
+        size: its bytes.
+
+    """
+
+    def __init__(self, slot: int, size: int = 0) -> None:
         self.slot = slot
         """Of the newest durable snapshot."""
         self.busy = False
@@ -49,6 +60,7 @@ class SnapshotTaker:
         self._writing: _SnapshotInProgress | None = None
         self._entries = 0
         self._bytes = 0
+        self._size = size  # of the newest snapshot, or of what is written of it
         self._wanted = False
 
     def want(self) -> None:
@@ -59,16 +71,16 @@ class SnapshotTaker:
         """So many more entries, with values of `size` bytes in all, are in the log and not in a snapshot."""
         self._entries += entries
         self._bytes += size
-        if self._entries >= ENTRIES or self._bytes >= LOG_BYTES:
+        if (self._entries >= ENTRIES or self._bytes >= LOG_BYTES) and self._outweighs_snapshot:
             self.busy = True
 
     @property
-    def _is_time(self) -> bool:
-        return self._wanted or self._entries >= ENTRIES or self._bytes >= LOG_BYTES
+    def _outweighs_snapshot(self) -> bool:
+        return self._bytes + ENTRY_WEIGHT * self._entries >= self._size
 
-    def restart(self, slot: int) -> None:
+    def restart(self, slot: int, size: int = 0) -> None:
         """The state was replaced by a snapshot of `slot`: abandons the one being written."""
-        self.slot = slot
+        self.slot, self._size = slot, size
         self.busy = self._wanted
         self._writing = None
         self._entries = self._bytes = 0
@@ -79,7 +91,7 @@ class SnapshotTaker:
             return self._slice(self._writing)
         if not self.busy:
             return []
-        self._entries = self._bytes = 0
+        self._entries = self._bytes = self._size = 0
         self._wanted = False
         self._writing = _SnapshotInProgress(machine.applied, machine.snapshot())
         assert machine.applied == paxos.chosen
@@ -88,9 +100,11 @@ class SnapshotTaker:
     def _slice(self, writing: _SnapshotInProgress) -> list[SnapshotWork]:
         data = writing.writer.step(SLICE_BYTES)
         if data:
+            self._size += len(data)
             return [SnapshotChunk(data)]
         self._writing = None
-        self.busy = self._is_time
+        self.busy = self._wanted
+        self.applied(0, 0)  # the next one may be due already
         return [FinishSnapshot(writing.slot)]
 
 
