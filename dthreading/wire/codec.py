@@ -67,7 +67,9 @@ def _pack_other_of_caller(value: object) -> ExtType:
     return _pack_other(value)
 
 
-def packing(pack_other: Callable[[object], ExtType], surrogates: str = "strict") -> Callable[[object], bytes]:
+def packing(
+    pack_other: Callable[[object], ExtType], surrogates: str = "strict", *, strict_types: bool = False
+) -> Callable[[object], bytes]:
     """A `packb` that reuses packers. Two threads, or a call and a finalizer inside it, must not share a packer's
     buffer. So each call atomically takes one from a pool, and does not return it after an error.
     """
@@ -78,7 +80,7 @@ def packing(pack_other: Callable[[object], ExtType], surrogates: str = "strict")
         try:
             packer = take()
         except IndexError:
-            packer = Packer(default=pack_other, unicode_errors=surrogates).pack
+            packer = Packer(default=pack_other, unicode_errors=surrogates, strict_types=strict_types).pack
         packed = packer(value)
         if len(packed) <= _POOLED_BYTES_MAX:
             give(packer)

@@ -8,12 +8,14 @@ or the queue's own `serializer=`.
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Any, Final, Protocol
 
 import msgpack
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import pickles
+from dthreading.wire.codec import packing
 from dthreading.wire.frame_cost import SHORT_BYTES, check_cost
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
 from dthreading.wire.priorities import Priority, priority_of
@@ -55,7 +57,7 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
     """
     if serializer is not None:
         body = SERIALIZED + _dump(serializer, item)
-    elif type(item) in _SCALARS or _is_plain(item, _Budget(PLAIN_ELEMENTS_MAX), NESTING_MAX):
+    elif type(item) in _SCALARS or _is_flat(item) or _is_plain(item, _Budget(PLAIN_ELEMENTS_MAX), NESTING_MAX):
         body = _pack(item)
     else:
         body = PICKLED + pickles.dump(item)
@@ -101,6 +103,14 @@ class _Budget:
         self.seen: set[int] = set()
 
 
+def _is_flat(item: Any) -> bool:
+    """Whether it is a short container of scalars: `_is_plain` for the usual case, without a loop in Python."""
+    kind = type(item)
+    if kind is dict:
+        return len(item) <= PLAIN_ELEMENTS_MAX and _SCALARS.issuperset(map(type, (*item, *item.values())))
+    return (kind is tuple or kind is list) and len(item) <= PLAIN_ELEMENTS_MAX and _SCALARS.issuperset(map(type, item))
+
+
 def _is_plain(item: object, budget: _Budget, depth: int) -> bool:
     """Whether msgpack gives this back with the very same types."""
     if type(item) in _SCALARS:
@@ -119,38 +129,44 @@ def _is_plain(item: object, budget: _Budget, depth: int) -> bool:
 
 def _pack(item: object) -> bytes:
     try:
-        packed: bytes = msgpack.packb(item, strict_types=True, default=_pack_other)
+        return PLAIN + _pack_strictly(item)
     except (UnicodeEncodeError, ValueError):
         return PICKLED + pickles.dump(item)  # lone surrogates
-    return PLAIN + packed
 
 
 def _pack_other(item: object) -> msgpack.ExtType:
     if type(item) is tuple:
-        return msgpack.ExtType(_TUPLE, msgpack.packb(list(item), strict_types=True, default=_pack_other))
+        # ExtType's own constructor checks its arguments in Python, which takes as long as the packing.
+        return tuple.__new__(msgpack.ExtType, (_TUPLE, _pack_strictly(list(item))))
     assert type(item) is int, item
     return msgpack.ExtType(_BIG_INT, item.to_bytes(item.bit_length() // 8 + 1, "big", signed=True))
 
 
+_pack_strictly: Final = packing(_pack_other, strict_types=True)
+
+
+def _unpack_extension(depth: int, code: int, inner: bytes) -> Any:
+    if code == _BIG_INT:
+        return int.from_bytes(inner, "big", signed=True)
+    if code != _TUPLE:
+        raise _Newer(f"a value of extension type {code}: it was put by a newer version")
+    if depth == 0:
+        raise ProtocolError(f"an item with tuples nested deeper than {NESTING_MAX} levels")
+    elements = _unpack(inner, depth - 1)
+    if type(elements) is not list:
+        raise ProtocolError("an item with a tuple that is none")
+    return tuple(elements)
+
+
+_HOOK_AT_DEPTH: Final = [partial(_unpack_extension, depth) for depth in range(NESTING_MAX + 1)]
+
+
 def _unpack(data: bytes, depth: int) -> Any:
     """Plain values, at most `depth` tuples in each other: each is unpacked inside the one around it, on the C stack."""
-
-    def unpack_extension(code: int, inner: bytes) -> Any:
-        if code == _BIG_INT:
-            return int.from_bytes(inner, "big", signed=True)
-        if code != _TUPLE:
-            raise _Newer(f"a value of extension type {code}: it was put by a newer version")
-        if depth == 0:
-            raise ProtocolError(f"an item with tuples nested deeper than {NESTING_MAX} levels")
-        elements = _unpack(inner, depth - 1)
-        if type(elements) is not list:
-            raise ProtocolError("an item with a tuple that is none")
-        return tuple(elements)
-
     if len(data) > SHORT_BYTES:
         check_cost(data)
     try:
-        return msgpack.unpackb(data, strict_map_key=False, ext_hook=unpack_extension)
+        return msgpack.unpackb(data, strict_map_key=False, ext_hook=_HOOK_AT_DEPTH[depth])
     except (ProtocolError, _Newer, MemoryError):
         raise
     except Exception as error:  # noqa: BLE001 - msgpack raises half a dozen types, all of them mean this
