@@ -7,6 +7,7 @@
   with it never ends.
 - A member of an Enum is sent by its value, and a copy of that may be equal to nothing, too: then it is sent by name.
 - An exception would come out without its cause, or not at all (see `raised`).
+- A framework's worker has copies of a script's classes and sentinels, which no module holds (see `cloudpickled`).
 
 Nothing here ever imports the program that a sender runs: that would run it.
 """
@@ -18,8 +19,10 @@ import pickle
 import sys
 from copyreg import dispatch_table
 from enum import Enum
+from functools import partial
 from importlib import import_module
 from operator import attrgetter
+from types import FunctionType
 from typing import Any, Final
 
 import msgpack
@@ -29,6 +32,7 @@ from dthreading._system.modules.main_module import MainModule, find_loaded, is_o
 from dthreading._system.modules.module_names import MAINS, find_module, module_name
 from dthreading._system.modules.project_root import is_installed
 from dthreading.errors import ProtocolError
+from dthreading.wire import cloudpickled
 from dthreading.wire.raised import reduced, runs_code_on_load
 
 __all__ = ["dump", "global_named", "load"]
@@ -39,7 +43,11 @@ PICKLE_PROTOCOL: Final = 5
 _TRAILER_MARK: Final = b"f"
 """The last byte of an item whose trailer identifies its `__main__`. A plain pickle always ends in a full stop."""
 
+_DEFINITIONS_MARK: Final = b"d"
+"""The last byte of the definitions, which stand between the pickle and that trailer; released clients skip them."""
+
 _IN_MAINS: Final = b"_main__"
+_DEFINED: Final = (type, FunctionType)
 
 
 def dump(item: object) -> bytes:
@@ -66,14 +74,27 @@ def dump(item: object) -> bytes:
 
 def load(body: bytes) -> Any:
     """The inverse of `dump`."""
-    sender = None
+    sender, definitions = None, {}
     if body[-1:] == _TRAILER_MARK:
-        size = int.from_bytes(body[-5:-1], "big")
         try:
-            sender = MainModule(*msgpack.unpackb(body[-5 - size : -5]))
+            main, start = _read_trailer(body, len(body))
+            sender = MainModule(*main)
+            if body[start - 1 : start] == _DEFINITIONS_MARK:
+                definitions, _ = _read_trailer(body, start)
         except Exception as error:  # noqa: BLE001 - msgpack raises half a dozen types, all of them mean this
             raise ProtocolError(f"an item of damaged bytes: {type(error).__name__}") from None
-    return _Unpickler(body, sender).load()
+    return _Unpickler(body, sender, definitions).load()
+
+
+def _trailer(value: object, mark: bytes) -> bytes:
+    packed: bytes = msgpack.packb(value)
+    return packed + len(packed).to_bytes(4, "big") + mark
+
+
+def _read_trailer(body: bytes, end: int) -> tuple[Any, int]:
+    """The value of the trailer that ends there, and where it starts."""
+    start = end - 5 - int.from_bytes(body[end - 5 : end - 1], "big")
+    return msgpack.unpackb(body[start : end - 5]), start
 
 
 class _Pickler(pickle.Pickler):
@@ -84,15 +105,18 @@ class _Pickler(pickle.Pickler):
         super().__init__(self._buffer, PICKLE_PROTOCOL)
         self._with_context = with_context
         self._has_sentinel = False
+        self._script: MainModule | None = None  # whose copies the item has, if this process is a worker
+        self._definitions: dict[str, bytes] = {}
         self._needs_trial_load = False
         self.has_context = False
 
     def dumped(self, item: object) -> bytes:
         self.dump(item)
         body = self._buffer.getvalue()
-        if self._has_sentinel or _IN_MAINS in body:
-            trailer = msgpack.packb(MainModule.here())
-            body += trailer + len(trailer).to_bytes(4, "big") + _TRAILER_MARK
+        if self._has_sentinel or self._script or _IN_MAINS in body:
+            if self._definitions:
+                body += _trailer(self._definitions, _DEFINITIONS_MARK)
+            body += _trailer(self._script or MainModule.here(), _TRAILER_MARK)
         if self._needs_trial_load:
             load(body)
         return body
@@ -100,7 +124,12 @@ class _Pickler(pickle.Pickler):
     def reducer_override(self, item: Any) -> Any:
         if type(item) is object:
             self._has_sentinel = True
+            if cloudpickled.is_loaded() and (found := cloudpickled.name_of_sentinel(item)):
+                self._script, name = found
+                return global_named, (self._script.name, name)
             return global_named, _name_of_global(item)
+        if issubclass(type(item), _DEFINED) and item.__module__ == "__main__" and cloudpickled.is_loaded():
+            return self._reduce_defined(item)
         if isinstance(item, Enum) and _compares_by_identity(item):
             return getattr, (type(item), item.name)
         if isinstance(item, BaseException) and type(item) not in dispatch_table:
@@ -109,6 +138,15 @@ class _Pickler(pickle.Pickler):
             return reduced(item, with_context=self._with_context)
         return NotImplemented
 
+    def _reduce_defined(self, item: type | FunctionType) -> Any:
+        """Sends a script's class or function by name, and adds its definition for workers that have no copy."""
+        if definition := cloudpickled.definition_of(item):
+            self._definitions[item.__qualname__] = definition
+        if not cloudpickled.is_copy(item) or not (script := cloudpickled.script_of(item)):
+            return NotImplemented
+        self._script = script
+        return defined_in_script, (item.__qualname__,)
+
 
 class _Unpickler(pickle.Unpickler):
     """Loads what any client has put.
@@ -116,27 +154,37 @@ class _Unpickler(pickle.Unpickler):
     Args:
         body: the pickle, and any trailer.
         sender: the sender's program. None: the item has no trailer.
+        definitions: of that program's classes and functions, by name.
 
     """
 
-    def __init__(self, body: bytes, sender: MainModule | None) -> None:
+    def __init__(self, body: bytes, sender: MainModule | None, definitions: dict[str, bytes]) -> None:
         super().__init__(io.BytesIO(body))
+        self._definitions = definitions
         self._sender = sender
 
     def find_class(self, module: str, name: str) -> Any:
         if (module, name) == (global_named.__module__, global_named.__name__):
             return self._sentinel
+        if (module, name) == (defined_in_script.__module__, defined_in_script.__name__):
+            return partial(self.find_class, "__main__")
         if module in MAINS and self._sender is not None:
             return self._of_program(self._sender, name)
         return super().find_class("__main__" if is_own_program(module) else module, name)
 
     def _of_program(self, sender: MainModule, name: str) -> Any:
-        place = find_loaded(sender)
+        place, has_copies = find_loaded(sender), cloudpickled.is_loaded()
+        # A worker that multiprocessing has spawned has imported the script, too, but runs the copies.
+        runs_it = place == "__main__" and sys.modules[place].__name__ == "__main__"
+        if has_copies and (copy := cloudpickled.find_copy(sender, name, anywhere=not runs_it)) is not None:
+            return copy
         try:
             if place is not None:
                 return super().find_class(place, name)
         except AttributeError:
             pass  # on another machine, or in another container, the same path may be another program
+        if has_copies and (copy := cloudpickled.define(sender, self._definitions.get(name, b""))) is not None:
+            return copy
         where = sender.file or "a program that was typed in"
         raise TypeError(
             f"{name} is defined in {where}, the program that its sender runs, and this process has not imported that."
@@ -144,7 +192,18 @@ class _Unpickler(pickle.Unpickler):
         )
 
     def _sentinel(self, defined_in: str, name: str) -> object:
-        """The value of that global in this process."""
+        """The value of that global in this process, or its copy in a worker."""
+        if not cloudpickled.is_loaded():
+            return self._original(defined_in, name)
+        try:
+            original = self._original(defined_in, name)
+        except (TypeError, AttributeError, ImportError):
+            if (copy := cloudpickled.find_sentinel(defined_in, name, None)) is None:
+                raise
+            return copy
+        return cloudpickled.find_sentinel(defined_in, name, original)
+
+    def _original(self, defined_in: str, name: str) -> object:
         module: object = find_module(defined_in)
         if module is None and self._sender is not None and self._sender.name == defined_in:
             place = find_loaded(self._sender)
@@ -162,6 +221,11 @@ class _Unpickler(pickle.Unpickler):
                 f"the item is the object() that its sender knows as {defined_in}.{name}, which here is {found!r}"
             )
         return found
+
+
+def defined_in_script(name: str) -> Any:
+    """The function that the pickle of a copied class or function names. `_Unpickler` substitutes its own."""
+    return attrgetter(name)(sys.modules["__main__"])
 
 
 def _is_library(defined_in: str) -> bool:
@@ -189,7 +253,7 @@ _known_globals: dict[int, tuple[object, str, str]] = {}
 
 def global_named(defined_in: str, name: str) -> object:
     """The function that a sentinel's pickle names. `_Unpickler` substitutes its own."""
-    return _Unpickler(b"", None)._sentinel(defined_in, name)  # noqa: SLF001
+    return _Unpickler(b"", None, {})._sentinel(defined_in, name)  # noqa: SLF001
 
 
 # Released clients know it under this module and name.
