@@ -20,8 +20,10 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import runtime
+from dthreading._client.process.coroutines import is_from_anyio, require_loop
 from dthreading._client.process.logger import logger
 from dthreading._system.os_calls import monotonic, sleep
+from dthreading.errors import GroupUnreachable, OutcomeUnknown
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
 
 if TYPE_CHECKING:
@@ -47,6 +49,9 @@ SENT_MAX: Final = LANES_PER_SESSION_MAX // 4
 EXIT_POLL_S: Final = 0.002
 """How often an exiting process checks for unanswered calls."""
 
+BLOCK_MAX_S: Final = 30.0
+"""The longest that `ask_now` blocks an event loop, however long the lease is."""
+
 running_loop: Final = asyncio._get_running_loop  # noqa: SLF001 - exported, and returns None instead of raising
 
 
@@ -59,7 +64,7 @@ class AsyncCall:
 
     """
 
-    __slots__ = ("_calls", "_client", "_process", "_request", "_sleeper", "_then", "_unheard")
+    __slots__ = ("_calls", "_client", "_process", "_request", "_sleeper", "_then", "_unheard", "ignored")
 
     def __init__(self, question: Request, unheard: Callable[[Answer], object] | None = None) -> None:
         self._client = runtime.client()
@@ -68,6 +73,8 @@ class AsyncCall:
         self._unheard = unheard
         self._sleeper: _Sleeper | None = None
         self._then: Callable[[Answer | Exception], object] | None = None
+        self.ignored: asyncio.CancelledError | None = None
+        """The last cancellation that `outcome` has ignored and that anyio will not repeat."""
         self._calls: list[PendingCall] = []
         """The current attempt, if any. A list, so that exactly one thread can remove it, and then ends it."""
 
@@ -96,8 +103,11 @@ class AsyncCall:
         while not call.settled:
             self._sleeper = sleeper = _Sleeper(self.leave)
             if not call.settled:  # else the wake-up may have been missed
-                with contextlib.suppress(asyncio.CancelledError):
+                try:
                     await sleeper.future
+                except asyncio.CancelledError as cancelled:
+                    if not is_from_anyio(cancelled):
+                        self.ignored = cancelled.with_traceback(None)
         self._sleeper = None
         self._calls.clear()
         return self._client.collect(call) if call.sent else None
@@ -172,13 +182,26 @@ async def ask(request: Request, unheard: Callable[[Answer], object] | None = Non
 
 
 def ask_now(request: Request) -> Answer:
-    """`ask` for a plain function. It blocks an event loop for half of `patience` at most. Without a loop, or if the
-    embedded group may have to start, it waits for a lease.
+    """`ask` for a plain function. It waits for a lease, since replacing a silent replica takes more than half of one.
+
+    If a call has just waited that long in vain, the whole group is away. Further calls then block an event loop only
+    for half of `patience`, until one is answered.
     """
     client = runtime.client()
-    settings = client.settings
-    is_patient = running_loop() is None or (settings.embedded and not runtime.has_group())
-    return client.call_in_turn(request, settings.lease if is_patient else settings.patience / 2)
+    lease = client.settings.lease
+    if running_loop() is None:
+        return client.call_in_turn(request, lease)
+    seconds = min(lease, BLOCK_MAX_S)
+    is_away = bool(_away_until) and monotonic() < _away_until.pop(client, 0.0)
+    try:
+        return client.call_in_turn(request, client.settings.patience / 2 if is_away else seconds)
+    except (GroupUnreachable, OutcomeUnknown):
+        _away_until[client] = monotonic() + seconds
+        raise
+
+
+_away_until: Final[weakref.WeakKeyDictionary[object, float]] = weakref.WeakKeyDictionary()
+"""By client, until when its last unanswered `ask_now` shows that the group is away."""
 
 
 # --- calls that need not be awaited ---
@@ -306,12 +329,14 @@ class DeferredCancel:
     __slots__ = ("_awaiting", "_before", "_task")
 
     def __init__(self) -> None:
-        self._task = task = asyncio.current_task()
+        self._task = task = asyncio.current_task(require_loop())
         self._before = 0 if task is None else task.cancelling()
         self._awaiting = _awaiting(task)
 
     def postpone(self, cancelled: asyncio.CancelledError) -> None:
-        """Schedules the caught cancellation to be delivered again."""
+        """Schedules the caught cancellation to be delivered again. anyio repeats its own, outside of its shields."""
+        if is_from_anyio(cancelled):
+            return
         if self._task is None:
             raise cancelled
 
@@ -356,7 +381,7 @@ class _Sleeper:
     __slots__ = ("_inbox", "future", "on_closed")
 
     def __init__(self, on_closed: Callable[[], object] | None) -> None:
-        loop = asyncio.get_running_loop()
+        loop = require_loop()
         self.future: asyncio.Future[None] = loop.create_future()
         self.on_closed = on_closed
         self._inbox = _inboxes.get(loop) or _inboxes.setdefault(loop, _Inbox())
