@@ -6,9 +6,10 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Any, ClassVar, Final
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 
 from dthreading._client.naming import names
+from dthreading._client.process.coroutines import require_loop
 from dthreading._system.modules.lazy_import import loading
 from dthreading.wire.messages import Lifetime
 
@@ -16,7 +17,7 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterable
 
 
-__all__ = ["DONE", "Moved", "Shareable", "make_shared"]
+__all__ = ["DONE", "Moved", "Sent", "Shareable", "make_shared"]
 
 
 class Moved(Exception):
@@ -31,6 +32,11 @@ class _Done:
 
 
 DONE: Final = _Done()
+
+Sent: TypeAlias = Any
+"""The result of `release`, `set` and the like. It can be awaited, and must also pass for the None that asyncio's
+methods return, as in `add_signal_handler(SIGTERM, stop.set)`.
+"""
 
 
 def make_shared(instance: Shareable, named: names.Name | None = None) -> None:
@@ -93,6 +99,11 @@ class Shareable:
         with loading():
             from dthreading.asyncio import async_proxies
         async_proxies.become(self, async_proxies.proxy_for(kind, named, *arguments, **options))
+
+    def _get_loop(self) -> Any:
+        """Called by asyncio's own code just before it waits."""
+        require_loop()
+        return super()._get_loop()  # type: ignore[misc]
 
     def __reduce_ex__(self, protocol: Any) -> Any:
         make_shared(self)

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
 
 from dthreading import queue
 from dthreading._client.calls import event_loops
+from dthreading._client.proxies import fencing
 from dthreading._client.proxies.process_records import record_of
 from dthreading._client.session import calls
 from dthreading._client.session.calls import Request
@@ -72,7 +73,9 @@ class Shared:
         return known[1]
 
     def _proxy_request(self, operation: str, policy: CallPolicy, *arguments: Any) -> Request:
-        return Request(self._shared_target, operation, arguments, policy)
+        """The request for that call. A change is tied to the session of the caller's holds, or raises LockLost."""
+        target = self._shared_target
+        return Request(target, operation, arguments, policy, (), fencing.session_for(target, operation, policy))
 
     def _proxy_read(self, operation: str) -> Any:
         return event_loops.ask_now(self._proxy_request(operation, calls.READ)).value

@@ -5,7 +5,7 @@ Each object wraps the proxy that a thread would use, which has its name and life
 calls differ: they go through `event_loops`.
 
 A grant belongs to the task that calls `acquire` or `get`, even if another task runs the coroutine, as under `wait_for`.
-So these two are plain functions that return a coroutine.
+So these two are plain functions that return a coroutine, and are marked as coroutine functions.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -16,66 +16,98 @@ import asyncio
 import contextlib
 import functools
 import types
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dthreading._client.calls import event_loops
+from dthreading._client.calls import event_loops, runtime
 from dthreading._client.kinds import KINDS
 from dthreading._client.primitives.read_write_lock import without_last
 from dthreading._client.primitives.signals import CHANGE_IN_TURN
-from dthreading._client.process.logger import logger
+from dthreading._client.process.coroutines import coroutine_function, require_loop
 from dthreading._client.proxies.permits_and_tasks import PARENTS
 from dthreading._client.session import calls
 from dthreading._client.session.calls import Request
+from dthreading.asyncio._acquirable import lock_timeout, semaphore_timeout
+from dthreading.asyncio._blocks import AsyncWithBlock
 from dthreading.asyncio._queue_proxy import Queue
 from dthreading.asyncio._shared import Shared, ask_with_fallback
-from dthreading.asyncio.task_holds import Grant, new_ticket, task_token
+from dthreading.asyncio.task_holds import Grant, new_ticket, note_acquiring, note_released, releaser, task_token
+from dthreading.errors import GroupUnreachable
 
 if TYPE_CHECKING:
-    from collections.abc import Coroutine
+    from collections.abc import Callable, Coroutine
 
     from dthreading._client.calls.event_loops import SentCall
     from dthreading._client.naming.names import Name
+    from dthreading._client.primitives.read_write_lock import Levels
     from dthreading._client.process.thread_ids import Ticket
     from dthreading._client.session.calls import Answer
+    from dthreading.asyncio.task_holds import HoldRecord
 
 __all__ = ["become", "proxy_for"]
 
 
-class AsyncWithBlock(Shared):
-    """The exit of `async with`. An error of the release never hides an error of the body."""
+async def _acquire_in_time(ask: Callable[[bool], Coroutine[Any, Any, bool]], seconds: float) -> bool:
+    """Acquires with a timeout. `ask(waits)` makes one call.
 
-    if TYPE_CHECKING:
-
-        def release(self) -> SentCall | None: ...  # a subclass's may return None
-
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        try:
-            if (released := self.release()) is not None:
-                await event_loops.wait_at_exit(released, kind)
-        except Exception:
-            if kind is None:
-                raise
-            if kind is not GeneratorExit:
-                logger.warning("%r was not released properly after an error in its body", self, exc_info=True)
+    The timeout bounds the wait, not the round trip. So when it has passed, the group is asked once more without
+    waiting, and has `patience` to answer.
+    """
+    require_loop()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            return await ask(True)
+    with contextlib.suppress(TimeoutError, GroupUnreachable):
+        async with asyncio.timeout(runtime.client().settings.patience):
+            return await ask(False)
+    return False
 
 
-class Lock(AsyncWithBlock):
+class Acquired(AsyncWithBlock):
+    """The `acquire` of locks and semaphores."""
+
+    _proxy_timeout = staticmethod(lock_timeout)
+
+    @coroutine_function
+    def acquire(self, blocking: bool = True, timeout: float | None = None) -> Coroutine[Any, Any, bool]:
+        """Acquire it, as `Lock.acquire`. The writer raises RuntimeError if the task holds only the reader."""
+        seconds, task = self._proxy_timeout(blocking, timeout), task_token()
+        if (record := self._proxy_record).excludes:
+            note_acquiring(record, task)
+        if seconds:
+            return _acquire_in_time(functools.partial(self._proxy_acquire, task, new_ticket()), seconds)
+        return self._proxy_acquire(task, new_ticket(), seconds is None)
+
+    async def _proxy_acquire(self, task: int, ticket: Ticket, waits: bool) -> bool:
+        policy = calls.ACQUIRE if waits else calls.TRY_ACQUIRE
+        value, session = await event_loops.ask(Request(self._shared_target, "acquire", (waits, ticket.token), policy))
+        if value is False:
+            return False
+        self._proxy_granted.note(Grant(task, ticket, session, self._proxy_fence_in(value)))
+        return True
+
+    def _proxy_fence_in(self, granted: Any) -> int:
+        del granted
+        return 0
+
+
+class Lock(Acquired):
     """A Condition's own lock is an RLock in the group, as for threads. It never recurses: each hold has its token."""
 
-    def acquire(self) -> Coroutine[Any, Any, bool]:
-        return self._proxy_acquire(task_token(), new_ticket())
-
-    async def _proxy_acquire(self, task: int, ticket: Ticket) -> bool:
-        value, session = await event_loops.ask(self._proxy_request("acquire", calls.ACQUIRE, True, ticket.token))
-        self._proxy_granted.note(Grant(task, ticket, session, value if type(value) is int else value[0]))
-        return True
+    def _proxy_fence_in(self, granted: Any) -> int:
+        return granted if type(granted) is int else int(granted[0])
 
     def release(self) -> SentCall:
         grants = self._proxy_granted
-        hold = grants.latest(task_token())
+        hold = grants.latest(*releaser(grants))
         if hold is None:
-            raise RuntimeError("Lock is not acquired.")
+            raise RuntimeError(
+                f"Lock is not acquired by this process. (`locked()` is also true while another process holds"
+                f" {self._shared_target.name!r}: release it only after `acquire` has returned True.)"
+            )
         grants.forget(hold)
+        note_released(grants, hold.task)
+        if not hold.session:  # a destroyed `Condition.wait` has left it, and releases the lock itself
+            return event_loops.SentCall(self._proxy_request("release", calls.RELEASE), None)
         self._proxy._check_valid(hold)
         return self._proxy_release(hold)
 
@@ -96,48 +128,72 @@ class Lock(AsyncWithBlock):
         return hold.fence
 
 
-class Side(AsyncWithBlock):
+class _LevelsByTask(NamedTuple):
+    """The record of a ReadWriteLock as a `HoldRecord`."""
+
+    levels: Levels
+
+    @property
+    def label(self) -> str:
+        return self.levels.label
+
+    @property
+    def excludes(self) -> bool:
+        return True
+
+    def session_of(self, task: int) -> int:
+        levels = self.levels.by_thread.get(task)
+        return levels[0].session if levels else 0
+
+    def is_held_by(self, task: int, session: int) -> bool:
+        return self.levels.fences(task, session)
+
+
+class Side(Acquired):
     """The `reader` or the `writer` of a ReadWriteLock. It belongs to the task that has acquired it."""
 
     def __init__(self, lock: ReadWriteLock, *, writes: bool) -> None:
-        self._lock, self._proxy, self._writes = lock, lock._proxy, writes
+        self._lock, self._proxy, self._proxy_writes = lock, lock._proxy, writes
 
-    async def __aenter__(self) -> None:
-        await self.acquire()
+    @property
+    def _proxy_record(self) -> HoldRecord:
+        if not self._proxy._proxy_settled:
+            self._proxy._proxy_settle()
+        return _LevelsByTask(self._proxy._proxy_holds)
 
-    def acquire(self) -> Coroutine[Any, Any, bool]:
-        """Acquire this side. Raises RuntimeError if it is the writer and the task holds only the reader."""
-        return self._proxy_acquire(task_token())
-
-    async def _proxy_acquire(self, task: int) -> bool:
-        request = self._proxy._begin_acquire(task, self._writes, waits=True)
+    async def _proxy_acquire(self, task: int, ticket: Ticket, waits: bool) -> bool:
+        del ticket  # the group knows the task itself, which may acquire again
+        writes = self._proxy_writes
+        request = self._proxy._begin_acquire(task, writes, waits=waits)
         try:
-            return request is None or bool(self._proxy._note_answer(task, self._writes, await event_loops.ask(request)))
+            return request is None or bool(self._proxy._note_answer(task, writes, await event_loops.ask(request)))
         except TypeError as error:
             self._proxy._explain_refusal(error)
             raise
 
     def release(self) -> SentCall:
         """Release one level of recursion. Returns at once, and can be awaited."""
-        task = task_token()
-        level, rest = without_last(self._proxy._levels_of(task), self._writes)
+        record = self._proxy_record
+        task = releaser(record).task
+        level, rest = without_last(self._proxy._levels_of(task), self._proxy_writes)
         self._proxy._proxy_holds.note(task, rest)
+        note_released(record, task)
         self._proxy._check_valid(level)
         request = Request(self._shared_target, "release", (level.fence,), calls.RELEASE, (), level.session)
         return event_loops.SentCall(request, None) if level in rest else event_loops.say(request, self)
 
     def locked(self) -> bool:
         """Whether anybody holds this side, in any process."""
-        return bool(self._proxy_read("state")[self._writes])
+        return bool(self._proxy_read("state")[self._proxy_writes])
 
     @property
     def fence(self) -> int | None:
         """The fencing token of this task's hold, as for threads."""
-        fence: int | None = self._proxy._fence_of(task_token(), self._writes)
+        fence: int | None = self._proxy._fence_of(task_token(), self._proxy_writes)
         return fence
 
     def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
-        return getattr, (self._lock, "writer" if self._writes else "reader")
+        return getattr, (self._lock, "writer" if self._proxy_writes else "reader")
 
 
 class ReadWriteLock(Shared):
@@ -157,8 +213,13 @@ class Condition(AsyncWithBlock):
 
     _lock: Lock
 
-    def acquire(self) -> Coroutine[Any, Any, bool]:
-        return self._lock.acquire()
+    @property
+    def _proxy_record(self) -> HoldRecord:
+        return self._lock._proxy_granted
+
+    @coroutine_function
+    def acquire(self, *arguments: Any, **named: Any) -> Coroutine[Any, Any, bool]:
+        return self._lock.acquire(*arguments, **named)
 
     def release(self) -> SentCall:
         return self._lock.release()
@@ -225,29 +286,24 @@ class Condition(AsyncWithBlock):
         return hold
 
 
-class Semaphore(AsyncWithBlock):
+class Semaphore(Acquired):
     """Semaphore and BoundedSemaphore."""
 
-    def acquire(self) -> Coroutine[Any, Any, bool]:
-        return self._proxy_acquire(task_token(), new_ticket())
-
-    async def _proxy_acquire(self, task: int, ticket: Ticket) -> bool:
-        answer = await event_loops.ask(self._proxy_request("acquire", calls.ACQUIRE, True, ticket.token))
-        self._proxy_granted.note(Grant(task, ticket, answer.session))
-        return True
+    _proxy_timeout = staticmethod(semaphore_timeout)
 
     def release(self) -> SentCall:
-        task = task_token()
-        permit = self._proxy_granted.give_back(task)
+        grants = self._proxy_granted
+        task, session = releaser(grants)
+        permit = grants.give_back(task, session)
         if permit is not None:
+            note_released(grants, permit.task)
             return event_loops.say(self._proxy_request("release", calls.RELEASE_PERMITS, 1, permit.session), self)
-        if task == self._proxy_granted.forker:
-            return self._proxy_change("release", 1, PARENTS)  # refused, unless the semaphore is a counter
+        if task == grants.forker:  # refused, unless the semaphore is a counter
+            return event_loops.say(self._proxy_request("release", calls.GIVE_BACK, 1, PARENTS), self)
+        request = self._proxy_request("release", calls.GIVE_BACK, 1)
         if self._shared_target.kind == "Semaphore":
-            return self._proxy_change("release", 1)
-        return event_loops.say_now(
-            self._proxy_request("release", calls.CHANGE, 1)
-        )  # waits, since it may raise ValueError
+            return event_loops.say(request, self)
+        return event_loops.say_now(request)  # waits, since it may raise ValueError
 
     def locked(self) -> bool:
         return not self._proxy_read("value")

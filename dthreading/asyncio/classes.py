@@ -6,21 +6,23 @@ a task that waits during a move continues in the group, and `release`, `set` and
 do when shared. The client is imported with the first shared object, whose methods are in `async_proxies`.
 """
 
-# ruff: noqa: SLF001 - proxies know each other; the client is imported lazily
+# ruff: noqa: SLF001, ASYNC109 - proxies know each other; a `timeout` argument is decided by the group
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
 import weakref
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal, overload
 
 from dthreading._client.naming import names
+from dthreading._client.process.coroutines import require_loop
+from dthreading.asyncio._acquirable import Acquirable, lock_timeout, semaphore_timeout
 from dthreading.asyncio._queues import LifoQueue, PriorityQueue, Queue
-from dthreading.asyncio._shareable import DONE, Moved, Shareable, make_shared
+from dthreading.asyncio._shareable import DONE, Moved, Sent, Shareable, make_shared
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable
+    from collections.abc import Awaitable, Callable
 
     from dthreading.asyncio.async_proxies import Side
 
@@ -38,7 +40,20 @@ __all__ = [
 ]
 
 
-class Lock(Shareable, asyncio.Lock):
+async def _acquire_private(lock: Any, acquire: Callable[[Any], Awaitable[bool]], seconds: float | None) -> bool:
+    """`acquire(lock)` of a private lock or semaphore, for `seconds` at most."""
+    if lock._proxy_methods is not None:  # it has moved since its method was looked up
+        return bool(await lock._proxy_methods.acquire(lock, timeout=seconds))
+    if seconds == 0 and lock.locked():
+        return False
+    require_loop()
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(seconds):
+            return await acquire(lock)
+    return False
+
+
+class Lock(Shareable, Acquirable, asyncio.Lock):
     """`asyncio.Lock` for all processes that use the group.
 
     Args:
@@ -55,8 +70,24 @@ class Lock(Shareable, asyncio.Lock):
         if self._proxy_init(self._proxy_choose_name(name, private)):
             super().__init__()
 
-    async def acquire(self) -> Literal[True]:
-        """Wait until the lock is acquired."""
+    @overload
+    async def acquire(self) -> Literal[True]: ...
+    @overload
+    async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool: ...
+    async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+        """Acquire the lock. Returns False if it could not be had at once, or in time.
+
+        Args:
+            blocking: if false, take the lock only if it is free.
+            timeout: the most seconds to wait for other holders. A free lock is acquired however short it is.
+
+        Raises:
+            ValueError: the timeout is negative and not -1, which means no limit; or `blocking` is false too.
+            GroupUnreachable: the call does not wait, and no replica answered for one lease.
+
+        """
+        if blocking is not True or timeout is not None:
+            return await _acquire_private(self, Lock.acquire, lock_timeout(blocking, timeout))
         try:
             await asyncio.Lock.acquire(self)
             if self._proxy_methods is None:
@@ -66,7 +97,7 @@ class Lock(Shareable, asyncio.Lock):
         await self._proxy_methods.acquire(self)
         return True
 
-    def release(self) -> Awaitable[None]:  # type: ignore[override]
+    def release(self) -> Sent:
         """Release the lock; any task of this process may. Returns at once, and can be awaited."""
         asyncio.Lock.release(self)
         return DONE
@@ -110,7 +141,7 @@ class ReadWriteLock(Shareable):
         self._proxy_share_as(self._proxy_kind, named or names.private_name(self._proxy_kind))
 
 
-class Condition(Shareable, asyncio.Condition):
+class Condition(Shareable, Acquirable, asyncio.Condition):
     """`asyncio.Condition` for all processes that use the group.
 
     Args:
@@ -152,7 +183,15 @@ class Condition(Shareable, asyncio.Condition):
 
     if TYPE_CHECKING:
 
-        def release(self) -> Awaitable[None]:  # type: ignore[override]
+        @overload
+        async def acquire(self) -> Literal[True]: ...
+        @overload
+        async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool: ...
+        async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+            """Acquire the underlying lock, as `Lock.acquire`."""
+            ...
+
+        def release(self) -> Sent:
             """Release the underlying lock."""
             ...
 
@@ -167,18 +206,18 @@ class Condition(Shareable, asyncio.Condition):
             await asyncio.Condition.wait(self)
         return True
 
-    def notify(self, n: int = 1) -> Awaitable[None]:  # type: ignore[override]
+    def notify(self, n: int = 1) -> Sent:
         """Wake up to `n` waiters. Returns at once, and can be awaited."""
         asyncio.Condition.notify(self, n)
         return DONE
 
-    def notify_all(self) -> Awaitable[None]:  # type: ignore[override]
+    def notify_all(self) -> Sent:
         """Wake all waiters. Returns at once, and can be awaited."""
         asyncio.Condition.notify_all(self)
         return DONE
 
 
-class Semaphore(Shareable, asyncio.Semaphore):
+class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
     """`asyncio.Semaphore` for all processes that use the group. Permits of a process that has died return.
 
     Args:
@@ -195,8 +234,14 @@ class Semaphore(Shareable, asyncio.Semaphore):
         if self._proxy_init(self._proxy_choose_name(name, private), value):
             super().__init__(value)
 
-    async def acquire(self) -> Literal[True]:
-        """Wait for a permit."""
+    @overload
+    async def acquire(self) -> Literal[True]: ...
+    @overload
+    async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool: ...
+    async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+        """Acquire a permit, as `Lock.acquire`. As for threads, a negative timeout only tries."""
+        if blocking is not True or timeout is not None:
+            return await _acquire_private(self, Semaphore.acquire, semaphore_timeout(blocking, timeout))
         try:
             await asyncio.Semaphore.acquire(self)
             if self._proxy_methods is None:
@@ -206,7 +251,7 @@ class Semaphore(Shareable, asyncio.Semaphore):
         await self._proxy_methods.acquire(self)
         return True
 
-    def release(self) -> Awaitable[None]:  # type: ignore[override]
+    def release(self) -> Sent:
         """Release a permit. Returns at once, and can be awaited."""
         super().release()
         return DONE
@@ -218,9 +263,8 @@ class BoundedSemaphore(Semaphore, asyncio.BoundedSemaphore):
     __module__ = "dthreading.asyncio"
     _proxy_kind = "BoundedSemaphore"
 
-    def __init__(
-        self, value: int = 1, *, name: str | None = None, private: bool = False
-    ) -> None:  # so that errors name this class
+    def __init__(self, value: int = 1, *, name: str | None = None, private: bool = False) -> None:
+        # Defined again so that errors name this class.
         if self._proxy_init(self._proxy_choose_name(name, private), value):
             asyncio.BoundedSemaphore.__init__(self, value)
 
@@ -250,12 +294,12 @@ class Event(Shareable, asyncio.Event):
         await self._proxy_methods.wait(self)
         return True
 
-    def set(self) -> Awaitable[None]:  # type: ignore[override]
+    def set(self) -> Sent:
         """Set the flag. Returns at once, and can be awaited."""
         asyncio.Event.set(self)
         return DONE
 
-    def clear(self) -> Awaitable[None]:  # type: ignore[override]
+    def clear(self) -> Sent:
         """Clear the flag. Returns at once, and can be awaited."""
         asyncio.Event.clear(self)
         return DONE
@@ -275,9 +319,8 @@ class Barrier(Shareable, asyncio.Barrier):
     _proxy_kind = "Barrier"
 
     def __init__(self, parties: int, *, name: str | None = None, private: bool = False) -> None:
-        if (
-            self._proxy_init(self._proxy_choose_name(name, private), parties) or parties < 1
-        ):  # asyncio raises the ValueError
+        named = self._proxy_choose_name(name, private)
+        if self._proxy_init(named, parties) or parties < 1:  # asyncio raises the ValueError
             super().__init__(parties)
 
     async def wait(self) -> int:

@@ -7,22 +7,42 @@ flight, and another task may release what it acquired. So here each grant has it
 
 import _thread
 import asyncio
+import operator
 import weakref
 from collections import OrderedDict
-from collections.abc import Iterable, Iterator
-from typing import Any, Final, NamedTuple
+from collections.abc import Callable, Iterable, Iterator
+from contextvars import ContextVar
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from dthreading._client.calls.event_loops import running_loop
 from dthreading._client.process.thread_ids import Ticket, thread_token
+from dthreading._client.proxies import fencing
 from dthreading._client.proxies.process_records import Record, is_own, outliving
 
-__all__ = ["NOBODY", "Grant", "Grants", "new_ticket", "task_token"]
+__all__ = [
+    "NOBODY",
+    "Grant",
+    "Grants",
+    "HoldRecord",
+    "Holder",
+    "acting_as",
+    "new_ticket",
+    "note_acquiring",
+    "note_released",
+    "releaser",
+    "task_token",
+]
+
+T = TypeVar("T")
 
 GRANTS_MAX: Final = 16_384
 """The most grants on record for one object. The oldest is dropped, since many programs never call `task_done`."""
 
 NOBODY: Final = 0
 """In place of a task's token, for what was acquired while the object was private."""
+
+SWEEP_FROM: Final = 16
+"""A context that lists this many locks drops those whose acquire failed, or that another task has released."""
 
 _tasks: Final[weakref.WeakKeyDictionary["asyncio.Task[Any]", Ticket]] = weakref.WeakKeyDictionary()
 
@@ -45,6 +65,79 @@ def task_token() -> int:
     return (_tasks.get(task) or _tasks.setdefault(task, Ticket(task))).token
 
 
+class Holder(NamedTuple):
+    """The task for which a release is made."""
+
+    task: int
+    session: int = 0
+    """The session of the hold that is meant; 0 for the task's latest."""
+
+
+_acting: Final[ContextVar[Holder | None]] = ContextVar("dthreading.releaser", default=None)
+
+
+def acting_as(holder: Holder, release: Callable[[], T]) -> T:
+    """Calls `release` on behalf of that holder. It is no argument, since subclasses override `release`."""
+    former = _acting.set(holder)
+    try:
+        return release()
+    finally:
+        _acting.reset(former)
+
+
+def releaser(record: "HoldRecord") -> Holder:
+    """The task for which the caller releases: its own, except at the end of a block."""
+    holder = _acting.get()
+    return holder if holder is not None and record.is_held_by(*holder) else Holder(task_token())
+
+
+class HoldRecord(Protocol):
+    """The record of a lock or semaphore, by task."""
+
+    @property
+    def label(self) -> str:
+        """The object, as errors name it."""
+
+    @property
+    def excludes(self) -> bool:
+        """Whether its holds fence changes: those of a counter do not."""
+
+    def session_of(self, task: int) -> int:
+        """The session of the task's latest hold, lost or not; 0 if it has none."""
+
+    def is_held_by(self, task: int, session: int) -> bool:
+        """Whether the task was granted it in that session, lost or not, and has not released it."""
+
+
+_acquired: Final[ContextVar[tuple[tuple[HoldRecord, int], ...]]] = ContextVar("dthreading.acquired", default=())
+"""The records and tasks whose holds fence the caller's changes. Tasks and `to_thread` calls that are started under a
+lock inherit them, as `wait_for` and `gather` need.
+"""
+
+
+def note_acquiring(record: HoldRecord, task: int) -> None:
+    """Fences the changes that are made in this context for as long as the task holds that object."""
+    acquired = _acquired.get()
+    if (record, task) not in acquired:
+        if len(acquired) >= SWEEP_FROM:
+            acquired = tuple([(other, holder) for other, holder in acquired if other.session_of(holder)])
+        _acquired.set((*acquired, (record, task)))
+
+
+def note_released(record: HoldRecord, task: int) -> None:
+    """Keeps the tasks that are started from now on from being fenced by this task's later holds."""
+    if not record.session_of(task):
+        _acquired.set(tuple([one for one in _acquired.get() if one != (record, task)]))
+
+
+def _oldest_hold() -> fencing.Held | None:
+    holds = [fencing.Held(record.session_of(task), record.label) for record, task in _acquired.get()]
+    return min((held for held in holds if held.session), default=None)
+
+
+fencing.sources.append(_oldest_hold)
+
+
 class Grant(NamedTuple):
     """One hold, permit or item."""
 
@@ -57,6 +150,9 @@ class Grant(NamedTuple):
     def token(self) -> int:
         """What the group sees as the holding thread."""
         return self.ticket.token
+
+
+_session: Final = operator.attrgetter("session")
 
 
 def _of_this_process(grants: Iterable[Grant]) -> Iterator[Grant]:
@@ -88,19 +184,34 @@ class Grants(Record):
             if self._outlives_proxies:
                 outliving.add(self)
 
-    def latest(self, task: int) -> Grant | None:
-        """The latest grant of that task, else of any task: for a lock, its hold."""
+    def latest(self, task: int, session: int = 0) -> Grant | None:
+        """The latest grant of that task, else of any task: for a lock, its hold. `session`: in no other."""
         with self._updating:
-            return next(_of_this_process(reversed(self._by_task.get(task, self._all).values())), None)
+            for grant in _of_this_process(reversed(self._by_task.get(task, self._all).values())):
+                if not session or grant.session in {0, session}:
+                    return grant
+            return None
 
-    def give_back(self, task: int) -> Grant | None:
-        """Removes the grant that a release by this task means: its oldest in its latest session, else the oldest of any
-        task, which may be lost.
+    def session_of(self, task: int) -> int:
+        """See `HoldRecord`."""
+        with self._updating:
+            own = self._by_task.get(task)
+            return next(reversed(own.values())).session if own else 0
+
+    def is_held_by(self, task: int, session: int) -> bool:
+        """See `HoldRecord`."""
+        with self._updating:
+            own = self._by_task.get(task)
+            return own is not None and session in map(_session, reversed(own.values()))
+
+    def give_back(self, task: int, session: int = 0) -> Grant | None:
+        """Removes the grant that a release by this task means: its oldest in that session or its latest one, else the
+        oldest of any task, which may be lost.
         """
         with self._updating:
             own = self._by_task.get(task)
             if own is not None:
-                session = next(reversed(own.values())).session
+                session = session or next(reversed(own.values())).session
                 grant = next((one for one in own.values() if one.session == session), None)
             else:
                 grant = None if task == self.forker else next(_of_this_process(self._all.values()), None)

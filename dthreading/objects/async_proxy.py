@@ -10,19 +10,27 @@ cancelled. If it has, it returns, and the task is cancelled at its next await.
 from __future__ import annotations
 
 import asyncio
-import functools
 import inspect
 import weakref
 from concurrent.futures import ThreadPoolExecutor
-from typing import Any, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, TypeGuard, TypeVar
 
 from dthreading._client.calls import event_loops
+from dthreading._client.process.coroutines import coroutine_function, require_loop
 from dthreading._client.process.logger import logger
+from dthreading._client.proxies import fencing
 from dthreading._client.session.calls import READ, Request
 from dthreading.errors import ClassMismatch, DThreadingError, OutcomeUnknown
 from dthreading.objects.class_proxy import NO_CLASSES, Method, Shared
 
+if TYPE_CHECKING:
+    from collections.abc import Callable, Coroutine
+
 __all__ = ["Awaited", "Caller"]
+
+T_co = TypeVar("T_co", covariant=True)
+K_contra = TypeVar("K_contra", contravariant=True)
+V_co = TypeVar("V_co", covariant=True)
 
 _first_calls: Final = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, int], asyncio.Lock]()
 """By loop and proxy, the lock at which calls queue until the group has the class, so that none overtakes another."""
@@ -34,12 +42,22 @@ class Caller:
     def __init__(self, owner: Shared) -> None:
         self._owner = owner
 
+    def bind(self, stub: Callable[..., Any]) -> Callable[..., Any]:
+        """The method of that stub as a coroutine function. Wrong arguments raise at once, as for `async def`."""
+
+        @coroutine_function
+        def method(*arguments: Any, **named: Any) -> Any:
+            return stub(self, *arguments, **named)
+
+        method.__name__, method.__qualname__, method.__doc__ = stub.__name__, stub.__qualname__, stub.__doc__
+        return method
+
     async def _shared_call(self, method: Method, values: list[Any]) -> Any:
         owner = self._owner
         arguments = owner._shared_arguments(method, values)
         if not owner._proxy_settled:
             owner._proxy_settle()
-        key = asyncio.get_running_loop(), id(owner)
+        key = require_loop(), id(owner)
         if key in _first_calls or not owner._proxy_target.known:
             async with _first_calls.setdefault(key, asyncio.Lock()):
                 if not owner._proxy_target.known:
@@ -64,7 +82,8 @@ class Caller:
     async def _ask(self, method: Method, arguments: tuple[Any, ...]) -> Any:
         owner = self._owner
         pin = owner._proxy_pin  # held to the end: another thread may re-attach the proxy during this call
-        request = Request(pin.target, method.operation, arguments, method.policy)
+        within = fencing.session_for(pin.target, method.operation, method.policy)
+        request = Request(pin.target, method.operation, arguments, method.policy, (), within)
         if method.policy is READ:
             return (await event_loops.ask(request)).value
         async_call, deferred = event_loops.AsyncCall(request), event_loops.DeferredCancel()
@@ -79,7 +98,7 @@ class Caller:
                 raise cancelled from None
             if answer is None or answer.value is False:
                 raise
-            deferred.postpone(cancelled)
+            deferred.postpone(async_call.ignored or cancelled)
             return answer.value
         finally:
             async_call.leave()
@@ -97,7 +116,15 @@ class _Leaving(NamedTuple):
         )
 
 
-class Awaited:
+def _is_stub(member: object) -> TypeGuard[Callable[..., Any]]:
+    return inspect.isfunction(member) and hasattr(member, "__wrapped__")
+
+
+class _Indexed(Protocol[K_contra, V_co]):
+    def __getitem__(self, key: K_contra, /) -> V_co: ...
+
+
+class Awaited(Generic[T_co]):
     """An object whose methods and properties are awaited. So is `object[key]`, and `with` is `async with`."""
 
     _awaited: Shared
@@ -110,15 +137,20 @@ class Awaited:
         member = inspect.getattr_static(type(owner), name, None)
         if isinstance(member, property) and hasattr(member.fget, "__wrapped__"):
             return member.__get__(Caller(owner))
-        if inspect.isfunction(member) and hasattr(member, "__wrapped__"):  # a stub
-            return functools.partial(member, Caller(owner))
+        if _is_stub(member):
+            method = vars(self)[name] = Caller(owner).bind(member)
+            return method
         return getattr(owner, name)
 
     def __setattr__(self, name: str, value: object) -> None:
-        raise AttributeError(f"an assignment cannot be awaited: give {type(self._awaited).__name__} a method for it")
+        cls = type(self._awaited)
+        if not _is_stub(inspect.getattr_static(cls, name, None)):
+            raise AttributeError(f"an assignment cannot be awaited: give {cls.__name__} a method for it")
+        vars(self)[name] = value  # as by `mock.patch.object`
 
-    def __getitem__(self, key: Any) -> Any:
-        return self.__getattr__("__getitem__")(key)
+    def __getitem__(self: Awaited[_Indexed[K_contra, V_co]], key: K_contra) -> Coroutine[Any, Any, V_co]:
+        item: Coroutine[Any, Any, V_co] = self.__getattr__("__getitem__")(key)
+        return item
 
     __iter__ = None  # or Python would count through `__getitem__` for ever
 

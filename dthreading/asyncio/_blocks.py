@@ -1,0 +1,193 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The `async with` blocks of shared locks and semaphores: what their end releases, and what a lost hold does to them.
+
+A block may end in another task than the one that began it, as when an asynchronous generator is closed. So it is found
+by the frame of its statement, and released on behalf of the task that acquired.
+
+When its session is lost, its task is cancelled, and the block turns that into `LockLost`, in the way in which
+`asyncio.timeout` raises TimeoutError.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import os
+import sys
+from typing import TYPE_CHECKING, Any, Final
+
+from dthreading._client.calls import event_loops, runtime
+from dthreading._client.connection import session_events
+from dthreading._client.process.logger import logger
+from dthreading._client.process.thread_ids import frames_in
+from dthreading.asyncio._acquirable import Acquirable
+from dthreading.asyncio._shared import Shared
+from dthreading.asyncio.task_holds import Holder, acting_as, task_token
+from dthreading.errors import LockLost
+
+if TYPE_CHECKING:
+    from collections.abc import Coroutine
+    from types import FrameType, TracebackType
+
+    from dthreading._client.calls.event_loops import SentCall
+    from dthreading.asyncio.task_holds import HoldRecord
+
+__all__ = ["AsyncWithBlock"]
+
+SUSPENDED_POLL_S: Final = 0.05
+"""How often a lost block in a suspended generator checks whether its task has resumed it."""
+
+_WRAPPERS: Final = frozenset({"__aenter__", "__aexit__", "enter_async_context", "_proxy_entered"})
+"""The functions that enter and exit a block for their caller."""
+
+
+class _Block:
+    """One block that has acquired and not ended."""
+
+    __slots__ = ("cancelling", "generator", "holder", "is_cancelled", "owner", "record", "statement", "task")
+
+    def __init__(self, owner: AsyncWithBlock, statement: FrameType) -> None:
+        self.owner = owner
+        self.record = owner._proxy_record
+        self.statement = statement
+        self.generator = _generator_around(statement)
+        token = task_token()
+        self.holder = Holder(token, self.record.session_of(token))
+        self.task = asyncio.current_task()
+        self.cancelling = 0 if self.task is None else self.task.cancelling()
+        self.is_cancelled = False
+
+    def is_of(self, owner: AsyncWithBlock) -> bool:
+        return self.record == owner._proxy_record and self.owner._proxy_writes is owner._proxy_writes
+
+    def holds(self) -> bool:
+        """Whether its hold, lost or not, is still on record: the body may have released it, or wait at a Condition."""
+        return self.record.is_held_by(*self.holder)
+
+    def cancel_soon(self) -> None:
+        """May be called from any thread."""
+        if self.task is not None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self.task.get_loop().call_soon_threadsafe(self._cancel)
+
+    def _cancel(self) -> None:
+        task = self.task
+        if task is None or task.done() or self.is_cancelled or self not in _open.get(self.statement, ()):
+            return
+        if self.holds() and (self.generator is None or self.generator in frames_in(task)):
+            self.is_cancelled = task.cancel()
+        else:  # the cancellation would be raised outside the block, or where nothing is held
+            task.get_loop().call_later(SUSPENDED_POLL_S, self._cancel)
+
+    def end_cancellation(self) -> bool:
+        """Withdraws this block's cancellation. Returns whether there was one, and the task has no other."""
+        return self.is_cancelled and self.task is not None and self.task.uncancel() <= self.cancelling
+
+
+_open: Final[dict[FrameType, list[_Block]]] = {}
+"""The blocks by the frame of their statement, outermost first."""
+
+
+def _statement(frame: FrameType) -> FrameType:
+    """The frame of the `async with` statement, or of the code that uses an exit stack."""
+    while frame.f_code.co_name in _WRAPPERS and frame.f_back is not None:
+        frame = frame.f_back
+    return frame
+
+
+def _generator_around(frame: FrameType) -> FrameType | None:
+    """The frame of the generator that can suspend the block while its task goes on outside. A context manager's
+    generator does not count: its task stays inside.
+    """
+    while frame.f_code.co_flags & inspect.CO_ASYNC_GENERATOR:
+        if frame.f_back is None or frame.f_back.f_code.co_name != "__aenter__":
+            return frame
+        frame = _statement(frame.f_back)
+    return None
+
+
+def _all_blocks() -> list[_Block]:
+    return [block for blocks in list(_open.values()) for block in list(blocks)]
+
+
+def _remove(owner: AsyncWithBlock, statement: FrameType) -> _Block | None:
+    """Removes the block that ends. If another function began it, as with an exit stack, that is this task's, else one
+    whose task has finished, else one that was entered through this very object.
+    """
+    for block in reversed(_open.get(statement, ())):
+        if block.is_of(owner):
+            break
+    else:
+        token = task_token()
+        others = [one for one in reversed(_all_blocks()) if one.is_of(owner)]
+        if not others:
+            return None
+        block = max(
+            others, key=lambda one: (one.holder.task == token, not one.task or one.task.done(), one.owner is owner)
+        )
+    blocks = _open[block.statement]
+    blocks.remove(block)
+    if not blocks:
+        del _open[block.statement]
+    return block
+
+
+def _cancel_blocks(session: int) -> None:
+    for block in _all_blocks():
+        if block.holder.session == session:
+            block.cancel_soon()
+
+
+session_events.on_session_lost.append(_cancel_blocks)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_open.clear)
+
+
+class AsyncWithBlock(Shared, Acquirable):
+    """`async with` for a shared object. If the body has raised, an error of the release is logged instead."""
+
+    _proxy_writes = False
+    """Tells the sides of a ReadWriteLock apart, which have one record."""
+
+    if TYPE_CHECKING:
+
+        def acquire(self) -> Coroutine[Any, Any, bool]: ...
+        def release(self) -> SentCall | None: ...  # a subclass's may return None
+
+    @property
+    def _proxy_record(self) -> HoldRecord:
+        return self._proxy_granted
+
+    async def __aenter__(self) -> None:
+        await self.acquire()
+        self._proxy_entered()
+
+    def _proxy_entered(self) -> None:
+        block = _Block(self, _statement(sys._getframe(1)))
+        _open.setdefault(block.statement, []).append(block)
+        client = runtime.client()
+        if not client.holds_are_valid(block.holder.session) and client.settings.on_lost is None:
+            block.cancel_soon()  # it was lost while the grant was on its way to the task
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
+    ) -> None:
+        block = _remove(self, _statement(sys._getframe()))
+        is_lost = block is not None and block.is_cancelled and isinstance(error, asyncio.CancelledError)
+        is_only_lost = block is not None and block.end_cancellation()
+        try:
+            released = acting_as(block.holder, self.release) if block and block.holds() else self.release()
+            if released is not None:
+                await event_loops.wait_at_exit(released, kind)
+        except Exception as failure:
+            if kind is None or (is_lost and is_only_lost and isinstance(failure, LockLost)):
+                raise
+            if not is_lost:
+                logger.warning("%r was not released properly after an error in its body", self, exc_info=True)
+        if is_lost and is_only_lost:
+            raise LockLost(f"{self._shared_target}: the session is lost, and what this block had acquired with it")
+
+    _proxy_exit = __aexit__

@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`async with` on shared locks and semaphores: lost holds, and blocks that another task closes."""
+
+# ruff: noqa: PT012 - the blocks themselves raise
+
+import asyncio as plain
+import contextlib
+
+import pytest
+
+from dthreading import LockLost, asyncio
+
+KINDS = {
+    "Lock": lambda: asyncio.Lock(name="guard"),
+    "Condition": lambda: asyncio.Condition(name="guard"),
+    "Semaphore": lambda: asyncio.Semaphore(1, name="guard"),
+    "BoundedSemaphore": lambda: asyncio.BoundedSemaphore(1, name="guard"),
+    "reader": lambda: asyncio.ReadWriteLock(name="guard").reader,
+    "writer": lambda: asyncio.ReadWriteLock(name="guard").writer,
+}
+
+
+@pytest.fixture(params=KINDS)
+def lock(request, group):
+    return KINDS[request.param]()
+
+
+@contextlib.asynccontextmanager
+async def managed(lock):
+    async with lock:
+        yield
+
+
+@contextlib.asynccontextmanager
+async def stacked(lock):
+    async with contextlib.AsyncExitStack() as stack:
+        await stack.enter_async_context(lock)
+        yield
+
+
+async def rows(lock):
+    async with lock:
+        while True:
+            yield
+
+
+async def lose_and_wait(group):
+    group.lose(group.own)
+    await plain.Future()
+
+
+async def turns():
+    for _ in range(5):
+        await plain.sleep(0)
+
+
+@pytest.mark.parametrize("form", [lambda lock: lock, lambda lock: lock.within(60), managed, stacked])
+async def test_lost_hold_cancels_block_and_raises_lock_lost(group, lock, form):
+    with pytest.raises(LockLost):
+        async with form(lock):
+            await lose_and_wait(group)
+    assert plain.current_task().cancelling() == 0
+    async with lock:
+        await turns()
+
+
+async def test_nested_lost_blocks_are_all_left(group):
+    """An inner handler must not keep the outer block running."""
+    with pytest.raises(LockLost, match="outer"):
+        async with asyncio.Lock(name="outer"):
+            with contextlib.suppress(LockLost):
+                async with asyncio.Lock(name="inner"):
+                    await lose_and_wait(group)
+            await plain.Future()
+    assert plain.current_task().cancelling() == 0
+
+
+async def test_cancellation_from_outside_wins_over_loss(group):
+    async def work():
+        async with asyncio.Lock(name="guard"):
+            try:
+                await lose_and_wait(group)
+            finally:
+                task.cancel()
+                await plain.Future()
+
+    task = plain.create_task(work())
+    await plain.wait([task])
+    assert (task.cancelled(), task.cancelling()) == (True, 1)
+
+
+async def test_loss_does_not_cancel_task_after_its_block(group, lock):
+    with pytest.raises(LockLost):
+        async with lock:
+            group.lose(group.own)
+    await turns()
+
+
+async def test_hold_lost_before_block_begins_cancels_it(group):
+    class Unlucky(asyncio.Lock):
+        async def acquire(self):
+            await super().acquire()
+            group.lose(group.own)
+
+    with pytest.raises(LockLost):
+        async with Unlucky(name="guard"):
+            await plain.Future()
+
+
+async def test_own_on_lost_leaves_block_running(group, monkeypatch):
+    monkeypatch.setattr(group.own, "settings", group.own.settings._replace(on_lost=print))
+    finished = False
+    with pytest.raises(LockLost):
+        async with asyncio.Lock(name="guard"):
+            group.lose(group.own)
+            await turns()
+            finished = True
+    assert finished
+
+
+async def test_suspended_generator_is_cancelled_only_once_resumed(group):
+    async def stream():
+        async with asyncio.Lock(name="guard"):
+            yield
+            await plain.Future()
+
+    generator = stream()
+    await anext(generator)
+    group.lose(group.own)
+    await turns()
+    with pytest.raises(LockLost):
+        await anext(generator)
+
+
+async def test_generator_closed_by_another_task_releases(lock):
+    generator = rows(lock)
+    await plain.create_task(anext(generator))
+    assert lock.locked()
+    await generator.aclose()
+    assert not lock.locked()
+
+
+async def test_exit_stack_closed_by_another_task_releases(lock):
+    stack = contextlib.AsyncExitStack()
+    await plain.create_task(stack.enter_async_context(lock))
+    await plain.create_task(stack.aclose())
+    assert not lock.locked()
+
+
+async def test_closing_generator_leaves_closing_tasks_own_reader():
+    reader = asyncio.ReadWriteLock(name="guard").reader
+    generator = rows(reader)
+    await plain.create_task(anext(generator))
+    async with reader:
+        fence = reader.fence
+        await generator.aclose()
+        assert reader.fence == fence
+    assert not reader.locked()
+
+
+@pytest.mark.parametrize("kind", ["Lock", "Semaphore"])
+async def test_closing_lost_generator_keeps_later_hold(group, kind):
+    lock = KINDS[kind]()
+    generator = rows(lock)
+    await anext(generator)
+    group.lose(group.own)
+    async with lock:
+        await generator.aclose()
+        assert lock.locked()
+    assert not lock.locked()
+
+
+async def test_failed_release_of_closed_generator_is_logged(group, lock, caplog):
+    generator = rows(lock)
+    await anext(generator)
+    group.lose(group.own)
+    await generator.aclose()
+    group.catch_up()
+    assert "was not released properly" in caplog.text or "failed, and nobody waits" in caplog.text
