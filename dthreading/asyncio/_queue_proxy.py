@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any
 
 from dthreading._client.calls import event_loops, runtime
 from dthreading._client.primitives import queue_items
+from dthreading._client.process.coroutines import coroutine_function
 from dthreading._client.session import calls
 from dthreading.asyncio._shared import Shared, as_asyncio, ask_with_fallback
 from dthreading.asyncio.task_holds import Grant, new_ticket, task_token
@@ -58,12 +59,13 @@ class Queue(Shared):
                 yield
         except BaseException:
             if is_item_ref(packed):
-                event_loops.say(self._proxy_request("give_up", calls.CHANGE, packed), self)
+                event_loops.say(self._proxy_request("give_up", calls.GIVE_BACK, packed), self)
             raise
 
     def _proxy_encode(self, item: Any) -> tuple[bytes, Any]:
         return encode_item(item, self._proxy._serializer), self._proxy._proxy_priority(item)
 
+    @coroutine_function
     def get(self) -> Coroutine[Any, Any, Any]:
         return self._get_for(task_token(), new_ticket())
 
@@ -103,14 +105,13 @@ class Queue(Shared):
     def task_done(self) -> SentCall:
         grant = self._proxy_granted.give_back(task_token())
         if grant is None:
-            return event_loops.say_now(
-                self._proxy_request("task_done", calls.CHANGE)
-            )  # waits, since it may raise ValueError
+            # Waits, since it may raise ValueError.
+            return event_loops.say_now(self._proxy_request("task_done", calls.GIVE_BACK))
         if not runtime.client().holds_are_valid(grant.session):
             raise LockLost(
                 f"{self._shared_target}: the item went back, or was lost, when session {grant.session} ended"
             )
-        return self._proxy_change("task_done", grant.token, grant.session)
+        return event_loops.say(self._proxy_request("task_done", calls.GIVE_BACK, grant.token, grant.session), self)
 
     async def join(self) -> None:
         ticket = new_ticket()

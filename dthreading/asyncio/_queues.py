@@ -8,10 +8,10 @@ import sys
 from typing import TYPE_CHECKING, Any, TypeVar
 
 from dthreading._client.naming import names
-from dthreading.asyncio._shareable import DONE, Moved, Shareable
+from dthreading.asyncio._shareable import DONE, Moved, Sent, Shareable
 
 if TYPE_CHECKING:
-    from collections.abc import Awaitable, Callable
+    from collections.abc import Callable
 
     from dthreading.wire.values import Serializer
 
@@ -78,14 +78,14 @@ class Queue(Shareable, asyncio.Queue[T]):
             pass
         await self._proxy_methods.join(self)
 
-    def task_done(self) -> Awaitable[None]:  # type: ignore[override]
+    def task_done(self) -> Sent:
         """Mark one fetched item as processed. Returns at once, and can be awaited."""
         asyncio.Queue.task_done(self)
         return DONE
 
     if sys.version_info >= (3, 13):
 
-        def shutdown(self, immediate: bool = False) -> Awaitable[None]:  # type: ignore[override]
+        def shutdown(self, immediate: bool = False) -> Sent:
             """Refuse further puts, and gets once the queue is empty. Returns at once, and can be awaited."""
             asyncio.Queue.shutdown(self, immediate)
             return DONE
