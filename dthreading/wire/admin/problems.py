@@ -23,8 +23,8 @@ ENDS_SOON_S: Final = 14 * 86400
 LOG_BYTES: Final = 100_000_000
 """How much a replica's log may grow until the next snapshot, with a margin."""
 
-SNAPSHOTS: Final = 2
-"""The free space needed, in multiples of the newest snapshot: the next one may be larger."""
+SNAPSHOTS: Final = 3
+"""The free space needed, in multiples of the newest snapshot: the log may grow by one, and the next may be two."""
 
 UNKNOWN_ID: Final = "ID"
 """Stands for a member's id where replicas do not report it; `dthreading members list` shows it."""
