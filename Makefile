@@ -1,12 +1,13 @@
 # SPDX-License-Identifier: Apache-2.0
-# `make demo` and `make test` do all the set-up that they need: a virtual environment in .venv, filled by pip.
+# Each target installs what it needs, and no more, into a virtual environment in .venv.
 
 VENV   := .venv
 PYTHON := $(VENV)/bin/python
+PIP    := $(PYTHON) -m pip install --quiet --disable-pip-version-check
 READY  := $(VENV)/.ready
-# The other interpreters that the standard library's own suites run on, where they are found; t: without the GIL.
+# Other interpreters that CPython's own suites run on, if they are installed. "t" is the build without the GIL.
 OTHERS := 3.11 3.12 3.13 3.14 3.14t 3.15
-# Our own tests of what depends on the interpreter, which run on each of them.
+# Our tests of code that depends on the interpreter. They run on each of those.
 OF_INTERPRETERS := \
     tests/dthreading/_client/process/test_interpreter.py \
     tests/dthreading/_client/naming/test_bytecode.py \
@@ -19,52 +20,76 @@ OF_INTERPRETERS := \
     tests/replicas/classes/test_idioms.py \
     tests/replicas/classes/test_tables.py \
     tests/system/objects/test_class_versions.py
-# Processes that compute side by side, and that run tests of which many wait for other processes.
+# What `make test` runs: the API, consensus, and real processes on real replicas. `make test-deep` runs all the rest.
+QUICK := \
+    $(wildcard tests/dthreading/test_*.py) \
+    $(addprefix tests/dthreading/,_client _system asyncio) \
+    $(addprefix tests/replicas/,objects paxos replica) \
+    $(addprefix tests/system/,failures primitives processes)
+# How many processes run CPU-bound tests, and how many run tests that mostly wait for other processes.
 JOBS    := 2
 TESTERS := 3
-# How long `make sim` and each part of `make nemesis` go on, and how many worlds `make mutants` tries for each bug.
+# How long `make sim` and each part of `make nemesis` run, and how many simulations `make mutants` tries for a mutant.
 MINUTES := 5
 SEEDS   := 200
-# How many states `make crashes` opens.
+# How many crash states `make crashes` opens.
 STATES := 1000000
 
-# What most goals of tests run: a line every few seconds says how far it is.
+# The plugin prints a line of progress every few seconds.
 PYTEST := $(PYTHON) -m pytest -p tests.progress
 
-.PHONY: demo test test-deep check format lint types unit deep sim nemesis mutants crashes compat compat-running compat-others bench package clean help
+.PHONY: demo test test-deep check format lint types unit deep docs sim nemesis mutants crashes compat compat-running compat-others bench clean help
 
 help:
-	@echo "make demo     index the standard library's words: plainly, on three replicas under fire, and with nothing configured"
-	@echo "make test     whether all is well on this machine: the shape of the code, unit and system tests, CPython's own suites"
-	@echo "make test-deep  what finds the same on any machine, and takes longer: worlds, planted bugs, crashes, other Pythons"
-	@echo "make check    the quick part: format, lint, types, the shape of the code"
-	@echo "make sim      simulated worlds on all cores, with a summary: make sim MINUTES=60"
-	@echo "make nemesis  real clients on real replicas while both are harmed, MINUTES for each fault and size of group"
-	@echo "make mutants  plant bugs and count the simulated worlds until each is caught: make mutants SEEDS=200"
-	@echo "make crashes  open what a power cut at any moment may leave of a storage: make crashes STATES=1000000"
-	@echo "make compat   CPython's own suites for threading and queue, on each interpreter found"
-	@echo "make bench    the measurable promises, measured; BENCH=--quick for a minute of it, BASE=REV against another revision"
-	@echo "make clean    remove everything that was built or installed here"
+	@echo "make demo       run one program with threads, on three replicas while processes are killed, and unconfigured"
+	@echo "make test       check that dthreading works on this machine"
+	@echo "make test-deep  run all other tests: simulations, mutants, crashes, CPython's suites, other interpreters"
+	@echo "make check      check format, lint, types and import rules"
+	@echo "make docs       build the manual as a site in build/docs"
+	@echo "make sim        run simulations on all cores: make sim MINUTES=60"
+	@echo "make nemesis    kill, pause and disconnect real processes, MINUTES for each fault and group size"
+	@echo "make mutants    count the simulations that it takes to catch each mutant: make mutants SEEDS=200"
+	@echo "make crashes    open the states that a power cut can leave on a disk: make crashes STATES=1000000"
+	@echo "make compat     run CPython's own suites on each installed interpreter"
+	@echo "make bench      run the benchmarks; BENCH=--quick shortens them, BASE=REV compares with another revision"
+	@echo "make clean      remove everything that was built or installed here"
 
-# pip reads pyproject.toml, so its date decides whether the environment is up to date.
-$(READY): pyproject.toml tests/dthreading/testing/plugin/plugins.txt
+$(PYTHON):
 	@found=$$(.ci/find-python) || { \
 	    echo "No CPython 3.11 or later that can make virtual environments was found (Debian: apt install python3-venv)" >&2; \
 	    exit 1; }; \
-	[ -x $(PYTHON) ] || $$found -m venv $(VENV)
-	$(PYTHON) -m pip install --quiet --disable-pip-version-check --editable '.[dev]'
-	$(PYTHON) -m pip install --quiet --disable-pip-version-check --upgrade --no-deps --target $(VENV)/pytest-plugins -r tests/dthreading/testing/plugin/plugins.txt
-	@touch $(READY)
+	echo "Creating a virtual environment in $(VENV) ..."; $$found -m venv $(VENV)
 
-demo: $(READY)
-	$(PYTHON) examples/demo.py
+# Each of these files records an installation, which is repeated when pyproject.toml changes.
+$(VENV)/.product: pyproject.toml | $(PYTHON)
+	@echo "Installing dthreading and msgpack ..."
+	@$(PIP) --editable .
+	@touch $@
 
-test: check unit compat-running
+$(VENV)/.with-%: pyproject.toml | $(PYTHON)
+	@echo "Installing dthreading with its '$*' extra ..."
+	@$(PIP) --editable '.[$*]'
+	@touch $@
 
-test-deep: deep compat-others
+$(READY): $(VENV)/.with-test $(VENV)/.with-dev tests/dthreading/testing/plugin/plugins.txt
+	@$(PIP) --upgrade --no-deps --target $(VENV)/pytest-plugins -r tests/dthreading/testing/plugin/plugins.txt
+	@touch $@
+
+demo: $(VENV)/.product
+	@$(PYTHON) examples/demo.py
+
+test: $(VENV)/.with-test
+	@$(PYTEST) -n $(TESTERS) -m "not deep" $(QUICK)
+
+test-deep: check docs unit deep compat
 
 check: format lint types
 	$(PYTHON) -m pytest -q tests/project/test_architecture.py tests/project/test_code_style.py
+
+# A warning is an error, and a broken link is a warning.
+docs: $(VENV)/.with-docs
+	$(PYTHON) -m sphinx --quiet --fail-on-warning --keep-going docs build/docs
+	@echo "The manual is in build/docs/index.html"
 
 format: $(READY)
 	$(PYTHON) -m ruff format --check .
@@ -76,7 +101,7 @@ types: $(READY)
 	$(PYTHON) -m mypy
 
 unit: $(READY)
-	$(PYTEST) -n $(TESTERS) -m "not deep" tests
+	$(PYTEST) -n $(TESTERS) -m "not deep" $(addprefix --ignore=,$(QUICK)) tests
 
 deep: $(READY)
 	$(PYTEST) -n $(JOBS) -m deep tests
@@ -93,8 +118,8 @@ mutants: $(READY)
 crashes: $(READY)
 	$(PYTHON) -m tests.replicas.storage.crashes --states $(STATES)
 
-# Durable replicas under the running interpreter. What others bring is other suites, and some of those have hundreds of
-# threads: they speak to a group in their own process, and only those of the locks to replicas.
+# The running interpreter's suites use durable replicas. Some suites of other interpreters start hundreds of threads, so
+# those use a group in their own process, and only the lock suites use replicas.
 compat: compat-running compat-others
 
 compat-running: $(READY)
