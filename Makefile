@@ -45,7 +45,7 @@ help:
 	@echo "make test       check that dthreading works on this machine"
 	@echo "make test-deep  run all other tests: simulations, mutants, crashes, CPython's suites, other interpreters"
 	@echo "make check      check format, lint, types and import rules"
-	@echo "make docs       build the manual as a site in build/docs"
+	@echo "make docs       build the manual as a site in build/site"
 	@echo "make sim        run simulations on all cores: make sim MINUTES=60"
 	@echo "make nemesis    kill, pause and disconnect real processes, MINUTES for each fault and group size"
 	@echo "make mutants    count the simulations that it takes to catch each mutant: make mutants SEEDS=200"
@@ -88,8 +88,8 @@ check: format lint types
 
 # A warning is an error, and a broken link is a warning.
 docs: $(VENV)/.with-docs
-	$(PYTHON) -m sphinx --quiet --fail-on-warning --keep-going docs build/docs
-	@echo "The manual is in build/docs/index.html"
+	$(PYTHON) -m sphinx --quiet --fail-on-warning --keep-going --conf-dir docs . build/site
+	@echo "The manual is in build/site/docs/index.html"
 
 format: $(READY)
 	$(PYTHON) -m ruff format --check .

@@ -15,10 +15,20 @@ __all__ = ["add_parser"]
 INSTALLED: Final = "share/doc/dthreading"
 """Where the wheel puts the manual, below the prefix that it is installed to."""
 
+FORMER_NAMES: Final = {
+    "hosts": "ssh",
+    "mistakes": "troubleshooting",
+    "naming": "dns",
+    "page": "live-page",
+    "production": "systemd",
+    "swap": "primitives",
+}
+"""The names that these pages had in earlier releases, which still work."""
+
 
 def add_parser(commands: Any) -> None:
     """Registers the subcommand."""
-    about = "the manual: where its pages lie, or one of them"
+    about = "list the manual's pages, or print one"
     reading = commands.add_parser("docs", help=about, description=about)
     reading.add_argument("page", nargs="?", default="", metavar="PAGE", help="print this one, as in `docs errors`")
     reading.add_argument("--json", action="store_true", help="one JSON document instead of a table")
@@ -31,7 +41,8 @@ def _run(arguments: argparse.Namespace) -> int:
         raise Failed("this installation came without its manual")
     pages = {path.stem: path for path in (folder / "README.md", *sorted((folder / "docs").glob("*.md")))}
     if arguments.page:
-        path = pages.get(arguments.page.removesuffix(".md"))
+        name = arguments.page.removesuffix(".md")
+        path = pages.get(FORMER_NAMES.get(name, name))
         if path is None:
             hint = did_you_mean(arguments.page, pages)
             raise Refused(f"there is no page {arguments.page!r}, but {', '.join(pages)}{hint}")

@@ -392,7 +392,7 @@ def test_readme_opens_with_install_usage_and_sharing_rule() -> None:
 
 def test_every_distributed_class_has_doc_section() -> None:
     """What changes when the import is swapped is said class by class."""
-    headings = re.findall(r"^## (.*)$", (ROOT / "docs" / "swap.md").read_text(encoding="utf-8"), re.MULTILINE)
+    headings = re.findall(r"^## (.*)$", (ROOT / "docs" / "primitives.md").read_text(encoding="utf-8"), re.MULTILINE)
     said = {name for heading in headings for name in re.findall(r"\w+", heading)}
     mirrored = "Lock RLock Condition Semaphore BoundedSemaphore Event Barrier Queue LifoQueue PriorityQueue SimpleQueue"
     assert set(mirrored.split()) <= said

@@ -96,4 +96,5 @@ def test_wheel_includes_docs_with_working_links(wheel: zipfile.ZipFile, tmp_path
         for link in re.findall(r"\]\(([^)#:\s]+\.md)(?:#[\w-]+)?\)", page.read_text(encoding="utf-8")):
             if "benchmarks/" not in link:  # which are run from a clone
                 assert (page.parent / link).exists(), (page.name, link)
+    assert docs("mistakes") == docs("troubleshooting")
     assert docs("errors") == pages["errors"].read_text(encoding="utf-8")

@@ -25,7 +25,7 @@ VERBS: Final = {
 def add_parser(commands: Any) -> None:
     """Registers the subcommand."""
     about = "set up and start a group on other hosts, over ssh; given again, it changes only what differs"
-    up = commands.add_parser("up", help=about, description=about, epilog="`dthreading docs hosts` says more.")
+    up = commands.add_parser("up", help=about, description=about, epilog="`dthreading docs ssh` says more.")
     up.add_argument("file", metavar="FILE", help="a TOML file with a table for each host")
     up.set_defaults(run=_run, verb="up", host="", successor="", words=[])
     verbs = up.add_subparsers(metavar="[COMMAND]")

@@ -28,7 +28,7 @@ Table = dict[str, Any]
 
 def parser() -> argparse.ArgumentParser:
     """The commands with their options."""
-    whole = argparse.ArgumentParser(prog="openreplica", epilog="The manual: `dthreading docs hosts`.")
+    whole = argparse.ArgumentParser(prog="openreplica", epilog="The manual: `dthreading docs ssh`.")
     commands = whole.add_subparsers(required=True, metavar="COMMAND")
     for name, run, word, about in (
         ("config", _print_config, "", "print the configuration, and the files of the groups"),

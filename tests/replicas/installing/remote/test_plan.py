@@ -11,7 +11,7 @@ import pytest
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote.plan import Plan, read_plan
 
-PAGE = (Path(__file__).resolve().parents[4] / "docs" / "hosts.md").read_text(encoding="utf-8")
+PAGE = (Path(__file__).resolve().parents[4] / "docs" / "ssh.md").read_text(encoding="utf-8")
 ONE = '[one]\nssh = "10.0.0.1"\n'
 
 

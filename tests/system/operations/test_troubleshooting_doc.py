@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Each operator mistake gets a clear error message. docs/mistakes.md quotes some of them."""
+"""Each operator mistake gets a clear error message. docs/troubleshooting.md quotes some of them."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from tests.addresses import reserved
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import run
 
-PAGE = (ROOT / "docs" / "mistakes.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "troubleshooting.md").read_text(encoding="utf-8")
 QUOTED = re.findall(r"^\| `([^|]+)` \|", PAGE, re.MULTILINE)
 THREE = "127.0.0.1:7450,127.0.0.1:7451,127.0.0.1:7452"
 

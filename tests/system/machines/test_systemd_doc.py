@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The commands of docs/production.md on three hosts. Each installs into its own root; the test acts as systemd."""
+"""The commands of docs/systemd.md on three hosts. Each installs into its own root; the test acts as systemd."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from replicas.installing.systemd_service import CONFIG, DATA, SECRET
 from tests.system.deploy.install_helpers import can_install, service_in
 from tests.system.machines.group import ROOT, empty, until_well
 
-PAGE = (ROOT / "docs" / "production.md").read_text(encoding="utf-8")
+PAGE = (ROOT / "docs" / "systemd.md").read_text(encoding="utf-8")
 
 
 @can_install
