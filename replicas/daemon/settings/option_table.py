@@ -7,16 +7,19 @@ What the chosen values mean together is options.py's business.
 from __future__ import annotations
 
 import argparse
+import contextlib
+import functools
 from dataclasses import dataclass
 from enum import Enum
-from pathlib import Path
 from typing import Any, Final, NoReturn
 
 from dthreading._system.completion import add_completion
-from dthreading._system.text import text_of
+from dthreading._system.spellings import address_of, addresses_of, flag_of, seconds_of, unquoted
+from dthreading._system.toml_files import folder_of, read_settings
 from replicas import __version__
 from replicas.daemon.process.exits import EXIT_CODES_HELP
 from replicas.daemon.settings.address import BadOptions
+from replicas.daemon.settings.paths import resolve_path
 from replicas.daemon.settings.placement import DEFAULT_LISTEN
 from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 
@@ -30,28 +33,32 @@ LEASE_S: Final = 10.0
 
 
 class Kind(Enum):
-    """What an option takes, as a file's complaint names it."""
+    """What an option takes, as an error message names it."""
 
     TEXT = "a string"
     WHOLE = "a whole number"
-    NUMBER = "a number"
+    NUMBER = "a number of seconds"
     FLAG = "true or false"
     LIST = "a string or a list of strings"
+    MILLISECONDS = "a whole number of milliseconds"
 
     def check(self, where: str, value: object) -> object:
-        """The value as the command line would have it. Raises BadOptions where a file has something else."""
-        match self, value:
-            case (Kind.TEXT | Kind.LIST, str()) | (Kind.FLAG, bool()):
-                return value
-            case Kind.LIST, list() if all(type(item) is str for item in value):
-                return ",".join(value)
-            case (Kind.WHOLE | Kind.NUMBER, int() | float()) if type(value) in _NUMBERS[self]:
-                return value if self is Kind.WHOLE else float(value)
+        """The value, parsed if it is a string. Raises BadOptions where it is of another kind."""
+        with contextlib.suppress(ValueError, OverflowError):
+            match self, value:
+                case Kind.TEXT | Kind.LIST, str():
+                    return value
+                case Kind.LIST, list() if all(type(item) is str for item in value):
+                    return ",".join(value)
+                case Kind.FLAG, str() | int():
+                    return flag_of(str(value))
+                case Kind.NUMBER, str() | int() | float():
+                    return seconds_of(str(value))
+                case Kind.MILLISECONDS, str() if unquoted(value)[-1:].isalpha():
+                    return round(1000 * seconds_of(value))
+                case Kind.WHOLE | Kind.MILLISECONDS, str() | int():
+                    return int(unquoted(str(value)))
         raise BadOptions(f"{where} must be {self.value}")
-
-
-_NUMBERS: Final = {Kind.WHOLE: (int,), Kind.NUMBER: (int, float)}
-_TYPES: Final = {Kind.WHOLE: int, Kind.NUMBER: float}
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,8 +78,29 @@ class Option:
         """Its name among the chosen values."""
         return self.name.replace("-", "_")
 
+    def parse(self, where: str, given: object, folder: str = "") -> object:
+        """The value that the command line or a file gives it, in its one spelling.
 
-_T, _W, _N, _F, _L = Kind
+        Args:
+            where: the option, or the file and key, for messages.
+            given: the text, or the file's value.
+            folder: the base of a relative path; "" on the command line.
+
+        Raises:
+            BadOptions: the value is invalid.
+
+        """
+        value = self.kind.check(where, given)
+        if not isinstance(value, str):
+            return value
+        if self.takes in {"FILE", "DIR"}:
+            return resolve_path(where, value, folder)
+        if self.kind is Kind.LIST:
+            return ",".join(addresses_of(value))
+        return address_of(value) if self.takes in {"ADDRESS", "HOST:PORT", "MEMBER"} else unquoted(value)
+
+
+_T, _W, _N, _F, _L, _MS = Kind
 
 OPTIONS: Final = (
     Option(
@@ -91,8 +119,8 @@ OPTIONS: Final = (
     Option("refuse-old-clients", _F, "", "refuse the first release's weaker handshake"),
     Option("secret-file", _T, "FILE", "the group's secret; created if missing"),
     Option("lease", _N, "SECONDS", f"how long unnamed objects outlive their last user (default {LEASE_S:g})"),
-    Option("heartbeat-ms", _W, "MS", "the leader's heartbeat interval (default 200)"),
-    Option("election-ms", _W, "MS", "silence after which a leader is replaced (default 600)"),
+    Option("heartbeat-ms", _MS, "MS", "the leader's heartbeat interval (default 200)"),
+    Option("election-ms", _MS, "MS", "silence after which a leader is replaced (default 600)"),
     Option("tls-cert", _T, "FILE", "this replica's certificate (PEM), in place of the secret"),
     Option("tls-key", _T, "FILE", "its key (PEM), if in a separate file"),
     Option("tls-ca", _T, "FILE", "the authority for all certificates (PEM)"),
@@ -146,41 +174,25 @@ def parser() -> argparse.ArgumentParser:
         if option.kind is Kind.FLAG:
             made.add_argument(f"--{option.name}", action="store_true", default=None, help=option.help)
         else:
-            kind = _TYPES.get(option.kind, str)
-            made.add_argument(f"--{option.name}", type=kind, metavar=option.takes, help=option.help)
+            parse = functools.partial(option.parse, f"--{option.name}")
+            made.add_argument(f"--{option.name}", type=parse, metavar=option.takes, help=option.help)
     add_completion(made)
     made.add_argument("--version", action="version", version=f"dthreading-server {__version__}")
     return made
 
 
 def read_file(path: str) -> dict[str, Any]:
-    """What a TOML file chooses, by the options' keys.
+    """What a TOML file chooses, by the options' keys. Its relative paths are resolved against its folder.
 
     Raises:
         BadOptions: with what is wrong with it.
 
     """
-    import tomllib  # noqa: PLC0415 - few replicas have such a file, and all wait for what is imported
-
     if not path:
         raise BadOptions("--config is empty: name a file")
+    known = {option.name: option for option in OPTIONS if option.in_file}
     try:
-        data = Path(path).read_bytes()
-    except OSError as error:
-        raise BadOptions(f"cannot read the configuration {path}: {error.strerror}") from None
-    try:
-        table = tomllib.loads(text_of(data))
-    except tomllib.TOMLDecodeError as error:
-        raise BadOptions(f"{path} is not a TOML file: {error}") from None
+        table = read_settings(path, known)
     except ValueError as error:
-        raise BadOptions(f"{path} {error}") from None
-    known = {option.key: option.kind for option in OPTIONS if option.in_file}
-    values = {}
-    for key, value in table.items():
-        name = key.replace("-", "_")
-        if name not in known:
-            raise BadOptions(
-                f"{path} has an unknown key {key!r}; known are {', '.join(sorted(known)).replace('_', '-')}"
-            )
-        values[name] = known[name].check(f"{path}: {key}", value)
-    return values
+        raise BadOptions(str(error)) from None
+    return {known[key].key: known[key].parse(f"{path}: {key}", value, folder_of(path)) for key, value in table.items()}

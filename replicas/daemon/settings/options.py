@@ -23,6 +23,7 @@ from dthreading.wire.auth.keys import Certificates
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import DomainOptions, domain_options
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
+from replicas.daemon.settings.paths import resolve_path
 from replicas.daemon.settings.placement import Place, explicit_place, for_rejoining, locate
 from replicas.paxos.consensus import Timing
 from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
@@ -255,7 +256,8 @@ def _check_database(values: dict[str, Any]) -> None:
 
 
 def _secret_file(values: dict[str, Any], environment: Mapping[str, str]) -> Path | None:
-    text = values.get("secret_file") or environment.get("DTHREADING_SECRET_FILE")
+    variable = "DTHREADING_SECRET_FILE"
+    text = values.get("secret_file") or resolve_path(variable, environment.get(variable, ""))
     return Path(text).absolute() if text else None
 
 

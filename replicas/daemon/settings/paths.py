@@ -1,0 +1,58 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Resolves the paths in the server's options, without losing what a former version has stored.
+
+Up to version 0.2.0 every path was relative to the working folder, and `~` was a folder's name. A replica that ignored
+its data there would found an empty group, or make a new secret.
+"""
+
+from __future__ import annotations
+
+import os
+import sys
+from pathlib import Path
+
+from dthreading._system.spellings import expanded
+from replicas.daemon.process.log_output import say
+from replicas.daemon.settings.address import BadOptions
+from replicas.storage.identity_file import IDENTITY_NAME
+
+__all__ = ["resolve_path"]
+
+
+def resolve_path(where: str, written: str, folder: str = "") -> str:
+    """The path, with `~` expanded and relative to `folder`; or its former meaning, if the data is only there.
+
+    Args:
+        where: the option, the variable, or the file and key, for messages.
+        written: the path as it was given. An empty one stays empty.
+        folder: the base of a relative path; "" leaves it relative.
+
+    Raises:
+        BadOptions: the home folder is unknown, or there is data in both places.
+
+    """
+    try:
+        path = expanded(written)
+    except ValueError as error:
+        raise BadOptions(f"{where} {written!r} {error}") from None
+    path = path and os.path.join(folder, path)  # noqa: PTH118 - keeps the spelling of an absolute path
+    if path == written or not path:
+        return path
+    # The server may have been started in the file's folder before, and elsewhere now.
+    candidates = (Path(path), Path(written), Path(folder, written))
+    used = list(dict.fromkeys(os.path.realpath(one) for one in candidates if _has_data(one)))
+    if len(used) > 1:
+        raise BadOptions(f"{where} {written!r} may mean {' or '.join(used)}, which both have data: write the full path")
+    if not used or _has_data(Path(path)):
+        return path
+    say(
+        f"dthreading-server: {where} {written!r} now means {path}, but the data is in {used[0]}, so that is used:"
+        " move it, or write the full path",
+        sys.stderr,
+    )
+    return used[0]
+
+
+def _has_data(path: Path) -> bool:
+    """Whether it is a file, or a data directory that a replica has used."""
+    return os.path.isfile(path) or os.path.exists(path / IDENTITY_NAME)  # noqa: PTH110, PTH113 - these raise nothing

@@ -1,0 +1,62 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Paths and spellings in the server's options."""
+
+import pytest
+
+from replicas.daemon.settings.options import BadOptions, parse
+from replicas.storage.identity_file import IDENTITY_NAME
+from tests.client_files import write
+
+
+@pytest.fixture
+def configured(tmp_path, monkeypatch):
+    """Parses a file in `etc`, from the folder `here`."""
+    (tmp_path / "here").mkdir()
+    monkeypatch.chdir(tmp_path / "here")
+    monkeypatch.setenv("HOME", str(tmp_path / "home"))
+
+    def options_of(text):
+        write(tmp_path / "etc/server.toml", text)
+        return parse(["--config", "../etc/server.toml"], {})
+
+    return options_of
+
+
+def test_paths_of_a_file_are_relative_to_it_or_to_the_home(configured, tmp_path):
+    options = configured('data-dir = "~/locks"\nsecret-file = "secret"')
+    assert (options.data_dir, options.secret_file.resolve()) == (tmp_path / "home/locks", tmp_path / "etc/secret")
+
+
+@pytest.mark.usefixtures("configured")
+def test_home_is_expanded_in_options_and_variables(tmp_path):
+    options = parse(["--data-dir=~/locks", "--listen=unix:~/socket"], {"DTHREADING_SECRET_FILE": "~/secret"})
+    home = tmp_path / "home"
+    assert (options.data_dir, options.secret_file, options.listen.path) == (
+        home / "locks",
+        home / "secret",
+        f"{home}/socket",
+    )
+
+
+@pytest.mark.parametrize(
+    ("written", "old", "new"),
+    [("~/locks", "here/~/locks", "home/locks"), ("~/locks", "etc/~/locks", "home/locks"), ("d", "here/d", "etc/d")],
+)
+def test_data_in_the_former_place_is_used_unless_both_have_data(configured, tmp_path, capfd, written, old, new):
+    write(tmp_path / old / IDENTITY_NAME, "")
+    (tmp_path / new).mkdir(parents=True)
+    assert configured(f'data-dir = "{written}"').data_dir == tmp_path / old
+    assert f"the data is in {tmp_path / old}" in capfd.readouterr().err
+    write(tmp_path / new / IDENTITY_NAME, "")
+    with pytest.raises(BadOptions, match="both have data"):
+        configured(f'data-dir = "{written}"')
+
+
+def test_file_accepts_usual_spellings(configured):
+    options = configured(
+        'Listen = "tcp://127.0.0.1:1"\ncluster = "tcp://127.0.0.1:1, 127.0.0.1:2, 127.0.0.1:3,"\nmemory = "Yes"\n'
+        'lease = "1m"\nheartbeat-ms = "100ms"\nelection_ms = "1s"\nconnections-max = "50"\nlog-json = "off"'
+    )
+    assert [member.port for member in options.cluster] == [1, 2, 3]
+    assert (options.replica, options.memory, options.log_json, options.connections_max) == (1, True, False, 50)
+    assert (options.lease_s, options.heartbeat_ms, options.election_ms) == (60, 100, 1000)
