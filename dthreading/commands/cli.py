@@ -10,7 +10,8 @@ from typing import Final
 
 from dthreading import __version__
 from dthreading._system.completion import add_completion
-from dthreading.commands import docs, lock
+from dthreading._system.spellings import expanded
+from dthreading.commands import docs, lock, settings
 from dthreading.commands.failures import Failed
 from dthreading.commands.manage import backup, delete, grant, members, objects, release, secret, up
 from dthreading.commands.printing import print_error
@@ -40,6 +41,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         parser.print_help(sys.stderr)
         return 2
     try:
+        _expand_paths(arguments)
         code: int = arguments.run(arguments)
         if sys.stdout is not None:  # there is none when it was closed
             sys.stdout.flush()
@@ -64,6 +66,16 @@ def main(argv: Sequence[str] | None = None) -> int:
     return code
 
 
+def _expand_paths(arguments: argparse.Namespace) -> None:
+    """Expands `~`, which shells leave alone in `--trace=~/file` and in quotes."""
+    for name in ("file", "directory", "trace"):
+        if isinstance(path := getattr(arguments, name, None), str):
+            try:
+                setattr(arguments, name, expanded(path))
+            except ValueError as error:
+                raise ValueError(f"{path!r} {error}") from None
+
+
 def make_parser() -> argparse.ArgumentParser:
     """The parser of all subcommands."""
     parser = argparse.ArgumentParser(
@@ -75,7 +87,7 @@ def make_parser() -> argparse.ArgumentParser:
     parser.add_argument("--version", action="version", version=f"dthreading {__version__}")
     add_completion(parser)
     connection_options = argparse.ArgumentParser(add_help=False)
-    where = "HOST:PORT,... (default: DTHREADING_SERVERS, else this user's embedded local group)"
+    where = "HOST:PORT,... (default: DTHREADING_SERVERS, else client.toml, else this user's embedded local group)"
     connection_options.add_argument("--servers", metavar="ADDRESSES", help=where)
     connection_options.add_argument(
         "--secret-file", metavar="FILE", help="default: DTHREADING_SECRET_FILE, else this user's own"
@@ -99,6 +111,7 @@ def make_parser() -> argparse.ArgumentParser:
     release.add_parser(commands, common)
     delete.add_parser(commands, common)
     backup.add_parser(commands, common)
+    settings.add_parser(commands, common)
     secret.add_parser(commands)
     grant.add_parser(commands, common)
     members.add_parser(commands, common)

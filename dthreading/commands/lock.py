@@ -18,7 +18,8 @@ import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.session.calls import READ
 from dthreading._client.session.lease import State
-from dthreading._client.settings import config, projects
+from dthreading._client.settings import client_file, config, projects
+from dthreading._system.spellings import seconds_of
 from dthreading.commands.printing import print_error
 from dthreading.commands.queries import settings_of
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone
@@ -59,6 +60,8 @@ def add_parser(commands: Any, connection_options: argparse.ArgumentParser) -> No
     locking.add_argument("name", metavar="NAME", help="as in Lock(name=...)")
     locking.add_argument("command", nargs="*", metavar="COMMAND", help=f"finds the lock's fence in {FENCE_VARIABLE}")
     locking.add_argument("--namespace", metavar="TEXT", help="default: DTHREADING_NAMESPACE")
+    local = "use the embedded group, whatever servers are configured: the lock holds on this host only"
+    locking.add_argument("--local", action="store_true", help=local)
     waiting = locking.add_mutually_exclusive_group()
     waiting.add_argument("--wait", type=seconds, metavar="SECONDS", help="wait so long at most (default: for ever)")
     waiting.add_argument("--no-wait", dest="wait", action="store_const", const=0.0, help="the same as --wait 0")
@@ -72,7 +75,7 @@ def add_parser(commands: Any, connection_options: argparse.ArgumentParser) -> No
 
 def seconds(text: str) -> float:
     """Parses an option's value. argparse shows this function's name in its error."""
-    if math.isnan(number := float(text)) or number < 0:
+    if math.isnan(number := seconds_of(text)) or number < 0:
         raise ValueError(text)
     return number
 
@@ -88,9 +91,7 @@ def _run(arguments: argparse.Namespace) -> int:
 
     # Copy it first, since `configure` adds to the environment.
     environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}
-    config.configure(namespace=arguments.namespace)
-    if settings_of(arguments).by_project:
-        config.configure(namespace=projects.of_typed())
+    _configure(arguments)
     sys.argv[0] = f"lock -- {Path(arguments.command[0]).name}"  # the holder's label in `dthreading why`
     with Supervisor(None if arguments.keep_running else arguments.kill_after) as supervisor:
         try:
@@ -116,6 +117,23 @@ def _run(arguments: argparse.Namespace) -> int:
         signal.signal(signal.SIGINT, signal.SIG_DFL)
         signal.raise_signal(signal.SIGINT)
     return status
+
+
+def _configure(arguments: argparse.Namespace) -> None:
+    """Chooses the group and the namespace. Warns if nothing is configured, as in a crontab that lacks the servers."""
+    if arguments.local:
+        if arguments.servers is not None:
+            raise ValueError("--local uses the embedded group, so it goes without --servers")
+        os.environ.pop(config.SERVERS_VARIABLE, None)
+        os.environ[client_file.FILE_VARIABLE] = os.devnull
+    config.configure(namespace=arguments.namespace)
+    if settings_of(arguments).by_project:
+        config.configure(namespace=projects.of_typed())
+        if not arguments.local:
+            print_error(
+                f"dthreading: no servers are configured, so the lock {arguments.name!r} holds on this host only: run"
+                " `dthreading use SERVERS` to share it, or give --local"
+            )
 
 
 def _take(name: str, shared: int | None, wait_s: float | None) -> _Hold | None:

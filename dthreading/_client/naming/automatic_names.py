@@ -7,8 +7,7 @@ Imported on first need, since many programs name all that they share.
 from __future__ import annotations
 
 import builtins
-import os
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from dthreading._client.naming.bytecode import (
     attribute_store_after,
@@ -28,8 +27,6 @@ if TYPE_CHECKING:
     from types import FrameType
 
 __all__ = ["automatic_name", "is_never_named", "warn_of_private"]
-
-MODES: Final = ("auto", "warn", "strict")
 
 
 def automatic_name(frame: FrameType, call: int) -> tuple[str, str] | None:
@@ -122,10 +119,7 @@ def warn_of_private(
         The warning, if it is deferred to the first use: an enclosing call may still name the object.
 
     """
-    mode = os.environ.get(NAMING_VARIABLE) or ("warn" if config.is_configured() else "auto")
-    if mode not in MODES:
-        raise ValueError(f"{NAMING_VARIABLE} must be one of {', '.join(MODES)}, not {mode!r}")
-    if mode == "auto":
+    if config.naming_mode() == "auto":
         return None
     advice = table_advice()
     warning = _warning(frame, kind, advice or f"{kind}(name={_example_name(frame, kind)!r})", repeated=repeated)

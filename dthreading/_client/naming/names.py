@@ -25,7 +25,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 from dthreading._client.kinds import KINDS, Family, kinds_of
 from dthreading._client.naming.warning import NameWarning, PrivateNameWarning, warned_sites
 from dthreading._client.process.interpreter import CO_OPTIMIZED
-from dthreading._client.settings.config import NAMING_VARIABLE, Settings, is_naming_silent
+from dthreading._client.settings.config import Settings, is_naming_silent, naming_mode
 from dthreading._client.settings.projects import Place, place_of, program
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.modules.module_names import module_name, run_in
@@ -251,7 +251,7 @@ def private_site(depth: int, kind: str) -> Site | None:
         return private_site(depth + 2, kind)
     call = frame.f_lasti
     site = id(code), call
-    if not is_naming_silent() and site not in warned_sites and os.environ.get(NAMING_VARIABLE) != "auto":
+    if not is_naming_silent() and site not in warned_sites and naming_mode() != "auto":
         return None
     if site not in _private_sites:
         if not code.co_flags & CO_OPTIMIZED:

@@ -1,11 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reports an object that no other process shares by name: not at all, by a warning or by an error, as configured."""
 
-import os
 import warnings
 from typing import Any, Final, NamedTuple
 
-from dthreading._client.settings.config import NAMING_VARIABLE
+from dthreading._client.settings.config import naming_mode
 from dthreading.errors import AmbiguousName
 
 __all__ = ["NameWarning", "PrivateNameWarning", "warned_sites"]
@@ -29,7 +28,7 @@ class NameWarning(NamedTuple):
 
     def issue(self) -> None:
         """Warns or, in strict mode, raises. The warnings registry shows it once per call site."""
-        if os.environ.get(NAMING_VARIABLE) == "strict":
+        if naming_mode() == "strict":
             raise AmbiguousName(f"{self.filename}:{self.line}: {self.message}")
         warnings.warn_explicit(
             self.message, PrivateNameWarning, self.filename, self.line, module=self.module, registry=self.registry

@@ -1,17 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The client's settings: `configure`, the environment variables, and the defaults.
+"""The client's settings: `configure`, the environment variables, `client.toml`, and the defaults.
 
-`configure(...)` overrides the environment, and the environment overrides the defaults. The arguments of `configure` are
-also written to the environment, which every kind of child process inherits before its first line runs. So children use
-the same group, even if `configure()` is called under `if __name__ == "__main__"`.
+Each of these overrides those after it. The arguments of `configure` are also written to the environment, which every
+kind of child process inherits before its first line runs. So children use the same group, even if `configure()` is
+called under `if __name__ == "__main__"`.
 """
 
 import os
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from dthreading._client.settings import child_processes, setting_parsers
-from dthreading._system.text import absolute
+from dthreading._client.settings import child_processes, client_file, environment_check, setting_parsers
+from dthreading._client.settings.client_file import Value
 from dthreading.errors import WrongGroup
 from dthreading.wire.auth.keys import Certificates
 from dthreading.wire.limits import SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN
@@ -25,8 +25,11 @@ __all__ = [
     "configure",
     "current",
     "is_configured",
-    "is_on",
+    "naming_mode",
+    "parse",
+    "redelivers",
     "unbind",
+    "values",
 ]
 
 
@@ -57,6 +60,15 @@ VARIABLES: Final = {
     "on_deadlock": "DTHREADING_ON_DEADLOCK",
 }
 """The environment variable of each argument of `configure` that has one."""
+
+_ALL_VARIABLES: Final = {
+    **VARIABLES,
+    "naming": NAMING_VARIABLE,
+    "redeliver": REDELIVER_VARIABLE,
+    "keep_locks": KEEP_VARIABLE,
+}
+
+NAMING_MODES: Final = ("auto", "warn", "strict")
 
 LEASE_S: Final = 10.0
 PATIENCE_S: Final = 2.0
@@ -100,6 +112,8 @@ _given: dict[str, Any] = {}
 """The arguments of all calls of `configure` so far."""
 _bound: Settings | None = None
 """What the process's client was made with; None before the first use."""
+_written: dict[str, Value] | None = None
+"""The settings of the files, for constructors; None until they are first read."""
 
 
 def configure(
@@ -117,6 +131,8 @@ def configure(
     on_deadlock: str | None = None,
 ) -> None:
     """Sets where the group is, and other options. Call it before the first lock is used. Omitted settings stay.
+
+    The arguments override the `DTHREADING_*` variables, which override `client.toml` (see `dthreading use`).
 
     Args:
         servers: "host:port,host:port", a list of those, "unix:/path", or a DNS name for the whole group.
@@ -181,36 +197,80 @@ def bind() -> Settings:
 
 def unbind() -> None:
     """Forgets the group and the arguments of `configure`: for tests, after the client was closed."""
-    global _bound  # noqa: PLW0603 - the process has one group
-    _bound = None
+    global _bound, _written  # noqa: PLW0603 - the process has one group
+    _bound = _written = None
     for name in _given.keys() & VARIABLES.keys():
         os.environ.pop(VARIABLES[name], None)
     _given.clear()
 
 
 def is_configured() -> bool:
-    """Whether servers are configured. Parses nothing, since constructors call it."""
-    return not _bound.embedded if _bound is not None else "servers" in _given or SERVERS_VARIABLE in os.environ
+    """Whether servers are configured. Does not parse them, since constructors call it."""
+    if _bound is not None:
+        return not _bound.embedded
+    return "servers" in _given or SERVERS_VARIABLE in os.environ or "servers" in _cached_files()
+
+
+def naming_mode() -> str:
+    """What making a private object does: "auto" nothing, "warn" or "strict".
+
+    Raises:
+        ValueError: the setting is invalid.
+
+    """
+    if (text := os.environ.get(NAMING_VARIABLE, "")) in NAMING_MODES:  # constructors ask, so this case is kept short
+        return text
+    default = "warn" if is_configured() else "auto"
+    return setting_parsers.choice(*_for_constructor("naming", NAMING_VARIABLE), NAMING_MODES, default)
+
+
+def redelivers() -> bool:
+    """The default of `redeliver=`.
+
+    Raises:
+        ValueError: the setting is invalid.
+
+    """
+    return setting_parsers.flag(*_for_constructor("redeliver", REDELIVER_VARIABLE), default=False)
 
 
 def is_on(variable: str, *, default: bool) -> bool:
     """Reads an environment variable that is 0 or 1."""
-    value = os.environ.get(variable, "")
-    if value not in {"", "0", "1"}:
-        raise ValueError(f"{variable} must be 0 or 1, not {value!r}")
-    return value == "1" if value else default
+    return setting_parsers.flag(variable, os.environ.get(variable), default=default)
 
 
 def is_naming_silent() -> bool:
     """Whether unnamed objects are made without a warning: neither servers nor a mode of naming are configured."""
     # Every constructor asks. A miss in `os.environ` raises two exceptions internally; its `_data` is a plain dict.
     variables = getattr(os.environ, "_data", {})
-    if _NAMING in variables:
+    written = _written if _written is not None else _cached_files()
+    if _NAMING in variables or "naming" in written:
         return False
-    return not (_bound.servers if _bound is not None else "servers" in _given or _SERVERS in variables)
+    if _bound is not None:
+        return not _bound.servers
+    return not ("servers" in _given or _SERVERS in variables or "servers" in written)
 
 
 _NAMING, _SERVERS = NAMING_VARIABLE.encode(), SERVERS_VARIABLE.encode()
+
+
+def _for_constructor(name: str, variable: str) -> tuple[str, str | None]:
+    """The source and text of a setting that is read for each object."""
+    text = os.environ.get(variable)
+    return (variable, text) if text is not None else _cached_files().get(name, (variable, None))
+
+
+def _cached_files() -> dict[str, Value]:
+    """The settings of the files, as they were last read. Their errors are raised at the first use of the group."""
+    global _written  # noqa: PLW0603 - a cache for the process
+    written = _written
+    if written is None:
+        try:
+            written = _merged([client_file.read(path) for path in client_file.files()])
+        except ValueError:
+            written = {}
+        _written = written
+    return written
 
 
 def _bind(settings: Settings) -> Settings:
@@ -220,37 +280,74 @@ def _bind(settings: Settings) -> Settings:
     return settings
 
 
+def values() -> dict[str, Value]:
+    """Each setting with its source, before it is parsed.
+
+    Raises:
+        ValueError: a `client.toml` is invalid.
+
+    """
+    return _values(_given)
+
+
+def _values(given: dict[str, Any]) -> dict[str, Value]:
+    global _written  # noqa: PLW0603 - a cache for the process
+    environment_check.warn_of_mistakes({*_ALL_VARIABLES.values(), client_file.FILE_VARIABLE})
+    files = [client_file.read(path) for path in client_file.files()]
+    _written = _merged(files)
+    variables = {name: Value(variable, os.environ.get(variable)) for name, variable in _ALL_VARIABLES.items()}
+    explicit = {name: value for name, value in variables.items() if value.given is not None}
+    explicit |= {name: Value(name, value) for name, value in given.items()}
+    return variables | _merged([explicit, *files])
+
+
+def _merged(sources: list[dict[str, Value]]) -> dict[str, Value]:
+    """Each setting from the first source that has it. Credentials override those that cannot go with them."""
+    merged: dict[str, Value] = {}
+    for source in sources:
+        present = {name for name, value in merged.items() if value.given}
+        overridden = {"tls_key"} if "tls_cert" in present else set()
+        if "secret" in present and "tls_cert" not in present:
+            overridden = {"tls_cert", "tls_key", "tls_ca"}
+        merged = {name: value for name, value in source.items() if name not in overridden} | merged
+    return merged
+
+
 def _read(given: dict[str, Any]) -> Settings:
-    # Each value comes with the name of its source, for error messages.
-    values = {name: (variable, os.environ.get(variable)) for name, variable in VARIABLES.items()}
-    values |= {name: (name, value) for name, value in given.items()}
+    return parse(_values(given))._replace(on_lost=_on_lost(given.get("on_lost")))
+
+
+def parse(values: dict[str, Value]) -> Settings:
+    """The settings that these values make.
+
+    Raises:
+        TypeError: the namespace is not a string.
+        ValueError: a value is invalid.
+
+    """
+    paths = {name: setting_parsers.path(*values[name]) for name in client_file.PATHS}
     settings = Settings(
         servers=setting_parsers.servers(*values["servers"]),
         nameservers=setting_parsers.nameservers(*values["nameservers"]),
         namespace=setting_parsers.namespace(*values["namespace"]),
         lease=setting_parsers.seconds(*values["lease"], LEASE_S),
         patience=setting_parsers.seconds(*values["patience"], PATIENCE_S),
-        certificates=setting_parsers.certificates(*(values[name][1] for name in ("tls_cert", "tls_key", "tls_ca"))),
-        on_lost=_on_lost(given.get("on_lost")),
-        on_deadlock=_on_deadlock(*values["on_deadlock"]),
-        keep_locks=is_on(KEEP_VARIABLE, default=True),
+        secret=paths["secret"] or None,
+        certificates=setting_parsers.certificates(paths["tls_cert"], paths["tls_key"], paths["tls_ca"]),
+        on_deadlock=setting_parsers.choice(*values["on_deadlock"], ("warn", "raise"), "warn"),
+        keep_locks=setting_parsers.flag(*values["keep_locks"], default=True),
     )
     if not SESSION_TTL_MS_MIN <= settings.lease * 1000 <= SESSION_TTL_MS_MAX:
         shortest, longest = SESSION_TTL_MS_MIN / 1000, SESSION_TTL_MS_MAX / 1000
         raise ValueError(
-            f"{values['lease'][0]} {settings.lease:g}: a lease is from {shortest:g} to {longest:g} seconds"
+            f"{values['lease'].source} {settings.lease:g}: a lease is from {shortest:g} to {longest:g} seconds"
         )
-    secret = values["secret"][1]
-    return settings._replace(secret=absolute(secret)) if secret else settings
+    return settings
 
 
 def _on_lost(value: OnLost) -> OnLost:
+    if isinstance(value, str):
+        value = value.lower()
     if value is not None and not callable(value) and value not in ("interrupt", "exit"):
         raise ValueError(f'on_lost {value!r} is neither a callable nor "interrupt" nor "exit"')
     return value
-
-
-def _on_deadlock(source: str, value: str | None) -> str:
-    if value not in (None, "warn", "raise"):
-        raise ValueError(f'{source} {value!r} is neither "warn" nor "raise"')
-    return value or "warn"

@@ -138,14 +138,14 @@ def program() -> str:
     return sys.prefix  # all of it is installed: the programs of one environment are one project
 
 
-def of_typed() -> str:
+def of_typed(folder: str | None = None) -> str:
     """The namespace of names given on a command line: the same as in an interpreter started in that folder."""
-    inherit(_started_in())
+    inherit(_started_in(folder or STARTED_IN))
     return Place(None).namespace(named=True)
 
 
-def _started_in() -> str:
-    folder = os.path.realpath(STARTED_IN)
+def _started_in(folder: str = STARTED_IN) -> str:
+    folder = os.path.realpath(folder)
     return marked(folder, everybodys=False) or folder
 
 

@@ -19,12 +19,15 @@ import io
 import os
 import sys
 from itertools import pairwise
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.processes import Process, find
 
-__all__ = ["current", "notice"]
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+__all__ = ["current", "environment_of_runner", "notice"]
 
 XDIST_RUN: Final = "PYTEST_XDIST_TESTRUNUID"
 """Set in the workers of pytest-xdist, which the process of the run has started."""
@@ -38,6 +41,8 @@ COMMANDS: Final = {
     ("manage.py", "test"), ("django-admin", "test"), ("django", "test"),
 }  # fmt: skip
 """Pairs of adjacent arguments that mark the command line of a test run."""
+
+PYTEST_COMMANDS: Final = ("pytest", "py.test")
 
 HOME_VARIABLES: Final = ("HOME", "XDG_STATE_HOME")
 """The variables that locate the embedded group. Programs with another home have their own group, and are not in the
@@ -71,6 +76,30 @@ def notice() -> None:
     """
     if not _known and _is_in_unittest():
         current()
+
+
+def environment_of_runner() -> Mapping[str, str] | None:
+    """The environment of the test runner that is this process or one of its ancestors; None if there is none.
+
+    Unlike `current` it also finds a runner whose test has cleared this process's environment or given it another home,
+    and one that is still collecting. Its result is not cached.
+    """
+    if (_known and _known[0]) or _is_in_unittest() or _is_runner(sys.orig_argv) or _runner() is not None:
+        return os.environ
+    process = find(os.getpid())
+    if process is None:  # this system shows no ancestors
+        return os.environ if "PYTEST_CURRENT_TEST" in os.environ or RUN_VARIABLE in os.environ else None
+    while (process := find(process.parent)) is not None:
+        if _is_runner(process.words):
+            return process.environment
+    return None
+
+
+def _is_runner(command: list[str]) -> bool:
+    """Whether that is the command line of pytest or of another known runner."""
+    arguments = [os.path.basename(argument) for argument in _script_arguments(command)]
+    program = arguments[1:2] if arguments[:1] == ["-m"] else arguments[:1]
+    return any(name in PYTEST_COMMANDS for name in program) or not COMMANDS.isdisjoint(pairwise(arguments))
 
 
 def _runner() -> Process | None:

@@ -3,30 +3,63 @@
 
 from __future__ import annotations
 
+import os
 from typing import Any
 
+from dthreading._system.spellings import addresses_of, expanded, flag_of, seconds_of, unquoted
 from dthreading._system.text import absolute, is_numeric, suggested_unix_address
 from dthreading.wire.auth.keys import Certificates
 from dthreading.wire.limits import NAME_BYTES_MAX
 
-__all__ = ["certificates", "nameservers", "namespace", "seconds", "servers"]
+__all__ = ["certificates", "choice", "flag", "nameservers", "namespace", "path", "seconds", "servers"]
 
 
-def certificates(certificate: str | None, key: str | None, authority: str | None) -> Certificates | None:
+def flag(name: str, value: str | None, *, default: bool) -> bool:
+    if value is None or not unquoted(value):
+        return default
+    try:
+        return flag_of(value)
+    except ValueError:
+        raise ValueError(f"{name} must be 0 or 1, not {value!r}; true, false, yes, no, on and off work too") from None
+
+
+def choice(name: str, value: object, choices: tuple[str, ...], default: str) -> str:
+    if value is None:
+        return default
+    word = (unquoted(value).lower() or default) if isinstance(value, str) else ""
+    if word not in choices:
+        raise ValueError(f"{name} must be one of {', '.join(choices)}, not {value!r}")
+    return word
+
+
+def path(name: str, value: str | None) -> str:
+    """The absolute path; "" if none is set."""
+    if not value:
+        return ""
+    try:
+        found = expanded(value)
+    except ValueError as error:
+        raise ValueError(f"{name} {value!r} {error}") from None
+    # Servers up to 0.2.0 took "~" for a folder's name, and made their secret in it.
+    is_literal = found != value and os.path.lexists(value) and not os.path.lexists(found)
+    return absolute(value if is_literal else found) if found else ""
+
+
+def certificates(certificate: str, key: str, authority: str) -> Certificates | None:
     if not certificate:
         if key or authority:
             raise ValueError("tls_key and tls_ca go with tls_cert, the certificate that shows who this program is")
         return None
-    return Certificates(*(absolute(path) if path else "" for path in (certificate, key, authority)))
+    return Certificates(certificate, key, authority)
 
 
 def servers(name: str, value: str | None) -> tuple[str, ...]:
     if value is None:
         return ()
-    if not value.strip():
+    if not unquoted(value):
         # Probably expanded from an unset variable. Falling back to the embedded group would silently share nothing.
         raise ValueError(f"{name} is set and empty: name the servers, or leave it out for the embedded local group")
-    servers = tuple(part.strip() for part in value.split(","))
+    servers = tuple(addresses_of(value))
     for server in servers:
         if meant := suggested_unix_address(server):
             raise ValueError(f"{name} {value!r}: {server!r} is a path: write {meant}")
@@ -43,7 +76,7 @@ def servers(name: str, value: str | None) -> tuple[str, ...]:
 
 def nameservers(name: str, value: str | None) -> tuple[tuple[str, int], ...]:
     found = []
-    for part in map(str.strip, value.split(",")) if value else ():
+    for part in addresses_of(value) if value and unquoted(value) else ():
         host, port = part, "53"
         if part.startswith("[") or part.count(":") == 1:
             host, _, port = part.rpartition(":") if not part.endswith("]") else (part, "", port)
@@ -87,10 +120,10 @@ def namespace(name: str, value: str | None) -> str:
 
 
 def seconds(name: str, value: Any, default: float) -> float:
-    if value is None or value == "":
+    if value is None or (isinstance(value, str) and not unquoted(value)):
         return default
     try:
-        seconds = float(value)
+        seconds = seconds_of(value) if isinstance(value, str) else float(value)
     except (TypeError, ValueError):
         seconds = -1.0
     if not 0 <= seconds < float("inf"):
