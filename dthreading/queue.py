@@ -119,7 +119,7 @@ class Queue(Taking, Generic[T]):
             raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {_KEPT_BY_SERVERS}")
         maxsize = as_maxsize(maxsize)
         if redeliver is None:
-            redeliver = config.is_on(config.REDELIVER_VARIABLE, default=False)
+            redeliver = config.redelivers()
         self._serializer = serializer
         self._proxy_init(name, maxsize, bool(redeliver), stays=not redeliver, private=private)
         self._init(maxsize)

@@ -121,9 +121,10 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
     if secret is not None and source is None and len(parsed.cluster) > 1:
         closing += f" Give the other members a copy of {SECRET}, by --secret-file."
     servers = ",".join(map(str, parsed.join or parsed.cluster))
-    closing += f" To see its group:\n    dthreading status --servers {servers}"
-    if "secret_file" in values:
-        closing += f" --secret-file {SECRET}"
+    secret_option = f" --secret-file {SECRET}" if "secret_file" in values else ""
+    closing += f" On each host that runs programs:\n    dthreading use {servers}"
+    closing += " --secret-file COPY_OF_THE_SECRET" if secret_option else " --tls-cert CERTIFICATE --tls-ca AUTHORITY"
+    closing += f"\nTo see its group:\n    dthreading status --servers {servers}{secret_option}"
     return list(systemd_service.install(wanted, root)), closing
 
 

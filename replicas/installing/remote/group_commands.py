@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 import time
 from collections import Counter
@@ -316,7 +317,8 @@ class Group:
         code, output = self._query_host.ask("status", "--servers", servers)
         say(output)
         self._report_errors(self._hosts)
-        say(f"Programs need:\n    export DTHREADING_SERVERS={servers} DTHREADING_SECRET_FILE={self._plan.secret_file}")
+        use = shlex.join(("dthreading", "use", servers, "--secret-file", str(self._plan.secret_file)))
+        say(f"On each host that runs programs, with a copy of the secret:\n    {use}")
         return min(code, 1)
 
     # --- checks before anything is changed
