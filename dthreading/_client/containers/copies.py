@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Warns when a program changes an object that it read from a container, and drops it without storing it.
+
+Only dicts, lists and sets write their changes through (see `nested`). Any other object is a copy. The latest copies are
+remembered here, and each is compared with its entry once nothing else refers to it.
+"""
+
+import os
+import sys
+import warnings
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Any, Final, NamedTuple
+
+from dthreading._client.calls import runtime
+from dthreading.wire.values import encode_item
+
+__all__ = ["check", "forget", "remember", "warn", "watched"]
+
+WATCHED_MAX: Final = 100
+"""The most copies that are remembered. Each call of a container looks at the reference counts of all of them."""
+
+
+class _Copy(NamedTuple):
+    value: object
+    original: Callable[[], object]
+    """Decodes the object as it was read."""
+    container: str
+
+
+watched: Final[dict[int, _Copy]] = {}
+"""By the id of their value, the oldest first. Each operation on it is atomic, so threads need no lock."""
+
+
+def _references(copy: _Copy) -> int:
+    return sys.getrefcount(copy.value)
+
+
+_UNREFERENCED: Final = _references(_Copy(object(), object, ""))
+
+
+def remember(value: object, original: Callable[[], object], container: str) -> None:
+    """Watches a copy that was read from `container`."""
+    watched[id(value)] = _Copy(value, original, container)
+    if len(watched) > WATCHED_MAX:
+        with suppress(KeyError, RuntimeError, StopIteration):  # another thread was faster
+            oldest = watched.pop(next(iter(watched)))
+            if _references(oldest) <= _UNREFERENCED:
+                _compare(oldest)
+
+
+def forget(value: object) -> None:
+    """Stops watching an object, because it is being stored."""
+    watched.pop(id(value), None)
+
+
+def check(*, exiting: bool = False) -> None:
+    """Warns of the copies that were changed and dropped. When the process is exiting, all count as dropped."""
+    for number, copy in watched.copy().items():
+        if (exiting or _references(copy) <= _UNREFERENCED) and watched.pop(number, None) is not None:
+            _compare(copy)
+
+
+def _compare(copy: _Copy) -> None:
+    try:
+        original = copy.original()
+        is_changed = encode_item(original) != encode_item(copy.value) and not _is_equal(original, copy.value)
+    except Exception:  # noqa: BLE001 - a missing warning must not fail an unrelated call
+        return
+    if is_changed:
+        warn(
+            f"a {type(copy.value).__qualname__} that was read from {copy.container} was changed and never stored. It is"
+            " a copy: assign it back, or use change()"
+        )
+
+
+def _is_equal(original: Any, value: Any) -> bool:
+    """An object may differ from its original only in a cache, such as a `cached_property`."""
+    with suppress(Exception):
+        return bool(original == value)
+    return False
+
+
+def warn(message: str) -> None:
+    """Issues a RuntimeWarning at the innermost line of the program's own code."""
+    frame, level = sys._getframe(), 1  # noqa: SLF001 - `skip_file_prefixes` needs Python 3.12
+    while frame.f_back is not None and str(frame.f_globals.get("__name__")).startswith("dthreading."):
+        frame, level = frame.f_back, level + 1
+    warnings.warn(message, RuntimeWarning, stacklevel=level)
+
+
+runtime.exit_hooks.append(lambda: check(exiting=True))
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=watched.clear)

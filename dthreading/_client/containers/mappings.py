@@ -1,0 +1,364 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Dict and Namespace: shared values by key and by attribute."""
+
+# ruff: noqa: SLF001 - views know their Dict; `sys._getframe` is the only way to see who calls
+
+from __future__ import annotations
+
+import _thread
+import sys
+from collections import deque
+from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, Self, TypeAlias, TypeVar
+
+from dthreading._client.containers import nested, steps
+from dthreading._client.containers.base import MISSING, Container
+from dthreading._client.containers.keys import decode_key, encode_key
+from dthreading._client.containers.steps import Row, Steps
+from dthreading._client.primitives.arguments import named_by_keyword
+from dthreading.wire.values import decode_item
+
+__all__ = ["Dict", "DictBase", "Namespace", "NamespaceBase"]
+
+K = TypeVar("K")
+V = TypeVar("V")
+
+
+def _encode_pairs(pairs: dict[Any, Any]) -> list[bytes]:
+    return [string for key, value in pairs.items() for string in (encode_key(key), nested.encode(value))]
+
+
+def _or_default(value: Any, default: Any, key: object) -> Any:
+    if value is MISSING and default is MISSING:
+        raise KeyError(key)
+    return default if value is MISSING else value
+
+
+class _Keyed(Container):
+    """The operations by key, for threads and coroutines."""
+
+    def _proxy_lookup(self, key: object, default: Any = MISSING) -> Steps[Any]:
+        return _or_default((yield from self._proxy_get(encode_key(key))), default, key)
+
+    def _proxy_delete(self, key: object) -> Steps[None]:
+        if not (yield from steps.delete(encode_key(key))):
+            raise KeyError(key)
+
+    def _proxy_pop(self, key: object, default: Any) -> Steps[Any]:
+        row = yield from steps.pop(encode_key(key))
+        return _or_default(MISSING if row is None else self._proxy_popped(row), default, key)
+
+    def _proxy_popitem(self) -> Steps[Any]:
+        row = yield from steps.pop(-1)
+        if row is None:
+            raise KeyError("popitem(): dictionary is empty")
+        return decode_key(row.key), self._proxy_popped(row)
+
+    def _proxy_setdefault(self, key: object, default: object) -> Steps[Any]:
+        row = yield from steps.modify(encode_key(key), lambda row: nested.encode(default) if row is None else row.value)
+        return nested.load(self, row)
+
+    def _proxy_update(self, pairs: dict[Any, Any]) -> Steps[None]:
+        return steps.update(_encode_pairs(pairs))
+
+    def _proxy_change_key(self, key: object, function: Callable[[Any], Any], default: Any) -> Steps[Any]:
+        return self._proxy_change(encode_key(key), function, lambda: _or_default(MISSING, default, key))
+
+    def _proxy_keys(self) -> Steps[list[Any]]:
+        return [decode_key(row.key) for row in (yield from steps.snapshot(with_values=False)).rows]
+
+    def _proxy_items(self) -> Steps[Iterator[tuple[Any, Any]]]:
+        rows = (yield from steps.snapshot()).rows
+        return ((decode_key(row.key), nested.load(self, row)) for row in rows)
+
+    def _proxy_copy(self) -> Steps[dict[Any, Any]]:
+        return {decode_key(row.key): decode_item(row.value) for row in (yield from steps.snapshot()).rows}
+
+
+class DictBase(_Keyed):
+    """The constructor of both classes named Dict."""
+
+    _proxy_kind: ClassVar = "Dict"
+
+    @named_by_keyword
+    def __init__(self, content: Any = (), /, *, name: str | None = None, private: bool = False, **more: Any) -> None:
+        strings = _encode_pairs(dict(content, **more))
+        self._proxy_init(name, private=private)
+        self._proxy_set_initial(strings)
+
+
+class Dict(DictBase, MutableMapping[K, V]):
+    """A `dict` for all processes that use the group. Each method is atomic, and a loop sees the Dict at one moment.
+
+    Values are sent as queue items are. A dict, list or set that is read from it writes its changes through, as in
+    `jobs[key]["log"].append(line)`; any other object is a copy. Keys are strings, numbers, bytes, None, members of an
+    Enum, UUIDs, dates, paths, and tuples of these.
+
+    Args:
+        content: the initial content, as for `dict`. It is used only if nothing was ever written under this name.
+        name: as for `Lock`.
+        private: as for `Lock`.
+        **more: further initial entries.
+
+    Raises:
+        TypeError: a key or value cannot be sent.
+
+    """
+
+    __module__ = "dthreading"
+
+    def __getitem__(self, key: K) -> V:
+        row = _prefetch.take(self, key, sys._getframe().f_back) if _prefetch.rows else None
+        value: V = self._proxy_run(self._proxy_lookup(key)) if row is None else nested.load(self, row)
+        return value
+
+    def __setitem__(self, key: K, value: V) -> None:
+        self._proxy_run(self._proxy_set(encode_key(key), value))
+
+    def __delitem__(self, key: K) -> None:
+        self._proxy_run(self._proxy_delete(key))
+
+    def __contains__(self, key: object) -> bool:
+        return self._proxy_run(steps.exists(encode_key(key)))
+
+    def __len__(self) -> int:
+        return self._proxy_run(steps.size())
+
+    def __iter__(self) -> Iterator[K]:
+        return iter(self._proxy_run(self._proxy_keys()))
+
+    def __reversed__(self) -> Iterator[K]:  # type: ignore[override]
+        return reversed(self._proxy_run(self._proxy_keys()))
+
+    def keys(self) -> KeysView[K]:
+        """A view of the keys. Each loop over it reads them anew."""
+        return _Keys(self, _site_of(sys._getframe().f_back))
+
+    def values(self) -> ValuesView[V]:
+        """A view of the values. Each loop over it reads them anew."""
+        return _Values(self)
+
+    def items(self) -> ItemsView[K, V]:
+        """A view of the pairs. Each loop over it reads them anew."""
+        return _Items(self)
+
+    def copy(self) -> dict[K, V]:
+        """A plain, deep copy, whose changes stay in this process."""
+        return self._proxy_run(self._proxy_copy())
+
+    if not TYPE_CHECKING:  # they have the overloads of `MutableMapping`
+
+        def pop(self, key: K, default: Any = MISSING) -> V:
+            """Remove a key and return its value, or else `default`. Only one caller gets the value.
+
+            Raises:
+                KeyError: the key is missing, and there is no default.
+
+            """
+            return self._proxy_run(self._proxy_pop(key, default))
+
+        def setdefault(self, key: K, default: Any = None) -> V:
+            """Return the key's value, after setting it to `default` if it is missing. Only one caller sets it."""
+            return self._proxy_run(self._proxy_setdefault(key, default))
+
+        def update(self, other: Any = (), /, **more: V) -> None:
+            """Set several keys at once, as `dict.update` does. No reader sees some of them without the others."""
+            self._proxy_run(self._proxy_update(dict(other, **more)))
+
+    def popitem(self) -> tuple[K, V]:
+        """Remove and return the pair that was inserted last. Raises KeyError if there is none."""
+        pair: tuple[K, V] = self._proxy_run(self._proxy_popitem())
+        return pair
+
+    def clear(self) -> None:
+        """Remove all entries."""
+        self._proxy_run(steps.cut())
+
+    def change(self, key: K, function: Callable[[V], V], default: V = MISSING) -> V:
+        """Set the key to `function(value)` atomically, and return the new value.
+
+        Args:
+            key: the key.
+            function: gets a copy of the value and returns the new one. It runs in this process, and again whenever
+                another write came first, so it should have no other effects. If it raises, nothing is written.
+            default: what the function gets if the key is missing.
+
+        Raises:
+            KeyError: the key is missing, and there is no default.
+
+        """
+        value: V = self._proxy_run(self._proxy_change_key(key, function, default))
+        return value
+
+    def wait_for(self, key: K, predicate: Callable[[V], object] | None = None, timeout: float | None = None) -> V:
+        """Wait until the key exists and its value satisfies `predicate`, and return that value.
+
+        Args:
+            key: the key.
+            predicate: runs in this process, at first and after each change of the key. It may miss a value that is
+                replaced at once. With None, any value will do.
+            timeout: the most seconds to wait; None for no limit.
+
+        Raises:
+            TimeoutError: the time has run out.
+
+        """
+        value: V = self._proxy_run(self._proxy_wait_for(encode_key(key), predicate, timeout))
+        return value
+
+    @classmethod
+    def fromkeys(cls, keys: Iterable[K], value: Any = None) -> dict[K, Any]:
+        """`dict.fromkeys`. The result is a plain dict, as with `multiprocessing`."""
+        return dict.fromkeys(keys, value)
+
+    def __or__(self, other: Mapping[K, V]) -> dict[K, V]:
+        return {**self._proxy_run(self._proxy_copy()), **other} if isinstance(other, Mapping) else NotImplemented
+
+    def __ror__(self, other: Mapping[K, V]) -> dict[K, V]:
+        return {**other, **self._proxy_run(self._proxy_copy())} if isinstance(other, Mapping) else NotImplemented
+
+    def __ior__(self, other: Mapping[K, V]) -> Self:  # type: ignore[misc]
+        self._proxy_run(self._proxy_update(dict(other)))
+        return self
+
+    def __deepcopy__(self, memo: object) -> dict[K, V]:
+        return self._proxy_run(self._proxy_copy())
+
+    def __str__(self) -> str:
+        return str(self._proxy_run(self._proxy_copy()))
+
+
+# --- views. `dict(d)` and `{**d}` call `keys()`, loop over it, and look up each key, all in one instruction of their
+# caller. That is recognised by the instruction, and served from one snapshot. No other lookup is answered from it.
+
+_Site: TypeAlias = tuple[int, object, int] | None
+
+
+def _site_of(frame: Any) -> _Site:
+    return None if frame is None else (id(frame), frame.f_code, frame.f_lasti)
+
+
+class _Prefetch(_thread._local):
+    """The entries that this thread's current instruction is about to look up."""
+
+    rows: deque[tuple[Any, Row]] | None = None
+    reader: tuple[int, _Site] | None = None
+
+    def take(self, owner: object, key: object, frame: Any) -> Row | None:
+        if self.rows and self.rows[0][0] is key and self.reader == (id(owner), _site_of(frame)):
+            return self.rows.popleft()[1]
+        self.rows = None
+        return None
+
+
+_prefetch: Final = _Prefetch()
+
+
+class _Keys(KeysView[Any]):
+    __slots__ = ("_site",)
+    _mapping: Any
+
+    def __init__(self, mapping: Dict[Any, Any], site: _Site) -> None:
+        super().__init__(mapping)
+        self._site = site
+
+    def __iter__(self) -> Iterator[Any]:
+        owner, site = self._mapping, self._site
+        if site is None or site != _site_of(sys._getframe().f_back):
+            return iter(owner)
+        rows = deque((decode_key(row.key), row) for row in owner._proxy_run(steps.snapshot()).rows)
+        _prefetch.rows, _prefetch.reader = rows, (id(owner), site)
+        return iter([key for key, _ in rows])
+
+
+class _Items(ItemsView[Any, Any]):
+    __slots__ = ()
+    _mapping: Any
+
+    def __iter__(self) -> Iterator[tuple[Any, Any]]:
+        pairs: Iterator[tuple[Any, Any]] = self._mapping._proxy_run(self._mapping._proxy_items())
+        return pairs
+
+
+class _Values(ValuesView[Any]):
+    __slots__ = ()
+    _mapping: Any
+
+    def __iter__(self) -> Iterator[Any]:
+        return (value for _, value in _Items(self._mapping))
+
+    def __contains__(self, wanted: object) -> bool:
+        return wanted in iter(self)
+
+
+# --- attributes
+
+
+class NamespaceBase(_Keyed):
+    """The constructor of both classes named Namespace."""
+
+    _proxy_kind: ClassVar = "Namespace"
+
+    @named_by_keyword
+    def __init__(self, *, name: str | None = None, private: bool = False, **attributes: Any) -> None:
+        strings = _encode_pairs(attributes)
+        self._proxy_init(name, private=private)
+        self._proxy_set_initial(strings)
+
+
+class Namespace(NamespaceBase):
+    """An object whose attributes are shared by all processes that use the group. Values behave as in a `Dict`.
+
+    Attributes that begin with an underscore stay in this process. It has no public methods, and `name` is an attribute
+    like any other.
+
+    Args:
+        name: as for `Lock`.
+        private: as for `Lock`.
+        **attributes: the initial attributes. They are used only if nothing was ever written under this name.
+
+    """
+
+    __module__ = "dthreading"
+
+    def __init_subclass__(cls) -> None:
+        """Refuses defaults in a class body, which would hide the shared attributes of their names."""
+        super().__init_subclass__()
+        for name, member in vars(cls).items():
+            if not name.startswith("_") and not hasattr(member, "__get__"):
+                raise TypeError(f"{cls.__qualname__}.{name} would hide the shared attribute: pass it to __init__")
+
+    @property
+    def name(self) -> Any:
+        """The shared attribute `name`."""
+        raise AttributeError  # so that `__getattr__` is asked
+
+    @name.setter
+    def name(self, value: Any) -> None:
+        self._proxy_run(self._proxy_set(encode_key("name"), value))
+
+    def __getattr__(self, name: str) -> Any:
+        value = MISSING if name.startswith("_") else self._proxy_run(self._proxy_get(encode_key(name)))
+        return self._proxy_no_attribute(name) if value is MISSING else value
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if name.startswith("_") or hasattr(type(self), name):
+            super().__setattr__(name, value)
+        else:
+            self._proxy_run(self._proxy_set(encode_key(name), value))
+
+    def __delattr__(self, name: str) -> None:
+        if name.startswith("_"):
+            super().__delattr__(name)
+        elif not self._proxy_run(steps.delete(encode_key(name))):
+            self._proxy_no_attribute(name)
+
+    def _proxy_no_attribute(self, name: str) -> NoReturn:
+        raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+
+    def __dir__(self) -> list[str]:
+        return [*(name for name in super().__dir__() if name != "name"), *self._proxy_run(self._proxy_keys())]
+
+    def __str__(self) -> str:
+        pairs = sorted(self._proxy_run(self._proxy_copy()).items())
+        return f"{type(self).__name__}({', '.join(f'{name}={value!r}' for name, value in pairs)})"

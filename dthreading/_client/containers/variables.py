@@ -1,0 +1,270 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Value and Array, as in `multiprocessing`: one shared value, or a fixed number of them, with a lock of their own."""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import operator
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, SupportsIndex, TypeVar, overload
+
+from dthreading._client.containers import steps
+from dthreading._client.containers.base import MISSING, Container
+from dthreading._client.containers.keys import encode_key
+from dthreading._client.containers.nested import encode
+from dthreading._client.containers.sequences import Indexed, SharedSequence
+from dthreading._client.containers.steps import Steps
+from dthreading._client.primitives.locks import RLock
+from dthreading.wire.values import decode_item
+
+if TYPE_CHECKING:
+    from dthreading._client.naming.names import Name
+
+__all__ = ["Array", "ArrayBase", "Value", "ValueBase"]
+
+T = TypeVar("T")
+
+_KEY: Final = encode_key("value")
+
+_NUMBER_CODES: Final = frozenset("bBhHiIlLqQfd")
+_ZEROS: Final = dict.fromkeys(_NUMBER_CODES, 0) | {
+    "f": 0.0,
+    "d": 0.0,
+    "g": 0.0,
+    "c": b"\0",
+    "u": "\0",
+    "w": "\0",
+    "?": False,
+}
+"""By type code, the value of a variable that was given none."""
+
+
+def _code_of(kind: Any) -> str | None:
+    """The type code for a code of `array` or a simple type of `ctypes`; None for anything else."""
+    code = getattr(kind, "_type_", None) if isinstance(kind, type) else kind
+    return code if isinstance(code, str) and code in _ZEROS else None
+
+
+class _WithLock(Container):
+    """A container that has a lock for its users. Its own operations do not take it."""
+
+    _proxy_lock: Any
+
+    def _proxy_set_lock(self, lock: Any) -> None:
+        if lock is True or lock is None:
+            lock = self._proxy_new_lock(self._proxy_named.of_lock())
+        elif lock is not False and not hasattr(lock, "acquire"):
+            raise AttributeError(f"{lock!r} has no method 'acquire'")  # as in `multiprocessing`
+        self._proxy_lock = lock
+
+    def _proxy_new_lock(self, named: Name) -> Any:
+        return RLock._proxy_with_name(named)
+
+    def _proxy_get_lock(self) -> Any:
+        if self._proxy_lock is False:
+            raise AttributeError(f"this {type(self).__name__} was made with lock=False")
+        return self._proxy_lock
+
+
+class _Synchronized(_WithLock):
+    """The lock's methods, for threads."""
+
+    def get_lock(self) -> RLock:
+        """The lock that it was made with, or else its own RLock. Raises AttributeError after `lock=False`."""
+        lock: RLock = self._proxy_get_lock()
+        return lock
+
+    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Acquire its lock."""
+        return bool(self._proxy_get_lock().acquire(blocking, timeout))
+
+    def release(self) -> None:
+        """Release its lock."""
+        self._proxy_get_lock().release()
+
+    def __enter__(self) -> bool:
+        return bool(self._proxy_get_lock().__enter__())
+
+    def __exit__(self, *error: object) -> None:
+        self._proxy_get_lock().__exit__(*error)
+
+
+class ValueBase(_WithLock):
+    """The constructor and the operations of both classes named Value."""
+
+    _proxy_kind: ClassVar = "Value"
+
+    def __init__(
+        self,
+        typecode: Any = MISSING,
+        value: Any = MISSING,
+        lock: Any = True,
+        *,
+        name: str | None = None,
+        private: bool = False,
+    ) -> None:
+        if value is MISSING:
+            code = _code_of(typecode)
+            value = _ZEROS[code] if code is not None else typecode
+        strings = [] if value is MISSING else [_KEY, encode(value)]
+        self._proxy_init(name, private=private)
+        self._proxy_set_lock(lock)
+        self._proxy_set_initial(strings)
+
+    def _proxy_read(self) -> Steps[Any]:
+        value = yield from self._proxy_get(_KEY)
+        return None if value is MISSING else value
+
+    def _proxy_write(self, value: object) -> Steps[None]:
+        return self._proxy_set(_KEY, value)
+
+    def _proxy_change_value(self, function: Callable[[Any], Any]) -> Steps[Any]:
+        return self._proxy_change(_KEY, function, lambda: None)
+
+    def _proxy_wait_for_value(self, predicate: Callable[[Any], object] | None, timeout: float | None) -> Steps[Any]:
+        return self._proxy_wait_for(_KEY, predicate, timeout)
+
+
+class Value(ValueBase, _Synchronized, Generic[T]):
+    """One variable for all processes that use the group: `Value(0)`, or `Value("i", 0)` as in `multiprocessing`.
+
+    It holds whatever a `Dict` does. `counter.value += 1` is a read and a write, so it needs `with counter.get_lock():`;
+    `change` needs no lock.
+
+    Args:
+        typecode: a type code or `ctypes` type, which is not enforced. Alone, it means that the initial value is zero.
+            Anything else that stands alone here is the initial value.
+        value: the initial value, which is used only if none was ever written under this name. Without one, it reads as
+            None until it is set.
+        lock: what `get_lock` returns. True makes an RLock named `<name>.lock`, and False makes none.
+        name: as for `Lock`.
+        private: as for `Lock`.
+
+    """
+
+    __module__ = "dthreading"
+
+    @property
+    def value(self) -> T:
+        """The current value. Assign to it to set it."""
+        value: T = self._proxy_run(self._proxy_read())
+        return value
+
+    @value.setter
+    def value(self, value: T) -> None:
+        self._proxy_run(self._proxy_write(value))
+
+    def get(self) -> T:
+        """Return `value`."""
+        return self.value
+
+    def set(self, value: T) -> None:
+        """Assign to `value`."""
+        self.value = value
+
+    def change(self, function: Callable[[T], T]) -> T:
+        """Set it to `function(value)` atomically, as `Dict.change` does, and return the new value."""
+        value: T = self._proxy_run(self._proxy_change_value(function))
+        return value
+
+    def wait_for(self, predicate: Callable[[T], object] | None = None, timeout: float | None = None) -> T:
+        """Wait until it has a value that satisfies `predicate`, as `Dict.wait_for` does, and return that value.
+
+        Raises:
+            TimeoutError: `timeout` seconds have passed.
+
+        """
+        value: T = self._proxy_run(self._proxy_wait_for_value(predicate, timeout))
+        return value
+
+    def __repr__(self) -> str:
+        try:
+            return self._proxy_repr(f"value={self._proxy_run(self._proxy_read())!r}")
+        except Exception:  # noqa: BLE001 - repr must not fail; the error comes again at the next use
+            return self._proxy_repr("unknown")
+
+
+class ArrayBase(_WithLock, Indexed):
+    """The constructor and the operations of both classes named Array."""
+
+    _proxy_kind: ClassVar = "Array"
+
+    def __init__(
+        self,
+        typecode: Any,
+        size_or_content: SupportsIndex | Iterable[Any],
+        lock: Any = True,
+        *,
+        name: str | None = None,
+        private: bool = False,
+    ) -> None:
+        code = _code_of(typecode)
+        if code is None:
+            raise TypeError(f"{typecode!r} is neither a type code, such as 'i' or 'd', nor a simple type of ctypes")
+        self._proxy_code = code
+        if not isinstance(size_or_content, Iterable):
+            size_or_content = [_ZEROS[code]] * operator.index(size_or_content)
+        strings = self._proxy_encode(size_or_content)
+        self._proxy_init(name, private=private)
+        self._proxy_set_lock(lock)
+        self._proxy_set_initial(strings)
+
+    def _proxy_encode(self, values: Iterable[Any]) -> list[bytes]:
+        import array  # noqa: PLC0415 - few programs need it
+
+        if self._proxy_code in _NUMBER_CODES:
+            values = array.array(self._proxy_code, list(values))
+        elif self._proxy_code == "c":
+            values = [bytes([value]) if isinstance(value, int) else value for value in values]
+        return super()._proxy_encode(values)
+
+    def _proxy_assign(self, where: SupportsIndex | slice, value: Any) -> Steps[None]:
+        if isinstance(where, slice):
+            value = list(value)
+            if len(value) != len(range((yield from steps.size()))[where]):
+                raise ValueError("Can only assign sequence of same size")  # as in `multiprocessing`
+        yield from super()._proxy_assign(where, value)
+
+    def _proxy_change_at(self, index: SupportsIndex, function: Callable[[Any], Any]) -> Steps[Any]:
+        return super()._proxy_change_at(index, lambda value: decode_item(self._proxy_encode([function(value)])[0]))
+
+
+class Array(ArrayBase, _Synchronized, SharedSequence, Sequence[T]):
+    """A fixed number of numbers or characters for all processes that use the group, as in `multiprocessing`.
+
+    Elements and slices can be read and assigned, each atomically. A slice is a plain list.
+
+    Args:
+        typecode: a type code of `array`, or a simple `ctypes` type. Numbers are checked and converted as `array` does.
+        size_or_content: the initial elements, or how many zeros. Used only if nothing was ever written under this name.
+        lock: as for `Value`.
+        name: as for `Lock`.
+        private: as for `Lock`.
+
+    Raises:
+        TypeError: the type code is unknown, or an element does not have its type.
+        OverflowError: an element is out of the type's range.
+
+    """
+
+    __module__ = "dthreading"
+
+    if TYPE_CHECKING:
+
+        def __iter__(self) -> Iterator[T]: ...
+
+    @overload
+    def __getitem__(self, where: SupportsIndex) -> T: ...
+    @overload
+    def __getitem__(self, where: slice) -> list[T]: ...
+    def __getitem__(self, where: SupportsIndex | slice) -> Any:
+        return self._proxy_run(self._proxy_at(where))
+
+    def __setitem__(self, where: SupportsIndex | slice, value: T | Iterable[T]) -> None:
+        self._proxy_run(self._proxy_assign(where, value))
+
+    def change(self, index: SupportsIndex, function: Callable[[T], T]) -> T:
+        """Set an element to `function(element)` atomically, as `Dict.change` does, and return the new one."""
+        value: T = self._proxy_run(self._proxy_change_at(index, function))
+        return value

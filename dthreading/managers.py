@@ -1,0 +1,105 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`Manager`, in place of `multiprocessing.Manager`. It starts no process: its objects live in the group."""
+
+# ruff: noqa: N802 - the methods have the names of classes, as in `multiprocessing`
+
+from __future__ import annotations
+
+import builtins
+from collections.abc import Callable, Iterable
+from typing import TYPE_CHECKING, Any, Self, TypeVar
+
+import dthreading
+from dthreading import queue
+
+if TYPE_CHECKING:
+    from typing import SupportsIndex
+
+__all__ = ["Manager"]
+
+T = TypeVar("T")
+
+
+class Manager:
+    """Makes shared objects as the manager of `multiprocessing` does.
+
+    Each object is private: another process gets it as an argument or by a fork, and two runs of a program share
+    nothing. It lasts as long as any process uses it, also after `shutdown`.
+    """
+
+    __module__ = "dthreading"
+
+    def dict(self, content: Any = (), /, **more: Any) -> dthreading.Dict[Any, Any]:
+        """A `Dict`, with the arguments of `dict`."""
+        return dthreading.Dict(builtins.dict(content, **more), private=True)
+
+    def list(self, content: Iterable[T] = (), /) -> dthreading.List[T]:
+        """A `List`, with the argument of `list`."""
+        return dthreading.List(iter(content), private=True)
+
+    def Value(self, typecode: Any, value: T, lock: Any = True) -> dthreading.Value[T]:
+        """A `Value`."""
+        return dthreading.Value(typecode, value, lock, private=True)
+
+    def Array(self, typecode: Any, sequence: SupportsIndex | Iterable[T], lock: Any = True) -> dthreading.Array[T]:
+        """An `Array`."""
+        return dthreading.Array(typecode, sequence, lock, private=True)
+
+    def Namespace(self, /, **attributes: Any) -> dthreading.Namespace:
+        """A `Namespace` with these attributes, which may include `name`."""
+        reserved = {name: attributes.pop(name) for name in ("name", "private") if name in attributes}
+        namespace = dthreading.Namespace(private=True, **attributes)
+        for name, value in reserved.items():
+            setattr(namespace, name, value)
+        return namespace
+
+    def Lock(self) -> dthreading.Lock:
+        """A `Lock`."""
+        return dthreading.Lock(private=True)
+
+    def RLock(self) -> dthreading.RLock:
+        """An `RLock`."""
+        return dthreading.RLock(private=True)
+
+    def Condition(self, lock: dthreading.Lock | dthreading.RLock | None = None) -> dthreading.Condition:
+        """A `Condition`."""
+        return dthreading.Condition(lock, private=True)
+
+    def Semaphore(self, value: int = 1) -> dthreading.Semaphore:
+        """A `Semaphore`."""
+        return dthreading.Semaphore(value, private=True)
+
+    def BoundedSemaphore(self, value: int = 1) -> dthreading.BoundedSemaphore:
+        """A `BoundedSemaphore`."""
+        return dthreading.BoundedSemaphore(value, private=True)
+
+    def Event(self) -> dthreading.Event:
+        """An `Event`."""
+        return dthreading.Event(private=True)
+
+    def Barrier(
+        self, parties: int, action: Callable[[], object] | None = None, timeout: float | None = None
+    ) -> dthreading.Barrier:
+        """A `Barrier`. Its action runs in one of the parties."""
+        return dthreading.Barrier(parties, action, timeout, private=True)
+
+    def Queue(self, maxsize: int = 0) -> queue.Queue[Any]:
+        """A `queue.Queue`."""
+        return queue.Queue(maxsize, private=True)
+
+    JoinableQueue = Queue
+
+    def start(self) -> None:
+        """Does nothing, since there is no process to start."""
+
+    def shutdown(self) -> None:
+        """Does nothing. The objects end with the last process that uses them."""
+
+    def join(self, timeout: float | None = None) -> None:
+        """Does nothing, since there is no process to wait for."""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self.shutdown()
