@@ -72,12 +72,16 @@ if TYPE_CHECKING:
     from threading import excepthook
     from typing import Any
 
+    from dthreading._client.containers.mappings import Dict, Namespace
+    from dthreading._client.containers.sequences import List
+    from dthreading._client.containers.variables import Array, Value
     from dthreading._client.loader import PrivateNameWarning, delete
     from dthreading._client.primitives.conditions import Condition
     from dthreading._client.primitives.locks import Lock, RLock
     from dthreading._client.primitives.read_write_lock import ReadWriteLock
     from dthreading._client.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
     from dthreading._client.settings.config import configure
+    from dthreading.managers import Manager
 
     if sys.version_info >= (3, 12):
         from threading import setprofile_all_threads as setprofile_all_threads
@@ -88,6 +92,7 @@ __version__ = "0.3.0"
 __all__ = [
     "TIMEOUT_MAX",
     "AmbiguousName",
+    "Array",
     "Barrier",
     "BoundedSemaphore",
     "BrokenBarrierError",
@@ -95,14 +100,18 @@ __all__ = [
     "Condition",
     "DThreadingError",
     "Deadlock",
+    "Dict",
     "Event",
     "ExceptHookArgs",
     "GroupUnreachable",
     "InternalError",
     "ItemUnreadable",
     "LimitExceeded",
+    "List",
     "Lock",
     "LockLost",
+    "Manager",
+    "Namespace",
     "NotAllowed",
     "NotAuthenticated",
     "ObjectGone",
@@ -117,6 +126,7 @@ __all__ = [
     "Thread",
     "ThreadError",
     "Timer",
+    "Value",
     "WrongGroup",
     "active_count",
     "configure",
@@ -146,6 +156,8 @@ __all__.extend(name for name in _threading.__all__ if name not in __all__)  # no
 def _load(name: str) -> Any:
     if name == "configure":
         return _importlib.import_module(f"{__name__}._client.settings.config").configure
+    if name == "Manager":
+        return _importlib.import_module(f"{__name__}.managers").Manager
     loader = _importlib.import_module(f"{__name__}._client.loader")
     kind = _importlib.import_module(f"{__name__}._client.kinds").KINDS.get(name)
     return getattr(loader, name) if kind is None else kind.load()

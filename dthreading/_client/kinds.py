@@ -22,6 +22,8 @@ class Family(Enum):
     """A permit. It is returned, unless the semaphore is a counter."""
     QUEUE = auto()
     """An item. It is returned if it has not arrived, or if the queue redelivers and its task is not done."""
+    CONTAINER = auto()
+    """Nothing. Its data outlasts sessions, and lives in the group even while the object is private."""
     OTHER = auto()
     """Nothing that has to be given back."""
 
@@ -57,6 +59,11 @@ KINDS: Final = {
         Kind("LifoQueue", Family.QUEUE, "queue", model="queues"),
         Kind("PriorityQueue", Family.QUEUE, "queue", model="queues"),
         Kind("SimpleQueue", Family.QUEUE, "queue", model="queues"),
+        Kind("Dict", Family.CONTAINER, "_client.containers.mappings", model="containers"),
+        Kind("Namespace", Family.CONTAINER, "_client.containers.mappings", model="containers"),
+        Kind("List", Family.CONTAINER, "_client.containers.sequences", model="containers"),
+        Kind("Value", Family.CONTAINER, "_client.containers.variables", model="containers"),
+        Kind("Array", Family.CONTAINER, "_client.containers.variables", model="containers"),
     )
 }
 """All but "Object", the kind of users' own classes (`dthreading.objects`)."""

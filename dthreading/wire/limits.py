@@ -50,6 +50,12 @@ LARGE_ITEM_BYTES_MAX: Final = 256 * 1024 * 1024
 PART_BYTES: Final = 512 * 1024
 """One such part. The calls of others wait for one part, and not for the whole item."""
 
+ENTRIES_MAX: Final = 1_000_000
+"""Entries of one Dict or List. Their order must fit one answer, and each takes 300 bytes on every replica."""
+
+KEY_BYTES_MAX: Final = 64 * 1024
+"""A key of a Dict. It always travels whole, also beside the largest value."""
+
 LANES_PER_SESSION_MAX: Final = 65_536
 """Concurrent calls of one process. A call slot costs about 200 bytes on each replica."""
 

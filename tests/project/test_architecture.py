@@ -84,6 +84,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
         )
         for index, layer in enumerate(CLIENT_LAYERS)
     },
+    "dthreading._client.containers": ("dthreading._client", *SHARED),
     "dthreading._client.session": ("dthreading._client.session", *SHARED),
     "dthreading.objects": ("dthreading.objects", "dthreading._client", *SHARED),
     "dthreading.queue": ("dthreading._client", *SHARED),

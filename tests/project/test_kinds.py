@@ -25,7 +25,7 @@ def test_kind_has_public_class_local_class_and_model(kind):
     assert kind.name in package.__all__
     assert getattr(package, kind.name) is kind.load()
     assert kind.load()._proxy_kind == kind.name
-    assert kind.load() in local_class_of
+    assert (kind.load() in local_class_of) == (kind.family is not Family.CONTAINER)
     assert kind.family is Family.CONDITION or MODELS[kind.name].__name__ == kind.name
 
 

@@ -16,13 +16,13 @@ from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Status
 from replicas.machine import log_commands
 from replicas.paxos.values import Entry, EntryKind, decode_ballot
-from tests.faults.sim.checkers.models import locks, queues, signals, user_classes
+from tests.faults.sim.checkers.models import containers, locks, queues, signals, user_classes
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
 from tests.faults.sim.classes import Version
 
 MODELS: dict[str, type[Model]] = {
     model.kind: model
-    for module in (locks, queues, signals, user_classes)
+    for module in (containers, locks, queues, signals, user_classes)
     for model in vars(module).values()
     if isinstance(model, type) and issubclass(model, Model) and hasattr(model, "kind")
 }
