@@ -527,7 +527,7 @@ def test_stuck_reader_breaks_its_connection(monkeypatch: pytest.MonkeyPatch, wai
     monkeypatch.setattr(reader, "STUCK_S", 1.0)
     policy, session = reader.Reader(), SimpleNamespace(in_flight=lambda: waiting)
     role = SimpleNamespace(ours=False, turns=1, take=lambda: False)
-    link: Any = SimpleNamespace(role=role, broken=None)
+    link: Any = SimpleNamespace(role=role, broken=None, slack_s=0.0)
     for looks in range(40):
         role.turns += looks < 20
         assert not policy.reads(link, session, 100.0 + looks / 20)  # type: ignore[arg-type]

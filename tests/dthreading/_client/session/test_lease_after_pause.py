@@ -9,6 +9,7 @@ import pytest
 
 from dthreading._client.session.calls import ACQUIRE, PendingCall, Target
 from dthreading._client.session.core import ClientSession
+from dthreading._client.session.lease import STALLS_MAX
 from dthreading._system.nonces import marked
 from dthreading.wire import messages as wire
 
@@ -55,3 +56,30 @@ def test_hold_reported_lost_stays_lost(session: ClientSession) -> None:
     assert not session.holds(60.0)
     session.step(wire.Alive(5, 2), 60.1)
     assert not session.holds(60.1)
+
+
+def test_starved_process_renews_lease_with_late_acknowledgement(session: ClientSession) -> None:
+    session.starved(3.0)
+    for now in (6.0, 9.0, 12.0):
+        session.tick(now)
+    assert (session.runs(12.0), session.in_doubt(12.0)) == (False, True)
+    session.step(wire.Alive(5, 2), 15.0)
+    assert session.holds(15.0)
+
+
+def test_starved_process_loses_lease_after_limited_number_of_stalls(session: ClientSession) -> None:
+    session.starved(1.0)
+    session.tick(6.0)
+    session.tick(9.0 + STALLS_MAX)
+    assert not session.over
+    session.tick(10.0 + STALLS_MAX)
+    assert session.over
+
+
+def test_doubt_ends_with_starvation(session: ClientSession) -> None:
+    session.starved(3.0)
+    session.tick(6.0)
+    session.tick(12.0)
+    session.starved(0.0)
+    session.tick(12.0)
+    assert session.over

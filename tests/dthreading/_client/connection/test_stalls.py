@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A process whose service thread is starved by C calls that keep the GIL."""
+
+from __future__ import annotations
+
+import sys
+from typing import Any
+
+import pytest
+from client_fake import Fake
+
+from dthreading._client.connection.stalls import Stalls
+from dthreading.wire.messages import Open, Resume
+from tests.call_helpers import said
+
+BUSY = """
+import ctypes
+import dthreading
+
+keep_gil = ctypes.PyDLL(None).usleep
+"""
+
+posix_only = pytest.mark.skipif(sys.platform == "win32", reason="calls usleep")
+
+
+def test_starvation_ends_after_listening_in_vain() -> None:
+    stalls = Stalls(2.0)
+    stalls.expected_at = 10.0
+    assert stalls.stalled(13.0) == 3.0
+    stalls.heard_nothing(14.9)
+    assert stalls.longest_s == 3.0
+    stalls.heard_nothing(15.0)
+    assert stalls.longest_s == stalls.io_s == stalls.connect_s == 0
+
+
+def test_input_does_not_prolong_starvation_for_ever() -> None:
+    stalls = Stalls(2.0)
+    stalls.expected_at = 10.0
+    stalls.stalled(13.0)
+    stalls.listen(100.0)
+    stalls.heard_nothing(100.0)
+    assert stalls.longest_s == 0
+
+
+@posix_only
+def test_series_of_c_calls_keeps_session_and_connection(fake: Fake, run: Any) -> None:
+    program = run(
+        BUSY
+        + """
+dthreading.configure(lease=1)
+held = call(target(), "acquire", (True, 1), ACQUIRE)
+for _ in range(8):
+    keep_gil(450_000)
+say(runtime.client().holds_are_valid(held.session))
+"""
+    )
+    assert program.communicate(timeout=60)[0] == "True\n"
+    assert len({message.nonce for message in said(fake, Open)}) == 1
+    assert len(said(fake, Resume)) <= 1
+
+
+@posix_only
+def test_first_call_is_answered_beside_c_calls(run: Any) -> None:
+    """Each C call is longer than a replica's time to answer, and together they are longer than the lease."""
+    program = run(
+        BUSY
+        + """
+dthreading.configure(lease=1)
+caller = threading.Thread(target=lambda: say(call(target(), "echo", (7,), READ).value))
+caller.start()
+while caller.is_alive():
+    keep_gil(300_000)
+"""
+    )
+    assert program.communicate(timeout=60)[0] == "(7,)\n"
+
+
+@posix_only
+def test_starved_process_learns_of_loss_when_group_is_silent(fake: Fake, run: Any) -> None:
+    fake.mute_keepalives = True
+    program = run(
+        BUSY
+        + """
+lost = []
+dthreading.configure(lease=1, on_lost=lost.append)
+call(target(), "acquire", (True, 1), ACQUIRE)
+while not lost:
+    keep_gil(150_000)
+say("lost")
+"""
+    )
+    assert program.communicate(timeout=60)[0] == "lost\n"
+
+
+def test_thread_class_loads_primitives(run: Any) -> None:
+    """So that the import does not have to run beside the program's threads."""
+    program = run(
+        """
+        import dthreading
+        say("dthreading._client.loader" in sys.modules, dthreading.Thread is threading.Thread)
+        say("dthreading._client.loader" in sys.modules, dthreading.Timer is threading.Timer)
+        """
+    )
+    program.ends(says="False True\nTrue True")
