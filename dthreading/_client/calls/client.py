@@ -312,7 +312,7 @@ class Client:
         written = link.written
         if not link.flush() and link.broken is None:
             reader.release_outer_role(link, service.wake)
-            if not call.wake.acquire(True, STUCK_S):
+            if not call.wake.acquire(True, STUCK_S + link.slack_s):
                 link.check_stuck(written)
         if link.broken is not None or link.unsent:
             service.wake()
@@ -339,7 +339,7 @@ class Client:
                 self._sleep(call, -1)
             return True
         while not call.settled:
-            left = deadline.left(call, self._clock())
+            left = deadline.left(call, self._clock(), self._service.stalls.connect_s)
             if left <= 0:
                 return False
             self._sleep(call, min(left, TIMEOUT_MAX))

@@ -7,7 +7,7 @@ dialed or in use. A dropped one that another thread still reads or writes is clo
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading._client.connection import deadlock_reports
 from dthreading._client.connection.link import LAST_WRITE_S, STUCK_S, Link
@@ -60,6 +60,14 @@ REJECTIONS: Final = LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup
 """The errors of a replica that was reached, and will not serve this client."""
 
 
+class _BlockedWrite(NamedTuple):
+    """A connection that another thread is writing to, its count of writes, and since when."""
+
+    link: Link
+    written: int
+    since: float
+
+
 def _connect(endpoint: Endpoint, identity: Identity | None) -> Link:
     """A plain or TLS connection, as the endpoint requires."""
     if not endpoint.encrypted:
@@ -102,8 +110,7 @@ class Dialer:
         self._connect = connect or _connect
         self._new_nonce = fresh
         self._dialing: Link | None = None
-        self._blocked_write: tuple[Link, int, float] | None = None
-        """A connection that another thread is writing to, its count of writes, and since when."""
+        self._blocked_write: _BlockedWrite | None = None
         self._announced: ClientSession | None = None
         """The session that the current connection is for, from the end of the handshake on."""
         self._logged: set[str] = set()
@@ -132,7 +139,16 @@ class Dialer:
         elif self.link is None and session is not None and not session.over:
             due = self._finder.dial_at()
         due = min(due, self._check_peer_at)
-        return due if self._blocked_write is None else min(due, self._blocked_write[2] + STUCK_S)
+        blocked = self._blocked_write
+        return due if blocked is None else min(due, blocked.since + STUCK_S + blocked.link.slack_s)
+
+    def postpone(self, seconds: float) -> None:
+        """Gives the replica more time, because this thread has not run for so long."""
+        self._give_up_at += seconds
+
+    def restart_timeout(self, now: float) -> None:
+        """Gives the replica its whole time again, because it owes no answer so far."""
+        self._give_up_at = max(self._give_up_at, now + self._attempt_s)
 
     def tick(self, session: ClientSession | None, now: float) -> None:
         """Drops a connection that is no longer useful, and dials if a session needs one."""
@@ -207,9 +223,9 @@ class Dialer:
             return
         now = clock()
         blocked = self._blocked_write
-        if blocked is None or blocked[0] is not link or blocked[1] != link.written:
-            self._blocked_write = (link, link.written, now)
-        elif now - blocked[2] >= STUCK_S:
+        if blocked is None or blocked.link is not link or blocked.written != link.written:
+            self._blocked_write = _BlockedWrite(link, link.written, now)
+        elif now - blocked.since >= STUCK_S + link.slack_s:
             link.broken = link.broken or "a thread did not come back from a write"
 
     def drop(self, session: ClientSession | None, now: float, why: str, *, failed: bool = True) -> None:

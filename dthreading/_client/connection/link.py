@@ -81,6 +81,8 @@ class Link:
     encrypted = False
     watched = False
     """Whether the peer is on another machine, which may vanish silently: see `dead_peers`."""
+    slack_s = 0.0
+    """Added to `STUCK_S` while the process is starved: see `stalls`."""
 
     def __init__(self, endpoint: Endpoint, identity: Identity | None) -> None:
         self.name = endpoint.name

@@ -228,7 +228,7 @@ class Reader:
             if waiting > 1:
                 self.note_contention(now)
             return True
-        if now - self._since >= STUCK_S:
+        if now - self._since >= STUCK_S + link.slack_s:
             link.broken = link.broken or "a thread did not come back from reading"
         return False
 

@@ -61,7 +61,7 @@ class SecureLink(Link):
         data = super()._take_outbox()
         if not data:
             return b""
-        if not self._lock.acquire(timeout=STUCK_S):
+        if not self._lock.acquire(timeout=STUCK_S + self.slack_s):
             self.broken = "a thread did not come back from reading"
             return b""
         try:
@@ -70,7 +70,7 @@ class SecureLink(Link):
             self._lock.release()
 
     def _decrypt(self, data: bytes | bytearray | memoryview) -> bytes:
-        if not self._lock.acquire(timeout=STUCK_S):
+        if not self._lock.acquire(timeout=STUCK_S + self.slack_s):
             raise ProtocolError("a thread did not come back from a write")
         try:
             return self._channel.decrypt(data)

@@ -24,6 +24,7 @@ from dthreading._client.connection.dialer import Dialer
 from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL
 from dthreading._client.connection.service_errors import ServiceErrors
 from dthreading._client.connection.session_events import Reporter
+from dthreading._client.connection.stalls import STALL_S, Stalls
 from dthreading._client.connection.unused_objects import UnusedObjects
 from dthreading._client.discovery.discovery import Finder
 from dthreading._client.discovery.presence_file import present_nonce
@@ -93,6 +94,7 @@ class Service:
         self._label = label
         self._clock = clock
         self._doubt_s = min(settings.patience, NEVER if settings.on_lost is None else WATCHED_DOUBT_S)
+        self.stalls = Stalls(self._doubt_s)
         self._sleep: Callable[[float], object] = sleep
         self._waker = Waker()
         self.wake = self._waker.wake
@@ -187,10 +189,11 @@ class Service:
         """Whether the session's grants are still valid. If its lease is in doubt, waits for the group's answer."""
         if session.runs(self._clock()):
             return True
+        if session.in_doubt(self._clock()):
+            self.wake()
         for _ in range(0 if self.is_served_here() or not self.threaded else int(self._doubt_s / DOUBT_S)):
             if not session.in_doubt(self._clock()):
                 break
-            self.wake()
             self._sleep(DOUBT_S)
         return session.holds(self._clock())
 
@@ -291,6 +294,7 @@ class Service:
                 self.inner_turn()
         except BaseException as error:  # noqa: BLE001 - sys.exit() in a finalizer, too
             self._errors.recover(error, self.session)
+            self.stalls.expected_at = NEVER  # its pause is no stall
             self.wake_callers()
 
     # --- one turn ---
@@ -303,8 +307,23 @@ class Service:
         finally:
             self.turning = False
 
+    def _now(self) -> float:
+        """Reads the clock in a turn, and notices if the thread has stalled since the last reading."""
+        now, stalls = self._clock(), self.stalls
+        if now - stalls.expected_at >= STALL_S and self.threaded:
+            self.dialer.postpone(stalls.stalled(now))
+            self._allow_for_stalls()
+        stalls.expected_at = now
+        return now
+
+    def _allow_for_stalls(self) -> None:
+        if self.session is not None:
+            self.session.starved(self.stalls.longest_s)
+        if (link := self.dialer.current) is not None:
+            link.slack_s = self.stalls.io_s
+
     def _turn(self, most_s: float) -> None:
-        now = self._clock()
+        now = self._now()
         self._waker.begin()
         session = self.do_due_work(now)
         if session is not None and not session.over:
@@ -321,7 +340,7 @@ class Service:
             events = (POLLIN if reads else 0) | (POLLOUT if link.wants_to_write else 0)
             if events:
                 poll.register(link, events)
-        self._poll(poll, session, now, self._due(session, now, most_s))
+        self._poll(poll, session, self._due(session, now, most_s))
 
     def do_due_work(self, now: float) -> ClientSession | None:
         """Does all work of a turn except polling. Returns the session that it worked on."""
@@ -335,7 +354,7 @@ class Service:
             session.tick(now)
             if self.periodic_tasks:
                 self._run_periodic_tasks(now)
-            if not session.in_doubt(now):
+            if not session.in_doubt(now) and (session.over or not self.stalls.is_excused):
                 self._reporter.report(session)
             self._reporter.report_silence(session, now, self.dialer.trouble)
         self.dialer.tick(session, now)
@@ -352,28 +371,50 @@ class Service:
                 self.periodic_tasks_at = min(self.periodic_tasks_at, at)
         self.dialer.recalled.clear()
 
-    def _poll(self, poll: select.poll, session: ClientSession | None, now: float, due: float) -> None:
+    def _poll(self, poll: select.poll, session: ClientSession | None, due: float) -> None:
         """Sleeps until input comes or `due`, and handles the input. Repeats while only replies come, since those change
         nothing that the rest of a turn depends on.
         """
-        link = self.dialer.current
+        link, stalls = self.dialer.current, self.stalls
+        self._now()
         only_replies = True
         while only_replies:
+            now = stalls.expected_at
+            stalls.expected_at = max(now, due)
             # Rounded up: waking too early would cost a second sleep.
             ready = poll.poll(None if due == NEVER else max(0, int((due - now) * 1000) + 1))
             only_replies = len(ready) == 1 and self.threaded
+            now = self._now()
+            if stalls.longest_s:
+                only_replies = False
+                self._polled_starved(session, ready, now)
             for descriptor, events in ready:
                 if self._waker.woke(descriptor):
                     only_replies = False
                     continue
-                only_replies = self.dialer.serve(session, events, self._clock) and only_replies
+                only_replies = self.dialer.serve(session, events, self._now) and only_replies
                 if self._news and link is not None and session is not None and self.threaded:
                     self._reader.answered(link, session, now)
                     only_replies = only_replies and link.role.ours
             self.wake_callers()
-            now = self._clock()
             only_replies = only_replies and now < due and not self._requests
         self._flush(session)
+
+    def _polled_starved(self, session: ClientSession | None, ready: list[tuple[int, int]], now: float) -> None:
+        """Follows a poll of a starved thread, which cannot tell how long ago the poll has ended."""
+        stalls, link = self.stalls, self.dialer.current
+        heard = link is not None and (link.fileno(), POLLIN) in ready
+        stalls.is_excused = heard or session is None or session.is_answered
+        if stalls.is_excused or ready:
+            self.dialer.restart_timeout(now)
+        if stalls.is_excused and session is not None and not session.runs(now):
+            stalls.listen(now)
+        elif not heard:
+            stalls.heard_nothing(now)
+        self._allow_for_stalls()
+        if session is not None and session.ready:
+            session.tick(now)  # a keepalive that is due goes out first, since reading takes further stalls
+            self.dialer.flush(self._now)
 
     def _due(self, session: ClientSession | None, now: float, most_s: float) -> float:
         """When to stop polling."""
@@ -381,6 +422,7 @@ class Service:
         if self._requests or (link is not None and (link.broken is not None or link.inbox)):
             return 0.0
         due = min(now + most_s, self.dialer.next_at(session), self._reporter.again_at, self.periodic_tasks_at)
+        due = min(due, self.stalls.listen_until)
         if session is not None:
             due = min(due, session.next_at(now))
         if self.inner_turn is not None:

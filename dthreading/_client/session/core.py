@@ -221,7 +221,7 @@ class ClientSession:
         return self.id != 0 and not self.over and self._lease.runs(now)
 
     def in_doubt(self, now: float) -> bool:
-        """Whether this process was suspended past its lease, and the group may still confirm the session."""
+        """Whether this process was suspended or starved past its lease, and the group may still confirm the session."""
         return not self.over and self._lease.in_doubt(now)
 
     # --- one thread: calls ---
@@ -388,7 +388,9 @@ class ClientSession:
                         self._on_reply(self._held_replies.popleft(), now)
             case wire.Opened(nonce=nonce, session=session) if nonce == self.opening.nonce and not self.id:
                 check_opened(message)
+                stall_s = self._lease.stall_s
                 self._lease = Lease(message.ttl_ms / 1000, self.opening.since, self._doubt_s if is_marked(nonce) else 0)
+                self._lease.stall_s = stall_s
                 self.id = self.opening.session = session
                 self.state = State.CONNECTED
                 self._on_accepted(now)
@@ -413,6 +415,15 @@ class ClientSession:
             self.state = State.JEOPARDY
         if self._ready is not None and now >= self._lease.keepalive_at:
             self._keepalive(now)
+
+    def starved(self, stall_s: float) -> None:
+        """Notes that each step of the serving thread may take this long; 0: it runs on time again."""
+        self._lease.stall_s = stall_s
+
+    @property
+    def is_answered(self) -> bool:
+        """Whether the group has accepted the session on this connection, and has acknowledged every keepalive."""
+        return self._ready is not None and not self._lease.unanswered
 
     def next_at(self, now: float) -> float:
         """When `tick` is due."""

@@ -5,7 +5,8 @@ The client counts from when the last acknowledged keepalive was *sent*, and the 
 covers clocks of different rates. So the client knows of a loss before the group gives anything away.
 
 A process that was suspended past the end of its lease could not renew it, and the group may have spared its session.
-Such a lease is briefly *in doubt*: it is not relied on, but an acknowledged keepalive still renews it.
+Such a lease is briefly *in doubt*: it is not relied on, but an acknowledged keepalive still renews it. The same
+goes for a process whose serving thread is starved, and reads each acknowledgement late.
 """
 
 from __future__ import annotations
@@ -32,6 +33,14 @@ LAST_PART: Final = 0.1
 left.
 """
 
+STALLS_MAX: Final = 12
+"""For how many stalls of a starved thread a lease may be in doubt: enough to reconnect and renew it. The limit lets a
+process that is both starved and cut off learn of its loss.
+"""
+
+STARVED_LEASES_MAX: Final = 3
+"""The same limit in leases, for long stalls."""
+
 
 class State(Enum):
     """What a client knows of its session."""
@@ -55,7 +64,7 @@ class Lease:
 
     __slots__ = (
         "_beats", "_deadline", "_doubt_s", "_doubt_until", "_expired", "_jeopardy_at", "_observed_at", "beat",
-        "keepalive_at", "ttl_s",
+        "keepalive_at", "stall_s", "ttl_s",
     )  # fmt: skip
 
     def __init__(self, ttl_s: float, since: float, doubt_s: float = 0.0) -> None:
@@ -63,6 +72,8 @@ class Lease:
         self.beat = 0
         """The number of the last keepalive."""
         self.keepalive_at = since
+        self.stall_s = 0.0
+        """While the serving thread is starved, how long one of its steps may take; else 0."""
         self._beats: dict[int, float] = {}
         self._expired = False
         """Invariant: never reset. Set by any thread that finds the deadline passed."""
@@ -89,7 +100,12 @@ class Lease:
 
     def in_doubt(self, now: float) -> bool:
         """Whether the deadline has passed but the group may still renew it. A call of `valid` expires it for good."""
-        return now >= self._deadline and not self._expired and (self._was_suspended(now) or now < self._doubt_until)
+        return now >= self._deadline and not self._expired and (self._was_suspended(now) or now < self._expiry())
+
+    def _expiry(self) -> float:
+        """The deadline, or the end of the doubt after it."""
+        starved_s = min(STALLS_MAX * self.stall_s, STARVED_LEASES_MAX * self.ttl_s) if self._doubt_s else 0.0
+        return max(self._deadline + starved_s, self._doubt_until)
 
     def observe(self, now: float) -> None:
         """Notes that the serving thread is running, to detect when the process was suspended."""
@@ -128,5 +144,5 @@ class Lease:
 
     def next_at(self, now: float, *, sending: bool) -> float:
         """The time of the next event: a keepalive (if `sending`), jeopardy, or expiry."""
-        next_at = max(self._deadline, self._doubt_until) if now >= self._jeopardy_at else self._jeopardy_at
+        next_at = self._expiry() if now >= self._jeopardy_at else self._jeopardy_at
         return min(next_at, self.keepalive_at) if sending else next_at

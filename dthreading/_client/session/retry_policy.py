@@ -48,12 +48,17 @@ class Deadline:
             self._due = min(call.parked_at + self.timeout, self.last)
         return self.last if self._due is None else self._due
 
-    def left(self, call: PendingCall, now: float) -> float:
+    def left(self, call: PendingCall, now: float, starved_s: float = 0.0) -> float:
         """The seconds that the call may still wait. For a call that never parks, the deadline only detects a silent
-        group. If it is missed by far, this process was suspended, and the count starts again.
+        group. It is `starved_s` later while this process is starved. If it is missed by far, this process was
+        suspended, and the count starts again.
         """
         left = self.at(call) - now
-        if call.policy.parks or left > -self.timeout / 2:
+        if call.policy.parks:
+            return left
+        if left <= 0 < left + starved_s:
+            return min(left + starved_s, self.timeout / 10)  # the starvation may end sooner
+        if left > -self.timeout / 2 or starved_s:
             return left
         self.last = now + self.timeout
         return self.timeout
