@@ -9,12 +9,13 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.connection import long_waits
-from dthreading._client.process import thread_ids
+from dthreading._client.process import pool_jobs, thread_ids
 from dthreading._client.process.logger import logger
 from dthreading._client.session.calls import ACQUIRE, JOIN
 from dthreading._client.settings import config
 from dthreading.errors import Deadlock
-from dthreading.wire.limits import PLACES_SHOWN, PROBED_MAX
+from dthreading.wire.admin.deadlocks import with_name
+from dthreading.wire.limits import PROBED_MAX
 from dthreading.wire.messages import Wait, Waits
 
 if TYPE_CHECKING:
@@ -56,7 +57,8 @@ def _waits(
     calls: list[tuple[PendingCall, list[FrameType], bool]] = []
     if (blocked := long_waits.endless.get(thread if task is None else task.get_loop())) is not None:
         call, caller = blocked
-        if not thread_ids.is_delegated_call(frames := list(thread_ids.frames_of(caller, innermost))):
+        frames = list(thread_ids.frames_of(caller, innermost))
+        if not pool_jobs.is_delegated_call(frames) and not _holds_for_others(thread, frames, session.id):
             calls.append((call, frames, task is None))
     if task is not None:
         from dthreading._client.process.task_waits import endless_calls  # noqa: PLC0415 - imports asyncio
@@ -66,9 +68,16 @@ def _waits(
         if call.session is session and call.call_slot is not None and not call.settled and not call.abandoned:
             raises = config.current().on_deadlock == "raise" and _may_raise(call, frames)
             may_signal = is_own and not thread_ids.is_entering(frames)
-            yield Wait(
-                thread, call.call_slot.index, call.number, may_signal, raises, thread_ids.places(frames)[:PLACES_SHOWN]
-            )
+            places = with_name(thread_ids.places(frames), thread_ids.name_of(thread))
+            yield Wait(thread, call.call_slot.index, call.number, may_signal, raises, places)
+
+
+def _holds_for_others(thread: int, frames: list[FrameType], session: int) -> bool:
+    """Whether an earlier job of a pool's thread has left a hold, whose release does not wait for this thread."""
+    return any(
+        record.fences(thread, session) if record.label.startswith("Lock") else thread in record.takers(session)
+        for record in pool_jobs.left_behind(thread, frames)
+    )
 
 
 def _may_raise(call: PendingCall, frames: list[FrameType]) -> bool:

@@ -9,8 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import gc
+import math
+import sys
+from collections import deque
+from contextvars import Context
 from itertools import islice
-from types import FunctionType, MethodType
+from types import FunctionType, MethodType, ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.process.thread_ids import coroutines_of, frames_in
@@ -25,16 +29,20 @@ __all__ = ["endless_calls"]
 FOLLOWED_MAX: Final = 100
 """The most tasks that are followed from one, which may gather a million."""
 
+TIMER_DEPTH: Final = 4
+"""How many references lead from a timer to its task at most: a partial, its arguments, a timeout object, the task."""
+
 
 def endless_calls(task: asyncio.Task[Any], timed: dict[Any, set[int]]) -> Iterator[tuple[PendingCall, list[FrameType]]]:
     """The calls without a timeout that `task` awaits, directly or through other tasks, each with its frames.
 
-    `timed` caches, by loop, the ids of the futures that timers will cancel: a loop may have very many timers.
+    `timed` caches, by loop, the ids of the futures that timers may cancel: a loop may have very many timers.
     """
-    if (loop := task.get_loop()) not in timed:
-        timed[loop] = set(map(id, _to_be_cancelled(loop)))
+    loop = task.get_loop()
     for one in _reached(task, _awaited):
         for call in _in_use(one, PendingCall):
+            if loop not in timed:
+                timed[loop] = set(map(id, _to_be_cancelled(loop)))
             # No timeout ends the wait of a Condition before it has its lock back.
             above = [] if call.policy.interrupt_keeps else _reached(one, _awaiting)
             if not any(_has_timeout(future, timed[loop]) for future in above):
@@ -77,18 +85,48 @@ def _awaiting(future: Any) -> Iterator[Any]:
 
 
 def _to_be_cancelled(loop: Any) -> Iterator[Any]:
-    """What a timer will cancel, by `task.cancel` or by an `asyncio.timeout`. uvloop does not expose its timers."""
-    for timer in list(getattr(loop, "_scheduled", ())):
-        callback = getattr(timer, "_callback", None)
-        if type(owner := getattr(callback, "__self__", None)) is asyncio.Timeout:
-            yield getattr(owner, "_task", None)
-        elif getattr(callback, "__name__", "") == "cancel":
-            yield owner
+    """The futures that a timer may cancel: those that its callback has as arguments, variables or attributes."""
+    for timer in _timers(loop):
+        reached = [one for one in gc.get_referents(timer) if one is not loop]
+        for _ in range(TIMER_DEPTH):
+            yield from (one for one in reached if _is_future(one))
+            reached = [part for one in reached if not _is_future(one) and one is not loop for part in _parts(one)]
+
+
+def _timers(loop: Any) -> list[Any]:
+    if hasattr(loop, "_scheduled"):
+        return list(loop._scheduled)  # noqa: SLF001 - asyncio has no public API for this
+    sets = [list(one) for one in gc.get_referents(loop) if type(one) is set]  # uvloop's
+    return [one for members in sets for one in members if type(one).__name__ == "TimerHandle"]
+
+
+def _is_future(value: object) -> bool:
+    return issubclass(type(value), asyncio.Future)
+
+
+def _parts(value: Any) -> list[Any]:
+    """What a callback can reach through `value`, other than through global names or a collection."""
+    kind = type(value)
+    if kind is FunctionType:
+        return [*gc.get_referents(*value.__closure__ or ()), *(value.__defaults__ or ())]
+    if issubclass(kind, (type, ModuleType, Context, list, set, dict, deque)):
+        return []
+    parts = gc.get_referents(value)[:FOLLOWED_MAX]
+    return parts + [one for part in parts if type(part) is dict for one in gc.get_referents(part)[:FOLLOWED_MAX]]
+
+
+def _has_anyio_deadline(task: Any) -> bool:
+    """Whether a cancel scope around the task has a deadline. Such scopes extend to the tasks of anyio's task groups."""
+    states = getattr(sys.modules.get("anyio._backends._asyncio"), "_task_states", {})
+    scope: Any = getattr(states.get(task), "cancel_scope", None)
+    while scope is not None and scope.deadline == math.inf and not scope.shield:
+        scope = getattr(scope, "_parent_scope", None)
+    return scope is not None and bool(scope.deadline < math.inf)
 
 
 def _has_timeout(future: Any, timed: set[int]) -> bool:
-    """Whether it is under `asyncio.timeout`, `asyncio.wait` or `wait_for`, which is a callback up to Python 3.11."""
-    if id(future) in timed or any(getattr(one, "_timeout_handler", None) for one in _in_use(future, asyncio.Timeout)):
+    """Whether a timer or a cancel scope may end it, or `asyncio.wait`, or `wait_for`, a callback up to Python 3.11."""
+    if id(future) in timed or _has_anyio_deadline(future):
         return True
     return any(
         getattr(getattr(callback, "func", None), "__name__", "") == "_release_waiter"

@@ -31,9 +31,10 @@ __all__ = [
     "coroutines_of",
     "frames_in",
     "frames_of",
-    "is_delegated_call",
     "is_entering",
+    "is_ours",
     "locate",
+    "name_of",
     "new_token",
     "places",
     "rename",
@@ -46,6 +47,9 @@ __all__ = [
 
 PLACES_MAX: Final = 8
 """The most frames that are reported for one thread, innermost first."""
+
+NAME_CHARACTERS_MAX: Final = 60
+"""The most characters of a thread's or task's name that are reported, so that it fits on a line."""
 
 _OURS: Final = PACKAGE_FOLDER + os.sep
 """A waiting thread is inside this package, whose frames are of no use to the user."""
@@ -145,6 +149,17 @@ def task_of(token: int) -> Task[Any] | None:
     return ticket.task() if ticket is not None and ticket.task is not None else None
 
 
+def name_of(token: int) -> str:
+    """The thread or task as reports name it, such as "thread 'payer'"; empty if that is unknown."""
+    if (task := task_of(token)) is not None:
+        kind, name = "task", task.get_name()
+    elif (one := _alive.get(token)) and (thread := getattr(threading, "_active", {}).get(one.ident)):
+        kind, name = "thread", thread.name
+    else:
+        return ""
+    return f"{kind} '{readable(name)[:NAME_CHARACTERS_MAX]}'"
+
+
 def coroutines_of(task: Task[Any]) -> Iterator[Any]:
     """The task's chain of coroutines and asynchronous generators, outermost first."""
     awaited: Any = task.get_coro()
@@ -173,23 +188,16 @@ def frames_of(token: int, innermost: dict[int, FrameType]) -> Iterator[FrameType
 
 def places(frames: Iterable[FrameType]) -> tuple[str, ...]:
     """The program's own frames, as "file:line"."""
-    theirs = list(itertools.islice(itertools.filterfalse(_is_ours, frames), PLACES_MAX))
+    theirs = list(itertools.islice(itertools.filterfalse(is_ours, frames), PLACES_MAX))
     theirs[1:] = [one for one in theirs[1:] if one.f_code.co_qualname not in _STARTING]
     return tuple([f"{readable(one.f_code.co_filename)[-PLACE_CHARACTERS_MAX:]}:{one.f_lineno}" for one in theirs])
 
 
 def is_entering(frames: Iterable[FrameType]) -> bool:
     """Whether the frames wait on entry to a `with` statement."""
-    return any(frame.f_code.co_name in {"__enter__", "__aenter__"} for frame in itertools.takewhile(_is_ours, frames))
+    return any(frame.f_code.co_name in {"__enter__", "__aenter__"} for frame in itertools.takewhile(is_ours, frames))
 
 
-def is_delegated_call(frames: Iterable[FrameType]) -> bool:
-    """Whether a pool thread makes this single call on behalf of another, as in `to_thread(lock.acquire)`. It is then
-    not the thread that will release.
-    """
-    caller = next(itertools.filterfalse(_is_ours, frames), None)
-    return caller is not None and caller.f_globals.get("__name__") == "concurrent.futures.thread"
-
-
-def _is_ours(frame: FrameType) -> bool:
+def is_ours(frame: FrameType) -> bool:
+    """Whether the frame is of this package, or of the asyncio classes that it extends."""
     return frame.f_code.co_filename.startswith(_OURS) or frame.f_globals.get("__name__") == "asyncio.locks"

@@ -1,12 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """A deadlock as it is shown to people: its entry under "deadlocks" in a replica's status, and that entry as text."""
 
-from __future__ import annotations
-
 from collections.abc import Iterator
-from typing import TypedDict
+from typing import NotRequired, TypedDict
 
-__all__ = ["ShownDeadlock", "ShownWait", "format_deadlock"]
+from dthreading.wire.limits import PLACES_SHOWN
+
+__all__ = ["ShownDeadlock", "ShownWait", "format_deadlock", "split_name", "with_name"]
 
 
 class ShownWait(TypedDict):
@@ -15,6 +15,8 @@ class ShownWait(TypedDict):
     session: int
     label: str
     thread: int
+    who: NotRequired[str]
+    """The thread or task by its name, such as "thread 'payer'". Clients and replicas of 0.2.0 do not report it."""
     operation: str
     kind: str
     namespace: str
@@ -34,6 +36,16 @@ class ShownDeadlock(TypedDict):
     waits: list[ShownWait]
 
 
+def with_name(places: tuple[str, ...], who: str) -> tuple[str, ...]:
+    """The `places` of a `Wait`: the first frames, and then the name. A replica of 0.2.0 shows it as their caller."""
+    return places[:PLACES_SHOWN] + ((who,) if who else ())
+
+
+def split_name(places: tuple[str, ...]) -> tuple[tuple[str, ...], str]:
+    """The reverse of `with_name`. A frame ends with its line number, and a name with a quote."""
+    return (places[:-1], places[-1]) if places and places[-1].endswith("'") else (places, "")
+
+
 def format_deadlock(deadlock: ShownDeadlock) -> Iterator[str]:
     """The deadlock as lines of text, with a letter for each thread or task."""
     size, waits = deadlock["size"], deadlock["waits"]
@@ -44,7 +56,10 @@ def format_deadlock(deadlock: ShownDeadlock) -> Iterator[str]:
             yield f"{_letter(index)} one of another namespace waits for {others}"
             continue
         where = f"{wait['operation']} of {wait['name']!r}"
-        yield f"{_letter(index)} {_printable(wait['label'])} (session {wait['session']}) waits in {where} for {others}"
+        who = _printable(wait["label"]) + f" (session {wait['session']})"
+        if "who" in wait:
+            who = f"{_printable(wait['who'])} of {who}"
+        yield f"{_letter(index)} {who} waits in {where} for {others}"
         if wait["places"]:
             yield f"    at {_printable(', called from '.join(wait['places']))}"
     if size > len(waits):

@@ -13,9 +13,9 @@ from itertools import islice
 from typing import Final, NamedTuple
 
 from dthreading._system.nonces import is_marked
-from dthreading.wire.admin.deadlocks import ShownDeadlock, ShownWait, format_deadlock
+from dthreading.wire.admin.deadlocks import ShownDeadlock, ShownWait, format_deadlock, split_name, with_name
 from dthreading.wire.auth.rights import Rights
-from dthreading.wire.limits import PLACE_CHARACTERS_MAX, PLACES_SHOWN, PROBED_MAX
+from dthreading.wire.limits import PLACE_CHARACTERS_MAX, PROBED_MAX
 from dthreading.wire.messages import Deadlocked, Probe, Waits
 from replicas.machine.core import Machine
 from replicas.machine.wait_graph import Graph, Node, blockers_of, parked
@@ -86,7 +86,7 @@ class DeadlockDetector:
         waits, slots = [], []
         for wait in said.waits[:PROBED_MAX]:
             if (waiter := parked(machine, said.session, wait)) is not None:
-                places = tuple(place[-PLACE_CHARACTERS_MAX:] for place in wait.places[:PLACES_SHOWN])
+                places = tuple(place[-PLACE_CHARACTERS_MAX:] for place in with_name(*split_name(wait.places)))
                 waits.append(wait._replace(places=places))
                 slots.append(waiter.since)
         if not waits:
@@ -217,6 +217,7 @@ class DeadlockDetector:
                 session=0, label="", thread=0, operation="", kind="", namespace="", name="", places=[], waits_for=others
             )
             if session is not None and not any(map(rights.forbids_namespace, (owner.namespace, session.namespace))):
+                places, who = split_name(found.graph.members[waiter].wait.places)
                 wait |= {
                     "session": session.id,
                     "label": session.label[:PLACE_CHARACTERS_MAX],
@@ -225,7 +226,9 @@ class DeadlockDetector:
                     "kind": owner.kind,
                     "namespace": owner.namespace,
                     "name": owner.name,
-                    "places": list(found.graph.members[waiter].wait.places),
+                    "places": list(places),
                 }
+                if who:
+                    wait["who"] = who
             waits.append(wait)
         return {"size": len(found.waiters), "waits": waits}

@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Tells, for deadlock detection, whether a pool's thread has a hold that an earlier job has left behind.
+
+`to_thread(lock.acquire)` and a web framework's `with lock: yield` acquire in one job and release in another, in any
+thread. Meanwhile the thread runs other jobs, and whatever those wait for does not delay the release.
+
+So a pool's thread notes the frame that acquires. The hold is the running job's only if that frame is still on the stack
+and has moved on. Other threads note nothing.
+"""
+
+# ruff: noqa: SLF001 - there is no other way to see who calls
+
+import sys
+import threading
+import weakref
+from collections.abc import Iterable, Iterator
+from types import CodeType, FrameType
+from typing import Any, Final, NamedTuple
+
+from dthreading._client.process.thread_ids import is_ours, thread_token
+
+__all__ = ["is_delegated_call", "is_pool_thread", "left_behind", "note_grant"]
+
+_POOLS: Final = frozenset({
+    "anyio._backends._asyncio", "concurrent.futures.thread", "multiprocessing.pool", "trio._threads",
+})  # fmt: skip
+"""The modules whose code calls a pool's jobs."""
+
+_WRAPPERS: Final = frozenset({"__enter__", "enter_context"})
+"""The functions that acquire for their caller's `with` statement."""
+
+
+class _Place(NamedTuple):
+    """A frame and its instruction. It does not refer to the frame, which would keep the job's variables alive."""
+
+    frame: int
+    code: CodeType
+    instruction: int
+
+
+class _Own(threading.local):
+    def __init__(self) -> None:
+        self.places = _by_thread[thread_token()] = weakref.WeakKeyDictionary[Any, _Place]()
+        """Where this thread last acquired each lock or semaphore, by its record."""
+
+
+_by_thread: Final = weakref.WeakValueDictionary[int, weakref.WeakKeyDictionary[Any, _Place]]()
+_own: Final = _Own()
+
+
+def _runs_jobs(frame: FrameType) -> bool:
+    return frame.f_globals.get("__name__") in _POOLS
+
+
+def is_pool_thread() -> bool:
+    """Whether a pool has called the running code."""
+    frame: FrameType | None = sys._getframe()
+    while frame is not None and not _runs_jobs(frame):
+        frame = frame.f_back
+    return frame is not None
+
+
+def note_grant(record: Any) -> None:
+    """Notes where the calling thread, a pool's, has acquired that object, unless only this thread can release it."""
+    if record.label.startswith(("RLock", "ReadWriteLock")):
+        return
+    frame = sys._getframe(1)
+    while (caller := frame.f_back) is not None and _is_wrapper(frame, caller):
+        frame = caller
+    _own.places[record] = _Place(id(frame), frame.f_code, frame.f_lasti)
+
+
+def _is_wrapper(frame: FrameType, caller: FrameType) -> bool:
+    """Whether the frame acquires for its caller: it is ours, enters a context manager, or is the generator of one."""
+    if is_ours(frame):
+        return frame.f_code.co_name != "locked"  # a decorated function holds for as long as it runs
+    return frame.f_code.co_name in _WRAPPERS or caller.f_code.co_name == "__enter__"
+
+
+def left_behind(thread: int, frames: Iterable[FrameType]) -> Iterator[Any]:
+    """The records of the objects that the thread last acquired in a function that is not among these frames."""
+    if (places := _by_thread.get(thread)) is None:
+        return
+    running = {(id(frame), frame.f_code): frame.f_lasti for frame in frames}
+    for reference in places.keyrefs():
+        if (record := reference()) is None or (place := places.get(record)) is None:
+            continue
+        # At the same instruction, it is the pool's own frame, or another call of the function at the same address.
+        if running.get((place.frame, place.code), place.instruction) == place.instruction:
+            yield record
+
+
+def is_delegated_call(frames: Iterable[FrameType]) -> bool:
+    """Whether a pool's thread makes this single call on behalf of another, as in `to_thread(queue.join)`."""
+    caller = next((frame for frame in frames if not is_ours(frame)), None)
+    return caller is not None and _runs_jobs(caller)
