@@ -15,6 +15,7 @@ import weakref
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
 
 from dthreading._client.calls import runtime
+from dthreading._client.process import pool_jobs
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.session.endings import CHANGES
 from dthreading.errors import LockLost
@@ -100,6 +101,7 @@ class _Own(threading.local):
 
     def __init__(self) -> None:
         self.index = _Index()
+        self.is_pool_thread = pool_jobs.is_pool_thread()
 
 
 _own: Final = _Own()
@@ -115,6 +117,8 @@ def note(record: Holdable, thread: int, session: int) -> None:
     """Notes a grant that `record` shows already. Does nothing unless `thread` is the calling one."""
     if thread == thread_token():
         _own.index.note(record, thread, session)
+        if _own.is_pool_thread:
+            pool_jobs.note_grant(record)
 
 
 def note_moved(record: Holdable, thread: int, session: int) -> None:
