@@ -94,6 +94,25 @@ DEADLOCKS = {
             beside(shared.writer.acquire), beside(reads), there.wait()
             a.acquire()
     """),
+    "jobs_of_a_pool": (TWO, """
+        from concurrent.futures import ThreadPoolExecutor
+        c = threading.Lock(name="c")
+        @contextlib.contextmanager
+        def guarded(lock):
+            with lock:
+                yield
+        def first():
+            with guarded(a):
+                there.wait(), c.acquire()
+        def second():
+            c.acquire(), there.wait(), a.acquire()
+        def failed(error):
+            sys.excepthook(type(error), error, None)
+        pool = ThreadPoolExecutor(2)
+        for job in first, second:
+            pool.submit(job).add_done_callback(lambda done: failed(done.exception()))
+        time.sleep(600)
+    """),
     "tasks": (TWO, """
         async def main():
             there = own.Barrier(2)
@@ -164,6 +183,59 @@ NONE = {
             pool.submit(lock.acquire).result()
         for pool, lock in zip(pools, reversed(locks)):
             pool.submit(lock.acquire)
+    """,
+    "holds_that_earlier_jobs_have_left": """
+        from concurrent.futures import ThreadPoolExecutor
+        def dependency(lock):
+            with lock:
+                yield
+        def use(lock):
+            with lock:
+                pass
+        kept = []
+        for kind in threading.Lock, threading.Semaphore:
+            locks = [kind(name=f"{kind.__name__} {number}") for number in range(4)]
+            manager, generator = contextlib.contextmanager(dependency)(locks[2]), dependency(locks[3])
+            jobs = locks[0].acquire, lambda: locks[1].acquire(), manager.__enter__, generator.__next__
+            for lock, job in zip(locks, jobs):
+                kept.append((pool := ThreadPoolExecutor(1), job))
+                pool.submit(job).result()
+                pool.submit(use, lock)
+    """,
+    "timeouts_of_other_libraries": """
+        import functools, uvloop
+        def twice(name):
+            lock = asyncio.Lock(name=f"{name} {plain.get_ident()}")
+            return both(lock, lock, own.Barrier(1))
+        class Deadline:
+            def __init__(self):
+                self.task = own.current_task()
+                own.get_running_loop().call_later(600, functools.partial(Deadline.expire, self))
+            def expire(self):
+                self.task.cancel()
+        async def with_object():
+            Deadline()
+            await twice("object")
+        async def with_closure():
+            task = own.current_task()
+            own.get_running_loop().call_later(600, lambda: task.cancel())
+            await twice("closure")
+        async def stacked():
+            async with contextlib.AsyncExitStack() as stack:
+                await stack.enter_async_context(own.timeout(600))
+                await twice("stack")
+        async def with_anyio():
+            import anyio
+            with anyio.move_on_after(600):
+                async with anyio.create_task_group() as group:
+                    group.start_soon(twice, "anyio's child")
+                    await twice("anyio")
+        async def with_argument():
+            async with asyncio.Lock(name="argument") as _, asyncio.Lock(name="argument").within(600):
+                pass
+        async def main():
+            await own.gather(with_object(), with_closure(), stacked(), with_anyio(), with_argument())
+        beside(lambda: own.run(main())), beside(lambda: uvloop.run(main()))
     """,
     "shared_while_another_holds": """
         def work():
@@ -258,6 +330,11 @@ def test_deadlock_is_detected_and_raised(running: dict[str, Program], name: str)
 def test_deadlock_report_omits_thread_startup_frames(running: dict[str, Program]) -> None:
     until(lambda: running["join"].complaints().count("join.py:") == 2)
     assert "threading.py" not in running["join"].complaints()
+
+
+@pytest.mark.parametrize(("name", "who"), [("join", "thread 'MainThread'"), ("tasks", "task 'Task-2'")])
+def test_deadlock_report_names_thread_or_task(running: dict[str, Program], name: str, who: str) -> None:
+    until(lambda: f") {who} of {name}.py " in running[name].complaints())
 
 
 @pytest.mark.parametrize("name", NONE)
