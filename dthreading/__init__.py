@@ -26,9 +26,7 @@ from threading import (
     TIMEOUT_MAX,
     BrokenBarrierError,
     ExceptHookArgs,
-    Thread,
     ThreadError,
-    Timer,
     active_count,
     current_thread,
     enumerate,
@@ -69,7 +67,7 @@ from dthreading.errors import (
 TYPE_CHECKING = False  # as type checkers know it: `typing` takes longer than all that is imported here
 if TYPE_CHECKING:
     import sys
-    from threading import excepthook
+    from threading import Thread, Timer, excepthook
     from typing import Any
 
     from dthreading._client.containers.mappings import Dict, Namespace
@@ -150,6 +148,11 @@ _LAZY = frozenset(__all__) - {*globals(), "excepthook"}
 no signal handler or finalizer can use a lock in the middle of that import.
 """
 
+_THREAD_CLASSES = {"Thread": _threading.Thread, "Timer": _threading.Timer}
+"""These load the primitives too: that takes hundreds of system calls, and beside a thread that keeps the GIL each of
+them may wait for seconds.
+"""
+
 __all__.extend(name for name in _threading.__all__ if name not in __all__)  # noqa: PYI056 - later versions' own
 
 
@@ -158,6 +161,10 @@ def _load(name: str) -> Any:
         return _importlib.import_module(f"{__name__}._client.settings.config").configure
     if name == "Manager":
         return _importlib.import_module(f"{__name__}.managers").Manager
+    if name in _THREAD_CLASSES:
+        if not _sys.is_finalizing():
+            _importlib.import_module(f"{__name__}._client.loader")
+        return _THREAD_CLASSES[name]
     loader = _importlib.import_module(f"{__name__}._client.loader")
     kind = _importlib.import_module(f"{__name__}._client.kinds").KINDS.get(name)
     return getattr(loader, name) if kind is None else kind.load()
