@@ -53,6 +53,9 @@ class PageServer(HttpServer):
 
     """
 
+    head_bytes_max = 32 * 1024
+    """A browser sends the cookies of all that has ever run on this host name, whatever its port."""
+
     def __init__(self, overview: Overview, keys: PageKeys, names: Collection[str], tls: ssl.SSLContext | None) -> None:
         files = {path: functools.partial(self._file, *file) for path, file in FILES.items()}
         super().__init__({**files, "/key": self._key, "/overview": self._overview}, tls)

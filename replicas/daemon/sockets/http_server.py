@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 __all__ = ["HttpServer", "Parts", "Request", "Response"]
 
 HEAD_BYTES_MAX: Final = 8192
-"""The largest request, headers included; browsers with many cookies send the most."""
+"""The largest request, headers included, unless a server sets its own `head_bytes_max`."""
 
 VISITS_MAX: Final = 64
 """Concurrent requests: a few monitoring systems and probes, or ten browsers that fetch their files in parallel."""
@@ -97,6 +97,8 @@ class HttpServer:
 
     """
 
+    head_bytes_max = HEAD_BYTES_MAX
+
     def __init__(
         self, pages: Mapping[str, Callable[[Request], Awaitable[Response]]], tls: ssl.SSLContext | None = None
     ) -> None:
@@ -106,7 +108,7 @@ class HttpServer:
         self._server: asyncio.Server | None = None
 
     async def open(self, listening: socket.socket) -> None:
-        self._server = await asyncio.start_server(self._connected, sock=listening, limit=HEAD_BYTES_MAX)
+        self._server = await asyncio.start_server(self._connected, sock=listening, limit=self.head_bytes_max)
 
     def close(self) -> None:
         if self._server is not None:
@@ -142,7 +144,7 @@ class HttpServer:
                 b"",
             )
         except asyncio.LimitOverrunError:
-            why = f"a request has {HEAD_BYTES_MAX} bytes at most"
+            why = f"a request has {self.head_bytes_max} bytes at most"
             response, head = Response.of(HTTPStatus.REQUEST_HEADER_FIELDS_TOO_LARGE, why), b""
         except asyncio.IncompleteReadError as error:
             if not error.partial:

@@ -221,3 +221,10 @@ def test_page_command_opens_browser_with_ticket_not_key(tmp_path: Path) -> None:
                 url = f"{asked.partition('#')[0]}#key={answer.read().decode()}"
             assert status_of(asked, "/key") == 403
             assert [one["name"] for one in seen(url)["objects"]] == ["mine"]
+
+
+def test_request_with_many_cookies_is_served(group: Cluster) -> None:
+    url = page_of(group.leader())
+    assert status_of(url, "/", Cookie="other=" + "x" * 16 * 1024) == 200
+    assert status_of(url, "/overview", Cookie="other=" + "x" * 16 * 1024) == 200
+    assert status_of(url, "/", Cookie="other=" + "x" * 40_000) == 431
