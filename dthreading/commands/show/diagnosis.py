@@ -17,7 +17,7 @@ from typing import Any, Final
 from dthreading.wire.admin.problems import UNKNOWN_ID, Kind, Problem, problems_of
 from dthreading.wire.group_ids import descends
 
-__all__ = ["ids_of", "is_stray", "problems", "zone_warning"]
+__all__ = ["ids_of", "is_stray", "problems", "upgrade_warning", "zone_warning"]
 
 ADVICE: Final = {
     os.strerror(errno.ECONNREFUSED): ". Nothing listens there: start the replica, or correct the address",
@@ -73,6 +73,23 @@ def zone_warning(answers: list[dict[str, Any]]) -> str:
         f"{count} of the {len(members)} members are in the zone {zone!r}: when that is gone, nothing is decided."
         " `dthreading members replace` moves one of them"
     )
+
+
+def upgrade_warning(answers: list[dict[str, Any]]) -> str:
+    """What waits for a rolling upgrade to finish; "" if none is in progress. It is not among the problems, since the
+    next member is upgraded only when there are none.
+    """
+    members = [answer for answer in answers if answer.get("member")]
+    known = {member["address"]: member.get("machine_version", 1) for member in members if "error" not in member}
+    newest = max(known.values(), default=0)
+    older = [address for address, version in known.items() if version < newest]
+    count = max((member.get("waiting_for_upgrade", 0) for member in members), default=0)
+    if not older and not count:
+        return ""
+    what = "new features are refused"
+    if count:
+        what = f"{count} {'call' if count == 1 else 'calls'} of replicated classes {'waits' if count == 1 else 'wait'}"
+    return f"an upgrade is in progress: {what} until it is finished. Upgrade {' and '.join(older) or 'all members'}"
 
 
 def ids_of(answers: list[dict[str, Any]]) -> dict[str, int]:

@@ -10,7 +10,7 @@ from typing import Any, Final
 from dthreading._client.discovery import resolve
 from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
 from dthreading.commands.queries import ask_all, settings_of
-from dthreading.commands.show.diagnosis import ids_of, is_stray, problems, zone_warning
+from dthreading.commands.show.diagnosis import ids_of, is_stray, problems, upgrade_warning, zone_warning
 
 __all__ = ["add_parser"]
 
@@ -43,8 +43,8 @@ def _run(arguments: argparse.Namespace) -> int:
         say(escaped(f"the log is in the database {answer['database']}, whose commits {waits}"))
     for error in errors:
         print_error(error)
-    if why := zone_warning(answers):
-        print_error(why)
+    for warning in filter(None, (upgrade_warning(answers), zone_warning(answers))):
+        print_error(warning)
     for forced in dict.fromkeys(answer["forced"] for answer in answers if answer.get("forced")):
         print_error(escaped(f"within the last hour, {forced}"))
     return 1 if errors else 0

@@ -12,7 +12,8 @@ from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Answer, Query
 from replicas.machine.core import Machine
 from replicas.objects.base import Replicated
-from replicas.objects.machine_limits import MACHINE_VERSION
+from replicas.objects.kinds.user_object import UserObject
+from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.consensus import Consensus, Role
 from replicas.replica.admin.ages import Ages
 from replicas.replica.clients.client_table import ClientTable
@@ -33,6 +34,8 @@ def status(paxos: Consensus, machine: Machine, clients: ClientTable, snapshot_sl
     return {
         "replica": paxos.replica,
         "machine_version": MACHINE_VERSION,
+        "group_machine_version": machine.limits.machine_version,
+        "waiting_for_upgrade": _waiting_for_upgrade(machine),
         "role": role_of(paxos),
         "epoch": paxos.configuration.epoch,
         "leader": paxos.leader,
@@ -45,6 +48,14 @@ def status(paxos: Consensus, machine: Machine, clients: ClientTable, snapshot_sl
         "pending": len(clients.pending),
         **machine.describe("status"),
     }
+
+
+def _waiting_for_upgrade(machine: Machine) -> int:
+    """The calls of users' classes that this replica does not run while the group has machine version 2."""
+    if machine.limits.machine_version != CLASSES_SINCE:
+        return 0
+    waiters = (waiter for session in machine.sessions.values() for waiter in session.waits.values())
+    return sum(isinstance(waiter.owner, UserObject) for waiter in waiters)
 
 
 def answer(machine: Machine, query: Query, observer: Observer) -> Answer:

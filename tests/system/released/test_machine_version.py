@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from replicas.objects.machine_limits import MACHINE_VERSION
+from tests.command_runner import run
 from tests.system.programs import Programs, end_embedded, home_of_a_user, without_a_group
 from tests.system.released import revisions
 from tests.system.released.revisions import ROOT
@@ -41,6 +42,9 @@ def test_group_is_upgraded_only_after_its_last_member(previous_release: Path) ->
         upgraded(cluster, second)
         typed(cluster, ROOT, "members", "transfer-leader", first.address)
         cluster.until(lambda: last.ask("status")["leader"] == first.ask("status")["replica"])
+        status = run(["-m", "dthreading.commands", "status"], cluster.client_environment())
+        assert status.returncode == 0, status.stderr
+        assert f"new features are refused until it is finished. Upgrade {last.address}" in status.stderr
         assert notice not in first.log_text()
         upgraded(cluster, last)
         cluster.until(lambda: any(notice in node.log_text() for node in cluster.nodes))
