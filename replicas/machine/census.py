@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from replicas.objects.kinds.queue import SimpleQueue
 from replicas.objects.registry import GONE
 
 if TYPE_CHECKING:
@@ -20,7 +21,7 @@ if TYPE_CHECKING:
     from replicas.objects.base import Replicated
     from replicas.objects.wait_queue import Waiter, WaitQueue
 
-__all__ = ["SLICE", "Census", "Line"]
+__all__ = ["SLICE", "Backlog", "Census", "Line"]
 
 SLICE: Final = 500
 """Objects counted in one slice: a quarter of a millisecond."""
@@ -36,6 +37,15 @@ class Line(NamedTuple):
     first: Waiter
     still_s: float
     """For how long the same waiter has been seen in front."""
+
+
+class Backlog(NamedTuple):
+    """The counts of one queue that has items or tasks."""
+
+    owner: Replicated
+    items: int
+    unfinished: int
+    failed: int
 
 
 class Census:
@@ -61,6 +71,8 @@ class Census:
         """The items in all queues together."""
         self.items_most = 0
         """The items in the fullest queue."""
+        self.unfinished = self.failed = 0
+        self.backlogs: list[Backlog] = []
 
     def work(self) -> Iterator[None]:
         """Counts, and yields between slices."""
@@ -75,10 +87,8 @@ class Census:
         self.kinds[obj.kind] += 1
         if obj.fault is not None:
             self.broken += 1
-        if obj.stored:
-            items = obj.summary().get("size", 0)
-            self.items += items
-            self.items_most = max(self.items_most, items)
+        if isinstance(obj, SimpleQueue):
+            self._count_items(obj)
         for queue in obj.queues:
             if queue:
                 first = next(iter(queue))
@@ -88,6 +98,20 @@ class Census:
                 self.fronts[queue] = (first, since_s)
                 call = f"{first.owner.kind}.{first.operation.name}"
                 self.lines.append(Line(obj, call, len(queue), first, self._now_s - since_s))
+
+    def _count_items(self, queue: SimpleQueue) -> None:
+        summary = queue.summary()
+        backlog = Backlog(queue, summary["size"], summary["unfinished"], summary.get("failed", 0))
+        self.items += backlog.items
+        self.items_most = max(self.items_most, backlog.items)
+        self.unfinished += backlog.unfinished
+        self.failed += backlog.failed
+        if backlog.items or backlog.unfinished or backlog.failed:
+            self.backlogs.append(backlog)
+
+    def fullest(self, most: int) -> list[Backlog]:
+        """The queues with the most items that are unfinished, or queued, or failed."""
+        return nlargest(most, self.backlogs, key=lambda one: max(one.items, one.unfinished) + one.failed)
 
     def holder(self, held: Replicated) -> str:
         """The label of one of its holders; "" if it has none."""

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Callable
+from heapq import nlargest
 from itertools import chain, islice
 from typing import Any, Final
 
@@ -25,6 +26,9 @@ __all__ = ["QUERIES", "SHOWN_MAX", "holder_of", "waiter_of"]
 WAITERS_MAX: Final = 50
 """The most waiters listed for one object; their count is always exact."""
 
+FULLEST_MAX: Final = 10
+"""The most queues that are listed ahead of held objects, when not all objects fit."""
+
 SHOWN_MAX: Final = 200
 """The most characters of a label that are shown, which is all that our clients send. Old logs may hold labels as long
 as a frame, and a label is repeated wherever its session appears.
@@ -35,18 +39,25 @@ def _locks(
     state: State, part: Any = "", most: Any = OBJECTS_LISTED_MAX, namespaces: Any = (), *_: Any
 ) -> list[dict[str, Any]]:
     """The objects whose name contains `part`, with their holders and waiters. If not all fit, those with the most
-    waiters come first, then broken ones, then held ones. `namespaces`: patterns, as in a grant.
+    waiters come first, then broken ones, the fullest queues, and held ones.
+    `namespaces`: patterns, as in a grant.
     """
     text = str(part)  # once: it may be as long as a frame
     rights, most = Rights(namespaces=tuple(map(str, namespaces))), min(most, OBJECTS_LISTED_MAX)
+
+    def is_wanted(obj: Replicated) -> bool:
+        return text in obj.name and obj.fault is not GONE and not rights.forbids_namespace(obj.namespace)
+
     # Sessions know what they wait for and hold, so idle objects need not be examined.
     sessions, everything = state.sessions.values(), state.registry.objects.values()
     waiting = Counter(waiter.queue.owner for session in sessions for waiter in session.waits.values() if waiter.queue)
     broken = (obj for obj in everything if obj.fault is not None)
     held = (obj for session in sessions for obj in session.holdings.values())
+    filled = (obj for obj in everything if obj.stored and is_wanted(obj))
+    fullest = nlargest(FULLEST_MAX, filled, key=lambda obj: sum(obj.stored.values()))
     listed: dict[Replicated, None] = {}
-    for obj in chain((obj for obj, _ in waiting.most_common()), broken, held, everything):
-        if text in obj.name and obj.fault is not GONE and not rights.forbids_namespace(obj.namespace):
+    for obj in chain((obj for obj, _ in waiting.most_common()), broken, fullest, held, everything):
+        if is_wanted(obj):
             if len(listed) >= most:
                 return [_object(state, obj) for obj in listed]
             listed[obj] = None

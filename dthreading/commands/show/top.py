@@ -7,6 +7,7 @@ import argparse
 import contextlib
 import json
 import os
+import re
 import select
 import shutil
 import signal
@@ -24,7 +25,7 @@ from dthreading.wire.admin.deadlocks import format_deadlock
 
 __all__ = ["add_parser"]
 
-ABOUT: Final = "who holds, who waits and how the group fares, live; q ends it"
+ABOUT: Final = "who holds, who waits and how the group fares, live; arrow keys scroll, and q ends it"
 
 POLL_S: Final = 1.0
 
@@ -32,6 +33,19 @@ EVENTS_SHOWN: Final = 5
 """The most events on a live screen, whose other lines are for the objects."""
 
 PLAIN, BOLD, FAINT, RED, YELLOW = "0", "1", "2", "1;31", "33"
+
+_COUNTS: Final = ("queued", "unfinished", "failed")
+
+_KEY: Final = re.compile(rb"\x1b[\[O][\d;]*[A-Z~]|.", re.DOTALL)
+"""One key: an escape sequence, or a byte."""
+
+_LINES_OF_KEY: Final = {b"\x1b[A": -1, b"k": -1, b"\x1b[B": 1, b"j": 1}
+_PAGES_OF_KEY: Final = {
+    b"\x1b[5~": -1, b"b": -1, b"\x1b[6~": 1, b" ": 1,
+    b"\x1b[H": -sys.maxsize, b"\x1b[1~": -sys.maxsize, b"g": -sys.maxsize,
+    b"\x1b[F": sys.maxsize, b"\x1b[4~": sys.maxsize, b"G": sys.maxsize,
+}  # fmt: skip
+"""The arrow keys, Page Up and Down, Home and End; and the letters that `less` has for them."""
 
 Line = tuple[str, str]
 """A style, and escaped text."""
@@ -52,15 +66,15 @@ def _run(arguments: argparse.Namespace) -> int:
     elif sys.stdout is None or not sys.stdout.isatty() or os.environ.get("TERM") == "dumb":
         say("\n".join(text for _, text in _lines_of(overview)))
     else:
-        with contextlib.suppress(KeyboardInterrupt), _screen() as is_ended:
-            _draw(_lines_of(overview, EVENTS_SHOWN))
-            while not is_ended():
+        with contextlib.suppress(KeyboardInterrupt), _screen() as read_keys:
+            viewer = _Viewer(read_keys)
+            failure: list[Line] = []
+            while viewer.show([*failure, *_lines_of(overview, EVENTS_SHOWN)]):
                 failure = []
                 try:
                     overview = overviews.fetch()
                 except Failed as error:
                     failure = [(RED, escaped(f"This is what was last known. {error}"))]
-                _draw([*failure, *_lines_of(overview, EVENTS_SHOWN)])
     return 0
 
 
@@ -82,8 +96,8 @@ class _Overviews:
 
 
 @contextlib.contextmanager
-def _screen() -> Iterator[Callable[[], bool]]:
-    """Switches to the alternate screen. Yields a function that waits a moment and returns whether q was pressed."""
+def _screen() -> Iterator[Callable[[float], bytes]]:
+    """Switches to the alternate screen. Yields a function that waits up to so many seconds for keys."""
     with contextlib.ExitStack() as stack:
         has_keys = sys.platform != "win32" and sys.stdin is not None and sys.stdin.isatty()
         if has_keys:
@@ -93,22 +107,47 @@ def _screen() -> Iterator[Callable[[], bool]]:
             stack.callback(termios.tcsetattr, sys.stdin, termios.TCSAFLUSH, termios.tcgetattr(sys.stdin))
             tty.setcbreak(sys.stdin)
 
-        def is_ended() -> bool:
+        def read_keys(timeout_s: float) -> bytes:
             if not has_keys:
-                time.sleep(POLL_S)
-                return False
-            return bool(select.select([sys.stdin], [], [], POLL_S)[0]) and os.read(0, 1) in {b"q", b"Q", b""}
+                time.sleep(timeout_s)
+            elif select.select([sys.stdin], [], [], timeout_s)[0]:
+                return os.read(0, 1024) or b"q"
+            return b""
 
         signal.signal(signal.SIGTERM, signal.default_int_handler)
         stack.callback(_write, "\x1b[?25h\x1b[?1049l")
         _write("\x1b[?1049h\x1b[?25l")
-        yield is_ended
+        yield read_keys
 
 
-def _draw(lines: list[Line]) -> None:
-    width, height = shutil.get_terminal_size()
-    if len(lines) > height:
-        lines = [*lines[: height - 1], (FAINT, f"... and {len(lines) - height + 1} more lines")]
+class _Viewer:
+    """Shows as many lines as fit the terminal, and scrolls through the others."""
+
+    def __init__(self, read_keys: Callable[[float], bytes]) -> None:
+        self._read_keys = read_keys
+        self._first = 0  # the index of the line at the top
+
+    def show(self, lines: list[Line]) -> bool:
+        """Shows them until the next overview is due. Returns False if q was pressed."""
+        until_s = time.monotonic() + POLL_S
+        while True:
+            width, height = shutil.get_terminal_size()
+            page = len(lines) if len(lines) <= height else max(1, height - 1)
+            last = len(lines) - page
+            self._first = min(self._first, last)
+            where = f"{self._first} lines above, " if self._first else ""
+            footer = [(FAINT, f"... {where}{last - self._first} more lines; arrow keys scroll")] if last else []
+            _draw([*lines[self._first : self._first + page], *footer][:height], width)
+            if (left_s := until_s - time.monotonic()) <= 0 or not (keys := self._read_keys(left_s)):
+                return True
+            for key in _KEY.findall(keys.replace(b"\x1bO", b"\x1b[")):  # some terminals send either
+                if key in {b"q", b"Q"}:
+                    return False
+                step = _LINES_OF_KEY.get(key, 0) + page * _PAGES_OF_KEY.get(key, 0)
+                self._first = max(0, min(self._first + step, last))
+
+
+def _draw(lines: list[Line], width: int) -> None:
     styles = {} if not os.environ.get("NO_COLOR") else {RED: BOLD, YELLOW: PLAIN}
     drawn = (f"\x1b[2K\x1b[{styles.get(style, style)}m{cut(text, width - 1)}\x1b[0m" for style, text in lines)
     _write("\x1b[H" + "\n".join(drawn) + "\x1b[J")
@@ -120,7 +159,7 @@ def _write(text: str) -> None:
 
 
 def _lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[Line]:
-    """All of it, the most urgent first: a small terminal cuts off the end."""
+    """All of it, the most urgent first: a small terminal shows only the beginning."""
     totals = "".join(f"  {what} {count}" for what, count in overview["totals"].items())
     lines = [(BOLD, f"{_clock(overview['at'])}  group {overview['group']}{totals}")]
     for deadlock in overview["deadlocks"]:
@@ -140,6 +179,7 @@ def _lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[L
     lines += _table(("replica", "address", "role", "behind", "zone"), members)
     events = [(_clock(event["at"]), event["text"]) for event in overview["events"][:events_max]]
     lines += _table(("time", "within the last hour"), events)
+    lines += _table((*_COUNTS, "kind", "name", "namespace"), _queue_rows(overview["objects"]))
     columns = ("waiting", "longest", "kind", "name", "held by", "for", "at", "namespace")
     return lines + _table(columns, [_row(entry) for entry in overview["objects"]])
 
@@ -155,6 +195,15 @@ def _stuck(entry: dict[str, Any]) -> Iterator[Line]:
         yield PLAIN, f"  {waits}held by {who(holder) if holder else 'nobody'}{more}"
         if holder and holder.get("line"):
             yield YELLOW, f"    at {holder['line']}"
+
+
+def _queue_rows(objects: list[dict[str, Any]]) -> list[tuple[str, ...]]:
+    """The queues that have any items or tasks, the fullest first. Replicas of release 0.2.0 report none."""
+    queues = [entry for entry in objects if any(entry.get("backlog", {}).values())]
+    return [
+        (*(str(entry["backlog"].get(what, "-")) for what in _COUNTS), entry["kind"], entry["name"], place_of(entry))
+        for entry in sorted(queues, key=lambda entry: -entry["backlog"]["queued"])
+    ]
 
 
 def _row(entry: dict[str, Any]) -> tuple[str, ...]:

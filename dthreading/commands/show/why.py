@@ -18,7 +18,7 @@ from dthreading.commands.printing import escaped, print_json, say, who
 from dthreading.commands.queries import NoAnswer, ask_one, settings_of
 from dthreading.commands.show import trace
 from dthreading.wire.admin.deadlocks import ShownDeadlock, format_deadlock
-from dthreading.wire.admin.listing import chain_of, holders_of
+from dthreading.wire.admin.listing import backlog_of, chain_of, holders_of
 from dthreading.wire.limits import PLACES_SHOWN
 
 __all__ = ["add_parser"]
@@ -89,12 +89,17 @@ def _add_stacks(settings: Settings, answer: dict[str, Any], entry: dict[str, Any
 
 
 def _lines(entry: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[ShownDeadlock]) -> Iterator[str]:
+    backlog = backlog_of(entry)
     if entry["fault"]:
         yield f"{described(entry)} is broken: {entry['fault']}"
     elif running := entry.get("running"):
         yield f"{described(entry)} is busy: {running['method']} has been running for {running['for_s']:.0f} s"
+    elif backlog:
+        yield f"{described(entry)} has {', '.join(f'{count} {what}' for what, count in backlog.items())}"
     elif not entry["holders"]:
         yield f"{described(entry)} is held by nobody"
+    if backlog.get("failed"):
+        yield f"  The failed items were delivered {entry['max_deliveries']} times each, and are in its queue `failed`"
     if entry.get("trouble"):
         yield f"  What it does by itself has failed: {entry['trouble']}"
     for holder in entry["holders"]:

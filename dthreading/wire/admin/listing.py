@@ -6,7 +6,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
-__all__ = ["by_urgency", "chain_of", "holders_of", "state_of"]
+__all__ = ["backlog_of", "by_urgency", "chain_of", "holders_of", "state_of"]
 
 _COMMON_KEYS: Final = frozenset(
     {"kind", "name", "namespace", "project", "lifetime", "attached", "holders", "waiting", "waiters", "fault"}
@@ -14,13 +14,23 @@ _COMMON_KEYS: Final = frozenset(
 
 
 def by_urgency(objects: Iterable[dict[str, Any]]) -> list[dict[str, Any]]:
-    """Most waiters first, then held objects, then the oldest wait or hold: the likeliest causes of a stall."""
+    """Most waiters first, then held objects, then the fullest queue or the oldest wait or hold."""
 
-    def urgency(entry: dict[str, Any]) -> tuple[int, bool, float]:
+    def urgency(entry: dict[str, Any]) -> tuple[int, bool, int, float]:
         first = (entry["waiters"] or entry["holders"] or [{}])[0]
-        return -entry["waiting"], not entry["holders"], -first.get("for_s", 0)
+        return -entry["waiting"], not entry["holders"], -backlog_of(entry).get("queued", 0), -first.get("for_s", 0)
 
     return sorted(objects, key=urgency)
+
+
+def backlog_of(entry: dict[str, Any]) -> dict[str, int]:
+    """A queue's counts of items: "queued", and where it has them "unfinished" and "failed". Empty for other objects."""
+    if not entry["kind"].endswith("Queue"):
+        return {}
+    counts = {"queued": entry["size"], "unfinished": entry["unfinished"], "failed": entry.get("failed")}
+    if entry["kind"] == "SimpleQueue":
+        del counts["unfinished"]
+    return {what: count for what, count in counts.items() if count is not None}
 
 
 def state_of(entry: dict[str, Any]) -> str:

@@ -166,6 +166,8 @@ def _of_objects(core: Replica, census: Census) -> Figures:
         "line_stands_still_seconds": {(call,): still_s for call, still_s in stillest.items()},
         "queued_items": census.items,
         "queued_items_most": census.items_most,
+        "unfinished_tasks": census.unfinished,
+        "failed_items": census.failed,
         "queued_bytes": sum(usage.bytes for usage in usages),
     }
 
@@ -173,7 +175,11 @@ def _of_objects(core: Replica, census: Census) -> Figures:
 def _named(census: Census) -> Figures:
     busiest = {(line.owner.namespace, line.owner.name, line.owner.kind): line for line in census.busiest(NAMED_MAX)}
     holders = {name: census.holder(line.owner) for name, line in busiest.items()}
+    fullest = {(one.owner.namespace, one.owner.name, one.owner.kind): one for one in census.fullest(NAMED_MAX)}
     return {
+        "object_queued_items": {name: backlog.items for name, backlog in fullest.items()},
+        "object_unfinished_tasks": {name: backlog.unfinished for name, backlog in fullest.items()},
+        "object_failed_items": {name: backlog.failed for name, backlog in fullest.items()},
         "object_line": {name: line.length for name, line in busiest.items()},
         "object_stands_still_seconds": {name: line.still_s for name, line in busiest.items()},
         "object_held": {(*name, program): 1 for name, program in holders.items() if program},

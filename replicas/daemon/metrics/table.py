@@ -70,7 +70,12 @@ METRICS: Final = (
     Metric("queued_items", _G, (), "items in all queues"),
     Metric("queued_items_most", _G, (), "items in the fullest queue"),
     Metric("queued_bytes", _G, (), "size of all queued items"),
+    Metric("unfinished_tasks", _G, (), "items that were put and whose tasks are not done"),
+    Metric("failed_items", _G, (), "items that have used up their max_deliveries"),
     Metric("object_line", _G, ("namespace", "name", "kind"), "with --metrics-names: the 20 longest lines"),
     Metric("object_stands_still_seconds", _G, ("namespace", "name", "kind"), "how long those lines have not moved"),
     Metric("object_held", _G, ("namespace", "name", "kind", "program"), "1 for each holder of those objects"),
+    Metric("object_queued_items", _G, ("namespace", "name", "kind"), "with --metrics-names: the 20 fullest queues"),
+    Metric("object_unfinished_tasks", _G, ("namespace", "name", "kind"), "the unfinished tasks of those queues"),
+    Metric("object_failed_items", _G, ("namespace", "name", "kind"), "the failed items of those queues"),
 )

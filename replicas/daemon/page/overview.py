@@ -16,7 +16,7 @@ from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dthreading.wire.admin.listing import by_urgency, chain_of, holders_of, state_of
+from dthreading.wire.admin.listing import backlog_of, by_urgency, chain_of, holders_of, state_of
 from dthreading.wire.admin.problems import Kind, problems_of
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
@@ -250,6 +250,7 @@ def _copy(known: dict[str, Any], waiters: int | None) -> dict[str, Any]:
     return {
         **{key: known[key] for key in ("kind", "namespace", "name", "waiting", "fault")},
         "state": state_of(known),
+        "backlog": backlog_of(known),
         "is_kept": bool(known.get("kept")),
         "holders": holders_of(known),
         "waiters": [dict(waiter) for waiter in known["waiters"][:waiters]],

@@ -158,6 +158,14 @@ function bar(share, isStuck) {
   return h(isStuck ? "span.bar.warn" : "span.bar", filled);
 }
 
+/** A queue's counts; null for other objects. */
+function backlog({ backlog: { queued, unfinished, failed } }) {
+  if (queued === undefined) return null;
+  return h("span.backlog", h(queued ? "b" : "span", number(queued)), " queued",
+    unfinished !== undefined && ` · ${number(unfinished)} unfinished`,
+    failed > 0 && [" ", h("span.tag.bad", `${number(failed)} failed`)]);
+}
+
 function row(object, longest) {
   const [holder, ...others] = object.holders;
   const isOpen = idOf(object) === opened;
@@ -169,10 +177,10 @@ function row(object, longest) {
         h("b", number(object.waiting)), h("span.unseen", " waiting, the first for "),
         bar(object.waiting / longest, object.is_stuck),
         h("span.faint", lasting(object.waiters[0]))]),
-      h("span.holder", object.fault && h("span.tag.bad", "broken"), holder ? [
+      h("span.holder", object.fault && h("span.tag.bad", "broken"), backlog(object), holder ? [
         h("span", object.is_kept ? h("span.faint", "kept by ") : h("span.unseen.faint", " held by "), program(holder), others.length > 0 && ` +${others.length}`, " ", isSilent(holder)),
         h("span.faint", holder.line && [place(holder.line, { short: true }), " · "], lasting(holder)),
-      ] : h("span.faint", /^fence=/.test(object.state) ? "free" : object.state.replaceAll("=", "\u00a0").split(" ").join(" · ")))),
+      ] : !backlog(object) && h("span.faint", /^fence=/.test(object.state) ? "free" : object.state.replaceAll("=", "\u00a0").split(" ").join(" · ")))),
     isOpen && details(object));
 }
 

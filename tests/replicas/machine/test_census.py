@@ -51,3 +51,18 @@ def test_busiest_lists_longest_wait_queues_first(bench: Bench, ann: Client) -> N
         for thread in range(waiting):
             lock.parked("acquire", True, 2 + thread)
     assert [line.owner.name for line in counted(bench).busiest(2)] == ["long", "middle"]
+
+
+def test_census_counts_tasks_of_empty_queues_and_lists_fullest_first(bench: Bench, ann: Client) -> None:
+    for name, put, taken in (("taken", 2, 2), ("idle", 0, 0), ("long", 5, 1)):
+        queue = ann.attach("Queue", name, 0, False)
+        for _ in range(put):
+            queue.put(False, b"item")
+        for _ in range(taken):
+            queue.get(False)
+    census = counted(bench)
+    assert (census.items, census.unfinished, census.failed) == (4, 7, 0)
+    assert [(one.owner.name, one.items, one.unfinished) for one in census.fullest(5)] == [
+        ("long", 4, 5),
+        ("taken", 0, 2),
+    ]

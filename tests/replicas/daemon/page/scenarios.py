@@ -92,6 +92,28 @@ def holding(group: Cluster, *names: str, namespace: str = "test", label: str = "
             group.until(lambda: not group.leader().ask("sessions", raw.session))
 
 
+@contextlib.contextmanager
+def piled_up(group: Cluster) -> Iterator[None]:
+    """A queue "jobs" with 27 items, one more that is taken, and one that has failed."""
+    with group.client(timeout_s=PATIENCE_S) as dying, group.client(timeout_s=PATIENCE_S) as working:
+        dying.open(600_000)
+        jobs = dying.attach("Queue", "jobs", 0, True, 1)
+        for _ in range(28):
+            dying.call(jobs, "put", True, b"item")
+        dying.call(jobs, "get", True)
+        dying.call(jobs, "put", True, b"item")  # which acknowledges the get
+        dying.say(Close(dying.session))
+        group.until(lambda: not group.leader().ask("sessions", dying.session))
+        working.open(600_000)
+        working.call(working.attach("Queue", "jobs", 0, True, 1), "get", True)
+        try:
+            yield
+        finally:
+            working.say(Close(working.session))
+            for name in ("jobs", "jobs.failed"):
+                group.leader().ask("delete", "test", name)
+
+
 def typed(environment: dict[str, str], *words: str, code: int = 0) -> subprocess.CompletedProcess[str]:
     done = run(["-m", "dthreading.commands", *words], environment)
     assert done.returncode == code, done.stderr

@@ -13,7 +13,7 @@ from selenium.webdriver.common.keys import Keys
 
 from replicas.daemon.page.overview import LISTED_MAX
 from tests.cluster import Cluster
-from tests.replicas.daemon.page.scenarios import address, forty_wait, holding, two_cross
+from tests.replicas.daemon.page.scenarios import address, forty_wait, holding, piled_up, two_cross
 from tests.system.programs import Programs, until
 
 FLAGS = (
@@ -174,3 +174,19 @@ def test_data_is_marked_stale_when_replica_is_gone(browser: Browser) -> None:
         browser.get(address(alone.client_environment()))
         browser.shows("#members", alone.servers)
     browser.shows("#trouble", "The replica does not answer. This is how it was at")
+
+
+def test_queue_row_shows_backlog_beside_its_taker(browser: Browser, group: Cluster) -> None:
+    with piled_up(group):
+        browser.shows(".holder", "27 queued · 28 unfinished 1 failed")
+
+
+def test_file_name_is_not_broken_on_a_phone(browser: Browser, group: Cluster, programs: Programs) -> None:
+    line = forty_wait(group, programs)
+    browser.shows(".card .root .line", line)
+    script = """const range = document.createRange();
+        range.selectNodeContents(document.querySelector(".root .line b"));
+        return range.getClientRects().length"""
+    for width in range(300, 430, 10):
+        browser.be((width, PHONE[1]))
+        assert browser.execute_script(script) == 1, width
