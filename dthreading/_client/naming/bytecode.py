@@ -6,7 +6,7 @@ source.
 from __future__ import annotations
 
 from bisect import bisect_left
-from opcode import hasjrel, opname
+from opcode import HAVE_ARGUMENT, hasjrel, opmap, opname, stack_effect
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, TypeAlias, TypeVar
 
 if TYPE_CHECKING:
@@ -14,8 +14,8 @@ if TYPE_CHECKING:
     from types import CodeType
 
 __all__ = [
-    "Store", "attribute_store_after", "called_name", "inside_loop", "instruction_at", "is_stored_under_key",
-    "operation_after", "operation_at", "store_after",
+    "Store", "attribute_store_after", "called_name", "inside_loop", "instruction_at", "is_collected",
+    "is_stored_under_key", "next_store", "operation_after", "operation_at", "store_after",
 ]  # fmt: skip
 
 _SKIPPED: Final = frozenset({"COPY", "NOP"})
@@ -28,6 +28,14 @@ _TERMINATORS: Final = ("RETURN_", "RAISE_", "RERAISE", "JUMP_FORWARD", "JUMP_BAC
 
 _NAME_STORES: Final = frozenset({"STORE_NAME", "STORE_GLOBAL"})
 """The instructions that bind a name in a module or class. A function's variables are new in each call."""
+
+_PUSHES: Final = frozenset({"LOAD_NAME", "LOAD_GLOBAL", "LOAD_CONST", "LOAD_SMALL_INT", "PUSH_NULL"})
+"""The instructions with which an expression begins in a module or class: they take nothing from the stack."""
+
+_SEQUENCES: Final = frozenset({"BUILD_TUPLE", "BUILD_LIST"})
+
+_DISPLAYS: Final = _SEQUENCES | {"BUILD_MAP", "BUILD_CONST_KEY_MAP"}
+_COMPREHENDING: Final = frozenset({"LIST_APPEND", "MAP_ADD", "YIELD_VALUE"})
 
 
 _Instruction: TypeAlias = tuple[int, str, int]
@@ -64,13 +72,64 @@ class Store(NamedTuple):
 
 
 def store_after(code: CodeType, call: int) -> Store | None:
-    """What takes the result of the call at offset `call`, if one plain store does."""
+    """What takes the result of the call at offset `call`, if one plain store does, also in `a, b = Lock(), Lock()`."""
     if not 0 <= call < len(code.co_code) or not operation_at(code, call).startswith(("CALL", "PRECALL")):
         return None  # no call made the object, but a `defaultdict` or an iterator
-    offset, operation, argument = _after(code, call)
-    while operation == "JUMP_FORWARD":  # the first branch of `a if c else b`
-        offset, operation, argument = _after(code, offset + 2 * argument)
+    _, operation, argument = _consumer(code, call)
     return Store(code.co_names[argument], operation == "STORE_GLOBAL") if operation in _NAME_STORES else None
+
+
+def is_collected(code: CodeType, call: int) -> bool:
+    """Whether the call's result is an item of a comprehension, or of a display that is assigned and not passed on."""
+    offset, operation, _ = _consumer(code, call)
+    is_in_display = operation in _DISPLAYS
+    while operation in _DISPLAYS:
+        offset, operation, _ = _consumer(code, offset)
+    return operation in _COMPREHENDING or (is_in_display and operation.startswith((*_NAME_STORES, "UNPACK_")))
+
+
+def next_store(code: CodeType, start: int) -> Store | None:
+    """The store that ends the statement at that offset, if it binds a name. A `for` statement's variable is none."""
+    for offset, operation, argument in _instructions(code, start):
+        if operation in _NAME_STORES:
+            return Store(code.co_names[argument], operation == "STORE_GLOBAL")
+        if operation in {"STORE_ATTR", "STORE_SUBSCR", "FOR_ITER"} and offset > start:
+            break
+        if operation.startswith("CALL") and operation_after(code, offset) == "POP_TOP":
+            break
+    return None
+
+
+def _consumer(code: CodeType, call: int) -> _Instruction:
+    """The instruction that takes the call's result from the stack, which is followed while other values lie on it.
+    Its operation is "" if that depends on a condition.
+    """
+    above = 0
+    offset, operation, argument = _after(code, call)
+    while operation:
+        if operation == "JUMP_FORWARD":  # the first branch of `a if c else b`
+            offset += 2 * argument
+        elif operation in _JUMPS or operation.startswith(_TERMINATORS):
+            return offset, "" if above else operation, argument
+        elif operation == "SWAP":
+            above = {0: argument - 1, argument - 1: 0}.get(above, above)
+        elif operation in _SEQUENCES and _after(code, offset)[1:] == ("UNPACK_SEQUENCE", argument):
+            offset, _, _ = _after(code, offset)
+            above = argument - 1 - above if above < argument else above  # together they reverse the values
+        else:
+            number = opmap[operation]
+            effect = stack_effect(number, argument if number >= HAVE_ARGUMENT else None)
+            only_pushes = operation in _PUSHES or (operation.startswith("BUILD_") and effect > 0)
+            results = 0 if operation.startswith("STORE_") else 1
+            if not only_pushes and (above == 0 or above + effect < results):
+                break
+            above += effect
+        offset, operation, argument = _next(code, offset) if above else _after(code, offset)
+    return offset, operation, argument
+
+
+def _next(code: CodeType, offset: int) -> _Instruction:
+    return next(_instructions(code, offset + 2), (len(code.co_code), "", 0))
 
 
 def attribute_store_after(code: CodeType, call: int) -> str | None:

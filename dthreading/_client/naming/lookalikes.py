@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Warns of private locks that look shared: those in a module's table (`defaultdict(Lock)`) or in a module's object.
+"""Warns of private locks that look shared: those in a module's table (`defaultdict(Lock)`), list or object.
 Each process has its own under the same name. When two processes have one at the same time, the second warns.
 
 The processes find each other without a group, a thread or a file of ours: each takes a read lock on one byte of the
@@ -30,6 +30,7 @@ FILES_MAX: Final = 32
 """The most source files that are kept open."""
 
 _CONSTRUCTORS: Final = frozenset({"__init__", "__new__", "__post_init__", "__attrs_post_init__"})
+_COMPREHENSIONS: Final = frozenset({"<listcomp>", "<dictcomp>", "<genexpr>"})
 _SUBSCRIPTS: Final = frozenset({"BINARY_SUBSCR", "BINARY_OP"})
 
 
@@ -54,11 +55,11 @@ class Lookalike(NamedTuple):
 
 def check(frame: FrameType, kind: str) -> bool:
     """Returns whether the private `kind` made in `frame` looks shared, and warns if another process has one like it."""
-    found = in_table(frame) or _of_object(frame)
+    found = in_table(frame) or _of_object(frame) or _in_collection(frame)
     if found is not None and _is_second(found):
         logger.warning(
             "%s:%d: two processes have %s, and each has its own %s there, which excludes only its threads. To share"
-            " it, name it, as in %s; to keep it private and hear no more of it, set %s=auto",
+            " it, name it, as in %s; to keep it private and hear no more of it, pass private=True or set %s=auto",
             frame.f_code.co_filename, frame.f_lineno, found.name, kind, found.advice(kind), NAMING_VARIABLE,
         )  # fmt: skip
     return found is not None
@@ -127,6 +128,18 @@ def _of_object(frame: FrameType) -> Lookalike | None:
             return None
         frame = frame.f_back
     return None
+
+
+def _in_collection(frame: FrameType) -> Lookalike | None:
+    """The module global whose display or comprehension the lock is made for, as in `[Lock() for _ in range(8)]`."""
+    if not bytecode.is_collected(frame.f_code, bytecode.instruction_at(frame.f_code, frame.f_lasti)):
+        return None
+    if frame.f_code.co_name in _COMPREHENSIONS and frame.f_back is not None:
+        frame = frame.f_back
+    if frame.f_code.co_name != "<module>" or not is_own(frame.f_globals):
+        return None
+    store = bytecode.next_store(frame.f_code, bytecode.instruction_at(frame.f_code, frame.f_lasti))
+    return None if store is None else Lookalike(frame.f_globals, store.target, is_table=True)
 
 
 def _is_returned(frame: FrameType) -> bool:

@@ -90,3 +90,34 @@ def test_loop_detection_on_random_programs(seed):
     scope = {"Made": Made, "fail": fail, "flag": lambda: chance.random() < 0.5, "quiet": Quiet}
     with contextlib.suppress(ValueError):
         exec(compile(text, "program", "exec"), scope)
+
+
+@pytest.mark.parametrize(
+    ("text", "targets"),
+    [
+        ("a, b = M(), M()", "ab"),
+        ("a, b, c = M(), 1, M(2, key=[3])", "ac"),
+        ("a, b, c, d, e = M(), M(), str(1).strip(), M(), M()", "abde"),
+        ("[a, b] = [M(), M()]", "ab"),
+        ("a, (b, c) = M(), (M(), M())", "a--"),
+        ("M.x, b = M(), M()", "-b"),
+        ("class C:\n    a, b = M(), M()", "ab"),
+        ("a, b = M(), str(M())", "a-"),
+        ("a, b = M().__class__, M() == 1", "--"),
+        ("a = M(), M()", "--"),
+        ("a = M(M(), M())", "--a"),
+        ("a = {1: M()}[1]", "-"),
+        ("a, *b = M(), M()", "--"),
+    ],
+)
+def test_store_after_tuple_assignment(text, targets):
+    found = []
+
+    class Made:
+        def __init__(self, *_, **__):
+            frame = sys._getframe(1)
+            store = store_after(frame.f_code, frame.f_lasti)
+            found.append(store.target if store else "-")
+
+    exec(text, {"M": Made})
+    assert "".join(found) == targets

@@ -178,7 +178,7 @@ def test_automatic_name_in_generic_class_body():
         "for i in range(1):\n    class C:\n        class D:\n            lock = Thing()\nlock = C.D.lock",
         "lock = [Thing() for _ in range(1)][0]",
         "lock = [Thing()][0]",
-        "lock, other = Thing(), Thing()",
+        "lock, other = (Thing() for _ in range(2))",
         "box = {'lock': Thing()}\nlock = box['lock']",
         "import collections\nd = collections.defaultdict(Thing)\nlock = d['x']",
         "class C: pass\nC.lock = Thing()\nlock = C.lock",
