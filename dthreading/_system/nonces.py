@@ -11,12 +11,28 @@ second half of those 16: a mark, the start time of the process, and a value that
 
 from typing import Final, NamedTuple
 
-__all__ = ["RANDOM_BYTES", "is_marked", "marked", "nonce", "pid_space_in", "presence_of", "process_in", "program_in"]
+__all__ = [
+    "RANDOM_BYTES",
+    "is_marked",
+    "is_no_younger",
+    "marked",
+    "nonce",
+    "pid_space_in",
+    "presence_of",
+    "process_in",
+    "program_in",
+]
 
 RANDOM_BYTES: Final = 16
 
 _MARK: Final = b"dth"
 _SECRET, _MARKED, _BEGAN, _PROGRAM = slice(8), slice(8, 11), slice(11, 14), slice(14, 16)
+
+_TOGETHER_TICKS: Final = 2
+"""Processes that start within so many hundredths of a second were started together, as the workers of a pool are."""
+
+_EARLIER_TICKS_MAX: Final = 3600 * 100
+"""Start times repeat after 46 hours, so only those within an hour before another are taken for earlier."""
 
 
 class SessionOwner(NamedTuple):
@@ -51,6 +67,14 @@ def marked(fresh: bytes, began: int, stack: int) -> bytes:
 def is_marked(nonce: bytes) -> bool:
     """Whether its client is of version 0.2.0 or later."""
     return nonce[_MARKED] == _MARK
+
+
+def is_no_younger(nonce: bytes, other: bytes) -> bool:
+    """Whether the process of `nonce` is known to have started before that of `other`, or together with it."""
+    if not is_marked(nonce) or not is_marked(other) or pid_space_in(nonce) != pid_space_in(other):
+        return False
+    earlier = int.from_bytes(other[_BEGAN]) - int.from_bytes(nonce[_BEGAN])
+    return (earlier + _TOGETHER_TICKS) % 2**24 < _EARLIER_TICKS_MAX
 
 
 def program_in(nonce: bytes) -> SessionOwner | None:

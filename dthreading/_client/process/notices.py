@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Logs a replica's warnings about the objects that this process uses."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from dthreading._client.process.logger import logger
+
+__all__ = ["report"]
+
+NOTICES_MAX: Final = 20
+"""The most that one process logs. A program with a lock for each customer could get one for each."""
+
+_logged: Final[set[str]] = set()
+
+
+def report(text: str) -> None:
+    """Logs the warning once, though it comes again whenever the object is attached anew."""
+    if text not in _logged and len(_logged) < NOTICES_MAX:
+        _logged.add(text)
+        logger.warning("%s", text)
