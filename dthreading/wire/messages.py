@@ -356,10 +356,14 @@ class Servers(NamedTuple):
 
 
 class Answer(NamedTuple):
-    """Answers `Query(number)`."""
+    """Answers `Query(number)`; or, with the number `NOTICE`, gives a client a warning to log."""
 
     number: int
     value: Any
+
+
+NOTICE: Final = 0
+"""The number of an `Answer` on a client's connection. Clients up to 0.2.0 ignore it, but refuse a new message type."""
 
 
 class Lifetime(IntEnum):

@@ -157,6 +157,9 @@ class Services(Protocol):
     def recall(self, session: int, token: int) -> None:
         """Asks the session to give back the object that it keeps under `token`."""
 
+    def nonce_of(self, session: int) -> bytes:
+        """The nonce of a live session, which identifies its process."""
+
     def is_alone(self, session: int, other: Replicated) -> bool:
         """Whether all attachments of `other` are that session's, and nothing has pinned it."""
 

@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading._client.connection import deadlock_reports
 from dthreading._client.connection.link import LAST_WRITE_S, STUCK_S, Link
+from dthreading._client.process import notices
 from dthreading._client.process.logger import logger
 from dthreading._client.process.thread_ids import locate
 from dthreading._client.session.core import ClientSession
@@ -297,6 +298,8 @@ class Dialer:
                 link.broken = f"{link.name} sends its clients on: {reason}"
             case wire.Recall(token=token):
                 self.recalled.add(token)
+            case wire.Answer(number=wire.NOTICE, value=str(text)):
+                notices.report(text)
             case wire.StackRequest():
                 link.outbox.append(frame(encode(locate(message))))
             case wire.Probe() if session is not None and session.ready:

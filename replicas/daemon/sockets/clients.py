@@ -22,6 +22,7 @@ from dthreading.wire.codec import check_ints_of_caller, decode, encode
 from dthreading.wire.framing import frame
 from dthreading.wire.messages import (
     COMMANDS,
+    NOTICE,
     Answer,
     CloseAtEnd,
     Keepalive,
@@ -136,6 +137,12 @@ class Clients:
             if len(body) > limits.FRAME_BYTES_MAX:
                 body = encode(_too_large(message, len(body)))
             connection.send_framed(frame(body))
+
+    def warn(self, number: int, namespace: str, text: str) -> None:
+        """Sends a warning about an object of that namespace, if the connection is open and may use the namespace."""
+        connection = self._clients.get(number)
+        if connection is not None and not connection.rights.forbids_namespace(namespace):
+            self.send(number, Answer(NOTICE, text))
 
     def process(self, number: int) -> int:
         """The pid at the other end; 0 if unknown."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from dthreading.wire.messages import Lifetime
 from replicas.objects.base import Caller, Replicated, Services, operation
 from replicas.objects.wait_queue import WaitQueue
 
@@ -22,6 +23,10 @@ class Event(Replicated):
         super().__init__(machine, *arguments)
         # Invariant: nobody waits while the flag is set.
         self.flag = False
+        self.setter = b""
+        """While an unnamed event is set, the nonce of the session that set it. It serves a warning only and changes no
+        answer, so it is not part of the state: snapshots leave it out, and stay readable for older versions.
+        """
         self.waiting = WaitQueue(self)
 
     @operation(takes=True)
@@ -31,6 +36,8 @@ class Event(Replicated):
 
     @operation
     def set(self, call: Caller) -> None:
+        if not self.flag and self.lifetime == Lifetime.AUTOMATIC:
+            self.setter = self.machine.nonce_of(call.session)
         self.flag = True
         for waiter in self.waiting.unpark_all():
             waiter.answer(True)
@@ -38,6 +45,7 @@ class Event(Replicated):
     @operation
     def clear(self, call: Caller) -> None:
         self.flag = False
+        self.setter = b""
 
     @operation(reads=True)
     def is_set(self, call: Caller) -> bool:
