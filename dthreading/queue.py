@@ -11,7 +11,7 @@ from __future__ import annotations
 import threading as _threading
 from collections import deque
 from queue import Empty, Full
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
 
 from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of queues
 from dthreading._client.calls import runtime
@@ -25,6 +25,7 @@ from dthreading._client.proxies.permits_and_tasks import Taking
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, PUT, PUT_NOWAIT, PUT_SIMPLE, READ
 from dthreading._client.settings import config
+from dthreading._system import standard_types
 from dthreading.errors import ShutDown
 from dthreading.wire.values import encode_item, priority_of
 
@@ -83,7 +84,7 @@ _KEPT_BY_SERVERS = (
 _TO_EMPTY = " To empty the queue, call get_nowait(), and task_done() if somebody joins it, until that raises Empty"
 
 
-class Queue(Taking, Generic[T]):
+class Queue(Taking, standard_types.Queue[T]):
     """First in, first out.
 
     Args:
@@ -211,7 +212,7 @@ class Queue(Taking, Generic[T]):
         self._proxy_call("join", (runtime.thread_token(),), JOIN)
 
     @property
-    def unfinished_tasks(self) -> int:
+    def unfinished_tasks(self) -> int:  # type: ignore[override]
         """How many items were put and not marked as done."""
         return int(self._proxy_status()[2])
 
@@ -290,7 +291,7 @@ class Queue(Taking, Generic[T]):
         return self._proxy_repr(shown)
 
 
-class LifoQueue(Queue[T]):
+class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
     """Last in, first out."""
 
     _proxy_kind: ClassVar = "LifoQueue"
@@ -306,7 +307,7 @@ class _LocalLifoQueue(MonitoredQueue, LifoQueue[Any], shared=LifoQueue):
     _local_kind = LifoOrder
 
 
-class PriorityQueue(Queue[T]):
+class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[type-var]
     """The smallest first; ties keep their arrival order.
 
     An item is ordered as Python orders it, up to the first part that has no order: `(3, anything)` works. The servers
@@ -365,7 +366,7 @@ class _Outbox(_threading.local):
         self.sending = False
 
 
-class SimpleQueue(Proxy, Generic[T]):
+class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
     """First in, first out, without limit and without tasks.
 
     put() may be called in the middle of itself, by a finalizer or a signal handler: then it leaves the item to the put

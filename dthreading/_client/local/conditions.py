@@ -389,7 +389,7 @@ class GroupedOwnable(LocalOwnable):
         super()._local_inherited(why)
 
 
-class GroupedLock(GroupedOwnable, LocalLock, shared=None):
+class GroupedLock(GroupedOwnable, LocalLock, shared=None):  # type: ignore[misc]
     """A private Lock with conditions over it."""
 
     __slots__ = ()
@@ -398,7 +398,7 @@ class GroupedLock(GroupedOwnable, LocalLock, shared=None):
         return "acquire", (False, token), TRY_ACQUIRE
 
 
-class GroupedRLock(GroupedOwnable, LocalRLock, shared=None):
+class GroupedRLock(GroupedOwnable, LocalRLock, shared=None):  # type: ignore[misc]
     """A private RLock with conditions over it."""
 
     __slots__ = ()

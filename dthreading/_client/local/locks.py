@@ -243,7 +243,7 @@ def _back_out(lock: LocalOwnable) -> None:
 
 def _leave(lock: LocalOwnable, *error: Any) -> None:
     """Releases during or after a move, for a thread that acquired before it."""
-    leave = _leave_rlock if isinstance(lock, RLock) else _leave_lock
+    leave = _leave_rlock if isinstance(lock, RLock) else _leave_lock  # type: ignore[redundant-expr]
     leave(lock, lambda: _shared_class(lock).__exit__(lock, *error) if error else _shared_class(lock).release(lock))
 
 
@@ -390,7 +390,7 @@ def _become(lock: LocalOwnable) -> None:
     forget(weakref.ref(lock))
 
 
-class LocalLock(LocalOwnable, Lock, shared=Lock):
+class LocalLock(LocalOwnable, Lock, shared=Lock):  # type: ignore[misc]
     """A private Lock."""
 
     __slots__ = ()
@@ -407,7 +407,7 @@ class LocalLock(LocalOwnable, Lock, shared=Lock):
         return f"<{state} dthreading.Lock object {self._proxy_place()}>"
 
 
-class LocalRLock(LocalOwnable, RLock, shared=RLock):
+class LocalRLock(LocalOwnable, RLock, shared=RLock):  # type: ignore[misc]
     """A private RLock."""
 
     __slots__ = ()

@@ -98,7 +98,7 @@ class LocalEvent(Event, Monitored, shared=Event):
         return f"<dthreading.Event {self._proxy_place()}: {'set' if self._local._flag else 'unset'}>"
 
 
-class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):
+class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):  # type: ignore[misc]
     """A private Semaphore."""
 
     _local_kind: ClassVar[Any] = _threading.Semaphore
@@ -115,7 +115,7 @@ class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):
             timeout = moved.left(timeout)
         return bool(moved_to(self).acquire(blocking, timeout))
 
-    def release(self, n: float = 1) -> None:
+    def release(self, n: int = 1) -> None:
         try:
             self._local.release(n)
             return
@@ -153,7 +153,7 @@ class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):
         return self._local._value if operation == "value" else super()._proxy_peek(operation)
 
 
-class LocalBoundedSemaphore(LocalSemaphore, BoundedSemaphore, shared=BoundedSemaphore):
+class LocalBoundedSemaphore(LocalSemaphore, BoundedSemaphore, shared=BoundedSemaphore):  # type: ignore[misc]
     """A private BoundedSemaphore."""
 
     _local_kind: ClassVar[Any] = _threading.BoundedSemaphore

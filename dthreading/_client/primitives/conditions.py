@@ -18,6 +18,7 @@ from dthreading._client.proxies import local
 from dthreading._client.proxies.holds import Hold
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import RELEASE, WAIT_CONDITION
+from dthreading._system import standard_types
 from dthreading._system.os_calls import monotonic
 from dthreading.wire.messages import Lifetime
 
@@ -33,7 +34,7 @@ P = ParamSpec("P")
 T = TypeVar("T")
 
 
-class Condition(Proxy):
+class Condition(Proxy, standard_types.Condition):
     """`threading.Condition` for all processes that use the group.
 
     wait() is one command to the group: it releases the lock, waits, and returns once the lock is held again.
@@ -202,7 +203,7 @@ class Condition(Proxy):
             result = predicate()
         return result
 
-    def notify(self, n: float = 1) -> None:
+    def notify(self, n: int = 1) -> None:
         """Wake up to `n` waiters. They return one after the other, as each gets the lock."""
         self._notify_waiters(max(0, as_count(n)))
 

@@ -22,6 +22,7 @@ from dthreading._client.proxies.holds import Hold, Holds, generation, is_in_fork
 from dthreading._client.proxies.process_records import record_of
 from dthreading._client.proxies.proxy import local_class_of
 from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, RESTORE, TRY_ACQUIRE, TRY_REENTER
+from dthreading._system import standard_types
 from dthreading._system.os_calls import monotonic
 from dthreading.errors import DThreadingError, LockLost
 from dthreading.wire.messages import Lifetime
@@ -265,7 +266,7 @@ class Ownable(Keepable):
 Ownable.__init__.__qualname__ = "Lock.__init__"
 
 
-class Lock(Ownable):
+class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
     """`threading.Lock` for all processes that use the group.
 
     Args:
@@ -356,7 +357,7 @@ class Lock(Ownable):
         return f"<{state} {cls.__module__}.{cls.__qualname__} object {self._proxy_place()}>"
 
 
-class RLock(Ownable):
+class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
     """`threading.RLock` for all processes that use the group: its holder may acquire it again.
 
     Args:

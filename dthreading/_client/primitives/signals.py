@@ -29,6 +29,7 @@ from dthreading._client.session.calls import (
     CallPolicy,
 )
 from dthreading._client.session.endings import CHANGES
+from dthreading._system import standard_types
 from dthreading.errors import LockLost
 from dthreading.wire.messages import Lifetime
 
@@ -49,7 +50,7 @@ CHANGE_IN_TURN = CallPolicy(parks=True, on_lost=CHANGES)
 """The policy of Barrier.abort and reset, which wait for a running action to end."""
 
 
-class Semaphore(Taking, Keepable):
+class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[misc]
     """`threading.Semaphore` for all processes that use the group.
 
     The permits of a process that dies are returned, unless the semaphore is a *counter*: once any process has released
@@ -131,7 +132,7 @@ class Semaphore(Taking, Keepable):
         if is_held:
             self._release_quietly()
 
-    def release(self, n: float = 1) -> None:
+    def release(self, n: int = 1) -> None:
         """Release `n` permits, and wake as many waiters, in arrival order.
 
         Raises:
@@ -168,7 +169,7 @@ class Semaphore(Taking, Keepable):
                 raise LockLost(_LEFT_TO_PARENT.format(self._proxy_target)) from lost
 
     @property
-    def _value(self) -> int:
+    def _value(self) -> int:  # type: ignore[override]
         """The number of free permits: private in `threading`, but widely read."""
         return int(self._proxy_call("value", (), READ).value)
 
@@ -180,7 +181,7 @@ class Semaphore(Taking, Keepable):
         return self._proxy_repr(f"value={self._shown_value()}")
 
 
-class BoundedSemaphore(Semaphore):
+class BoundedSemaphore(Semaphore, standard_types.BoundedSemaphore):  # type: ignore[misc]
     """`threading.BoundedSemaphore`: a release too many is a ValueError, and changes nothing."""
 
     __module__ = "dthreading"
@@ -194,7 +195,7 @@ class BoundedSemaphore(Semaphore):
         return f"{super()._shown_value()}/{self._initial_value}"
 
 
-class Event(Proxy):
+class Event(Proxy, standard_types.Event):
     """`threading.Event` for all processes that use the group.
 
     is_set() asks the group each time: a loop `while not stop.is_set()` makes one round trip per iteration.
@@ -255,7 +256,7 @@ class _BarrierState(NamedTuple):
     broken: bool
 
 
-class Barrier(Proxy):
+class Barrier(Proxy, standard_types.Barrier):
     """`threading.Barrier` for all processes that use the group.
 
     It breaks if a waiting process ends. The last to arrive of the parties that have an action runs it, in its own
