@@ -11,6 +11,11 @@ from dthreading.objects import awaited, named
 from dthreading.objects.ready import Counter
 
 
+class Prices:
+    def __getitem__(self, article: str) -> int:
+        return len(article)
+
+
 async def main() -> None:
     lock = asyncio.Lock(name="orders")
     theirs: plain.Lock = lock
@@ -29,6 +34,11 @@ async def main() -> None:
     await awaited(named("count", Counter).add)("one")  # type: ignore[arg-type]
     async with (prices := asyncio.ReadWriteLock(name="prices")).reader:
         assert_type(prices.reader.fence, int | None)
+    assert_type(await lock.acquire(timeout=1), bool)
+    async with lock.within(0), prices.writer.within(1):
+        assert_type(await lock(jobs.get)(), str)
+    assert_type(await lock.within(0)(jobs.get)(), str)
+    assert_type(await awaited(Prices())["tea"], int)
     asyncio.RLock()  # type: ignore[attr-defined]
 
 
