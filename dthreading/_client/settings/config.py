@@ -234,11 +234,6 @@ def redelivers() -> bool:
     return setting_parsers.flag(*_for_constructor("redeliver", REDELIVER_VARIABLE), default=False)
 
 
-def is_on(variable: str, *, default: bool) -> bool:
-    """Reads an environment variable that is 0 or 1."""
-    return setting_parsers.flag(variable, os.environ.get(variable), default=default)
-
-
 def is_naming_silent() -> bool:
     """Whether unnamed objects are made without a warning: neither servers nor a mode of naming are configured."""
     # Every constructor asks. A miss in `os.environ` raises two exceptions internally; its `_data` is a plain dict.

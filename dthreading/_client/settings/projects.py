@@ -5,8 +5,9 @@
 the file share the first, the programs of the project the second.
 
 - A file's *project* is the nearest folder above it with a `pyproject.toml`, a `setup.py` or a repository; where there
-  is none, the folder above its packages.
+  is none, the nearest with a `manage.py` or `requirements.txt`; else the folder above its packages.
 - What installed code makes belongs to the project that uses it.
+- A worker of Dask, Ray, Spark or joblib belongs to its driver's project, and so do the modules copied for it.
 - What was typed in has no file. Unnamed, it is that interpreter's own; named, it belongs to the project of the folder
   that the interpreter was started in.
 - A test run is a project of its own.
@@ -22,10 +23,16 @@ import sys
 from types import ModuleType
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading._client.settings import runner_process
+from dthreading._client.settings import runner_process, workers
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.modules.module_names import of_run, readable
-from dthreading._system.modules.project_root import PACKAGE_FOLDER, above_packages, is_installed, marked, project_of
+from dthreading._system.modules.project_root import (
+    PACKAGE_FOLDER,
+    above_packages,
+    is_installed,
+    project_of,
+    project_of_folder,
+)
 from dthreading._system.start_directory import STARTED_IN
 from dthreading.wire.limits import NAME_BYTES_MAX
 
@@ -56,11 +63,18 @@ class Place:
             return
         file = os.path.join(STARTED_IN, file)
         self.file = os.path.realpath(file)
-        """Its real path."""
-        if not is_installed(file) and not is_installed(self.file):
+        """Its real path; for a worker's copy that of the original, or else its path among the copies."""
+        path = self.file
+        if (relative := workers.copied_as(path)) is not None:
+            original = workers.original_of(relative, program())
+            self.file, path = original or relative, original or path
+            if original is not None:
+                self._is_own = True
+                self._project = project_of(original)
+        elif not is_installed(file) and not is_installed(self.file):
             self._is_own = True
             self._project = project_of(self.file)
-        folder, name = os.path.split(os.path.splitext(self.file)[0])
+        folder, name = os.path.split(os.path.splitext(path)[0])
         below = os.path.relpath(folder, above_packages(folder)).replace(os.sep, ".").strip(".")
         self.module = readable(".".join(filter(None, (below, "" if name == "__init__" else name))))
         """The module's import name, however it was started; "" for what was typed in."""
@@ -131,9 +145,11 @@ def program() -> str:
     main = getattr(sys.modules.get("__main__"), "__file__", None)
     if not isinstance(main, str) or main.startswith("<"):
         return _started_in()
+    if (project := workers.drivers_project(main)) is not None:
+        return project
     for path in _running(main):
         file = os.path.join(STARTED_IN, path)
-        if not is_installed(file) and not file.startswith(_OURS):
+        if not is_installed(file) and not file.startswith(_OURS) and workers.copied_as(file) is None:
             return project_of(os.path.realpath(file))
     return sys.prefix  # all of it is installed: the programs of one environment are one project
 
@@ -145,8 +161,7 @@ def of_typed(folder: str | None = None) -> str:
 
 
 def _started_in(folder: str = STARTED_IN) -> str:
-    folder = os.path.realpath(folder)
-    return marked(folder, everybodys=False) or folder
+    return project_of_folder(os.path.realpath(folder))
 
 
 def _running(main: str) -> Iterator[str]:

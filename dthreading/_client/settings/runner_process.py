@@ -27,7 +27,7 @@ from dthreading._system.processes import Process, find
 if TYPE_CHECKING:
     from collections.abc import Mapping
 
-__all__ = ["current", "environment_of_runner", "notice"]
+__all__ = ["current", "environment_of_runner", "notice", "script_arguments"]
 
 XDIST_RUN: Final = "PYTEST_XDIST_TESTRUNUID"
 """Set in the workers of pytest-xdist, which the process of the run has started."""
@@ -92,12 +92,12 @@ def environment_of_runner() -> Mapping[str, str] | None:
     while (process := find(process.parent)) is not None:
         if _is_runner(process.words):
             return process.environment
-    return None
+    return {} if "PYTEST_CURRENT_TEST" in os.environ else None  # a test's daemon or container has no such ancestor
 
 
 def _is_runner(command: list[str]) -> bool:
     """Whether that is the command line of pytest or of another known runner."""
-    arguments = [os.path.basename(argument) for argument in _script_arguments(command)]
+    arguments = [os.path.basename(argument) for argument in script_arguments(command) or []]
     program = arguments[1:2] if arguments[:1] == ["-m"] else arguments[:1]
     return any(name in PYTEST_COMMANDS for name in program) or not COMMANDS.isdisjoint(pairwise(arguments))
 
@@ -109,7 +109,7 @@ def _runner() -> Process | None:
     now = {name: value for name in PYTEST_VARIABLES if (value := os.environ.get(name))}
     process, by_hand = find(os.getpid()), None
     while process is not None:
-        arguments, before = _script_arguments(process.words), process.environment if now else {}
+        arguments, before = script_arguments(process.words) or [], process.environment if now else {}
         if any(before.get(name) != value for name, value in now.items()):
             process = process if now.get(XDIST_RUN) == before.get(XDIST_RUN) else find(process.parent)
             break
@@ -122,13 +122,13 @@ def _runner() -> Process | None:
     return process if process is not None and _has_our_home(process) else by_hand
 
 
-def _script_arguments(arguments: list[str]) -> list[str]:
-    """Python's command line from the file, `-m` or `-c` on. Empty for other programs."""
+def script_arguments(arguments: list[str]) -> list[str] | None:
+    """Python's command line from the file, `-m` or `-c` on. None for other programs."""
     if not arguments or not os.path.basename(arguments[0]).startswith("python"):
-        return []
+        return None
     rest = iter(arguments[1:])
     for argument in rest:
-        if not argument.startswith("-"):
+        if not argument.startswith("-") or argument == "-":
             return [argument, *rest]
         option = "" if argument.startswith("--") else argument[1:].lstrip("bBdEiIOPqRsSuvx")
         if option.startswith(("c", "m")):

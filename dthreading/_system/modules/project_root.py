@@ -11,7 +11,17 @@ import stat
 import sys
 from typing import Final
 
-__all__ = ["PACKAGE_FOLDER", "PROJECT_FILES", "REPOSITORIES", "above_packages", "is_installed", "marked", "project_of"]
+__all__ = [
+    "PACKAGE_FOLDER",
+    "PROJECT_FILES",
+    "REPOSITORIES",
+    "above_packages",
+    "deployed",
+    "is_installed",
+    "marked",
+    "project_of",
+    "project_of_folder",
+]
 
 PACKAGE_FOLDER: Final = os.path.dirname(os.path.dirname(os.path.dirname(__file__)))
 """The folder of the package `dthreading`."""
@@ -31,15 +41,34 @@ def project_of(file: str) -> str:
     folder = os.path.dirname(file)
     while not os.path.isdir(folder):  # a module in an archive
         folder = os.path.dirname(folder)
-    return marked(folder, everybodys=_is_world_writable(file)) or above_packages(folder)
+    everybodys = _is_world_writable(file)
+    return marked(folder, everybodys=everybodys) or deployed(folder, everybodys=everybodys) or above_packages(folder)
+
+
+def project_of_folder(folder: str) -> str:
+    """The project of an interpreter that was started in that folder, given by its real path."""
+    return marked(folder, everybodys=False) or deployed(folder, everybodys=False) or folder
 
 
 def marked(folder: str, *, everybodys: bool) -> str | None:
     """The nearest project folder from there upwards. World-writable folders count only with `everybodys`."""
+    # A repository in a home folder holds dotfiles, and says nothing of what else lies there.
+    return _nearest(folder, PROJECT_FILES, REPOSITORIES, everybodys=everybodys)
+
+
+def deployed(folder: str, *, everybodys: bool) -> str | None:
+    """The same as `marked`, by the files that remain of a project when it is deployed without its repository."""
+    found = _nearest(folder, ("manage.py",), ("requirements.txt",), everybodys=everybodys)
+    if found is None or (above := above_packages(found)) == found:
+        return found
+    return deployed(above, everybodys=everybodys) or above  # a package's own requirements do not split its project
+
+
+def _nearest(folder: str, anywhere: tuple[str, ...], outside_home: tuple[str, ...], *, everybodys: bool) -> str | None:
+    """The nearest folder with one of these files. Those of `outside_home` do not count in the home folder itself."""
     home = os.path.realpath(os.path.expanduser("~"))
     while (above := os.path.dirname(folder)) != folder:
-        # A repository in a home folder holds dotfiles, and says nothing of what else lies there.
-        marks = PROJECT_FILES if folder == home else PROJECT_FILES + REPOSITORIES
+        marks = anywhere if folder == home else anywhere + outside_home
         if any(os.path.exists(f"{folder}/{mark}") for mark in marks) and (everybodys or not _is_world_writable(folder)):
             return folder
         folder = above

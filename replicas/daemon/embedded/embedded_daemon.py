@@ -12,10 +12,11 @@ import time
 from typing import Any, Final
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.messages import Answer, Attach, Open, Query, Resume, ToReplica
+from dthreading.wire.messages import NOTICE, Answer, Attach, Open, Query, Resume, ToReplica
 from replicas.daemon.embedded.legacy_names import LegacyNames
 from replicas.daemon.embedded.namespace_users import NamespaceUsers
 from replicas.daemon.embedded.presence import Presence
+from replicas.daemon.embedded.projects import Projects, is_in_project
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import Daemon
 from replicas.daemon.sockets import listener
@@ -39,6 +40,9 @@ class EmbeddedDaemon(Daemon):
         super().__init__(*arguments)
         self._users = NamespaceUsers(self.options.lease_s)
         self._legacy: LegacyNames | None = None
+        self._projects: Projects | None = None
+        self._resetting: dict[str, int] = {}
+        """The epochs of the idle namespaces whose reset may not be applied yet."""
         self._presence = Presence(self.options.data_dir.parent)
         self._sweep_at_s: float | None = None
         """None until the first client has its session; by then the state of this replica's last run is recovered."""
@@ -75,7 +79,8 @@ class EmbeddedDaemon(Daemon):
             match message:
                 case Attach(namespace=namespace):
                     self._used(connection, namespace)
-                    self._move_legacy(message)
+                    if not self._move_legacy(message) and is_in_project(message):
+                        self._check_projects(message)
                 case Open(namespace=namespace):  # clients of version 0.1.0 name it here
                     self._used(connection, namespace)
                 case Resume(session=session) if session in self.core.machine.sessions:
@@ -114,13 +119,42 @@ class EmbeddedDaemon(Daemon):
         self._reset_if_unused(namespace)
         self._users.uses(self.clients.process(connection), namespace)
 
-    def _move_legacy(self, wanted: Attach) -> None:
-        """Moves the object here, if programs of version 0.1.0 have left it in another namespace."""
-        assert self.core is not None
+    def _move_legacy(self, wanted: Attach) -> bool:
+        """Moves the object here, if programs of version 0.1.0 have left it in another namespace; says whether."""
         former = self._legacy_names().former_namespace(wanted)
         if former is not None:
-            self._wake()
-            self.core.move(former, wanted.name, wanted.namespace)
+            self._move(former, wanted)
+        return former is not None
+
+    def _check_projects(self, wanted: Attach) -> None:
+        """Moves the object here from a former project, or warns of other projects that have its name."""
+        assert self.core is not None
+        if self._projects is None:
+            self._projects = Projects(self.core.machine)
+        former = self._projects.former_namespace(wanted)
+        if former is not None:
+            self._move(former, wanted)
+        else:
+            self._warn(self._projects.warnings(wanted))
+
+    def _move(self, former: str, wanted: Attach) -> None:
+        assert self.core is not None
+        self._wake()
+        self.core.move(former, wanted.name, wanted.namespace)
+
+    def _warn(self, warnings: list[tuple[int, str]]) -> None:
+        """Sends each text to its session."""
+        assert self.core is not None
+        for session, text in warnings:
+            if (connection := self.core.clients.connection(session)) is not None:
+                self._wake()
+                self.clients.send(connection, Answer(NOTICE, text))
+
+    def _warn_of_stale_event(self, connection: int, wanted: Attach) -> None:
+        assert self.core is not None
+        epoch = self._resetting.get(wanted.namespace)
+        if epoch is None or epoch != self.core.machine.idle_namespaces.get(wanted.namespace):
+            super()._warn_of_stale_event(connection, wanted)
 
     def _legacy_names(self) -> LegacyNames:
         assert self.core is not None
@@ -135,14 +169,19 @@ class EmbeddedDaemon(Daemon):
         assert self.core is not None
         if namespace in self.core.machine.idle_namespaces and not self._users.keep(namespace, time.monotonic()):
             self._wake()
+            self._resetting[namespace] = self.core.machine.idle_namespaces[namespace]
             self.core.put_back(namespace)
             self._users.forget(namespace)
 
     def _poll(self) -> None:
         self.loop.call_later(POLL_S, self._poll)
         if self.core is not None and not self._halted:
-            for namespace in list(self.core.machine.idle_namespaces):
+            idle = self.core.machine.idle_namespaces
+            self._resetting = {name: epoch for name, epoch in self._resetting.items() if name in idle}
+            for namespace in list(idle):
                 self._reset_if_unused(namespace)
+            if self._projects is not None:
+                self._warn(self._projects.recheck())
             if self._sweep_at_s is not None and time.monotonic() >= self._sweep_at_s:
                 self._sweep_at_s = time.monotonic() + SWEEP_S
                 self._presence.sweep(session.nonce for session in self.core.machine.sessions.values())

@@ -1,0 +1,135 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Programs that used to get separate locks without a word: they share them, or are told."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.system.programs import until
+from tests.system.project_layouts import HOLD, Layout, one_lock
+
+NAMED = "lock = threading.Lock(name='orders')\n"
+
+
+@pytest.fixture(scope="module")
+def machine() -> Iterator[Layout]:
+    with Layout("3.11") as layout:
+        yield layout
+
+
+@pytest.fixture
+def here(machine: Layout) -> Iterator[Layout]:
+    machine.move()
+    yield machine
+    machine.stop()
+
+
+def test_name_in_two_projects_is_reported_to_both(here: Layout) -> None:
+    here.write({"one/job.py": NAMED + HOLD, "two/job.py": NAMED + HOLD})
+    first = here.run("one/job.py")
+    first.hears("True")
+    second = here.run("two/job.py")
+    until(lambda: all("'orders' is in use in two projects" in one.complaints() for one in (first, second)))
+
+
+def test_objects_of_a_former_project_stay_reachable(here: Layout) -> None:
+    text = """
+        from dthreading.objects import named
+        from dthreading.objects.ready import Counter
+        jobs = queue.Queue(name='jobs')
+        jobs.put(1)
+        say(jobs.qsize(), named('visits', Counter).add())
+    """
+    here.write({"site/commands/job.py": text, "site/view.py": text})
+    here.run("site/commands/job.py").ends(says=("1 1",))
+    here.write({"site/manage.py": ""})
+    here.run("site/commands/job.py").ends(says=("2 2",))
+    here.run("site/view.py").ends(says=("3 3",))
+
+
+@pytest.mark.parametrize(
+    ("copies", "driver"),
+    [
+        ("dask-scratch-space/worker-a1", ["driver.py"]),
+        ("ray/runtime_resources/working_dir_files/_ray_pkg_1", ["-c", "import driver"]),
+        ("spark-1/userFiles-2", ["-m", "driver"]),
+    ],
+)
+def test_worker_shares_the_locks_of_its_drivers_module(here: Layout, copies: str, driver: list[str]) -> None:
+    worker = here.folder / "site-packages/ray/_private/workers/default_worker.py"
+    store = "named = threading.Lock(name='db')\nunnamed = threading.Lock()"
+    here.write({
+        "shop/pyproject.toml": "",
+        "shop/store.py": store,
+        f"{copies}/store.py": store,
+        f"{copies}/pyproject.toml": "",
+        str(worker): "sys.path.insert(0, '')\nimport store\nsay(store.named.locked(), store.unnamed.locked())",
+        "shop/driver.py": f"""
+            import store, subprocess
+            with store.named, store.unnamed:
+                subprocess.run([sys.executable, {str(worker)!r}], cwd={str(here.folder / copies)!r})
+        """,
+    })  # fmt: skip
+    here.run(*driver, within="shop").ends(says=("True True",))
+
+
+def test_locks_made_on_one_line_are_shared(here: Layout) -> None:
+    here.write({"job.py": "other, lock = threading.Lock(), threading.Lock()\n" + HOLD})
+    assert one_lock(here.run("job.py"), here.run("job.py"))
+
+
+@pytest.mark.parametrize("version", ["3.11", "3.13"])
+def test_locks_in_a_modules_collection_are_reported(version: str) -> None:
+    text = """
+        pair = (threading.Lock(), 1)
+        by_name = {'a': threading.Lock(), 'b': None}
+        stripes = [threading.Lock() for _ in range(8)]
+        first, second = (threading.Lock() for _ in range(2))
+        meant = [threading.Lock(private=True), threading.Condition(threading.Lock(), name='c')]
+        thread = threading.Thread(args=(threading.Lock(),))
+        say('made')
+        told()
+    """
+    with Layout(version) as here:
+        here.write({"job.py": text})
+        here.run("job.py").hears("made")
+        second = here.run("job.py")
+        second.hears("made")
+        found = [line.split("two processes have ")[1].split(",")[0] for line in second.complaints().splitlines()]
+        assert found == ["job.pair", "job.by_name", "job.stripes", "job.first"]
+
+
+def test_event_set_by_an_exited_process_is_reported_to_a_new_one(here: Layout) -> None:
+    text = """
+        stopping = threading.Event()
+        say(stopping.is_set())
+        told()
+        stopping.set()
+    """
+    here.write({"worker.py": text})
+    stays = here.run("worker.py")
+    stays.hears("False")
+    leaves = here.run("worker.py")
+    leaves.tell()
+    leaves.ends(says=("False",))
+    until(lambda: here.ask("sessions").count("worker") == 1)
+    new = here.run("worker.py")
+    new.hears("True")
+    until(lambda: "'worker.stopping' was set by a process that has exited" in new.complaints())
+
+
+def test_event_of_the_previous_run_or_of_a_child_causes_no_warning(here: Layout) -> None:
+    text = """
+        done = threading.Event()
+        if not os.fork():
+            say(done.is_set())
+            done.set()
+            sys.exit()
+        os.wait()
+        say(done.is_set())
+    """
+    here.write({"job.py": text})
+    for _ in range(2):
+        here.run("job.py").ends(says=("False", "True"))
