@@ -17,7 +17,7 @@ from typing import Any, ClassVar, Final
 from unittest import mock
 
 from dthreading._client.calls import event_loops
-from dthreading.asyncio import async_proxies
+from dthreading.asyncio import _blocks
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.dthreading.asyncio.random_cancellation import Rounds
 from tests.faults.sim.clients.processes import Process
@@ -127,6 +127,6 @@ class CoroutinesSimulation(ProgramsSimulation):
         unheard = SimpleNamespace(warning=lambda *_, **__: None, error=lambda *_: None)
         with (
             mock.patch.multiple(event_loops, _unanswered=set(), logger=unheard),
-            mock.patch.object(async_proxies, "logger", unheard),
+            mock.patch.object(_blocks, "logger", unheard),
         ):
             super().run()
