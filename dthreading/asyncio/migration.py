@@ -132,18 +132,26 @@ def _fill(instance: Any, proxy: Any) -> Iterator[Grant]:
 
 def _fill_queue(instance: Any, proxy: Any) -> Iterator[Grant]:
     items = sorted(instance._queue) if instance._proxy_kind == "PriorityQueue" else instance._queue
+    blocks, in_blocks = instance._local_blocks, 0
+    if blocks is not None:
+        items, in_blocks = [*items, *blocks.postponed], blocks.count
     packed = [
         (False, queue_items.send(proxy, encode_item(item, proxy._serializer)), proxy._proxy_priority(item))
         for item in items
     ]
-    for _ in range(min(instance._unfinished_tasks - len(packed), TASKS_MAX)):
+    if blocks is not None:
+        proxy.maxsize = 0  # items that have come back may exceed it
+        blocks.move(proxy)
+    for _ in range(min(instance._unfinished_tasks - len(packed) - in_blocks, TASKS_MAX)):
         proxy._proxy_call("put", (False, b""), PUT_NOWAIT)
         yield _take(proxy, "get")
     if packed:
         proxy._proxy_exist(READ, None)
         runtime.client().call_each(proxy._proxy_target, "put", packed, PUT_NOWAIT)
-    if getattr(instance, "_is_shutdown", False):
-        proxy._proxy_call("shutdown", (False,), CHANGE)
+    if blocks is not None:
+        proxy.maxsize = instance.maxsize
+    if instance._local_is_shutdown:
+        proxy._proxy_call("shutdown", (instance._local_discards,), CHANGE)
 
 
 def _take(proxy: Any, operation: str) -> Grant:

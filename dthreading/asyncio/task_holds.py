@@ -7,6 +7,7 @@ flight, and another task may release what it acquired. So here each grant has it
 
 import _thread
 import asyncio
+import itertools
 import operator
 import weakref
 from collections import OrderedDict
@@ -218,6 +219,18 @@ class Grants(Record):
             if grant is not None:
                 self.forget(grant)
             return grant
+
+    def releasable(self, task: int, most: int) -> list[Grant]:
+        """The first `most` grants in the order in which `give_back` would remove them."""
+        with self._updating:
+            latest, own = self.session_of(task), self._by_task.get(task, OrderedDict()).values()
+            others = () if task == self.forker else _of_this_process(self._all.values())
+            in_order = itertools.chain(
+                (grant for grant in own if grant.session == latest),
+                (grant for grant in own if grant.session != latest),
+                (grant for grant in others if grant.task != task),
+            )
+            return list(itertools.islice(in_order, most))
 
     def forget(self, grant: Grant) -> None:
         """Removes a grant, if it is on record."""

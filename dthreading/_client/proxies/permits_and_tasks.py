@@ -103,6 +103,12 @@ class Taken(KeepableRecord):
         """Whether the calling thread has anything on record, lost or not."""
         return bool(self._own.counts and self._counts)
 
+    def counts(self) -> tuple[int, int]:
+        """How many the calling thread has on record, at most, and how many the process has."""
+        with self._updating:
+            here = sum([count for session, count in list(self._counts.items()) if is_own(session)])
+            return min(sum(self._own.counts.values()), here), here
+
     @property
     def release_count(self) -> int:
         """How often the calling thread has begun to give something back to the group."""

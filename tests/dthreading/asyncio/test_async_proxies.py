@@ -209,7 +209,7 @@ async def test_release_and_task_done_after_session_loss_raise(group):
         async with permits:
             group.lose(group.own)
     with pytest.raises(dthreading.LockLost):
-        queue.task_done()
+        await queue.task_done()
     assert await queue.get() == "job"
     async with permits:
         assert permits.locked()
