@@ -17,6 +17,7 @@ from dthreading._client.proxies.process_records import record_of
 from dthreading._client.session import calls
 from dthreading._client.session.calls import Request
 from dthreading.asyncio.task_holds import Grants
+from dthreading.errors import is_too_old
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
@@ -105,6 +106,6 @@ async def ask_with_fallback(
         try:
             return await event_loops.ask(request, unheard)
         except TypeError as error:
-            if request.operation not in str(error):
+            if not is_too_old(error, 3):
                 raise
         return await event_loops.ask(fallback, unheard)

@@ -19,7 +19,7 @@ from dthreading._client.proxies.process_records import Record, outliving, record
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Request
 from dthreading._system.os_calls import monotonic
-from dthreading.errors import DThreadingError, LockLost
+from dthreading.errors import DThreadingError, LockLost, is_too_old
 
 __all__ = ["Level", "Levels", "ReadWriteLock", "Side", "refuse_upgrade", "without_last"]
 
@@ -316,7 +316,7 @@ class ReadWriteLock(Proxy):
 
     def _explain_refusal(self, error: TypeError) -> None:
         """Replaces the refusal of older replicas with an error that says what to do."""
-        if "no kind of object" in str(error):
+        if is_too_old(error, 3):
             raise TypeError(f"{self._proxy_target}: {_TOO_OLD}") from None
 
     def __repr__(self) -> str:
