@@ -17,7 +17,7 @@ import pytest
 
 from tests.faults.mutants import records, search, trial
 from tests.faults.mutants.catalogue import DoesNotApplyError, Mutant, load
-from tests.faults.mutants.import_hook import MUTANTS
+from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.mutants.mutations import FAULTS
 from tests.faults.mutants.records import Recorded, SimulationRun
 from tests.faults.mutants.trial import BROKEN, CHANGING, NO_BUG, SIMULATIONS
@@ -140,7 +140,7 @@ def test_broken_test_or_mutant_does_not_count_as_caught() -> None:
     (nothing_ran,) = search.run_units([(name, unit.partition("::")[0] + "::test_that_is_not_there")])
     assert not nothing_ran.caught
     assert nothing_ran.broken is not None
-    mutant = compile("x()", f"log.py{MUTANTS}strange", "exec")
+    mutant = compile("x()", f"log.py{MUTANT_MARK}strange", "exec")
     seen = FirstFailure()
     with pytest.raises(NameError) as failure:
         exec(mutant, {})
@@ -202,7 +202,7 @@ def test_mutant_using_undefined_name_does_not_count_as_caught() -> None:
     bug = Mutant("strange", "paxos", "It is.", "replicas/paxos Log.__init__", ("returns", "gone"))
     path, tree = bug.module()
     names: dict[str, Any] = {"__name__": "replicas.paxos.strange"}
-    exec(compile(tree, f"{path}{MUTANTS}{bug.name}", "exec"), names)
+    exec(compile(tree, f"{path}{MUTANT_MARK}{bug.name}", "exec"), names)
     with pytest.raises(NameError) as failure:
         names["Log"](0, 0, [])
     assert trial._said(failure.value).startswith(BROKEN)
