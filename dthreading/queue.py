@@ -10,27 +10,37 @@ from __future__ import annotations
 
 import threading as _threading
 from collections import deque
+from contextlib import contextmanager, suppress
 from queue import Empty, Full
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 
 from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of queues
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Moved, moved_to
 from dthreading._client.local.queues import LifoOrder, MonitoredQueue, SmallestFirst
 from dthreading._client.local.simple_queue import LineQueue
+from dthreading._client.naming.names import Name
+from dthreading._client.primitives import queue_batches as _batches
 from dthreading._client.primitives import queue_items as _items
+from dthreading._client.primitives import queue_tasks as _tasks
+from dthreading._client.primitives import queue_warnings as _warnings
 from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
+from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.process.logger import logger
+from dthreading._client.proxies.local import Local
 from dthreading._client.proxies.permits_and_tasks import Taking
 from dthreading._client.proxies.proxy import Proxy
-from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, PUT, PUT_NOWAIT, PUT_SIMPLE, READ
+from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, PUT_SIMPLE, READ, Target
 from dthreading._client.settings import config
 from dthreading._system import standard_types
-from dthreading.errors import ShutDown
+from dthreading.errors import DThreadingError, ShutDown
+from dthreading.wire.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
+from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item, priority_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Iterable, Iterator
+    from contextlib import AbstractContextManager
 
     from dthreading.wire.values import Priority, Serializer
 
@@ -56,6 +66,13 @@ class _Absent:
 
     def __set__(self, proxy: object, value: object) -> None:
         raise self._refuse()
+
+
+class _FailedAttribute:
+    """`queue.failed`. Unlike a property it lets an instance set its own `failed`, as existing subclasses may."""
+
+    def __get__(self, proxy: Queue[T] | None, owner: type | None = None) -> Queue[T]:
+        return self if proxy is None else proxy._proxy_get_failed()  # type: ignore[return-value]  # noqa: SLF001
 
 
 class _Call(NamedTuple):
@@ -92,7 +109,8 @@ class Queue(Taking, standard_types.Queue[T]):
         name: as for `dthreading.Lock`.
         private: as for `dthreading.Lock`.
         redeliver: an item whose getter's process ends before it called task_done() goes back to the head. The default
-            is DTHREADING_REDELIVER, or else False.
+            is DTHREADING_REDELIVER, or else False. The items of `task` and `tasks` always go back.
+        max_deliveries: an item that has come back from so many deliveries moves to `failed`. None: it never does.
         serializer: turns items into bytes and back (`dumps`, `loads`), in place of msgpack and pickle.
 
     """
@@ -106,6 +124,11 @@ class Queue(Taking, standard_types.Queue[T]):
     all_tasks_done = _Absent("join() waits")
     queue = _Absent(_KEPT_BY_SERVERS + "." + _TO_EMPTY)
 
+    failed: Any = _FailedAttribute()
+    """The items that have used up their `max_deliveries`: a `Queue` whose name is this one's with ".failed" added."""
+    _proxy_failed: tuple[Target | None, Queue[T]] | None = None
+    """That queue, and the target for which it was made."""
+
     @named_by_keyword
     def __init__(
         self,
@@ -114,6 +137,7 @@ class Queue(Taking, standard_types.Queue[T]):
         name: str | None = None,
         private: bool = False,
         redeliver: bool | None = None,
+        max_deliveries: int | None = None,
         serializer: Serializer | None = None,
     ) -> None:
         if type(self)._qsize is not Queue._qsize:  # noqa: SLF001 - a hook for subclasses
@@ -121,8 +145,9 @@ class Queue(Taking, standard_types.Queue[T]):
         maxsize = as_maxsize(maxsize)
         if redeliver is None:
             redeliver = config.redelivers()
+        limit = () if max_deliveries is None else (_batches.as_count(max_deliveries, "max_deliveries", 1),)
         self._serializer = serializer
-        self._proxy_init(name, maxsize, bool(redeliver), stays=not redeliver, private=private)
+        self._proxy_init(name, maxsize, bool(redeliver), *limit, stays=not (redeliver or limit), private=private)
         self._init(maxsize)
 
     # --- in and out
@@ -183,24 +208,84 @@ class Queue(Taking, standard_types.Queue[T]):
         """`get(block=False)`."""
         return self.get(block=False)
 
-    # --- tasks
+    def put_many(self, items: Iterable[T], block: bool = True, timeout: float | None = None) -> None:
+        """Put the items in order, as a loop of `put` would, but with one command for thousands. `timeout` is for all.
 
-    def task_done(self) -> None:
-        """Mark one fetched item as processed. If this process fetched it, the call does not wait for an answer.
+        This is no transaction. Every error has the attribute `put`: so many of the first items were put.
 
         Raises:
-            ValueError: it was called more often than items were put.
-            LockLost: the session that fetched the item has ended, and the item was redelivered or counted as lost.
+            Full: there was no room for the next item, or not in time.
+            ShutDown: the queue was shut down.
+            TypeError: an item cannot be sent, and nothing was put; or the next item's priority cannot be compared.
+            OutcomeUnknown: the session ended during the call; some more items may have been put.
 
         """
-        with self._proxy_giving(1) as parts:
-            taken_in, _ = parts[0]
-            token = runtime.thread_token()
-            arguments = (token, taken_in) if taken_in else (token,)
-            # For an item that was taken here the call cannot be one too many, so there is no need to wait.
-            if not taken_in or not runtime.client().tell(self._proxy_target, "task_done", arguments, CHANGE, taken_in):
-                self._proxy_call("task_done", arguments, GIVE_BACK)
-            parts.popleft()
+        with _batches.Progress() as progress:
+            timer = Timer.of(block, timeout)
+            self._proxy_put_many(list(items), timer, progress)
+
+    def get_many(self, max_items: int, block: bool = True, timeout: float | None = None) -> list[T]:
+        """Wait for one item as `get` does, and return it with those that follow it now, `max_items` at most.
+
+        It may return fewer than there are: a shared queue hands out at most 4,096 items or 512 KiB at a time.
+
+        Raises:
+            Empty: there was none, or not in time.
+            ShutDown: the queue was shut down and is empty.
+            ItemUnreadable: an item cannot be decoded here. The error's `items` are the others that were taken, and its
+                `payloads` the bytes of all.
+
+        """
+        return self._proxy_get_many(_batches.as_count(max_items, "max_items", 1), Timer.of(block, timeout), None)
+
+    # --- tasks
+
+    def task(self, block: bool = True, timeout: float | None = None) -> AbstractContextManager[T]:
+        """Take one item for a `with` block, and mark exactly that item as done when the block ends.
+
+        If the block raises, or the process dies, the item goes back to the queue. The arguments are those of `get`.
+
+        Raises:
+            Empty: on entry, as for `get`; and so ShutDown.
+            ItemUnreadable: on entry; the item has gone back.
+            LockLost: at the end; the session has ended meanwhile, and the item will be delivered again.
+
+        """
+        return self._proxy_run_block(None, block, timeout)
+
+    def tasks(
+        self, max_items: int, block: bool = True, timeout: float | None = None
+    ) -> AbstractContextManager[list[T]]:
+        """As `task`, for a list of items as `get_many` returns it. All of them are done, or all go back."""
+        return self._proxy_run_block(_batches.as_count(max_items, "max_items", 1), block, timeout)
+
+    def task_done(self, n: int = 1) -> None:
+        """Mark `n` fetched items as processed: this thread's oldest, else this process's. If this process fetched them,
+        the call does not wait for an answer.
+
+        Raises:
+            ValueError: it was called more often than items were put, or inside `with task()`.
+            LockLost: the session that fetched the items has ended, and they were redelivered or counted as lost.
+
+        """
+        if n != 1 and not (n := _batches.as_count(n, "n", 0)):
+            return
+        if not self._proxy_settled:
+            self._proxy_settle()
+        target, taken, token = self._proxy_target, self._proxy_taken, runtime.thread_token()
+        own, here = taken.counts()
+        if not own:
+            _tasks.refuse_task_done(_tasks.blocks_of(self), token)
+        if _warnings.redelivers(target):
+            _warnings.check_task_done(target, n, own or here)
+            _warnings.thread_gave_back(taken, n)
+        with self._proxy_giving(n) as parts:
+            while parts:
+                taken_in, count = parts[0]
+                # For items that were taken here the call cannot be one too many, so there is no need to wait.
+                if not (taken_in and n <= here and self._proxy_tell_done(token, taken_in, count)):
+                    _items.run(_batches.tasks_done(Calls(self), taken_in, count))
+                parts.popleft()
 
     def join(self) -> None:
         """Wait until `task_done` was called for every item that was put.
@@ -262,17 +347,96 @@ class Queue(Taking, standard_types.Queue[T]):
     def _put(self, item: T) -> None:
         seconds = self._current_call().seconds
         body, priority = encode_item(item, self._serializer), self._proxy_priority(item)
-        _items.put(self, body, priority, PUT_NOWAIT if seconds == 0 else PUT, seconds or None)
+        _items.run(_items.put(Calls(self), body, priority, Timer(seconds)))
 
     def _get(self) -> T:
         call = self._current_call()
         call.reached.append(True)
-        answer = _items.get(self, call.seconds)
-        self._proxy_taken.note(answer.session)
+        if (block := _tasks.taking_block(self)) is not None:
+            return self._proxy_get_batch(1, Timer(call.seconds), block)[0]
+        answer = _items.run(_items.get(Calls(self), Timer(call.seconds)))
+        self._proxy_note_taken(answer.session, 1)
         item: T = _items.decode(self, answer.value, self._serializer)
         return item
 
     # --- inside
+
+    def _proxy_put_many(self, items: list[T], timer: Timer, progress: _batches.Progress) -> None:
+        """Puts the items from `progress.put` on."""
+        if self._proxy_overrides("put", "_put"):
+            for item in items[progress.put :]:
+                self.put(item, timer.waits, timer.left())
+                progress.put += 1
+            return
+        _items.run(_batches.put_many(Calls(self), *self._proxy_encode_many(items), timer, progress))
+
+    def _proxy_encode_many(self, items: list[T]) -> tuple[list[bytes], list[Priority | None] | None]:
+        priorities = list(map(self._proxy_priority, items)) if self._proxy_kind == "PriorityQueue" else None
+        serializer = self._serializer
+        return [encode_item(item, serializer) for item in items], priorities
+
+    def _proxy_get_many(self, most: int, timer: Timer, block: _tasks.Block | None) -> list[T]:
+        if not self._proxy_overrides("get", "_get"):
+            return self._proxy_get_batch(most, timer, block)
+        with _tasks.taking(block, self), _batches.keeping_items() as items:
+            items.append(self.get(timer.waits, timer.left()))
+            with suppress(Empty, ShutDown):
+                while len(items) < most:
+                    items.append(self.get(False, None))
+        return items
+
+    def _proxy_get_batch(self, most: int, timer: Timer, block: _tasks.Block | None) -> list[T]:
+        bodies, session = _items.run(_batches.get_many(Calls(self), most, timer, block))
+        if block is None:
+            self._proxy_note_taken(session, len(bodies))
+        return _batches.decode_many(self, bodies, self._serializer)
+
+    def _proxy_overrides(self, *names: str) -> bool:
+        """Whether a subclass or a mock has replaced one of these methods, so that each item has to pass through it."""
+        return not isinstance(self, Local) and any(getattr(type(self), name) is not _ORIGINALS[name] for name in names)
+
+    def _proxy_note_taken(self, session: int, n: int) -> None:
+        self._proxy_taken.note(session, n)
+        if _warnings.redelivers(self._proxy_target):
+            _warnings.thread_took(self._proxy_target, self._proxy_taken, session, n)
+
+    def _proxy_tell_done(self, token: int, taken_in: int, n: int) -> bool:
+        """Sends a `task_done` without waiting. False: nothing was sent."""
+        if n > 1 and not _batches.has_batches(taken_in):
+            return False
+        operation, arguments = ("tasks_done", (token, taken_in, n)) if n > 1 else ("task_done", (token, taken_in))
+        return runtime.client().tell(self._proxy_target, operation, arguments, GIVE_BACK, taken_in)
+
+    @contextmanager
+    def _proxy_run_block(self, most: int | None, waits: bool, timeout: float | None) -> Iterator[Any]:
+        """The `with` block of `tasks`, or without `most` that of `task`."""
+        timer, block = Timer.of(waits, timeout), _tasks.Block(runtime.thread_token())
+        try:
+            items = self._proxy_get_many(most or 1, timer, block)
+            yield items if most else items[0]
+        except BaseException as error:
+            if not block.is_inherited:
+                with suppress(DThreadingError):  # the session has ended, which has returned the items
+                    self._proxy_end_block(block, is_done=False, waits=isinstance(error, Exception))
+            raise
+        if not block.is_inherited:
+            self._proxy_end_block(block, is_done=True, waits=False)
+
+    def _proxy_end_block(self, block: _tasks.Block, *, is_done: bool, waits: bool) -> None:
+        block.end(self, is_done=is_done, waits=waits)
+
+    def _proxy_get_failed(self) -> Queue[T]:
+        if not isinstance(self, Local) and not self._proxy_settled:
+            self._proxy_settle()
+        origin = None if isinstance(self, Local) else self._proxy_target
+        if self._proxy_failed is None or self._proxy_failed[0] is not origin:  # tests give a proxy new targets
+            self._proxy_failed = origin, Queue(private=True) if origin is None else _failed_of(origin, self._serializer)
+        return self._proxy_failed[1]
+
+    def _proxy_state(self) -> dict[str, Any]:
+        state = super()._proxy_state()
+        state.pop("_proxy_failed", None)
+        return state
 
     def _current_call(self) -> _Call:
         call = _current.call
@@ -289,6 +453,21 @@ class Queue(Taking, standard_types.Queue[T]):
         size = self._proxy_peek("qsize")
         shown = "unknown" if size is None else f"size={size}"
         return self._proxy_repr(shown)
+
+
+_ORIGINALS: Final = {name: vars(Queue)[name] for name in ("put", "_put", "get", "_get")}
+
+
+def _failed_of(origin: Target, serializer: Serializer | None) -> Queue[Any]:
+    """A proxy of the queue to which the group moves the failed items of `origin`."""
+    # ruff: disable[SLF001]
+    name = origin.name + FAILED_SUFFIX
+    failed: Queue[Any] = Queue._proxy_with_name(Name(name, Lifetime(origin.lifetime)), FAILED_ARGUMENTS)
+    failed._proxy_target.namespace = origin.namespace
+    failed._proxy_settled = True
+    failed._proxy_revived({"_serializer": serializer})
+    # ruff: enable[SLF001]
+    return failed
 
 
 class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
@@ -318,6 +497,7 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
         name: as for `Queue`.
         private: as for `Queue`.
         redeliver: as for `Queue`.
+        max_deliveries: as for `Queue`.
         serializer: as for `Queue`.
         key: returns the value by which an item is ordered.
 
@@ -333,10 +513,18 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
         name: str | None = None,
         private: bool = False,
         redeliver: bool | None = None,
+        max_deliveries: int | None = None,
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
-        super().__init__(maxsize, name=name, private=private, redeliver=redeliver, serializer=serializer)
+        super().__init__(
+            maxsize,
+            name=name,
+            private=private,
+            redeliver=redeliver,
+            max_deliveries=max_deliveries,
+            serializer=serializer,
+        )
         self._key = key
 
     def _proxy_priority(self, item: T) -> Priority | None:
@@ -347,6 +535,9 @@ class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQue
     """A private PriorityQueue. It stores each item's priority, so that it orders items as the group does."""
 
     _local_kind = SmallestFirst
+
+    def _local_entries(self, items: list[Any]) -> list[Any]:
+        return [(self._proxy_priority(item), item) for item in items]
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
         priority = self._proxy_priority(item)
@@ -404,7 +595,8 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
         try:
             while outbox.items:
                 try:
-                    _items.put(self, encode_item(outbox.items.popleft(), self._serializer), None, PUT_SIMPLE)
+                    body = encode_item(outbox.items.popleft(), self._serializer)
+                    _items.run(_items.put(Calls(self), body, None, Timer(0), PUT_SIMPLE))
                 except Exception as error:
                     if first:
                         failure = error  # of the item that this call was given
@@ -418,9 +610,8 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
         """Take the next item out, as `Queue.get` does."""
-        if block and timeout is not None and timeout < 0:
-            raise ValueError("'timeout' must be a non-negative number")
-        answer = _items.get(self, timeout_in_seconds(timeout) if block else 0)
+        timer = Timer.of(block, timeout)
+        answer = _items.run(_items.get(Calls(self), timer))
         item: T = _items.decode(self, answer.value, self._serializer)
         return item
 

@@ -1,23 +1,56 @@
 # SPDX-License-Identifier: Apache-2.0
 """The public queue classes of `dthreading.asyncio`. The methods of shared ones are in `_queue_proxy`."""
 
+# ruff: noqa: PLC0415, SLF001 - the client is imported lazily; proxies know each other
+
 from __future__ import annotations
 
 import asyncio
+import operator
 import sys
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client.naming import names
+from dthreading._client.process.coroutines import coroutine_function
+from dthreading._system.modules.lazy_import import loading
 from dthreading.asyncio._shareable import DONE, Moved, Sent, Shareable
+from dthreading.errors import ShutDown
 
 if TYPE_CHECKING:
-    from collections.abc import Callable
+    from collections.abc import Callable, Coroutine, Iterable
+    from contextlib import AbstractAsyncContextManager
 
+    from dthreading.asyncio._queue_blocks import LocalBlocks
     from dthreading.wire.values import Serializer
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue"]
 
 T = TypeVar("T")
+
+_SHUT_DOWN: Final[type[Exception]] = getattr(asyncio, "QueueShutDown", ShutDown)
+
+
+def _blocks() -> Any:
+    """The module of batches and blocks, which imports the client."""
+    with loading():
+        from dthreading.asyncio import _queue_blocks
+    return _queue_blocks
+
+
+class _FailedAttribute:
+    """`queue.failed`. Unlike a property it lets an instance set its own `failed`, as existing subclasses may."""
+
+    def __get__(self, queue: Queue[T] | None, owner: type | None = None) -> Any:
+        if queue is None:
+            return self
+        proxy = None if queue._proxy_methods is None else queue._proxy.failed
+        if queue._proxy_failed is None or getattr(queue._proxy_failed, "_proxy", None) is not proxy:
+            queue._proxy_failed = failed = Queue(private=True)
+            if proxy is not None:
+                with loading():
+                    from dthreading.asyncio import async_proxies
+                async_proxies.become(failed, proxy)
+        return queue._proxy_failed
 
 
 class Queue(Shareable, asyncio.Queue[T]):
@@ -28,12 +61,25 @@ class Queue(Shareable, asyncio.Queue[T]):
         name: as for `Lock`.
         private: as for `Lock`.
         redeliver: as for `dthreading.queue.Queue`.
+        max_deliveries: as for `dthreading.queue.Queue`.
         serializer: as for `dthreading.queue.Queue`.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Queue"
+
+    failed: Any = _FailedAttribute()
+    """The items that have used up their `max_deliveries`: a `Queue` whose name is this one's with ".failed" added."""
+    _proxy_failed: Queue[T] | None = None
+
+    # While private:
+    _local_blocks: LocalBlocks | None = None
+    """Made by the first `task()`."""
+    _local_discards = False
+    """After an immediate shutdown, items that would come back are discarded."""
+    _local_is_shutdown = False
+    _unfinished_tasks: int
 
     def __init__(
         self,
@@ -42,11 +88,13 @@ class Queue(Shareable, asyncio.Queue[T]):
         name: str | None = None,
         private: bool = False,
         redeliver: bool | None = None,
+        max_deliveries: int | None = None,
         serializer: Serializer | None = None,
     ) -> None:
-        if self._proxy_init(
-            self._proxy_choose_name(name, private), maxsize, redeliver=redeliver, serializer=serializer
-        ):
+        named = self._proxy_choose_name(name, private)
+        if named is None and max_deliveries is not None:  # the group counts the deliveries
+            named = names.private_name(self._proxy_kind)
+        if self._proxy_init(named, maxsize, redeliver=redeliver, max_deliveries=max_deliveries, serializer=serializer):
             super().__init__(maxsize)
 
     async def put(self, item: T) -> None:
@@ -78,17 +126,109 @@ class Queue(Shareable, asyncio.Queue[T]):
             pass
         await self._proxy_methods.join(self)
 
-    def task_done(self) -> Sent:
-        """Mark one fetched item as processed. Returns at once, and can be awaited."""
-        asyncio.Queue.task_done(self)
+    def get_nowait(self) -> T:
+        """Remove and return the next item; raise QueueEmpty if there is none."""
+        if self._local_is_shutdown and self.empty():
+            raise _SHUT_DOWN
+        item: T = super().get_nowait()
+        if self._local_blocks is not None:
+            self._local_blocks.took(self, item)
+        return item
+
+    async def put_many(self, items: Iterable[T], block: bool = True, timeout: float | None = None) -> None:  # noqa: ASYNC109
+        """Put the items in order, as `dthreading.queue.Queue.put_many` does. It raises QueueFull in place of Full.
+
+        If it is cancelled, the items that were put until then stay in the queue. With `timeout`, the error says how
+        many those are.
+        """
+        await _blocks().put_many(self, items, block, timeout)
+
+    @coroutine_function
+    def get_many(
+        self, max_items: int, block: bool = True, timeout: float | None = None
+    ) -> Coroutine[Any, Any, list[T]]:
+        """Wait for one item, and return it with those that follow it now, `max_items` at most.
+
+        Raises:
+            QueueEmpty: there was none, and `block` is false or `timeout` has passed.
+
+        """
+        steps: Coroutine[Any, Any, list[T]] = _blocks().get_many(self, max_items, block, timeout)
+        return steps
+
+    def task(self, block: bool = True, timeout: float | None = None) -> AbstractAsyncContextManager[T]:
+        """Take one item for an `async with` block, and mark exactly that item as done when the block ends.
+
+        If the block raises or is cancelled, or the process dies, the item goes back to the queue.
+
+        Raises:
+            QueueEmpty: on entry; there was no item, and `block` is false or `timeout` has passed.
+            LockLost: at the end; the session has ended meanwhile, and the item will be delivered again.
+
+        """
+        manager: AbstractAsyncContextManager[T] = _blocks().TaskBlock(self, None, block, timeout)
+        return manager
+
+    def tasks(
+        self, max_items: int, block: bool = True, timeout: float | None = None
+    ) -> AbstractAsyncContextManager[list[T]]:
+        """As `task`, for a list of items as `get_many` returns it. All of them are done, or all go back."""
+        manager: AbstractAsyncContextManager[list[T]] = _blocks().TaskBlock(
+            self, operator.index(max_items), block, timeout
+        )
+        return manager
+
+    def task_done(self, n: int = 1) -> Sent:
+        """Mark `n` fetched items as processed. Returns at once, and can be awaited.
+
+        Raises:
+            ValueError: it was called more often than items were put, or inside `async with task()`.
+
+        """
+        if self._local_blocks is not None:
+            self._local_blocks.check_task_done(self, n)
+        if n == 1:
+            asyncio.Queue.task_done(self)
+            return DONE
+        if operator.index(n) < 0:
+            raise ValueError(f"'n' must be at least 0, not {n}")
+        if n > self._unfinished_tasks:
+            raise ValueError("task_done() called too many times")
+        for _ in range(n):
+            asyncio.Queue.task_done(self)
         return DONE
 
-    if sys.version_info >= (3, 13):
+    def shutdown(self, immediate: bool = False) -> Sent:
+        """Refuse further puts, and gets once the queue is empty. Returns at once, and can be awaited.
 
-        def shutdown(self, immediate: bool = False) -> Sent:
-            """Refuse further puts, and gets once the queue is empty. Returns at once, and can be awaited."""
-            asyncio.Queue.shutdown(self, immediate)
-            return DONE
+        `immediate` also drops the items. Before Python 3.13 the refused calls raise `dthreading.queue.ShutDown`.
+        """
+        self._local_is_shutdown = True
+        if sys.version_info >= (3, 13):
+            self._is_shutdown = True
+        self._local_discards |= bool(immediate)
+        while immediate and not self.empty():
+            Queue.get_nowait(self)
+            if self._unfinished_tasks:
+                asyncio.Queue.task_done(self)
+        for waiters in (self._getters, self._putters):  # type: ignore[attr-defined]
+            while waiters:
+                self._wakeup_next(waiters)  # type: ignore[attr-defined]
+        return DONE
+
+    if sys.version_info < (3, 13):
+
+        def put_nowait(self, item: T) -> None:
+            """Put an item in; raise QueueFull if there is no room."""
+            if self._local_is_shutdown:
+                raise _SHUT_DOWN
+            super().put_nowait(item)
+
+        def _get_loop(self) -> Any:
+            """Called by asyncio's `put` and `get` each time before they wait."""
+            if self._local_is_shutdown:
+                raise _SHUT_DOWN
+            return super()._get_loop()
 
 
 class LifoQueue(Queue[T], asyncio.LifoQueue[T]):
@@ -111,11 +251,26 @@ class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
         name: str | None = None,
         private: bool = False,
         redeliver: bool | None = None,
+        max_deliveries: int | None = None,
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
         named = self._proxy_choose_name(name, private)
-        if named is None and key is not None:  # asyncio's has no `key`
+        if named is None and (key is not None or max_deliveries is not None):  # asyncio's has neither
             named = names.private_name("PriorityQueue")
-        if self._proxy_init(named, maxsize, redeliver=redeliver, serializer=serializer, key=key):
+        options = {"redeliver": redeliver, "max_deliveries": max_deliveries, "serializer": serializer, "key": key}
+        if self._proxy_init(named, maxsize, **options):
             asyncio.Queue.__init__(self, maxsize)
+
+    def qsize(self) -> int:
+        """The number of items at this moment."""
+        return super().qsize() + (0 if self._local_blocks is None else len(self._local_blocks.postponed))
+
+    def empty(self) -> bool:
+        """Whether it has no items at this moment."""
+        return super().empty() and (self._local_blocks is None or not self._local_blocks.postponed)
+
+    def _get(self) -> Any:
+        if self._local_blocks is not None and super().empty():
+            return self._local_blocks.postponed.popleft()
+        return super()._get()

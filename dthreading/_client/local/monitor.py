@@ -135,6 +135,10 @@ class Monitor(_threading.Condition):
         for sleeper in self.evicted:
             sleeper.leave()
 
+    def revive(self) -> None:
+        """Takes back a closing that was not for a move. The lock must be held."""
+        self.closed = self._closed_for_good = None
+
     def check(self) -> None:
         """Raises if the monitor is closed."""
         if self.closed is not None:

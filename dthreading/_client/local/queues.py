@@ -13,16 +13,23 @@ import functools
 import operator
 import queue
 from bisect import bisect, insort
-from itertools import count
-from typing import Any, ClassVar, Final
+from collections import deque
+from itertools import count, islice
+from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Monitor, Monitored, Moved, moved_to
-from dthreading._client.primitives import queue_items
+from dthreading._client.local.returns import Returns, Taken
+from dthreading._client.primitives import queue_batches, queue_items, queue_tasks
 from dthreading._client.primitives.arguments import as_maxsize
 from dthreading._client.session.calls import CHANGE, PUT_NOWAIT
 from dthreading.errors import ShutDown
 from dthreading.wire.values import encode_item
+
+if TYPE_CHECKING:
+    from dthreading._client.primitives.queue_batches import Progress
+    from dthreading._client.primitives.queue_items import Timer
+    from dthreading._client.primitives.queue_tasks import Block
 
 __all__ = ["FifoOrder", "LifoOrder", "MonitoredQueue", "SmallestFirst"]
 
@@ -32,7 +39,10 @@ so every item that ever passed counts as unfinished. `join` blocks for ever eith
 """
 
 BLOCK_MAX: Final = 1000
-"""The most items in one sorted block, which bounds the cost of an insertion."""
+"""The most items in one sorted run, which bounds the cost of an insertion."""
+
+_Entry: TypeAlias = tuple[Any, int, Any]
+"""(priority, serial, item)."""
 
 
 class FifoOrder(queue.Queue[Any]):
@@ -46,6 +56,80 @@ class FifoOrder(queue.Queue[Any]):
         self.is_shutdown = False
         self.has_done = False
         """`task_done` was called."""
+        self.discards = False
+        """After an immediate shutdown, items that would come back are discarded."""
+        self.blocks: dict[Block, list[Taken]] = {}
+        """The open `with task()` blocks."""
+        self.returns = Returns()
+
+    def put_many(self, entries: list[Any], timer: Timer, progress: Progress) -> None:
+        """Puts the entries from `progress.put` on."""
+        with self.not_full:
+            for entry in islice(entries, progress.put, None):
+                while 0 < self.maxsize <= self._qsize():
+                    if timer.is_over:
+                        raise queue.Full
+                    self.not_full.wait(timer.left())
+                self._put(entry)
+                self.unfinished_tasks += 1
+                progress.put += 1
+                self.not_empty.notify()
+
+    def get_many(self, most: int, timer: Timer, block: Block | None) -> list[Any]:
+        """Waits for one item, and returns up to `most`."""
+        with self.not_empty:
+            while not self._qsize():
+                if timer.is_over:
+                    raise queue.Empty
+                self.not_empty.wait(timer.left())
+            entries = [self._take() for _ in range(min(most, self._qsize()))]
+            if block is not None:
+                self.blocks[block] = self.returns.take(entries, are_last=not self._qsize())
+            self.not_full.notify(len(entries))
+            self._close_if_drained()
+            return list(map(self.item_of, entries))
+
+    def tasks_done(self, n: int) -> None:
+        """`task_done` for all of `n` tasks, or none."""
+        with self.all_tasks_done:
+            others = self.unfinished_tasks - sum(map(len, self.blocks.values()))
+            if others <= self._qsize():
+                queue_tasks.refuse_task_done(self.blocks, runtime.thread_token())
+            if n > others:
+                raise ValueError("task_done() called too many times")
+            self._finish(n)
+
+    def end_block(self, block: Block, *, is_done: bool) -> None:
+        """Ends the tasks of a block, or puts its items back."""
+        with self.all_tasks_done:
+            taken = self.blocks.pop(block, [])
+            if is_done or self.discards:
+                self._finish(len(taken))
+            elif taken:
+                self._put_back(*self.returns.give_back(taken))
+                if self.is_shutdown:
+                    self.not_empty.revive()
+                self.not_empty.notify(len(taken))
+
+    def _finish(self, n: int) -> None:
+        self.unfinished_tasks = max(0, self.unfinished_tasks - n)
+        if not self.unfinished_tasks:
+            self.all_tasks_done.notify_all()
+
+    def item_of(self, entry: Any) -> Any:
+        """The item in what `_take` has returned."""
+        return entry
+
+    def priority_of(self, entry: Any) -> Any:  # noqa: ARG002 - for SmallestFirst
+        """Its priority."""
+        return None
+
+    def _take(self) -> Any:
+        return super()._get()
+
+    def _put_back(self, head: list[Any], tail: list[Any]) -> None:
+        self.queue.extendleft(reversed(head))
+        self.queue.extend(tail)
 
     def priorities(self) -> list[Any]:
         """The priority of each item, in order."""
@@ -55,24 +139,32 @@ class FifoOrder(queue.Queue[Any]):
         """Closes the monitor of putters and, once the queue is empty, that of getters."""
         with self.all_tasks_done:
             self.is_shutdown = True
+            self.discards |= bool(immediate)
             while immediate and self._qsize():
                 self._get()
                 self.unfinished_tasks = max(0, self.unfinished_tasks - 1)
             if immediate:
                 self.all_tasks_done.notify_all()
             self.not_full.close(ShutDown)
-            if not self._qsize():
-                self.not_empty.close(ShutDown)
+            self._close_if_drained()
 
     def _get(self) -> Any:
         item = super()._get()
+        if self.is_shutdown:
+            self._close_if_drained()
+        return item
+
+    def _close_if_drained(self) -> None:
         if self.is_shutdown and not self._qsize():
             self.not_empty.close(ShutDown)
-        return item
 
 
 class LifoOrder(FifoOrder, queue.LifoQueue[Any]):
     """The same, last in, first out."""
+
+    def _put_back(self, head: list[Any], tail: list[Any]) -> None:
+        self.queue.extend(reversed(head))
+        self.queue[:0] = reversed(tail)
 
 
 class InOrder(queue.Queue[Any]):
@@ -83,8 +175,10 @@ class InOrder(queue.Queue[Any]):
     """
 
     def _init(self, maxsize: int) -> None:  # noqa: ARG002 - the standard library's
-        # Invariant: no block is empty, and all together are in order.
-        self.blocks: list[list[tuple[Any, int, Any]]] = []
+        # Invariant: no run is empty, and all together are in order.
+        self.runs: list[list[_Entry]] = []
+        self.postponed: deque[_Entry] = deque()
+        """The tail: these come when all others are gone."""
         self.serials = count()
         self.length = 0
 
@@ -92,35 +186,66 @@ class InOrder(queue.Queue[Any]):
         return self.length
 
     def _put(self, item: tuple[Any, Any]) -> None:
-        entry = (item[0], next(self.serials), item[1])
-        index = max(0, bisect(self.blocks, entry, key=operator.itemgetter(0)) - 1)
-        if not self.blocks:
-            self.blocks.append([entry])
+        self._insert((item[0], next(self.serials), item[1]))
+
+    def _insert(self, entry: _Entry) -> None:
+        index = max(0, bisect(self.runs, entry, key=operator.itemgetter(0)) - 1)
+        if not self.runs:
+            self.runs.append([entry])
         else:
-            insort(block := self.blocks[index], entry)
-            if len(block) > BLOCK_MAX:
-                self.blocks.insert(index + 1, block[BLOCK_MAX // 2 :])
-                del block[BLOCK_MAX // 2 :]
+            insort(run := self.runs[index], entry)
+            if len(run) > BLOCK_MAX:
+                self.runs.insert(index + 1, run[BLOCK_MAX // 2 :])
+                del run[BLOCK_MAX // 2 :]
         self.length += 1
 
     def _get(self) -> Any:
-        _, _, item = self.blocks[0].pop(0)
-        self.length -= 1
-        if not self.blocks[0]:
-            del self.blocks[0]
+        _, _, item = self._pop()
         return item
+
+    def _pop(self) -> _Entry:
+        self.length -= 1
+        if not self.runs:
+            return self.postponed.popleft()
+        entry = self.runs[0].pop(0)
+        if not self.runs[0]:
+            del self.runs[0]
+        return entry
+
+    def _entries(self) -> list[_Entry]:
+        return [entry for run in (*self.runs, self.postponed) for entry in run]
 
     @property
     def queue(self) -> list[Any]:
         """The items, in order."""
-        return [item for block in self.blocks for _, _, item in block]
+        return [item for _, _, item in self._entries()]
 
 
 class SmallestFirst(FifoOrder, InOrder):
     """The same, by priority."""
 
     def priorities(self) -> list[Any]:
-        return [priority for block in self.blocks for priority, _, _ in block]
+        return [priority for priority, _, _ in self._entries()]
+
+    def item_of(self, entry: _Entry) -> Any:
+        _, _, item = entry
+        return item
+
+    def priority_of(self, entry: _Entry) -> Any:
+        priority, _, _ = entry
+        return priority
+
+    def _take(self) -> _Entry:
+        return self._pop()
+
+    def _put_back(self, head: list[_Entry], tail: list[_Entry]) -> None:
+        for entry in head:
+            try:
+                self._insert(entry)
+            except TypeError:  # it cannot be compared with what was put meanwhile
+                tail.append(entry)
+        self.postponed.extend(tail)
+        self.length += len(tail)
 
 
 class MonitoredQueue(Monitored):
@@ -148,14 +273,46 @@ class MonitoredQueue(Monitored):
             timeout = moved.left(timeout)
         return moved_to(self).get(block, timeout)
 
-    def task_done(self) -> None:
-        self._local.has_done = True
+    def _local_entries(self, items: list[Any]) -> list[Any]:
+        """The items as the local queue takes them."""
+        return items
+
+    def _proxy_put_many(self, items: list[Any], timer: Timer, progress: Progress) -> None:
         try:
-            self._local.task_done()
+            self._local.put_many(self._local_entries(items), timer, progress)
             return
         except Moved:
             pass
-        moved_to(self).task_done()
+        moved_to(self)._proxy_put_many(items, timer, progress)
+
+    def _proxy_get_many(self, most: int, timer: Timer, block: Block | None) -> Any:
+        try:
+            return self._local.get_many(most, timer, block)
+        except Moved:
+            pass
+        return moved_to(self)._proxy_get_many(most, timer, block)
+
+    def _proxy_end_block(self, block: Block, *, is_done: bool, waits: bool) -> None:
+        try:
+            self._local.end_block(block, is_done=is_done)
+            block.forget()  # a move may have failed after it had taken the block's items
+            return
+        except Moved:
+            pass
+        moved_to(self)._proxy_end_block(block, is_done=is_done, waits=waits)
+
+    def task_done(self, n: int = 1) -> None:
+        local = self._local
+        local.has_done = True
+        try:
+            if n == 1 and not local.blocks:
+                local.task_done()
+            elif count := queue_batches.as_count(n, "n", 0):
+                local.tasks_done(count)
+            return
+        except Moved:
+            pass
+        moved_to(self).task_done(n)
 
     def join(self) -> None:
         try:
@@ -219,9 +376,19 @@ class MonitoredQueue(Monitored):
     def _local_fill(self) -> None:
         local, shared, token = self._local, self._local_shared, runtime.thread_token()
         items = [encode_item(item, self._serializer) for item in local.queue]
-        if 0 < local.maxsize <= len(items):
+        blocks = {
+            block: [encode_item(local.item_of(entry), self._serializer) for entry, _ in taken]
+            for block, taken in local.blocks.items()
+        }
+        in_blocks = sum(map(len, blocks.values()))
+        is_full = 0 < local.maxsize <= len(items) + in_blocks
+        if is_full:
             self._proxy_call("set_maxsize", (0,), CHANGE)
-        taken = local.unfinished_tasks - len(items)
+        for block, bodies in blocks.items():
+            queue_batches.move_block(
+                self, block, bodies, [local.priority_of(entry) for entry, _ in local.blocks[block]]
+            )
+        taken = local.unfinished_tasks - len(items) - in_blocks
         for _ in range(taken if local.has_done else min(taken, TAKEN_MAX)):
             self._proxy_call("put", (False, encode_item(None), None, token), PUT_NOWAIT)
             shared.get(self)
@@ -231,10 +398,10 @@ class MonitoredQueue(Monitored):
         runtime.client().call_each(self._proxy_target, "put", each, PUT_NOWAIT)
         for _ in range(-taken):  # `task_done` was called for items still in the queue
             self._proxy_call("task_done", (token,), CHANGE)
-        if 0 < local.maxsize <= len(items):
+        if is_full:
             self._proxy_call("set_maxsize", (local.maxsize,), CHANGE)
         if local.is_shutdown:
-            shared.shutdown(self)
+            shared.shutdown(self, local.discards)
 
     def _local_inherited(self, why: object) -> None:
         """Makes the child's queue raise: the items stay with the parent, and an empty queue would hide that."""

@@ -4,6 +4,9 @@ an item reference is put in its place.
 
 The getter of an item reference fetches the parts, and then confirms that the item has arrived. If it is interrupted or
 its session ends before that, the item reference goes back to the head of its queue, like any other item.
+
+What takes several calls is written once, as a coroutine over `Calls`. A thread runs it with `run`, and a task awaits it
+with a subclass of `Calls` that suspends.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -12,52 +15,154 @@ from __future__ import annotations
 
 import os
 from contextlib import suppress
-from typing import TYPE_CHECKING, Any
+from queue import Empty, Full
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client.calls import runtime
-from dthreading._client.session.calls import CALL, GET, GET_NOWAIT, PUT, READ, Answer
+from dthreading._client.primitives.arguments import timeout_in_seconds
+from dthreading._client.session.calls import CALL, GET, GET_NOWAIT, PUT, PUT_NOWAIT, Answer, CallPolicy
+from dthreading._client.session.endings import USES
 from dthreading._system.os_calls import monotonic
-from dthreading.errors import DThreadingError, ItemUnreadable, LimitExceeded, LockLost, OutcomeUnknown
+from dthreading.errors import DThreadingError, ItemUnreadable, LimitExceeded, LockLost, OutcomeUnknown, is_too_old
+from dthreading.wire.batches import BATCHES_SINCE
 from dthreading.wire.limits import ITEM_BYTES_MAX, PART_BYTES
 from dthreading.wire.values import decode_item
 from dthreading.wire.vouchers import RANDOM_BYTES, is_item_ref, item_ref_of
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Coroutine
 
     from dthreading._client.proxies.proxy import Proxy
-    from dthreading._client.session.calls import CallPolicy
     from dthreading.wire.values import Priority, Serializer
 
-__all__ = ["decode", "get", "has_arrived", "put", "receive", "send", "split", "too_large"]
+__all__ = [
+    "GIVE_UP", "Calls", "Timer", "check_arguments", "decode", "get", "has_arrived", "needs_upgrade", "put", "receive",
+    "run", "send", "send_parts",
+]  # fmt: skip
 
-_ENDS_TRANSFER = CALL._replace(gives_back=True)
+T = TypeVar("T")
+
+GIVE_UP: Final = CALL._replace(gives_back=True)
+_CONFIRM: Final = GIVE_UP._replace(parks=True)
+_FETCH: Final = CallPolicy(parks=True, on_lost=USES)
+"""These two are made in the session that got the item reference, and wait for as long as that lasts."""
+
+LEAST_S: Final = 1e-6
+"""The timeout of a call that begins when the time is up. Unlike 0, it still makes an outage end in Empty or Full."""
 
 
-def put(queue: Proxy, body: bytes, priority: Priority | None, policy: CallPolicy, seconds: float | None = None) -> None:
-    """Puts an encoded item, whatever its size. It waits for room if the policy is PUT."""
-    item = body if len(body) <= ITEM_BYTES_MAX else send(queue, body)
+class Timer:
+    """The timeout of an operation that takes several calls.
+
+    Args:
+        seconds: 0 not to wait, None to wait for ever.
+
+    """
+
+    __slots__ = ("_until", "waits")
+
+    def __init__(self, seconds: float | None) -> None:
+        self.waits = seconds != 0
+        self._until = monotonic() + seconds if seconds else None
+
+    @classmethod
+    def of(cls, block: bool, timeout: float | None) -> Timer:
+        """The timer for the standard library's two arguments. Raises ValueError for a negative timeout."""
+        if block and timeout is not None and timeout < 0:
+            raise ValueError("'timeout' must be a non-negative number")
+        return cls(timeout_in_seconds(timeout) if block else 0)
+
+    def left(self, least_s: float = LEAST_S) -> float | None:
+        """The timeout of the next call; None if there is none."""
+        return None if self._until is None else max(least_s, self._until - monotonic())
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the caller may not wait any longer."""
+        return not self.waits or (self._until is not None and monotonic() >= self._until)
+
+
+class Calls:
+    """How the calling thread calls a queue."""
+
+    __slots__ = ("queue", "token")
+
+    def __init__(self, queue: Proxy, token: int = 0) -> None:
+        self.queue = queue
+        self.token = token or runtime.thread_token()
+
+    async def call(
+        self,
+        operation: str,
+        arguments: tuple[Any, ...],
+        policy: CallPolicy,
+        seconds: float | None = None,
+        within: int = 0,
+    ) -> Answer:
+        """As `Proxy._proxy_call`."""
+        try:
+            return self.queue._proxy_call(operation, arguments, policy, seconds, within=within)
+        except TypeError as error:
+            check_arguments(self.queue, error)
+            raise
+
+    def blocking(self) -> Calls:
+        """The same, for calls that must not be cancelled."""
+        return self
+
+    def give_up(self, item: bytes, session: int = 0) -> None:
+        """Cleans up after a failed put or get: drops parts that were not put, or returns the item to its queue."""
+        if is_item_ref(item):
+            with suppress(DThreadingError):  # then the end of the session does it
+                self.queue._proxy_call("give_up", (item,), GIVE_UP, within=session)
+
+
+def run(steps: Coroutine[Any, Any, T]) -> T:
+    """Runs a coroutine whose calls block."""
     try:
-        queue._proxy_call("put", (policy is PUT, item, priority, runtime.thread_token()), policy, seconds)
+        steps.send(None)
+    except StopIteration as stop:
+        result: T = stop.value
+        return result
+    raise AssertionError("a blocking call has suspended")
+
+
+def needs_upgrade(queue: Proxy, feature: str) -> TypeError:
+    """The error for a feature that the group is too old for."""
+    return TypeError(
+        f"{queue._proxy_target}: {feature} needs replicas that are newer than version 0.2.0; upgrade all of the group's"
+    )
+
+
+def check_arguments(queue: Proxy, refusal: TypeError) -> None:
+    """Raises a clearer error if the group has refused the queue itself, because it does not know `max_deliveries`."""
+    if queue._proxy_target.arguments[2:] and is_too_old(refusal, BATCHES_SINCE):
+        raise needs_upgrade(queue, "max_deliveries") from None
+
+
+async def put(
+    calls: Calls, body: bytes, priority: Priority | None, timer: Timer, nowait: CallPolicy = PUT_NOWAIT
+) -> None:
+    """Puts an encoded item, whatever its size. `nowait` is the policy of a put that does not wait."""
+    item = body if len(body) <= ITEM_BYTES_MAX else await send_parts(calls, body, timer)
+    try:
+        await calls.call(
+            "put", (timer.waits, item, priority, calls.token), PUT if timer.waits else nowait, timer.left()
+        )
     except BaseException:
-        _give_up(queue, item)
+        calls.give_up(item)
         raise
 
 
-def get(queue: Proxy, seconds: float | None) -> Answer:
-    """The bytes of the next item, whatever its size. `seconds`: 0 not to wait, None to wait for ever."""
-    until = monotonic() + seconds if seconds else None
+async def get(calls: Calls, timer: Timer, within: int = 0) -> Answer:
+    """The bytes of the next item, whatever its size."""
+    policy = GET if timer.waits else GET_NOWAIT
     while True:
-        waits = seconds != 0
-        answer = queue._proxy_call(
-            "get", (waits, runtime.thread_token()), GET if waits else GET_NOWAIT, seconds or None
-        )
+        answer = await calls.call("get", (timer.waits, calls.token), policy, timer.left(), within)
         if not is_item_ref(answer.value):
             return answer
-        if (body := receive(queue, answer.value)) is not None:
+        if (body := await receive(calls, answer.value, answer.session, timer)) is not None:
             return Answer(body, answer.session)
-        if until is not None:
-            seconds = max(0.0, until - monotonic())
 
 
 def decode(queue: Proxy, body: bytes, serializer: Serializer | None) -> Any:
@@ -72,15 +177,37 @@ def decode(queue: Proxy, body: bytes, serializer: Serializer | None) -> Any:
 # --- large items
 
 
-def split(body: bytes) -> tuple[bytes, Iterator[tuple[bytes, int, bytes]]]:
-    """The bytes to put for this item, and the arguments of the `add_part` calls that must come first."""
-    if len(body) <= ITEM_BYTES_MAX:
-        return body, iter(())
-    item_ref, starts = item_ref_of(os.urandom(RANDOM_BYTES)), range(0, len(body), PART_BYTES)
-    return item_ref, ((item_ref, index, body[start : start + PART_BYTES]) for index, start in enumerate(starts))
+def send(queue: Proxy, body: bytes) -> bytes:
+    """`send_parts` for a thread that does not wait through an outage."""
+    return body if len(body) <= ITEM_BYTES_MAX else run(send_parts(Calls(queue), body, Timer(0)))
 
 
-def too_large(body: bytes) -> LimitExceeded:
+async def send_parts(calls: Calls, body: bytes, timer: Timer) -> bytes:
+    """Returns the bytes to put: the item itself or, after sending its parts, their item reference.
+
+    Parts end with their session. So a put that waits sends them again in the next one.
+    """
+    while len(body) > ITEM_BYTES_MAX:
+        item_ref, session, client = item_ref_of(os.urandom(RANDOM_BYTES)), 0, runtime.client()
+        try:
+            for index, start in enumerate(range(0, len(body), PART_BYTES)):
+                part = (item_ref, index, body[start : start + PART_BYTES])
+                seconds = timer.left(client.settings.patience)
+                session = (await calls.call("add_part", part, PUT if timer.waits else CALL, seconds)).session
+        except BaseException as error:
+            if is_too_old(error, BATCHES_SINCE):
+                raise _too_large(body) from None
+            if isinstance(error, OutcomeUnknown) and timer.waits:
+                continue
+            if session or not isinstance(error, Full):
+                calls.give_up(item_ref, session)
+            raise
+        if not timer.waits or client.holds_are_valid(session):
+            return item_ref
+    return body
+
+
+def _too_large(body: bytes) -> LimitExceeded:
     """The error for a group that is too old to know `add_part`."""
     return LimitExceeded(
         f"an item of {len(body)} bytes; at most {ITEM_BYTES_MAX} (ITEM_BYTES_MAX) can be queued until all replicas are"
@@ -88,49 +215,37 @@ def too_large(body: bytes) -> LimitExceeded:
     )
 
 
-def send(queue: Proxy, body: bytes) -> bytes:
-    """Returns the bytes to put: the item itself or, after sending its parts, their item reference."""
-    item, parts = split(body)
-    try:
-        for part in parts:
-            queue._proxy_call("add_part", part, CALL)
-    except TypeError:
-        raise too_large(body) from None
-    except BaseException:
-        _give_up(queue, item)
-        raise
-    return item
+async def receive(calls: Calls, item_ref: bytes, session: int, timer: Timer) -> bytes | None:
+    """Fetches the item of an item reference. None: the session has ended, and the item has gone back to the queue.
 
+    The confirmation always blocks: a task that was cancelled there would lose the item.
 
-def _give_up(queue: Proxy, item: bytes) -> None:
-    """Cleans up after a failed put or get: drops parts that were not put, or returns the item to its queue."""
-    if is_item_ref(item):
-        with suppress(DThreadingError):  # then the end of the session does it
-            queue._proxy_call("give_up", (item,), _ENDS_TRANSFER)
+    Raises:
+        Empty: the session has ended, and the time is up.
 
-
-def receive(queue: Proxy, item_ref: bytes) -> bytes | None:
-    """Fetches the item of an item reference. None: the session has ended, and the item reference has gone back to the
-    queue.
     """
     parts: list[bytes] = []
     try:
-        while (part := queue._proxy_call("part", (item_ref, len(parts)), READ).value) is not None:
+        while (part := (await calls.call("part", (item_ref, len(parts)), _FETCH, None, session)).value) is not None:
             parts.append(part)
         body = b"".join(parts)
-        return body if has_arrived(queue, item_ref) else None
+        if has_arrived(calls.queue, item_ref, session):
+            return body
     except LockLost:
-        return None
+        pass
     except BaseException:
-        _give_up(queue, item_ref)
+        calls.give_up(item_ref, session)
         raise
+    if timer.waits and timer.is_over:
+        raise Empty
+    return None
 
 
-def has_arrived(queue: Proxy, item_ref: bytes) -> bool:
+def has_arrived(queue: Proxy, item_ref: bytes, session: int) -> bool:
     """Confirms the arrival. False: the item reference has already gone back to the queue."""
     try:
         with suppress(OutcomeUnknown):  # deliver twice rather than never, as for a small item
-            queue._proxy_call("arrived", (item_ref,), _ENDS_TRANSFER)
+            queue._proxy_call("arrived", (item_ref,), _CONFIRM, within=session)
     except LockLost:
         return False
     return True
