@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from typing import Final, NamedTuple, TypeAlias
 
+from dthreading.errors import ProtocolError
 from dthreading.wire import messages
 from dthreading.wire.codec import TAGS, Codec
 from replicas.objects.kinds.user_object import Ran
@@ -31,6 +32,8 @@ __all__ = [
     "Reset",
     "Tick",
     "codec",
+    "decode_or_none",
+    "may_be_method_call",
 ]
 
 
@@ -182,3 +185,16 @@ _INTERNAL_TAGS: Final[dict[int, type]] = {
 
 codec: Final[Codec[Logged]] = Codec(_CLIENT_TAGS | _INTERNAL_TAGS)
 """Encodes and decodes every command of the log."""
+
+
+def decode_or_none(body: bytes) -> Logged | None:
+    """The command; None for bytes that are none, which every replica ignores."""
+    try:
+        return codec.decode(body)
+    except ProtocolError:
+        return None
+
+
+def may_be_method_call(body: bytes) -> bool:
+    """False if it is no call of a user's method. Much cheaper than decoding (see the benchmark `opcodes`)."""
+    return body.find(b"\xa4call", 0, 64) >= 0  # the operation, as msgpack has it

@@ -84,7 +84,7 @@ class FigureReader:
         if core is None:
             return found
         endangered = 0
-        for count in core.counts_in_jeopardy():
+        for count in core.observer().counts_in_jeopardy(core.machine):
             endangered += count
             await asyncio.sleep(0)
         census = Census(core.machine, self._census, daemon.now_s())

@@ -3,8 +3,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
-from typing import Any, Final
+from collections.abc import Callable, Iterable, Iterator
+from typing import Any, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.auth.rights import Rights
@@ -15,11 +15,19 @@ from replicas.objects.base import Replicated
 from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.consensus import Consensus, Role
+from replicas.replica.admin import operator_commands
 from replicas.replica.admin.ages import Ages
 from replicas.replica.clients.client_table import ClientTable
+from replicas.replica.clients.early_releases import EarlyReleases
 from replicas.replica.leases.leader_duties import LeaderTasks
+from replicas.replica.members import class_requests
+from replicas.replica.members.membership import Membership
+from replicas.replica.output import ReplicaOutput
 
-__all__ = ["Observer", "add_slow", "answer", "role_of", "status"]
+__all__ = ["Observer", "Queries", "needs_leader", "role_of", "status"]
+
+COUNTED_AT_ONCE: Final = 500
+"""Sessions that `counts_in_jeopardy` counts in one step, which takes a quarter of a millisecond."""
 
 _ROLES: Final = {Role.LEADER: "leader", Role.LEARNER: "newcomer"}
 
@@ -58,56 +66,98 @@ def _waiting_for_upgrade(machine: Machine) -> int:
     return sum(isinstance(waiter.owner, UserObject) for waiter in waiters)
 
 
-def answer(machine: Machine, query: Query, observer: Observer) -> Answer:
-    """The answer to a query about the replicated state.
+def needs_leader(query: Query) -> bool:
+    """Whether only a replica that can reach the log may take it."""
+    return query.question in operator_commands.QUERIES or query.question.startswith(class_requests.PREFIX)
 
-    Raises:
-        ProtocolError: there is no such query.
 
-    """
-    try:
-        if query.question == "endangered":
-            value = observer.sessions_in_jeopardy(machine, *query.arguments)
+class Queries:
+    """Takes operators' queries. `submit` puts commands into the log; `status` and `observer` are the replica's."""
+
+    def __init__(
+        self, clients: ClientTable, members: Membership, submit: Callable[..., None],
+        status: Callable[[], dict[str, Any]], observer: Callable[[], Observer],
+    ) -> None:  # fmt: skip
+        self._clients, self._members, self._submit = clients, members, submit
+        self._status, self._observer = status, observer
+        self.commands = operator_commands.OperatorCommands()
+        self.delayed: list[tuple[bytes, int, Query]] = []
+        """Queries that wait until a release that was answered early is applied, each with it and its connection."""
+
+    def ask(
+        self, connection: int, query: Query, machine: Machine, releases: EarlyReleases | None, now_ms: int,
+        output: ReplicaOutput,
+    ) -> None:  # fmt: skip
+        """Answers, now or later; raises ProtocolError for an unknown query. Only a leader has `releases`."""
+        if self._members.is_question(query.question):
+            self._members.asked(connection, query, now_ms, output)
+        elif query.question in operator_commands.QUERIES:
+            self._submit(*self.commands.ask(connection, query, machine))
+        elif query.question == "status":
+            output.to_clients.append((connection, Answer(query.number, self._status())))
+        elif releases is not None and releases.last in self._clients.pending:
+            releases.flush()
+            self.delayed.append((releases.last, connection, query))
         else:
-            value = machine.describe(query.question, query.arguments)
-    except (KeyError, TypeError):
-        arguments = len(query.arguments)
-        raise ProtocolError(f"no question {query.question!r} with {arguments} arguments is known") from None
-    observer.complete(value)
-    return Answer(query.number, value)
+            output.to_clients.append((connection, self._observer().answer(machine, query)))
+
+    def answer_delayed(self, machine: Machine, leads: bool, output: ReplicaOutput) -> None:
+        """Answers those whose release is applied. Without a majority a leader steps down, so none waits long."""
+        while self.delayed:
+            release, connection, query = self.delayed[0]
+            if leads and release in self._clients.pending:
+                return
+            del self.delayed[0]
+            try:
+                output.to_clients.append((connection, self._observer().answer(machine, query)))
+            except (TypeError, ProtocolError):
+                reason = f"{query.question!r} was asked with arguments that it does not take"
+                output.disconnect.append((connection, reason))
+                self._clients.gone(connection)
 
 
-def add_slow(objects: list[dict[str, Any]], slow: Iterable[tuple[Replicated, str, float]]) -> None:
-    """Adds to the descriptions of objects which of their methods take long."""
-    running = {(known.namespace, known.name): {"method": method, "for_s": seconds} for known, method, seconds in slow}
-    for shown in objects:
-        if (place := (shown["namespace"], shown["name"])) in running:
-            shown["running"] = running[place]
+class Observer(NamedTuple):
+    """What one replica knows besides the state: ages of holds and waits and, if it leads, which sessions are silent."""
 
+    ages: Ages
+    leadership: LeaderTasks | None
+    now_ms: int
+    slow: Callable[[], Iterable[tuple[Replicated, str, float]]]
+    """Gives the objects whose methods take long, each with the method and its seconds."""
 
-class Observer:
-    """What one replica knows besides the state: ages of holds and waits and, if it leads, which sessions are silent.
+    def answer(self, machine: Machine, query: Query) -> Answer:
+        """The answer to a query about the replicated state. Raises ProtocolError if there is no such query."""
+        try:
+            if query.question == "endangered":
+                value = self.sessions_in_jeopardy(machine, *query.arguments)
+            else:
+                value = machine.describe(query.question, query.arguments)
+        except (KeyError, TypeError):
+            arguments = len(query.arguments)
+            raise ProtocolError(f"no question {query.question!r} with {arguments} arguments is known") from None
+        self.complete(value)
+        if query.question == "locks":
+            running = {(one.namespace, one.name): {"method": name, "for_s": took} for one, name, took in self.slow()}
+            for shown in value:
+                if (place := (shown["namespace"], shown["name"])) in running:
+                    shown["running"] = running[place]
+        return Answer(query.number, value)
 
-    Args:
-        ages: its samples of the state.
-        leadership: None while it does not lead.
-        now_ms: the time of the query.
-
-    """
-
-    def __init__(self, ages: Ages, leadership: LeaderTasks | None, now_ms: int) -> None:
-        self._ages = ages
-        self._leadership = leadership
-        self._now_ms = now_ms
+    def counts_in_jeopardy(self, machine: Machine) -> Iterator[int]:
+        """How many sessions this leader has not heard for half a lease, as partial counts that are each quick."""
+        if self.leadership is not None:
+            sessions = tuple(machine.sessions)
+            for start in range(0, len(sessions), COUNTED_AT_ONCE):
+                yield self.leadership.count_in_jeopardy(sessions[start : start + COUNTED_AT_ONCE], self.now_ms)
 
     def sessions_in_jeopardy(self, machine: Machine, most: int, namespaces: Any) -> list[dict[str, Any]]:
         """The sessions of these namespaces that a leader has not heard of for half a lease."""
-        leadership, rights = self._leadership, Rights(namespaces=tuple(map(str, namespaces)))
+        leadership, rights = self.leadership, Rights(namespaces=tuple(map(str, namespaces)))
         silent = [
             session.id
             for session in machine.sessions.values()
             if leadership is not None
-            and leadership.jeopardy_ms(session.id, self._now_ms) is not None
+            and leadership.jeopardy_ms(session.id, self.now_ms) is not None
             and not rights.forbids_namespace(session.namespace)
         ]
         return [machine.describe("sessions", (session,))[0] for session in silent[: min(most, OBJECTS_LISTED_MAX)]]
@@ -123,9 +173,9 @@ class Observer:
             return
         slot, fence = party.pop("slot", None), party.pop("fence", None)
         if slot is not None:
-            party |= self._ages.of_slot(slot, self._now_ms).told()
+            party |= self.ages.of_slot(slot, self.now_ms).told()
         elif fence is not None:
-            party |= self._ages.of_fence(fence, self._now_ms).told()
-        left_ms = None if self._leadership is None else self._leadership.jeopardy_ms(party["session"], self._now_ms)
+            party |= self.ages.of_fence(fence, self.now_ms).told()
+        left_ms = None if self.leadership is None else self.leadership.jeopardy_ms(party["session"], self.now_ms)
         if left_ms is not None:
             party["lease_left_s"] = left_ms / 1000

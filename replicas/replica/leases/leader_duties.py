@@ -9,10 +9,8 @@ file proposes an `Expire`, and apply decides its effect.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import Final, NamedTuple
 
-from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Call
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
@@ -173,11 +171,8 @@ class LeaderTasks:
         """The `Expire` entries to propose before these commands, for sessions in their grace period that are in their
         way.
         """
-        ends: list[bytes] = []
-        for body in bodies:
-            with suppress(ProtocolError):  # apply ignores it too
-                ends += map(self._expire, self.grace.blockers_of_command(log_commands.codec.decode(body)))
-        return ends
+        commands = filter(None, map(log_commands.decode_or_none, bodies))
+        return [self._expire(session) for command in commands for session in self.grace.blockers_of_command(command)]
 
     @property
     def is_ending_sessions(self) -> bool:

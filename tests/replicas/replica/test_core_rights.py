@@ -7,7 +7,6 @@ from typing import Any
 
 from dthreading.wire import messages as wire
 from dthreading.wire.auth.rights import Rights
-from replicas.replica import core
 from tests.replicas.replica.harness import TTL_MS, Group
 
 ORDERS = Rights("client", ("test", "orders*"), "the grant 7")
@@ -87,7 +86,7 @@ def test_resume_is_refused_if_grant_excludes_used_namespace() -> None:
 
 
 def test_too_many_forbidden_attaches_disconnect_client(monkeypatch: Any) -> None:
-    monkeypatch.setattr(core, "FORBIDDEN_MAX", 10)
+    monkeypatch.setattr("replicas.replica.clients.refusals.FORBIDDEN_MAX", 10)
     group, leader, session = opened()
     for handle in range(1, 12):
         assert CONNECTION not in group.disconnected
@@ -99,4 +98,4 @@ def test_rights_are_dropped_on_disconnect() -> None:
     group, leader, _ = opened()
     replica = group.replicas[leader]
     replica.client_gone(CONNECTION)
-    assert not replica._rights
+    assert not replica._refusals.rights
