@@ -209,7 +209,7 @@ def _definition(value: object) -> bytes:
     with loading():
         import zlib  # noqa: PLC0415 - few items have definitions
 
-    class Pickler(_editions()[0].CloudPickler):  # type: ignore[misc,name-defined]
+    class Pickler(_editions()[0].CloudPickler):  # type: ignore[misc]
         def reducer_override(self, item: object) -> Any:
             # A copy of a sentinel would equal nothing, and pickling a private lock or queue would share it.
             if type(item) is object or any(cls.__module__.startswith("dthreading.") for cls in type(item).__mro__):

@@ -74,7 +74,8 @@ def dump(item: object) -> bytes:
 
 def load(body: bytes) -> Any:
     """The inverse of `dump`."""
-    sender, definitions = None, {}
+    sender = None
+    definitions: dict[str, bytes] = {}
     if body[-1:] == _TRAILER_MARK:
         try:
             main, start = _read_trailer(body, len(body))
