@@ -234,6 +234,9 @@ def test_uvloop_subprocess_does_not_share_private_objects(start: Programs, way: 
 def test_unreachable_group_does_not_block_loop(tmp_path: Path) -> None:
     """What is awaited can be cancelled, what answers gives up, and what was said happens when it is back."""
     lines = f"""{HEAD}
+        from dthreading._client.calls import event_loops
+        event_loops.BLOCK_MAX_S = 1.0
+
         async def main():
             event, jobs, lock = asyncio.Event(name="event"), asyncio.Queue(name="jobs"), asyncio.Lock(name="lock")
             await upgraded()
