@@ -92,7 +92,7 @@ def _run(arguments: argparse.Namespace) -> int:
     # Copy it first, since `configure` adds to the environment.
     environment = {name: value for name, value in os.environ.items() if name != FENCE_VARIABLE}
     _configure(arguments)
-    sys.argv[0] = f"lock -- {Path(arguments.command[0]).name}"  # the holder's label in `dthreading why`
+    sys.argv[0] = _label(arguments.command)
     with Supervisor(None if arguments.keep_running else arguments.kill_after) as supervisor:
         try:
             hold = _take(arguments.name, arguments.shared, arguments.wait)
@@ -134,6 +134,14 @@ def _configure(arguments: argparse.Namespace) -> None:
                 f"dthreading: no servers are configured, so the lock {arguments.name!r} holds on this host only: run"
                 " `dthreading use SERVERS` to share it, or give --local"
             )
+
+
+def _label(command: list[str]) -> str:
+    """How reports name this process: by the program, and by the first file among its arguments, such as a script.
+    The other arguments may be secrets.
+    """
+    files = [word for word in command[1:] if os.path.isfile(word)]  # noqa: PTH113 - it never raises
+    return " ".join(["lock --", *(Path(word).name for word in (command[0], *files[:1]))])
 
 
 def _take(name: str, shared: int | None, wait_s: float | None) -> _Hold | None:

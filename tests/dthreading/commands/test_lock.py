@@ -15,6 +15,7 @@ from typing import Any
 import pytest
 
 from dthreading._system import processes
+from dthreading.commands.lock import _label
 from dthreading.wire.auth.keys import make_keys
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import TIMEOUT_S, run
@@ -202,3 +203,7 @@ def test_unconfigured_lock_uses_project_namespace(start: Start, tmp_path: Path) 
         job = subprocess.run([sys.executable, tmp_path / "job.py"], env=environment, capture_output=True, check=True)
         assert job.stdout == b"True\n"
         assert ends(holder) == (0, "")
+
+
+def test_label_names_script_but_no_other_argument() -> None:
+    assert _label(["/usr/bin/python", "--password=secret", __file__, "more"]) == "lock -- python test_lock.py"
