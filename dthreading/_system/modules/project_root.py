@@ -17,6 +17,8 @@ __all__ = [
     "REPOSITORIES",
     "above_packages",
     "deployed",
+    "is_deployed_project",
+    "is_former_project",
     "is_installed",
     "marked",
     "project_of",
@@ -62,6 +64,25 @@ def deployed(folder: str, *, everybodys: bool) -> str | None:
     if found is None or (above := above_packages(found)) == found:
         return found
     return deployed(above, everybodys=everybodys) or above  # a package's own requirements do not split its project
+
+
+def is_deployed_project(namespace: str) -> bool:
+    """Whether the namespace is a folder that only `deployed` makes a project."""
+    return (
+        os.path.isabs(namespace)
+        and deployed(namespace, everybodys=False) == namespace
+        and marked(namespace, everybodys=False) is None
+    )
+
+
+def is_former_project(namespace: str, project: str) -> bool:
+    """Whether the namespace is a folder in that deployed project, and so a project of its own up to version 0.2.0."""
+    return (
+        namespace.startswith(f"{project}/")
+        and os.path.isdir(namespace)
+        and deployed(namespace, everybodys=False) == project
+        and marked(namespace, everybodys=False) is None
+    )
 
 
 def _nearest(folder: str, anywhere: tuple[str, ...], outside_home: tuple[str, ...], *, everybodys: bool) -> str | None:

@@ -8,11 +8,10 @@ folder.
 
 from __future__ import annotations
 
-import os
 from typing import TYPE_CHECKING, Final
 
 from dthreading._system.modules.module_names import is_in_run
-from dthreading._system.modules.project_root import deployed, marked
+from dthreading._system.modules.project_root import is_former_project
 from dthreading.wire.messages import Attach, Lifetime
 
 if TYPE_CHECKING:
@@ -98,10 +97,7 @@ class Projects:
             for namespace in self._others(wanted)
             # A Condition at rest holds nothing, and names its lock by the former namespace.
             if self._machine.registry.objects[namespace, wanted.name].kind == wanted.kind != "Condition"
-            and namespace.startswith(f"{wanted.namespace}/")
-            and os.path.isdir(namespace)  # noqa: PTH112 - which raises nothing
-            and marked(namespace, everybodys=False) is None
-            and deployed(namespace, everybodys=False) == wanted.namespace
+            and is_former_project(namespace, wanted.namespace)
         ]
 
     def _is_in_use(self, namespace: str, name: str) -> bool:
