@@ -202,7 +202,9 @@ def test_unconfigured_lock_uses_project_namespace(start: Start, tmp_path: Path) 
         hears(holder)
         job = subprocess.run([sys.executable, tmp_path / "job.py"], env=environment, capture_output=True, check=True)
         assert job.stdout == b"True\n"
-        assert ends(holder) == (0, "")
+        status, said = ends(holder)
+        assert (status, len(said.splitlines())) == (0, 1)
+        assert "the lock 'a' holds on this host only" in said
 
 
 def test_label_names_script_but_no_other_argument() -> None:

@@ -1,0 +1,20 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What version 0.2.0 has stored for a folder of a deployed project stays reachable."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from tests.system.programs import end_embedded
+from tests.system.project_layouts import Layout
+
+PUT = "jobs = queue.Queue(name='jobs')\njobs.put(1)\nsay(jobs.qsize())"
+
+
+def test_queue_is_found_under_the_old_replica_and_under_the_new(previous_release: Path) -> None:
+    with Layout("3.11") as here:
+        here.write({"site/manage.py": "", "site/commands/job.py": PUT, "site/view.py": PUT})
+        here.run("site/commands/job.py", PYTHONPATH=str(previous_release), PYTHONSAFEPATH="1").ends(says=("1",))
+        here.run("site/view.py").ends(says=("2",))
+        end_embedded(here.home)
+        here.run("site/view.py").ends(says=("3",))
