@@ -333,11 +333,9 @@ def test_class_default_does_not_shadow_instance_attribute(tmp_path: Path) -> Non
         box, settings = module.Box(), module.Settings("ours")
         box.allow(7)
         assert (box.SIZE, box.seen()[0], settings.change("theirs")) == (3, 7, 1)
-        for owner, name in ((box, "limit"), (settings, "changes"), (settings, "name")):
-            with pytest.raises(AttributeError, match=f"has no attribute '{name}' here: what is on self is kept"):
-                getattr(owner, name)
-            with pytest.raises(AttributeError, match=f"'{name}' cannot be set here"):
-                setattr(owner, name, 1)
+        assert (box.limit, settings.changes, settings.name) == (7, 1, "theirs")
+        box.limit, settings.changes = 8, 5
+        assert (box.seen()[0], settings.change("again")) == (8, 6)
 
 
 def test_exit_receives_exception_as_text(tmp_path: Path) -> None:

@@ -92,6 +92,46 @@ def test_edited_class_with_same_version_keeps_objects(project: Project) -> None:
     assert project.run(f"{edited}box.put('b')\nprint(box.all())") == "['a', 'bb']"
 
 
+SIZED = FIRST.replace("@replicated", "SIZE = 10\n\n@replicated").replace(
+    "return self.items", "return self.items[-SIZE:]"
+)
+
+
+def test_constant_replaced_by_another_program_is_named(project: Project) -> None:
+    again = "for _ in 1, 2:\n    try: box.all()\n    except TypeError as error: print(error)\n"
+    first = project.start(f"{SIZED}box.put('a')\nprint(box.all(), flush=True)\ninput()\n{again}")
+    assert first.stdout is not None
+    assert first.stdout.readline() == "['a']\n"
+    assert project.run(f"{SIZED.replace('= 10', '= 1')}box.put('b')\nprint(box.all())") == "['b']"
+    errors = first.communicate("\n", timeout=PATIENCE_S)[0].splitlines()
+    assert ["this program has another value of SIZE" in error for error in errors] == [True, True]
+    assert project.run(f"{SIZED}print(box.all())") == "['a', 'b']"
+
+
+NOTEBOOK = """
+from IPython.core.interactiveshell import InteractiveShell
+shell = InteractiveShell.instance()
+def run(cell): shell.run_cell(cell, store_history=True).raise_error()
+RUN = "@dataclasses.dataclass\\nclass Run:\\n    loss: int = {}"
+USE = '''import time
+@replicated
+class Runs:
+    def go(self): return Run().loss, Phase.WARM.name, WORD.findall("a b"), time.time() > 0
+seen.append(named("runs", Runs).go())'''
+run("import dataclasses, enum, re\\nfrom dthreading.objects import named, replicated\\nseen = []")
+run("Phase = enum.Enum('Phase', 'WARM')")
+run("WORD = re.compile('[a-z]+')")
+for loss in 1, 2, 1:
+    run(RUN.format(loss))
+    run(USE)
+run("print([one[0] for one in seen], seen[0][1:])")
+"""
+
+
+def test_notebook_uses_latest_cells_and_can_undo_an_edit(project: Project) -> None:
+    assert project.run(NOTEBOOK) == "[1, 2, 1] ('WARM', ['a', 'b'], True)"
+
+
 def test_failed_class_upgrade_keeps_state(project: Project) -> None:
     assert project.run(f"{FIRST}box.put('a')\nprint(box.all())") == "['a']"
     broken = SECOND.replace("{item: old for", "{item: old / 0 for")

@@ -85,6 +85,13 @@ USED = {
             "try: within(0.1, shared.take)\nexcept TimeoutError: pass\nelse: raise AssertionError"
         ),
     ),
+    "Claim": (
+        "shared = named('a', Claim)\nif token := shared.take(600): named('tokens', Stack).push(token)",
+        (
+            "shared, tokens = named('a', Claim), named('tokens', Stack)\nassert len(tokens) == 1\n"
+            "assert shared.take(1) is None\nassert shared.release(tokens.pop())\nassert shared.take(1)"
+        ),
+    ),
     "Bank": (
         "shared = named('a', Bank)\nshared.deposit('x', 10)\nfor _ in range(10): shared.transfer('x', 'y', 1)",
         (

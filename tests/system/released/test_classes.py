@@ -105,3 +105,55 @@ def test_old_and_new_clients_share_user_object(
         for program, what in (one, "a"), (another, "bb"), (one, "ccc"):
             assert asked(program, f"shop.order({what!r}) and counter.add()") == str(len(what))
         assert asked(another, "shop.take(), shop.all()[:2]") == "('a', (['0.50', '0.5', '0.75'], 0))"
+
+
+JOBS = """
+    from dthreading.objects import named, ready, replicated
+    from dthreading.objects.ready import JobManager
+
+    @replicated
+    class Urgent(JobManager):
+        def hurry(self, job):
+            self._waiting.appendleft(job)
+
+    def error_of(call):
+        try:
+            call()
+        except (AttributeError, TypeError) as error:
+            return error
+
+    @replicated
+    class Box:
+        def __init__(self):
+            self.size = 1
+
+    if __name__ == "__main__":
+        jobs, urgent = named("jobs", ready.JobManager), named("urgent", Urgent)
+        while (line := told()) != "end":
+            say(eval(line))
+"""
+
+
+def test_job_managers_and_their_subclasses_survive_upgrade(
+    previous_release: Path, start: Callable[[Cluster, Path], Programs]
+) -> None:
+    """Until the replicas are upgraded, what is new says so."""
+    with group(previous_release, 1) as cluster:
+        programs = start(cluster, previous_release)
+        old, new = programs(JOBS, script="jobs"), start(cluster, ROOT)(JOBS, script="jobs")
+        for name in "Urgent", "Box":
+            typed(cluster, previous_release, "objects", "add", f"{programs.folder / 'jobs.py'}:{name}")
+        assert asked(old, "jobs.put('a') or jobs.put('b') or urgent.put('c') or jobs.take()") == "(1, 'a')"
+        assert asked(new, "urgent.hurry('d') or urgent.take()") == "(1, 'd')"
+        for call in (
+            "jobs.failed()",
+            "named('claim', ready.Claim).take(5)",
+            "named('api', ready.RateLimiter, 2).resize(3)",
+            "named('few', JobManager, max_deliveries=2).put(1)",
+            "named('box', Box).size",
+        ):
+            assert asked(new, f"error_of(lambda: {call})").endswith("version 4: upgrade all replicas of the group")
+        upgraded(cluster, cluster.nodes[0])
+        assert asked(old, "jobs.finish(1), urgent.take()") == "(True, (2, 'c'))"
+        assert asked(new, "jobs.take(), jobs.failed(), urgent.finish(2)") == "((2, 'b'), [], True)"
+        assert asked(new, "named('few', JobManager, max_deliveries=2).put(1), named('box', Box).size") == "(None, 1)"

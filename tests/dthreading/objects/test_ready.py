@@ -1,0 +1,260 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The ready-made classes, on a group inside the test's process."""
+
+from __future__ import annotations
+
+import gc
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any
+
+import numpy as np
+import pytest
+
+from dthreading.errors import ObjectMismatch
+from dthreading.objects import items, named, ready_released, reset, within
+from dthreading.objects.bundler import plain_class
+from dthreading.objects.ready import Claim, Config, Counter, Election, JobManager, Log, Members, RateLimiter, Stack
+from dthreading.testing import local
+from dthreading.testing.local.local_group import LocalGroup
+from dthreading.wire.classes import marks
+
+
+@pytest.fixture
+def group() -> Iterator[LocalGroup]:
+    with local.group() as group:
+        yield group
+        assert not group.faults
+
+
+def later(group: LocalGroup, seconds: float) -> None:
+    group.clock.advance(seconds)
+    group.tell_time()
+
+
+def admitted(limiter: RateLimiter) -> int:
+    """How many calls the limiter allows now."""
+    for count in range(100):
+        try:
+            within(0, limiter.take)
+        except TimeoutError:
+            return count
+    raise AssertionError
+
+
+# --- items
+
+
+@dataclass
+class Picture:
+    path: str
+
+
+STOP = object()
+
+
+@pytest.mark.usefixtures("group")
+@pytest.mark.parametrize("item", [Picture("a"), [1, {"b": Picture("b")}], STOP, len, np.float32(2), items.MARK + b"m"])
+def test_containers_take_what_a_queue_takes(item: Any) -> None:
+    stack, log, config, jobs, members, election = Stack(), Log(), Config(), JobManager(), Members(), Election()
+    stack.push(item)
+    log.append(item)
+    config.set("a", item)
+    jobs.put(item)
+    members.join(item)
+    election.lead(item)
+    leader: Any = election.leader()
+    found = [stack.pop(), log.read()[0][1], config.get("a")[0], jobs.take()[1], members.here()[0], leader[0]]
+    assert [(one, type(one)) for one in found] == [(item, type(item))] * 6
+
+
+@pytest.mark.usefixtures("group")
+def test_container_refuses_what_a_queue_refuses() -> None:
+    stack = Stack()
+    with pytest.raises(TypeError, match="a function cannot be put"):
+        stack.push(lambda: 0)
+    assert len(stack) == 0
+
+
+@pytest.mark.usefixtures("group")
+def test_counter_takes_numpy_integer_as_int() -> None:
+    amount: Any = np.int64(3)
+    assert type(Counter().add(amount)) is int
+
+
+# --- JobManager
+
+
+def deliveries(group: LocalGroup, jobs: JobManager, count: int) -> list[Any]:
+    """The next jobs. The worker of "bad" is late, and the others are done."""
+    taken = []
+    for _ in range(count):
+        number, job = jobs.take()
+        taken.append(job)
+        if job == "bad":
+            later(group, 2)
+        assert jobs.finish(number) == (job != "bad")
+    return taken
+
+
+def test_job_goes_to_tail_after_three_returns(group: LocalGroup) -> None:
+    jobs = named("jobs", JobManager, 1)
+    for job in "bad", "a", "b":
+        jobs.put(job)
+    assert deliveries(group, jobs, 5) == ["bad", "bad", "bad", "a", "b"]
+    jobs.put("c")
+    assert deliveries(group, jobs, 3) == ["bad", "c", "bad"]
+    assert jobs.failed() == []
+
+
+@pytest.mark.parametrize(
+    ("most", "order"), [(1, "bad a"), (2, "bad bad a"), (3, "bad bad bad a"), (5, "bad bad bad a bad bad")]
+)
+def test_job_fails_after_max_deliveries(group: LocalGroup, most: int, order: str) -> None:
+    jobs = named("jobs", JobManager, 1, max_deliveries=most)
+    jobs.put("bad")
+    jobs.put("a")
+    assert deliveries(group, jobs, len(order.split())) == order.split()
+    within(0, jobs.join)
+    assert (jobs.failed(), jobs.take_failed(), jobs.failed()) == (["bad"], ["bad"], [])
+
+
+def test_deliveries_are_counted_for_each_job_when_workers_die(group: LocalGroup) -> None:
+    jobs = named("jobs", JobManager, max_deliveries=2)
+    for _ in range(3):
+        jobs.put("same")
+    for count, failed in (1, 0), (2, 1), (2, 2), (1, 3):
+        with group.client() as worker:
+            mine = named("jobs", JobManager, max_deliveries=2)
+            for _ in range(count):
+                mine.take()
+        group.lose(worker)
+        assert len(jobs.failed()) == failed
+
+
+@pytest.mark.usefixtures("group")
+@pytest.mark.parametrize("most", [0, -1, 1.5, True, "3"])
+def test_invalid_max_deliveries_raises(most: Any) -> None:
+    with pytest.raises(ValueError, match="max_deliveries must be a positive integer"):
+        JobManager(max_deliveries=most).put(1)
+
+
+def test_job_manager_takes_over_released_state(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(marks.present, "caller", "1")
+    old = ready_released.JobManager()
+    old.put("bad")
+    old.put("a")
+    old.take()
+    new = object.__new__(plain_class(JobManager))
+    vars(new).update(vars(old))
+    order = []
+    for _ in range(3):
+        new._gone("1")
+        order.append(new.take()[1])
+    assert (order, new.failed()) == (["bad", "bad", "a"], [])
+
+
+# --- Claim
+
+
+def test_claim_outlives_its_process_and_is_released_by_another(group: LocalGroup) -> None:
+    with group.client() as web:
+        token = named("export", Claim).take(60)
+    group.lose(web)
+    claim = named("export", Claim)
+    assert token
+    assert claim.take(60) is None
+    assert (claim.release("other"), claim.release(token), claim.release(token)) == (False, True, False)
+    assert claim.take(60) not in {None, token}
+
+
+def test_claim_ends_unless_extended(group: LocalGroup) -> None:
+    claim = named("export", Claim)
+    token = claim.take(3)
+    assert token
+    later(group, 2)
+    assert claim.extend(token, 1000)
+    later(group, 2)
+    assert claim.remaining() > 0
+    assert claim.extend(token, 1)
+    later(group, 2)
+    assert (claim.remaining(), claim.extend(token, 5)) == (0, False)
+    assert claim.take(1000)
+    assert not claim.release(token)
+    assert claim.take(5) is None
+
+
+@pytest.mark.usefixtures("group")
+def test_free_claim_does_not_take_none_for_its_token() -> None:
+    claim: Any = Claim()
+    assert (claim.extend(None, 5), claim.release(None), claim.remaining()) == (False, False, 0)
+
+
+@pytest.mark.usefixtures("group")
+@pytest.mark.parametrize(("seconds", "error"), [(0, ValueError), (float("nan"), ValueError), ("5", TypeError)])
+def test_claim_with_invalid_duration_raises(seconds: Any, error: type[Exception]) -> None:
+    with pytest.raises(error, match="seconds must be"):
+        Claim().take(seconds)
+
+
+def test_ended_claims_and_idle_limiters_are_dropped(group: LocalGroup) -> None:
+    with group.client() as web:
+        named("tick", Claim).take(3)
+        named("client", RateLimiter, 5, 3).take()
+    group.lose(web)
+    assert len(group.machine.registry.objects) == 2
+    later(group, 4)
+    assert not group.machine.registry.objects
+
+
+# --- RateLimiter
+
+
+def test_changed_rate_takes_effect_when_old_users_are_gone(group: LocalGroup) -> None:
+    with group.client() as old:
+        in_use = named("api", RateLimiter, 2, 600)
+        assert admitted(in_use) == 2
+    new = named("api", RateLimiter, 5, 600)
+    with pytest.raises(ObjectMismatch):
+        within(0, new.take)
+    group.lose(old)
+    assert admitted(new) == 3
+    with pytest.raises(ObjectMismatch):
+        within(0, named("api", RateLimiter, 2, 600).take)
+
+
+@pytest.mark.usefixtures("group")
+def test_same_rate_in_another_spelling_is_accepted() -> None:
+    first = named("api", RateLimiter, 2, 600)
+    first.take()
+    assert admitted(named("api", RateLimiter, seconds=600.0, calls=2)) == 1
+
+
+def test_resized_limiter_accepts_either_rate(group: LocalGroup) -> None:
+    limiter = named("api", RateLimiter, 2, 600)
+    assert limiter.resize(4) == (4, 600)
+    assert admitted(named("api", RateLimiter, 4, seconds=600)) == 4
+    with pytest.raises(ObjectMismatch):
+        within(0, named("api", RateLimiter, 3, 600).take)
+    assert limiter.resize(5, 2) == (5, 2)
+    del limiter
+    gc.collect()
+    later(group, 3)
+    assert admitted(named("api", RateLimiter, 2, 600)) == 5
+
+
+@pytest.mark.usefixtures("group")
+def test_reset_limiter_has_its_first_rate() -> None:
+    limiter = named("api", RateLimiter, 2, 600)
+    limiter.resize(4)
+    reset(limiter)
+    assert admitted(limiter) == 2
+
+
+@pytest.mark.usefixtures("group")
+@pytest.mark.parametrize("arguments", [(-1,), (1.5,), (3, 0)])
+def test_invalid_resize_changes_nothing(arguments: tuple[Any, ...]) -> None:
+    limiter = named("api", RateLimiter, 2, 600)
+    with pytest.raises(ValueError, match="must be"):
+        limiter.resize(*arguments)
+    assert admitted(limiter) == 2
