@@ -24,9 +24,9 @@ from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.classes.program import READY, Program
 from replicas.classes.library import Clock, Count, Cycle, constant_copy, stable_hash, stand_ins
 
-__all__ = ["Loaded"]
+__all__ = ["PURE", "Loaded"]
 
-_PURE: Final = frozenset({
+PURE: Final = frozenset({
     "abc", "bisect", "collections", "contextlib", "copy", "dataclasses", "decimal", "dthreading", "enum", "fractions",
     "functools", "hashlib", "heapq", "itertools", "json", "math", "operator", "re", "statistics", "string", "typing",
 })  # fmt: skip
@@ -116,7 +116,7 @@ class Loaded:
     def _import(self, name: str, names: Any = None, inner: Any = None, wanted: Any = (), level: int = 0) -> Any:
         if wanted and name in self.modules:
             return self.modules[name]
-        if name.partition(".")[0] not in _PURE:
+        if name.partition(".")[0] not in PURE:
             self.is_pure = False
         if name in self._stand_ins and not level:
             return self._stand_ins[name if wanted else name.partition(".")[0]]

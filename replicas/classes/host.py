@@ -9,12 +9,15 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
 
+from dthreading.wire.classes.instance_parts import state_of
 from replicas.classes import legacy_objects
 from replicas.classes.class_loader import Loaded
 from replicas.classes.host_messages import MAKING, Change, Done, Failed, Key, Step, Stored, Tag, pack
 from replicas.classes.images import Image, Refusal
+from replicas.classes.initial_state import INITIAL_BYTES_MAX, initial_image
 from replicas.classes.instance import Corrupted, Instance
 from replicas.classes.library import Clock
+from replicas.classes.new_fields import add_new_fields
 
 __all__ = ["Host"]
 
@@ -28,7 +31,9 @@ class _Run:
     def __init__(self, number: int, stored: Stored) -> None:
         self.number, self.name = number, stored.name
         self.stored: Stored | None = stored
-        self.written_by = stored.written_by
+        self.written_by, self.made_of = stored.written_by, stored.made_of
+        self.initial: bytes | None = b""
+        """The image of a new object. Empty: not computed yet; None: new objects differ."""
         self.instance: Instance | None = None
         self.refusal: tuple[Any, ...] = ()
         """If there is no instance, the step and value with which each call is answered."""
@@ -87,7 +92,8 @@ class Host:
             return Failed(run.number, self._key, *corrupted.args)
 
     def _batch(self, run: _Run) -> Done:
-        is_new = run.stored is not None and self._load(run, run.stored)
+        stored = run.stored
+        is_new = stored is not None and self._load(run, stored)
         instance = run.instance
         if instance is None:
             steps = [(run.refusal[0], one[1], run.refusal[1]) for one in run.pending if one[0] == Tag.CALL]
@@ -115,13 +121,25 @@ class Host:
                 instance.is_served = not instance.waiting
         change = b""
         if instance.has_changed or is_new:
-            is_as_made = loaded.is_pure and not instance.has_changed
+            is_just_made = stored is not None and not (stored.image or stored.rows or stored.journal or stored.rate)
+            is_untouched = is_just_made and loaded.is_pure and not instance.has_changed  # however large it is
+            is_as_made = is_untouched or self._is_as_made(run, instance.image)
             change = pack(Change(run.written_by, is_as_made, *instance.image.change()))
         asks_again = bool(instance.waiting) and not loaded.is_pure
         results = instance.steps, change, instance.seen, self._clock.time_ms(), instance.due_ms, asks_again
         instance.has_changed = False
         instance.steps, instance.seen = [], []
         return Done(run.number, *results, bool(instance.methods.left), instance.trouble)
+
+    def _is_as_made(self, run: _Run, image: Image) -> bool:
+        """Whether the state is that of a new object."""
+        if len(image.root) > INITIAL_BYTES_MAX or image.has_tables:
+            return False
+        if run.initial == b"":
+            self._key = MAKING
+            self._begins(run.number, MAKING, run.name)
+            run.initial = initial_image(image.loaded, run.made_of)
+        return image.root == run.initial
 
     # --- from the log to an instance
 
@@ -148,6 +166,9 @@ class Host:
             raise Corrupted("limit", "has run out of memory") from None
         if past.stored is not stored:
             image.unlogged()
+        if stored.rate:
+            image.me._set_rate(*stored.rate)  # noqa: SLF001 - the underscore is for callers
+        is_resized = bool(stored.rate and image.capture())
         instance = run.instance = Instance(image, self._clock, begins)
         gone = {one[1] for one in run.pending if one[0] == Tag.GONE}
         instance.steps = [*past.steps]
@@ -157,7 +178,7 @@ class Host:
         known = {key for _, key, _ in past.steps}
         run.pending = deque([one for one in run.pending if one[0] != Tag.CALL or one[1] not in known])
         run.written_by = stored.version, loaded.digest
-        return past.stored is not stored or not stored.image or run.written_by != stored.written_by
+        return is_resized or past.stored is not stored or not stored.image or run.written_by != stored.written_by
 
     def _loaded(self, program: bytes) -> Loaded:
         if program not in self._programs:
@@ -195,6 +216,9 @@ class Host:
                 image.me.upgrade(old)
             elif stored.written_by[1] != loaded.digest:
                 _add_new_attributes(image.me, loaded, stored.made_of)
+            if stored.written_by[1] != loaded.digest:
+                doing = "the default of a new field raised"
+                add_new_fields(image.me)
         except MemoryError:
             raise
         except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
@@ -222,6 +246,8 @@ def _construct(loaded: Loaded, made_of: bytes) -> Any:
 
 def _add_new_attributes(me: Any, loaded: Loaded, made_of: bytes) -> None:
     """Adds the attributes that a new `__init__` makes, when the class was edited and `upgrade` does not apply."""
-    with contextlib.suppress(_NotMade, TypeError):  # it takes other arguments now, or has no `__dict__`
-        for name, value in vars(_construct(loaded, made_of)).items():
-            vars(me).setdefault(name, value)
+    held = state_of(me)
+    with contextlib.suppress(_NotMade):  # it takes other arguments now
+        for name, value in state_of(_construct(loaded, made_of)).items():
+            if name not in held:
+                object.__setattr__(me, name, value)

@@ -92,6 +92,8 @@ class Stored(NamedTuple):
     """This and `rows` are what machine version 2 has left; see `legacy_objects`."""
     waiting: Any
     """(key, payload) of those who wait, in order."""
+    rate: tuple[float, ...] = ()
+    """For a rate limiter whose limit was changed, the limit in force."""
 
 
 class Change(NamedTuple):
@@ -99,7 +101,9 @@ class Change(NamedTuple):
 
     written_by: tuple[int, str]
     is_as_made: bool
-    """Whether the state equals that of a new object, unless an earlier change has said otherwise."""
+    """Whether the state equals that of a new object. Below machine version 4 it counts only if all earlier changes
+    have said so, too.
+    """
     hunks: Any
     """(start, end, bytes), in order: replacements in the image."""
     tables: dict[int, dict[int, bytes | None] | None]

@@ -9,7 +9,7 @@ from functools import cached_property
 from inspect import Parameter
 from typing import Any
 
-from dthreading.wire.classes.marks import is_public, parameters_of
+from dthreading.wire.classes.marks import ATTRIBUTE, is_public, parameters_of
 from replicas.classes.images import Refusal
 
 __all__ = ["Method", "Methods"]
@@ -72,10 +72,12 @@ class Methods:
         self.at = [one for one in marked if "at" in vars(one)]
 
     def find(self, name: str, *, private: bool = False) -> Method:
-        """The method of that name; for "name=", the property's setter. Raises Refusal if callers have no
-        such method.
+        """The method of that name; for "name=", the property's setter. With the prefix `ATTRIBUTE`, a method that reads
+        or sets that attribute. Raises Refusal if callers have no such method.
         """
         method = self._found.get(name)
+        if method is None and name.startswith(ATTRIBUTE) and not name.startswith(f"{ATTRIBUTE}_"):
+            return Method(name, _accessor(name.removeprefix(ATTRIBUTE)))  # not cached: callers choose the names
         if method is None and (function := self._function(name)) is not None:
             method = self._found[name] = Method(name, function)
         if method is None or not (private or is_public(name)):
@@ -90,3 +92,10 @@ class Methods:
             return lambda me: getattr(me, name)
         is_function = not isinstance(found, staticmethod | classmethod) and inspect.isfunction(inspect.unwrap(found))
         return found if is_function else None
+
+
+def _accessor(name: str) -> Callable[..., Any]:
+    """A function that reads the attribute; or sets it, for "name="."""
+    if name.endswith("="):
+        return lambda me, value: setattr(me, name.removesuffix("="), value)
+    return lambda me: getattr(me, name)

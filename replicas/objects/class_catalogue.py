@@ -9,7 +9,7 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, READY, Program
 
-__all__ = ["CLASSES_MAX", "Catalogue", "Definition"]
+__all__ = ["CLASSES_MAX", "Catalogue", "Definition", "other_constants"]
 
 CLASSES_MAX: Final = 10_000
 """The most classes of one group. Each is some 20 KB in every snapshot."""
@@ -92,6 +92,12 @@ class Catalogue:
 @lru_cache(32)
 def _ready_made(name: str) -> Definition:
     return Definition("", 1, Program(name, ()).encode())
+
+
+def other_constants(old: Definition, new: Definition) -> str:
+    """The names of the constants that differ, if the two are the same code otherwise; else ""."""
+    before, after = Program.decode(old.data), Program.decode(new.data)
+    return " and ".join(before.other_constants(after)) if before.has_code_of(after) else ""
 
 
 def _refusal_reason(known: Definition, new: Definition, *, replaces: bool) -> str:

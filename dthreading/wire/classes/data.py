@@ -15,7 +15,7 @@ from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
-from enum import Enum, Flag
+from enum import Enum, Flag, auto
 from fractions import Fraction
 from types import SimpleNamespace
 from typing import Any, Final, TypeAlias
@@ -24,13 +24,24 @@ from uuid import UUID
 import msgpack
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.classes import pickled
+from dthreading.wire.classes import arrays, pickled
 from dthreading.wire.classes.instance_parts import filled, state_of
 from dthreading.wire.codec import packing
 from dthreading.wire.frame_cost import SHORT_BYTES, check_cost
 from dthreading.wire.limits import INT_BYTES_MAX
 
-__all__ = ["MARK_MEMBER", "SCALARS", "WRITERS", "Data", "Iterated", "NotPlain", "is_record", "made_of"]
+__all__ = [
+    "MARK_MEMBER",
+    "OMITTED",
+    "SCALARS",
+    "WRITERS",
+    "Data",
+    "Iterated",
+    "NotPlain",
+    "NumPy",
+    "is_record",
+    "made_of",
+]
 
 MARK_MEMBER: Final = "it"
 """In a host, a module's sentinel (`MISSING = object()`) is the only member of an enum, so it keeps its identity on the
@@ -66,6 +77,23 @@ class Iterated(tuple[Any, ...]):
     """The items of an exhausted iterator. The receiver gets an iterator again."""
 
     __slots__ = ()
+
+
+class _Omitted:
+    """The type of `OMITTED`."""
+
+
+OMITTED: Final = _Omitted()
+"""Stands for an argument that was left out, if the parameter's default cannot be sent."""
+
+
+class NumPy(Enum):
+    """How NumPy's values are written."""
+
+    REFUSED = auto()
+    ARRAYS = auto()
+    """Scalars become Python's own, so that a host needs NumPy only for arrays."""
+    ALL = auto()
 
 
 Writer: TypeAlias = Callable[[Any], tuple[Any, ...]]
@@ -116,6 +144,7 @@ WRITERS: Final[dict[type, Writer]] = {
     slice: lambda value: ("slice", value.start, value.stop, value.step),
     UUID: lambda value: ("UUID", value.hex),
     type(NotImplemented): lambda _: ("NotImplemented",),
+    _Omitted: lambda _: ("omitted",),
     complex: lambda value: ("complex", value.real, value.imag),
     SimpleNamespace: lambda value: ("namespace", vars(value)),
     Iterated: lambda value: ("iterator", *value),
@@ -137,6 +166,8 @@ _TEXTS: Final = {
 """Classes whose instances travel as their `str`, each with its module, which is imported on demand."""
 
 _READERS: Final[dict[str, Reader]] = {
+    arrays.TAG: arrays.read,
+    "omitted": lambda: OMITTED,
     "complex": complex,
     "namespace": lambda held: SimpleNamespace(**held),
     "text": lambda name, text: getattr(importlib.import_module(_TEXTS[name]), name)(str(text)),
@@ -169,10 +200,12 @@ class Data:
         classes: the classes and sentinels (`MISSING = object()`) that are bundled with the replicated class, by the
             names that both sides use.
         answers: whether this is the answering side, which loads no pickles.
+        numpy: how NumPy's values are written.
 
     """
 
-    def __init__(self, classes: Mapping[str, type], *, answers: bool = False) -> None:
+    def __init__(self, classes: Mapping[str, type], *, answers: bool = False, numpy: NumPy = NumPy.REFUSED) -> None:
+        self.numpy = numpy
         self.classes = dict(classes)
         self._names = {cls: name for name, cls in reversed(self.classes.items())}
         self._answers = answers
@@ -234,6 +267,10 @@ class Data:
             raise NotPlain
         if (writer := WRITERS.get(cls)) is not None:
             return writer(value)
+        if cls is list:  # a read-only one, which reports that class too
+            return "list", *value
+        if self.numpy is not NumPy.REFUSED and arrays.is_numpy(value):
+            return arrays.written(value)
         if _TEXTS.get(cls.__name__) == cls.__module__.partition(".")[0]:
             return "text", cls.__name__, str(value)
         name, base = self._names.get(value if cls is object else cls), made_of(cls)
@@ -326,7 +363,11 @@ class _Encoder:
         packed: bytes = msgpack.packb(value, strict_types=True, default=self._other)
         return packed
 
-    def _other(self, value: Any) -> msgpack.ExtType:
+    def _other(self, value: Any) -> Any:
+        if self._data.numpy is NumPy.ARRAYS and arrays.is_numpy(value) and arrays.is_python_scalar(value):
+            value = value.item()
+            if type(value) in SCALARS:
+                return value
         if type(value) is int:
             return _big(value)
         if self._depth >= NESTING_MAX:

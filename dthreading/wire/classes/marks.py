@@ -14,6 +14,7 @@ from datetime import datetime
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 __all__ = [
+    "ATTRIBUTE",
     "Later",
     "at",
     "caller",
@@ -30,6 +31,9 @@ __all__ = [
 P = ParamSpec("P")
 T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
+
+ATTRIBUTE: Final = "."
+"""In a call, the prefix that marks the name of an attribute, as opposed to that of a method or property."""
 
 
 def when(guard: Callable[..., object]) -> Callable[[F], F]:

@@ -15,17 +15,24 @@ from enum import IntEnum
 from itertools import islice
 from typing import Any, Final, NamedTuple
 
+from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
 from replicas.classes.host_messages import LEFT, Change, Key, Step, Stored, Tag, unpack
 from replicas.objects.base import PARKED, Caller, Refused, Replicated, Services, operation
-from replicas.objects.class_catalogue import Definition
+from replicas.objects.class_catalogue import Definition, other_constants
 from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE
+from replicas.objects.rate_limits import ACCEPTED_MAX, Rate, rate_in_answer, rate_in_arguments
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
-__all__ = ["Ran", "UserObject", "is_at_guard", "key_of", "outdated"]
+__all__ = ["Ran", "UserObject", "is_at_guard", "key_of", "refusal_after"]
 
 ROW_BYTES: Final = 64 * 1024
 ROW_ENTRIES: Final = 200
 """The size of one snapshot row, small enough to be written between two messages."""
+
+REVISED_SINCE: Final = 4
+"""From this version on, an object that is back in its initial state is dropped, a rate limit can be changed, and a
+program is refused when another has replaced the constants of its class.
+"""
 
 _UNKNOWN: Final = Refused("outcome_unknown", "the call may have happened, once: the group is being upgraded")
 
@@ -67,6 +74,15 @@ def outdated(name: str, version: int, older: int) -> Refused:
     return Refused("class_mismatch", why, True)
 
 
+def refusal_after(old: Definition, new: Definition, machine_version: int) -> Refused | None:
+    """The error for the programs that use a class when it is replaced; None if they go on with the new one."""
+    if new.version > old.version:
+        return outdated(old.name, new.version, old.version)
+    if machine_version >= REVISED_SINCE and (names := other_constants(old, new)):
+        return Refused("class_mismatch", f"another program has brought {old.name} with another value of {names}")
+    return None
+
+
 def key_of(waiter: Waiter) -> Key:
     return waiter.session, waiter.call_slot, waiter.number
 
@@ -99,6 +115,9 @@ class UserObject(Replicated):
         """Entries of its large dicts."""
         self.written_by = (0, "")
         self.is_fresh = True
+        """Whether its state is that of a new object."""
+        self.rates: tuple[Rate, ...] = ()
+        """For a rate limiter, the limits that it was given after it was made. The last one is in force."""
         self.callers: dict[int, None] = {}
         """The sessions whose end must be reported to the class's `@left` methods."""
         self.missed: list[int] = []
@@ -119,7 +138,29 @@ class UserObject(Replicated):
     def admit(self, arguments: tuple[Any, ...]) -> bool:
         if len(arguments) == 4 and arguments[0] == self.arguments[0]:  # else it is for another class
             self._check_class(*arguments[2:])
+            if arguments[1] != self.arguments[1] and self._is_resizable:
+                return self._admit_rate(arguments[1], at_once=arguments[3] == TAKES_OVER)
         return arguments[:2] == self.arguments
+
+    @property
+    def _is_resizable(self) -> bool:
+        return self.arguments[0] == RATE_LIMITER and self.machine.limits.machine_version >= REVISED_SINCE
+
+    def _admit_rate(self, made_of: bytes, *, at_once: bool) -> bool:
+        """Whether a program may use the limiter with those arguments. A new limit takes effect if no other program is
+        attached, or `at_once`.
+        """
+        rate = rate_in_arguments(made_of)
+        if rate is None:
+            return False
+        if rate in self.rates or rate == rate_in_arguments(self.arguments[1]):
+            return True
+        if self.attached and not at_once:
+            return False
+        self.machine.touch(self)
+        self.arguments, self.rates = (RATE_LIMITER, made_of), (rate,)
+        self.superseded()
+        return True
 
     def created(self) -> None:
         if self._wanted:
@@ -182,6 +223,11 @@ class UserObject(Replicated):
         """Whether it has been called since it was made or reset."""
         return bool(self.image or self.rows or self.journal)
 
+    @operation(reads=True, since=REVISED_SINCE)
+    def machine_version(self, call: Caller) -> int:
+        """Tells a client that the group is recent enough. The embedded group is upgraded in order to answer it."""
+        return self.machine.limits.machine_version
+
     @operation
     def reset(self, call: Caller) -> None:
         """Returns it to its initial state. Waiters keep waiting."""
@@ -190,7 +236,7 @@ class UserObject(Replicated):
             self._add_to_journal(Tag.RESET)
         else:
             self.image, self.tables, self.rows, self.is_fresh = b"", {}, [], True
-            self.due_ms, self.trouble = None, ""
+            self.due_ms, self.trouble, self.rates = None, "", ()
         self.superseded()
 
     def superseded(self) -> None:
@@ -206,7 +252,8 @@ class UserObject(Replicated):
         definition, waiting = self.definition, [(key_of(waiter), waiter.payload) for waiter in self.waiting]
         tables = {number: {**entries} for number, entries in self.tables.items()}
         state = self.written_by, self.image, tables, self.rows, [*self.journal], waiting
-        return Stored(self.name, definition.data, definition.version, self.arguments[1], *state)
+        rate = tuple(self.rates[-1]) if self.rates else ()
+        return Stored(self.name, definition.data, definition.version, self.arguments[1], *state, rate)
 
     def fits(self, ran: Ran) -> bool:
         """Whether that entry takes effect."""
@@ -257,7 +304,8 @@ class UserObject(Replicated):
                     entries.pop(serial, None)
                 else:
                     entries[serial] = piece
-        self.written_by, self.is_fresh = change.written_by, self.is_fresh and change.is_as_made
+        may_be_fresh = self.is_fresh or self.machine.limits.machine_version >= REVISED_SINCE
+        self.written_by, self.is_fresh = change.written_by, may_be_fresh and change.is_as_made
         self.rows, self.journal, self._journal_program = [], [], b""
 
     def _step(self, waiter: Waiter, step: int, value: Any) -> None:
@@ -271,8 +319,10 @@ class UserObject(Replicated):
         waiter.leave()
         if step == Step.REFUSED:
             waiter.refuse(Refused(*value))
-        else:
-            waiter.answer(value)
+            return
+        if waiter.payload[0] == "resize" and self._is_resizable and (rate := rate_in_answer(value)):
+            self.rates = (*[one for one in self.rates if one != rate], rate)[-ACCEPTED_MAX:]
+        waiter.answer(value)
 
     def _listen_to(self, session: int) -> None:
         if session not in self.callers:
@@ -350,11 +400,13 @@ class UserObject(Replicated):
     def dump(self) -> tuple[Any, ...]:
         version, digest = self.written_by
         callers, missed = tuple(self.callers), tuple(self.missed)
-        return (version, self.is_fresh, callers, self.due_ms, self.trouble, missed, digest, self.state)
+        rates = map(tuple, self.rates)
+        return (version, self.is_fresh, callers, self.due_ms, self.trouble, missed, digest, self.state, *rates)
 
     def load(self, state: tuple[Any, ...]) -> None:
         version, self.is_fresh, callers, self.due_ms, self.trouble, missed, *rest = state
-        digest, self.state = rest if len(rest) == 2 else ("", ())  # machine version 2 has neither
+        digest, self.state, *rates = rest if len(rest) >= 2 else ("", ())  # machine version 2 has neither
+        self.rates = tuple([Rate(*rate) for rate in rates])
         self.written_by, self.callers, self.missed = (version, digest), dict.fromkeys(callers), [*missed]
 
     def dump_rows(self) -> Iterable[Any]:

@@ -115,9 +115,12 @@ class Object(Model):
                 assert not any(map(self._can_go_on, self.waiting)), f"{self.key}: somebody waits who could go on"
                 due = [ceil(when * 1000) for one in self._marked("at") if (when := vars(one)["at"](self.me))]
                 assert entry.due_ms == min(due, default=None), f"{self.key} is due at {due}, not {entry.due_ms}"
-        if self.me is not None and hasattr(self.me, "leases"):  # what asks the clock may not be made the same again
-            self.fresh = False
+        was_fresh, self.fresh = self.fresh, self.me is None or (self._is_as_made() if entry.change else self.fresh)
+        reference.seen += ["object: it is back in its initial state"] * (self.fresh and not was_fresh)
         reference.seen += ["object: several calls in one entry"] * (len(entry.calls) > 1)
+
+    def _is_as_made(self) -> bool:
+        return [*vars(self.me).items()] == [*vars(self._new()).items()]
 
     def _new(self) -> Any:
         arguments, named = DATA.loads(self.arguments[1])
@@ -174,7 +177,6 @@ class Object(Model):
                 self.me.__dict__ = before
                 self.reference.seen.append("object: a call failed half way")
                 return _ANY_ERROR
-            self.fresh = self.fresh and before == vars(self.me)
             if not isinstance(result, marks.Later):
                 return DATA.dumps(result)
             name, values = result.method.__name__, list(result.arguments)
