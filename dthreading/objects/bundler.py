@@ -13,7 +13,7 @@ import math
 import re
 import sys
 from abc import ABCMeta
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from dataclasses import fields
 from datetime import date, datetime, time, timedelta, timezone
 from decimal import Decimal
@@ -27,10 +27,13 @@ from typing import Any, Final, NamedTuple, NewType, TypeVar, Union, get_args, ge
 
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._system.modules.module_names import module_name
+from dthreading.objects.filled_tables import filling_statements, is_running_before
 from dthreading.objects.source import (
     assigned_attributes,
     assigned_names,
     binding_of,
+    cell_binding,
+    changed_by,
     closed_over,
     definition_of,
     functions_of,
@@ -46,10 +49,13 @@ from dthreading.wire.classes.data import MARK_MEMBER, Data, NotPlain, is_record
 from dthreading.wire.classes.program import READY, Origin, Part, Program
 from dthreading.wire.classes.syntax_trees import Refusal, plain
 
-__all__ = ["ForwardReference", "Packed", "pack", "plain_class"]
+__all__ = ["RELEASED", "ForwardReference", "Packed", "pack", "plain_class"]
 
 PLAIN: Final = "__plain__"
 """The attribute in which a replicated class keeps the undecorated class."""
+
+RELEASED: Final = f"{READY}_released"
+"""The module with the earlier source of ready-made classes, which is bundled as if it were `READY`."""
 
 _IMMUTABLE: Final = (Decimal, Fraction, datetime, date, time, timedelta, timezone)
 
@@ -74,8 +80,13 @@ class Packed(NamedTuple):
     classes: dict[str, type]
     """The classes whose instances may travel, by the names that a host has for them."""
     origin: Origin
-    needs_packages: bool
-    """Whether it imports anything outside the standard library."""
+    packages: frozenset[str]
+    """What it imports outside the standard library; and NumPy, if its annotations name that."""
+
+    @property
+    def needs_packages(self) -> bool:
+        """Whether a host needs more than the standard library."""
+        return bool(self.packages)
 
 
 class _NoValue(Refusal):
@@ -87,12 +98,16 @@ def plain_class(cls: Any) -> Any:
     return vars(cls).get(PLAIN, cls) if isinstance(cls, type) else cls
 
 
-def pack(cls: type) -> Packed:
-    """Raises Refusal for the first thing that the group could not keep."""
+def pack(cls: type, released: Mapping[str, type] | None = None) -> Packed:
+    """Raises Refusal for the first thing that the group could not keep. `released`: by name, the classes to bundle in
+    the place of ready-made ones.
+    """
     check_methods(cls)
-    bundler = _Bundler()
-    program = Program(bundler.take(cls), tuple(bundler.parts))
-    return Packed(program, bundler.classes, Origin(dict(bundler.constants())), bundler.needs_packages)
+    bundler = _Bundler(released or {})
+    name = bundler.take(cls)
+    bundler.check_tables()
+    program = Program(name, tuple(bundler.parts))
+    return Packed(program, bundler.classes, Origin(dict(bundler.constants())), frozenset(bundler.packages))
 
 
 class _Use(NamedTuple):
@@ -103,7 +118,8 @@ class _Use(NamedTuple):
 
 
 class _Bundler:
-    def __init__(self) -> None:
+    def __init__(self, released: Mapping[str, type]) -> None:
+        self._released = released
         self.parts: list[Part] = []
         self.classes: dict[str, type] = {}
         self._taken: dict[int, tuple[str, str]] = {}
@@ -116,9 +132,11 @@ class _Bundler:
         """References that keep the ids in `_taken` from being reused."""
         self._computed: list[tuple[type, ast.ClassDef, str]] = []
         self._set_up: list[Part] = []
+        self._tables: list[tuple[str, str, int]] = []
+        """Module, name and size of the containers that a host fills again."""
         self._places: list[tuple[str, int]] = []
         """File and line of each bundled definition; the first is the replicated class's."""
-        self.needs_packages = False
+        self.packages: set[str] = set()
 
     def take(self, thing: Any) -> str:
         """Bundles a class or function with all that it uses. Returns the name that it has in a host."""
@@ -126,12 +144,14 @@ class _Bundler:
         if known is not None:
             return ".".join(known)
         written = thing if isinstance(thing, type) else unwrap(thing)  # a decorator may have wrapped it
+        if written.__module__ == READY:
+            written = self._released.get(written.__name__, written)
         statement, file = definition_of(written)
         self._places.append((file, statement.lineno))
-        sample = written if isinstance(written, FunctionType) else next(functions_of(thing), None)
+        sample = written if isinstance(written, FunctionType) else next(functions_of(written), None)
         names = sample.__globals__ if sample is not None else vars(import_module(thing.__module__))
         closed = closed_over(written)
-        module = module_name(names) or "__main__"
+        module = READY if written.__module__ == RELEASED else module_name(names) or "__main__"
         name = thing.__name__ if thing.__name__ != "<lambda>" else statement.targets[0].id  # type: ignore[union-attr]
         self._kept.append(thing)
         self._taken[id(thing)] = module, name
@@ -154,7 +174,9 @@ class _Bundler:
             self._note_classes(thing, where.module, thing.__name__)
         check_stores(statement, where.names, where.own if isinstance(thing, type) else "")
         typed = [_Use(one, statement.lineno) for one in _in_annotations(statement) if is_typed and one in where.names]
-        stripped = strip(statement, where.names, typed=is_typed)
+        changed = [name for name in changed_by(statement) if type(where.names.get(name)) in SHARED]
+        filled = frozenset(name for name in changed if filling_statements(name, where.file) is not None)
+        stripped = strip(statement, where.names, typed=is_typed, filled=filled)
         where = where._replace(attributes=_attributes(stripped))
         for use in (*_uses(stripped), *typed):
             if use.name != where.own:
@@ -191,6 +213,8 @@ class _Bundler:
         for part in get_args(found):  # Thing = Order | Job
             self._take_data(part, where)
         found = plain_class(found)
+        if str(getattr(found, "__module__", "")).partition(".")[0] == "numpy":
+            self.packages.add("numpy")
         if not isinstance(found, type) or _is_stdlib(found) or id(found) in self._taken:
             return
         if found.__qualname__.rpartition(".")[0].rpartition(".")[2] not in {"", "<locals>"}:
@@ -231,12 +255,53 @@ class _Bundler:
         if (where.module, name) in self._closed and known != value:  # a host has one namespace per module
             why = f"{where.own} uses {name}, which means something else in another text: pass it as an argument"
             raise _NoValue(why, use.line)
+        if self._is_filled(value, name, where):
+            self._take_filled(value, use, where)
+            return
         try:
             with self._transaction():
                 self._by_value(value, use, where)
         except _NoValue:
             if name in where.closed or not self._by_statement(value, use, where):
                 raise
+
+    @staticmethod
+    def _is_filled(value: Any, name: str, where: _Where) -> bool:
+        """Whether the name is that of a container which its file changes, but only while it is imported."""
+        if not isinstance(value, MUTABLE) or name in where.closed or not is_changed(name, where.file):
+            return False
+        return name not in rebound_in(where.file) and filling_statements(name, where.file) is not None
+
+    def _take_filled(self, table: Any, use: _Use, where: _Where) -> None:
+        """Bundles such a container by its contents; if those have no names, by the statements that fill it."""
+        name, statements = use.name, filling_statements(use.name, where.file) or []
+        if statements and is_running_before(where.file, last := statements[-1].end_lineno or 0):
+            why = f"{where.own} uses {name}, which is still being filled in line {last}: use the object after that"
+            raise ForwardReference(why, use.line)
+        with contextlib.suppress(_NoValue), self._transaction():
+            if type(table) in SHARED:
+                self._assign(where, name, table, _call(type(table).__name__))  # for the decorators that fill it
+                self._assign(where, name, table, self._shared(table, use, where, is_filled=True))
+                return
+        binding = binding_of(name, where.file)
+        if not isinstance(binding, ast.Assign):
+            raise Refusal(f"{name}, which {where.own} uses, is filled in two files: fill it where it is made", use.line)
+        self._bound[where.module, name] = table
+        where = where._replace(own=name, closed=frozenset())
+        self._take_statement(None, binding, where)
+        for statement in statements:
+            if isinstance(statement, ast.ClassDef) and statement.name in where.names:
+                self._need(_Use(statement.name, statement.lineno), where)
+            else:
+                self._take_statement(None, statement, where, sets_up=True)
+        self._tables.append((where.module, name, len(table)))
+
+    def check_tables(self) -> None:
+        """Adds statements that raise unless the containers which a host fills again have their size here."""
+        for module, name, size in self._tables:
+            why = f"{name} is also filled outside of its file: put only named functions and plain data into it"
+            check = ast.parse(f"if len({name}) != {size}: raise NameError({why!r})")  # which the host tries again
+            self.parts.append(Part(module, plain(check.body[0])))
 
     def _by_value(self, value: Any, use: _Use, where: _Where) -> None:
         name = use.name
@@ -270,6 +335,7 @@ class _Bundler:
 
     def _by_statement(self, value: Any, use: _Use, where: _Where) -> bool:
         """Bundles the statement that makes the value (a pattern, a logger, an instance). False: there is none."""
+        where = where._replace(file=cell_binding(use.name, where.file, where.names))
         name, statement = use.name, binding_of(use.name, where.file)
         module, original = where.names.get(f"${name}", (None, name))
         if module is None and isinstance(statement, ast.ImportFrom):
@@ -334,7 +400,8 @@ class _Bundler:
                 self._add(where, f"${inner}", module, ast.Import([ast.alias(inner, f"${inner}")]))
 
     def _imports(self, module: str) -> None:
-        self.needs_packages |= not is_on_every_host(module)
+        if not is_on_every_host(module):
+            self.packages.add(module.partition(".")[0])
 
     def _assign(self, where: _Where, name: str, value: object, expression: ast.expr) -> None:
         self._add(where, name, value, ast.Assign([ast.Name(name, ast.Store())], expression))
@@ -389,14 +456,18 @@ class _Bundler:
             return _call("type", ast.Constant(None))
         return self._named(get_origin(cls) or cls, use, where)
 
-    def _shared(self, value: Any, use: _Use, where: _Where) -> ast.expr:
-        """As `_constant`, for a list, dict or set that never changes and may contain functions and classes."""
+    def _shared(self, value: Any, use: _Use, where: _Where, *, is_filled: bool = False) -> ast.expr:
+        """As `_constant`, for a list, dict or set that no longer changes and may contain functions and classes."""
 
         def part(one: Any) -> ast.expr:
             if type(one) in SHARED:
-                return self._shared(one, use, where)
+                return self._shared(one, use, where, is_filled=is_filled)
+            if is_filled and type(one) is tuple:
+                return ast.Tuple([part(inner) for inner in one], ast.Load())
             if not isinstance(one, type | FunctionType | BuiltinFunctionType):
-                return self._constant(one, use, where)
+                return self._constant(one, use._replace(name=f"an entry of {use.name}") if is_filled else use, where)
+            if is_filled and getattr(sys.modules.get(one.__module__), one.__name__, None) is not one:
+                raise _NoValue(f"{use.name}, which {where.own} uses, has a function without a global name", use.line)
             if one.__name__ == "<lambda>":
                 raise _NoValue(f"{use.name}, which {where.own} uses, has a lambda in it", use.line)
             return self._named(one, use, where)

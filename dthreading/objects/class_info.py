@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 from functools import cached_property
+from importlib import import_module
 from typing import Any
 
 from dthreading.errors import LimitExceeded
-from dthreading.objects.bundler import Packed, pack
-from dthreading.wire.classes.data import Data
-from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
+from dthreading.objects.bundler import RELEASED, Packed, pack
+from dthreading.wire.classes.data import Data, NumPy
+from dthreading.wire.classes.program import BEGINNING_BYTES_MAX, READY
 
 __all__ = ["ClassInfo"]
 
@@ -20,6 +21,11 @@ class ClassInfo:
     def __init__(self, cls: type, version: int) -> None:
         self.cls = cls
         self.version = version
+        self.registered: set[str] = set()
+        """The namespaces in which this process has registered it. It does so once, or two programs with different code
+        would keep replacing each other's. A notebook's cell that runs again makes a new class, which starts afresh.
+        """
+        self.has_asked_for_upgrade = False
 
     @cached_property
     def packed(self) -> Packed:
@@ -34,7 +40,20 @@ class ClassInfo:
     @cached_property
     def data(self) -> Data:
         """How arguments and answers travel."""
+        return Data(self.packed.classes, numpy=NumPy.ALL if "numpy" in self.packed.packages else NumPy.ARRAYS)
+
+    @cached_property
+    def item_data(self) -> Data:
+        """How the items of a ready-made container travel, unless they need `items.wrapped`."""
         return Data(self.packed.classes)
+
+    @cached_property
+    def released_digest(self) -> str:
+        """The digest that version 0.2.0 computes, which differs if the class is built on a ready-made one."""
+        if not any(part.module == READY for part in self.packed.program.parts):
+            return self.digest
+        released = import_module(RELEASED)
+        return pack(self.cls, {name: getattr(released, name) for name in released.__all__}).program.digest
 
     def described(self, arguments: tuple[Any, ...], named: dict[str, Any]) -> tuple[Any, ...]:
         """The arguments of an attachment: class name, constructor arguments, version and digest."""

@@ -5,29 +5,37 @@ from __future__ import annotations
 
 import _thread
 import contextlib
-import dis
 import inspect
 import linecache
 import os
+import sys
+import warnings
 from functools import cached_property
+from hashlib import blake2b
 from types import FunctionType, GenericAlias
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, NoReturn
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of these objects
-from dthreading._client.naming.names import name_given
+from dthreading._client.calls import runtime
+from dthreading._client.naming.names import PrivateNameWarning, name_for, name_given, private_name
+from dthreading._client.process.interpreter import CO_OPTIMIZED
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import CALL, CALL_GUARDED, READ, Target
+from dthreading._client.settings import config
 from dthreading._system.modules.module_names import find_module
-from dthreading.errors import ClassMismatch
-from dthreading.objects import registration
-from dthreading.objects.bundler import PLAIN, ForwardReference
+from dthreading.errors import ClassMismatch, ObjectMismatch, is_too_old
+from dthreading.objects import items, registration
+from dthreading.objects.attributes import Attribute, attribute_names, has_computed_names, read_only
+from dthreading.objects.bundler import PLAIN, ForwardReference, plain_class
 from dthreading.objects.class_info import ClassInfo
 from dthreading.objects.stubs import stub
-from dthreading.wire.classes.data import Data
-from dthreading.wire.classes.marks import is_public, signature_of
+from dthreading.wire.classes import arrays
+from dthreading.wire.classes.data import OMITTED, Data, NotPlain
+from dthreading.wire.classes.marks import ATTRIBUTE, is_public, parameters_of, signature_of
+from dthreading.wire.classes.program import RATE_LIMITER, READY, TAKES_OVER
+from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
-    from dthreading._client.proxies.lifetimes import Pin
     from dthreading._client.session.calls import CallPolicy
 
 __all__ = ["Method", "Shared", "shared_class"]
@@ -37,6 +45,12 @@ NO_CLASSES: Final = "'Object' is no kind of object"
 
 NO_ARGUMENTS: Final = Data({}).dumps([])
 
+_GIVING_BACK: Final = frozenset({"Claim.release", "Election.resign", "JobManager.finish", "Members.leave"})
+"""The ready-made methods that only give something back, so that a lost lock does not refuse them."""
+
+REVISED_SINCE: Final = 4
+"""The machine version that added what `Shared._shared_new_feature` lists."""
+
 
 class Method(NamedTuple):
     """How one method is called."""
@@ -44,6 +58,9 @@ class Method(NamedTuple):
     name: str
     operation: str
     policy: CallPolicy
+    parameters: tuple[inspect.Parameter, ...] = ()
+    items: tuple[int, ...] = ()
+    """Which of the parameters take the items of a ready-made container."""
 
 
 _reattaching: Final = _thread.RLock()
@@ -60,10 +77,15 @@ class Shared(Proxy):
     _proxy_kind: ClassVar = "Object"
     _proxy_probe = ("is_made", ())
     _shared_known: ClassVar[ClassInfo]
+    _shared_has_items: ClassVar[bool]
+    _shared_has_computed_names: ClassVar[bool]
 
     _shared_given: tuple[tuple[Any, ...], dict[str, Any]]
 
-    def _shared_begin(self, name: str | None, arguments: tuple[Any, ...], named: dict[str, Any]) -> None:
+    def _shared_begin(
+        self, name: str | None, arguments: tuple[Any, ...], named: dict[str, Any], *, private: bool = False
+    ) -> None:
+        """Without a name, and unless `private`, the object is named after its place in a module, as a lock is."""
         cls: Any = self._shared_known.cls
         if "_shared_known" not in vars(type(self)):
             own = type(self).__name__
@@ -77,12 +99,10 @@ class Shared(Proxy):
             described = self._shared_known.described(arguments, named)
         except ForwardReference:
             described = ()
-        if name is None:
-            self._proxy_init(None, *described)
+        if name is not None:  # in the namespace of `named`'s caller
+            self._proxy_set_name(name_given(self, name, 1, alone=True), described)
         else:
-            self._proxy_set_name(
-                name_given(self, name, 1, alone=True), described
-            )  # in the namespace of `named`'s caller
+            self._proxy_set_name(private_name(cls.__name__) if private else name_for(self, cls.__name__), described)
 
     def _proxy_settle(self) -> None:
         if not self._proxy_target.arguments:
@@ -97,55 +117,145 @@ class Shared(Proxy):
         policy = method.policy
         if seconds == 0 and policy is CALL_GUARDED:
             arguments, policy = (*arguments, False), CALL
-        answer = self._shared_ask(method.operation, arguments, policy, seconds)
-        if answer is False:
-            raise TimeoutError(f"{type(self).__name__}.{method.name}() has waited for {seconds:g} s in vain")
-        return self._shared_result(answer)
+        try:
+            answer = self._shared_ask(method.operation, arguments, policy, seconds)
+            if answer is False:
+                raise TimeoutError(f"{type(self).__name__}.{method.name}() has waited for {seconds:g} s in vain")
+            return self._shared_result(answer)
+        except TypeError:
+            if feature := self._shared_new_feature(method, arguments[1]):
+                self._shared_check_version(method, feature)
+            raise
+
+    def _shared_check_version(self, method: Method, feature: str) -> None:
+        """Called when a call that uses that feature has failed. Raises if the group is too old for it."""
+        if self._shared_is_group_old():
+            error = AttributeError if method.name.startswith(ATTRIBUTE) else TypeError
+            raise error(f"{feature} needs machine version {REVISED_SINCE}: upgrade all replicas of the group") from None
+
+    def _shared_new_feature(self, method: Method, arguments: bytes) -> str:
+        """What the call uses that a group of version 0.2.0 lacks; "" if there is nothing."""
+        known = self._shared_known
+        if method.name.startswith(ATTRIBUTE):
+            return f"access to the attribute {method.name.strip('.=')!r}"
+        if arrays.TAG.encode() in arguments or b"omitted" in arguments:
+            return f"an argument of {method.name}()"
+        if known.cls.__module__ != READY:
+            return ""
+        if known.cls.__name__ == "Claim" or method.name in {"resize", "failed", "take_failed"}:
+            return f"{known.cls.__name__}.{method.name}()"
+        given, named = known.data.loads(self._proxy_target.arguments[1])
+        bound = signature_of(known.cls).bind(*given, **named)
+        return "max_deliveries" if "max_deliveries" in bound.arguments else ""
+
+    def _shared_is_group_old(self) -> bool:
+        """Whether the group is below `REVISED_SINCE`. The question makes an embedded group upgrade, if it can."""
+        try:
+            self._proxy_call("machine_version", (), READ)
+        except (TypeError, ObjectMismatch) as error:
+            return is_too_old(error, REVISED_SINCE)
+        return False
 
     def _shared_arguments(self, method: Method, values: list[Any]) -> tuple[Any, ...]:
         """The arguments of the operation that calls `method`."""
+        if not values:
+            return method.name, NO_ARGUMENTS
+        known = self._shared_known
         if method.name == "__exit__":
             values = [_sendable(value) for value in values]
-        return method.name, self._shared_known.data.dumps(values) if values else NO_ARGUMENTS
+        for at in method.items:
+            values[at] = items.wrapped(values[at], known.item_data)
+        try:
+            return method.name, known.data.dumps(values)
+        except NotPlain:  # it may be a default, such as the private sentinel of `MutableMapping.pop`
+            pairs = zip(method.parameters, values, strict=False)
+            given = [OMITTED if value is parameter.default else value for parameter, value in pairs]
+            return method.name, known.data.dumps(given or values)
 
     def _shared_result(self, answer: Any) -> Any:
         """Returns or raises what the method did, given the operation's answer."""
         if type(answer) is bytes:
-            return self._shared_known.data.loads(answer)
+            result = self._shared_known.data.loads(answer)
+            return items.unwrapped(result) if self._shared_has_items and items.MARK in answer else result
         if answer is True:
             return self
         raise self._shared_error(*answer)
 
+    @property
+    def _shared_wants_upgrade(self) -> bool:
+        """Whether the embedded group, which is upgraded only on demand, has yet to be asked. Until it is, it drops no
+        object that is back in its initial state, and changes no limit.
+        """
+        is_due = not self._shared_known.has_asked_for_upgrade and self._proxy_target.lifetime != Lifetime.PRIVATE
+        return is_due and config.current().embedded and not hasattr(runtime.client(), "define")
+
     def _shared_ask(
         self, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, seconds: float | None = None
     ) -> Any:
-        pin = self._proxy_pin  # held to the end: another thread may re-attach the proxy during this call
-        former = pin.target
-        try:
-            return self._proxy_call(operation, arguments, policy, seconds if policy.parks else None).value
-        except TypeError as mismatch:
-            if not isinstance(mismatch, ClassMismatch) and NO_CLASSES not in str(mismatch):
-                raise
+        if not self._proxy_target.known and self._shared_wants_upgrade:
+            first = self._proxy_target
+            self._shared_is_group_old()
+            self._shared_known.has_asked_for_upgrade = True
+            if not first.known:  # the attachment was refused, perhaps by the older version
+                self._shared_reattach(first)
+        seconds = seconds if policy.parks else None
+        has_defined = False
+        while True:
+            pin = self._proxy_pin  # held to the end: another thread may re-attach the proxy during this call
             try:
-                registration.define(self._shared_known, former.namespace, mismatch)
-            except ClassMismatch:
-                if not former.known:  # the attachment was refused; a later call may succeed with a new one
-                    self._shared_reattach(former)
-                raise
-        pin = self._shared_reattach(former)
-        try:
-            return self._proxy_call(operation, arguments, policy, seconds if policy.parks else None).value
-        except ClassMismatch as mismatch:
-            raise ClassMismatch(f"{mismatch}: another program has brought it since; start this one again") from None
+                return self._proxy_call(operation, arguments, policy, seconds).value
+            except ObjectMismatch as mismatch:
+                self._shared_on_other_arguments(pin.target, mismatch)
+            except TypeError as mismatch:
+                if not isinstance(mismatch, ClassMismatch) and NO_CLASSES not in str(mismatch):
+                    raise
+                has_defined = self._shared_on_other_class(pin.target, mismatch, has_defined=has_defined)
 
-    def _shared_reattach(self, former: Target) -> Pin:
-        """Attaches to the object anew, unless another thread has done so and may be using that attachment."""
+    def _shared_on_other_class(self, former: Target, mismatch: TypeError, *, has_defined: bool) -> bool:
+        """Prepares another attempt after the group has refused the class, or raises. Returns whether it has registered
+        the class for that.
+        """
+        known, namespace = self._shared_known, former.namespace
+        if has_defined:
+            self._shared_reattach(former)
+            why = f"{registration.other_constants(known, namespace)}{mismatch}"
+            raise ClassMismatch(f"{why}: another program has brought it since; start this one again") from None
+        described = (*former.arguments[:3], known.digest)
+        try:
+            registration.define(known, namespace, mismatch)
+        except ClassMismatch:
+            if not former.known and former.arguments[3] != known.released_digest:
+                self._shared_reattach(former, (*former.arguments[:3], known.released_digest))
+                return False
+            if not former.known:  # the attachment was refused; a later call may succeed with a new one
+                self._shared_reattach(former, described)
+            raise
+        self._shared_reattach(former, described)
+        return True
+
+    def _shared_on_other_arguments(self, former: Target, mismatch: ObjectMismatch) -> None:
+        """Raises, unless the object is unnamed. An unnamed rate limiter takes over with its limit; any other object
+        warns, and turns to the one that has this process's arguments.
+        """
+        suffix = f"({blake2b(repr(former.arguments[:2]).encode(), digest_size=4).hexdigest()})"
+        if not self._proxy_named.attribute or former.name.endswith(suffix):
+            self._shared_reattach(former)  # a later call tries again: the limit of a rate limiter may change
+            raise mismatch
+        if former.arguments[0] == RATE_LIMITER and former.arguments[3] != TAKES_OVER:
+            self._shared_reattach(former, (*former.arguments[:3], TAKES_OVER))
+            return
+        why = f"{mismatch}, so this process shares its own only with those that make it alike"
+        warnings.warn(why, PrivateNameWarning, stacklevel=5)
+        self._shared_reattach(former, name=former.name + suffix)
+
+    def _shared_reattach(self, former: Target, arguments: tuple[Any, ...] = (), name: str = "") -> None:
+        """Attaches anew, with these arguments or this name if given, unless another thread has done so and may be using
+        that attachment.
+        """
         with _reattaching:
             if self._proxy_target is former:
-                self._proxy_point_to(
-                    Target(former.namespace, former.name, former.kind, former.arguments, former.lifetime)
-                )
-            return self._proxy_pin
+                name, arguments = name or former.name, arguments or former.arguments
+                self._proxy_point_to(Target(former.namespace, name, former.kind, arguments, former.lifetime))
 
     def _shared_error(self, name: str, details: bytes, module: str, line: int) -> Exception:
         """The exception that a method raised in the group, with a note of where."""
@@ -156,19 +266,21 @@ class Shared(Proxy):
             error.add_note(f'in the group: File "{file}", line {line}{": " if text else ""}{text}')
         return error
 
-    def __getattr__(self, name: str) -> NoReturn:
-        cls = type(self).__name__
-        raise AttributeError(
-            f"a replicated {cls} has no attribute {name!r} here: what is on self is kept by the group, and a method"
-            " marked with @reads can return it"
-        )
+    def _shared_attribute(self, name: str) -> Attribute | None:
+        """The accessors of a public attribute that the source does not name, if the class may have such."""
+        is_possible = self._shared_has_computed_names and not name.startswith("_") and not hasattr(type(self), name)
+        return _attribute(name) if is_possible else None
 
     def __setattr__(self, name: str, value: object) -> None:
-        if not (name.startswith("_") or getattr(getattr(type(self), name, None), "fset", None)):
+        if (attribute := self._shared_attribute(name)) is not None:
+            attribute.__set__(self, value)
+        elif name.startswith("_") or getattr(getattr(type(self), name, None), "fset", None):
+            super().__setattr__(name, value)
+        else:
             raise AttributeError(
-                f"{name!r} cannot be set here: what is on self is kept by the group, and a method can change it"
+                f"{name!r} cannot be set here: what is on self is kept by the group, and {type(self).__name__} sets no"
+                " attribute of that name"
             )
-        super().__setattr__(name, value)
 
     def __repr__(self) -> str:
         cls = type(self)
@@ -200,11 +312,17 @@ def shared_class(cls: type, version: int) -> type:
         PLAIN: cls,
         "_shared_known": known,
     }
-    own = _on_self(cls)
-    if "name" in own:  # the user's attribute lives in the group; hide the proxy's own `name`
-        held["name"] = property(lambda self: self.__getattr__("name"))
+    written = _written_classes(cls)
+    own = attribute_names(written)
+    held |= {name: _attribute(name) for name in own if not name.startswith("_")}
+    held["_shared_has_computed_names"] = has_computed_names(written)
+    held["_shared_has_items"] = any(_items_of(function) for function in _functions(cls))
+    if held["_shared_has_computed_names"]:
+        held["__getattr__"] = _computed_attribute
     for name in dir(cls):
         value = inspect.getattr_static(cls, name)
+        if isinstance(value, Attribute):  # of a replicated base
+            continue
         if isinstance(value, cached_property):
             value = property(value.func)
         is_plain = isinstance(value, staticmethod | classmethod | type)
@@ -216,18 +334,17 @@ def shared_class(cls: type, version: int) -> type:
     if hasattr(cls, "__class_getitem__"):  # Cache[str, int]()
         held["__class_getitem__"] = classmethod(GenericAlias)
 
-    def begin(self: Any, *arguments: Any, **named: Any) -> None:
+    def __init__(self: Any, *arguments: Any, **named: Any) -> None:  # noqa: N807 - naming looks for a frame of this name
         try:
-            self._shared_begin(None, arguments, named)
+            self._shared_begin(None, arguments, named, private=_is_called_in_function())
         except TypeError as error:
             if str(error).endswith("unexpected keyword argument 'name'"):  # as a lock is named
                 instead = f"named({named['name']!r}, {cls.__name__})"
                 raise TypeError(f"{cls.__name__}() takes no name: write {instead}") from None
             raise
 
-    begin.__name__ = "__init__"
-    begin.__wrapped__ = cls.__init__  # type: ignore[attr-defined, misc]
-    held["__init__"] = begin
+    __init__.__wrapped__ = cls.__init__  # type: ignore[attr-defined, misc]
+    held["__init__"] = __init__
     base = next((base for base in cls.__mro__ if issubclass(base, Shared)), Shared)
     return type(cls.__name__, (base,), held)
 
@@ -236,12 +353,45 @@ def _functions(cls: type) -> list[FunctionType]:
     return [value for base in cls.__mro__ for value in vars(base).values() if isinstance(value, FunctionType)]
 
 
-def _on_self(cls: type) -> set[str]:
-    """The names of instance attributes. A class attribute of such a name is only a default."""
-    found = set(getattr(cls, "__dataclass_fields__", ()))
-    for function in _functions(cls):
-        found |= {one.argval for one in dis.get_instructions(function) if one.opname == "STORE_ATTR"}
-    return found
+def _written_classes(cls: type) -> list[type]:
+    """The class and its bases as they were written, without the proxies of replicated bases."""
+    written = [base for base in cls.__mro__ if base not in Shared.__mro__ and plain_class(base) is base]
+    return [
+        *written,
+        *[one for base in cls.__mro__ if PLAIN in vars(base) for one in _written_classes(plain_class(base))],
+    ]
+
+
+def _is_called_in_function() -> bool:
+    """Whether the constructor that calls this was called in a function, where each evaluation makes a new object."""
+    frame = sys._getframe(1).f_back  # noqa: SLF001 - the only way to see who calls
+    while frame is not None and frame.f_globals.get("__name__") == "typing":  # Cache[str, int]()
+        frame = frame.f_back
+    return frame is None or bool(frame.f_code.co_flags & CO_OPTIMIZED)
+
+
+def _attribute(name: str) -> Attribute:
+    """The property through which callers read and set that attribute."""
+    getter = Method(f"{ATTRIBUTE}{name}", "look", READ)
+    setter = Method(f"{ATTRIBUTE}{name}=", "call", CALL)
+
+    def get(self: Any) -> Any:
+        return read_only(self._shared_call(getter, []))
+
+    get.__wrapped__ = lambda _: None  # type: ignore[attr-defined]  # as a stub has, by which `awaited` knows it
+    return Attribute(get, lambda self, value: self._shared_call(setter, [value]), doc=f"`self.{name}` in the group.")
+
+
+def _computed_attribute(self: Shared, name: str) -> Any:
+    """The `__getattr__` of a class that `has_computed_names`."""
+    attribute = self._shared_attribute(name)
+    return object.__getattribute__(self, name) if attribute is None else attribute.__get__(self)
+
+
+def _items_of(function: Any) -> tuple[int, ...]:
+    """The positions of the parameters that a ready-made class annotates as `Item`."""
+    parameters = parameters_of(function) if function.__module__ == READY else ()
+    return tuple([at for at, parameter in enumerate(parameters) if parameter.annotation == "Item"])
 
 
 def _stub_for(name: str, value: Any, *, guarded: bool) -> Any:
@@ -251,9 +401,11 @@ def _stub_for(name: str, value: Any, *, guarded: bool) -> Any:
     marks = function.__dict__
     if isinstance(value, property) or ("reads" in marks and "when" not in marks):
         method = Method(name, "look", READ)
+    elif function.__module__ == READY and function.__qualname__ in _GIVING_BACK:
+        method = Method(name, "call", CALL._replace(gives_back=True))
     else:
         method = Method(name, "call", CALL_GUARDED if "when" in marks or guarded else CALL)
-    made = stub(function, method)
+    made = stub(function, method._replace(parameters=tuple(parameters_of(function)), items=_items_of(function)))
     if not isinstance(value, property):
         return made
     setter = value.fset and stub(value.fset, Method(f"{name}=", "call", CALL))

@@ -7,16 +7,19 @@ write it, and is short enough to copy as a starting point.
 
 from __future__ import annotations
 
+import os
 import time
 from collections import deque
 from collections.abc import Iterator
-from typing import Any
+from functools import cached_property
+from typing import Any, Final, TypeAlias
 
 from dthreading.objects import at, caller, left, reads, replicated, when
 
 __all__ = [
     "Bank",
     "BinaryTree",
+    "Claim",
     "Config",
     "Counter",
     "Election",
@@ -26,6 +29,12 @@ __all__ = [
     "RateLimiter",
     "Stack",
 ]
+
+Item: TypeAlias = Any
+"""A value that the class keeps and never looks into, so it may be anything that a queue takes."""
+
+RETURNS_TO_TAIL: Final = 3
+"""A job that has come back this often goes behind the others, so that it cannot hold them up."""
 
 
 @replicated
@@ -58,7 +67,7 @@ class Stack:
     def __init__(self) -> None:
         self._items: list[Any] = []
 
-    def push(self, item: Any) -> None:
+    def push(self, item: Item) -> None:
         """Puts the item on top."""
         self._items.append(item)
 
@@ -81,7 +90,7 @@ class Log:
         self._entries: deque[Any] = deque()
         self._end = 0
 
-    def append(self, entry: Any) -> int:
+    def append(self, entry: Item) -> int:
         """Returns the entry's number. The oldest entry is dropped when there are more than `keep`."""
         self._entries.append(entry)
         if len(self._entries) > self._keep:
@@ -106,7 +115,7 @@ class Members:
         self._here: dict[str, Any] = {}
         self._version = 0
 
-    def join(self, about: Any = None) -> None:
+    def join(self, about: Item = None) -> None:
         """Adds the calling process; `about` is what the others see of it."""
         self._here[caller()] = about
         self._version += 1
@@ -142,7 +151,7 @@ class Election:
         self._fence = 0
 
     @when(lambda self: not self._who)
-    def lead(self, name: Any = None) -> int:
+    def lead(self, name: Item = None) -> int:
         """Waits until this process leads. Returns its fence, which is greater than those of all former leaders: a
         resource should refuse requests with a smaller fence than it has seen.
         """
@@ -174,7 +183,7 @@ class Config:
         self._owners: dict[str, str] = {}
         self._version = 0
 
-    def set(self, name: str, value: Any, version: int | None = None, ephemeral: bool = False) -> int:
+    def set(self, name: str, value: Item, version: int | None = None, ephemeral: bool = False) -> int:
         """Returns the new version.
 
         Args:
@@ -225,15 +234,44 @@ class Config:
 
 @replicated
 class JobManager:
-    """Jobs for workers. One whose worker ends, or takes longer than `seconds`, is given to another."""
+    """Jobs for workers. A job whose worker ends or takes too long is the next to be given out. Once it has come back
+    three times, it goes behind the waiting jobs instead.
 
-    def __init__(self, seconds: float = 60) -> None:
+    Args:
+        seconds: how long a worker may take.
+        max_deliveries: a job that comes back after this many deliveries has failed: see `failed`. None: no limit.
+
+    Raises:
+        ValueError: `max_deliveries` is not a positive integer.
+
+    """
+
+    # Objects stored by version 0.2.0 lack these attributes, and the two cached properties.
+    _max_deliveries: int | None = None
+    _failed_jobs: tuple[Any, ...] = ()
+    _first_position = 0
+    """The position of the first waiting job. A job keeps its position while it waits."""
+
+    def __init__(self, seconds: float = 60, max_deliveries: int | None = None) -> None:
+        if max_deliveries is not None and (type(max_deliveries) is not int or max_deliveries < 1):
+            raise ValueError(f"max_deliveries must be a positive integer or None, not {max_deliveries!r}")
         self._seconds = seconds
+        self._max_deliveries = max_deliveries
         self._waiting: deque[Any] = deque()
         self._running: dict[int, tuple[Any, str, float]] = {}
         self._count = 0
 
-    def put(self, job: Any) -> None:
+    @cached_property
+    def _returns_by_position(self) -> dict[int, int]:
+        """How often each waiting job has come back, if it has."""
+        return {}
+
+    @cached_property
+    def _returns_by_number(self) -> dict[int, int]:
+        """The same for the running jobs."""
+        return {}
+
+    def put(self, job: Item) -> None:
         """Adds a job."""
         self._waiting.append(job)
 
@@ -242,16 +280,30 @@ class JobManager:
         """The next job, with its number; waits while there is none."""
         self._count += 1
         job = self._waiting.popleft()
+        if returns := self._returns_by_position.pop(self._first_position, 0):
+            self._returns_by_number[self._count] = returns
+        self._first_position += 1
         self._running[self._count] = job, caller(), time.time() + self._seconds
         return self._count, job
 
     def finish(self, number: int) -> bool:
-        """Marks the job as done. False: it took too long, and was put back for another worker."""
+        """Marks the job as done. False: it took too long, and was put back for another worker or has failed."""
+        self._returns_by_number.pop(number, None)
         return self._running.pop(number, None) is not None
 
     @when(lambda self: not self._waiting and not self._running)
     def join(self) -> None:
-        """Waits until all jobs are done."""
+        """Waits until every job is done or has failed."""
+
+    @reads
+    def failed(self) -> list[Any]:
+        """The jobs that have used up `max_deliveries`, oldest first."""
+        return list(self._failed_jobs)
+
+    def take_failed(self) -> list[Any]:
+        """Removes and returns the failed jobs. One that is put again starts with no deliveries."""
+        jobs, self._failed_jobs = self._failed_jobs, ()
+        return list(jobs)
 
     @left
     def _gone(self, who: str) -> None:
@@ -262,13 +314,30 @@ class JobManager:
         self._back([number for number, (_, _, ends) in self._running.items() if ends <= time.time()])
 
     def _back(self, numbers: list[int]) -> None:
-        for number in reversed(numbers):
-            self._waiting.appendleft(self._running.pop(number)[0])
+        to_front = []
+        for number in numbers:
+            job, _, _ = self._running.pop(number)
+            returns = self._returns_by_number.pop(number, 0) + 1
+            if self._max_deliveries is not None and returns >= self._max_deliveries:
+                self._failed_jobs += (job,)
+            elif returns >= RETURNS_TO_TAIL:
+                self._returns_by_position[self._first_position + len(self._waiting)] = returns
+                self._waiting.append(job)
+            else:
+                to_front.append((job, returns))
+        for job, returns in reversed(to_front):
+            self._first_position -= 1
+            self._returns_by_position[self._first_position] = returns
+            self._waiting.appendleft(job)
 
 
 @replicated
 class RateLimiter:
-    """At most `calls` calls in any `seconds`, across all processes."""
+    """At most `calls` calls in any `seconds`, across all processes.
+
+    A program with another limit gets `ObjectMismatch` while a live process uses the old one; after that its limit takes
+    effect. The limit of an unnamed limiter changes at once.
+    """
 
     def __init__(self, calls: int, seconds: float = 1) -> None:
         self._calls, self._seconds = calls, seconds
@@ -279,10 +348,95 @@ class RateLimiter:
         """Waits until one more is allowed."""
         self._ends.append(time.time() + self._seconds)
 
+    def resize(self, calls: int, seconds: float | None = None) -> tuple[int, float]:
+        """Changes the limit, and returns it as `(calls, seconds)`. Programs with the old or the new one are accepted.
+
+        Args:
+            calls: the new number of calls. Those that were made already count against it.
+            seconds: the new period, which applies to the calls that still count, too. None: it stays.
+
+        Raises:
+            ValueError: `calls` is not an integer of at least 0, or `seconds` is not positive.
+
+        """
+        if type(calls) is not int or calls < 0:
+            raise ValueError(f"calls must be an integer of at least 0, not {calls!r}")
+        self._set_rate(calls, self._seconds if seconds is None else _duration(seconds))
+        return self._calls, self._seconds
+
+    def _set_rate(self, calls: int, seconds: float) -> None:
+        """The host calls this too, with the limit that the replicas have."""
+        if seconds != self._seconds:
+            self._ends = deque(end - self._seconds + seconds for end in self._ends)
+        self._calls, self._seconds = calls, seconds
+
     @at(lambda self: self._ends[0] if self._ends else None)
     def _free(self) -> None:
         while self._ends and self._ends[0] <= time.time():
             self._ends.popleft()
+
+
+@replicated
+class Claim:
+    """A hold that belongs to whoever has its token. It outlives the process that took it, and ends when it is released
+    or its time is up.
+    """
+
+    def __init__(self) -> None:
+        self._token: str | None = None
+        self._ends: float | None = None
+
+    def take(self, seconds: float) -> str | None:
+        """Takes the claim for `seconds`, and returns its token; or returns None at once if somebody has it.
+
+        Raises:
+            ValueError: `seconds` is not positive.
+
+        """
+        ends = time.time() + _duration(seconds)
+        if self.remaining():
+            return None
+        self._token, self._ends = os.urandom(16).hex(), ends
+        return self._token
+
+    def extend(self, token: str, seconds: float) -> bool:
+        """Makes the claim end `seconds` from now. False: that token's claim has ended, and nothing was changed.
+
+        Raises:
+            ValueError: `seconds` is not positive.
+
+        """
+        ends = time.time() + _duration(seconds)
+        if is_held := self._is_held_with(token):
+            self._ends = ends
+        return is_held
+
+    def release(self, token: str) -> bool:
+        """Ends the claim. False: that token's claim had ended before, and nothing was changed."""
+        if is_held := self._is_held_with(token):
+            self._end()
+        return is_held
+
+    @reads
+    def remaining(self) -> float:
+        """The seconds until the claim ends; 0 if it is free."""
+        return 0.0 if self._ends is None else max(0.0, self._ends - time.time())
+
+    def _is_held_with(self, token: str) -> bool:
+        return token == self._token and self.remaining() > 0
+
+    @at(lambda self: self._ends)
+    def _end(self) -> None:
+        self._token = self._ends = None
+
+
+def _duration(seconds: float) -> float:
+    """`seconds`, if it is a positive number."""
+    if not isinstance(seconds, int | float):
+        raise TypeError(f"seconds must be a number, not {type(seconds).__name__}")
+    if not seconds > 0:
+        raise ValueError(f"seconds must be positive, not {seconds!r}")
+    return seconds
 
 
 @replicated

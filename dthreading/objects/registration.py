@@ -5,6 +5,7 @@ an operator may add one, and the error shows the command.
 
 from __future__ import annotations
 
+import contextlib
 import os
 import shlex
 import sys
@@ -15,24 +16,19 @@ from dthreading._client.calls import runtime
 from dthreading._client.discovery import admin_client
 from dthreading._client.settings import config
 from dthreading._system.modules.module_names import is_in_run, module_name
-from dthreading.errors import ClassMismatch, GroupUnreachable
+from dthreading.errors import ClassMismatch, DThreadingError, GroupUnreachable
 from dthreading.wire.classes.program import Origin
 
 if TYPE_CHECKING:
     from dthreading.objects.class_info import ClassInfo
 
-__all__ = ["define"]
+__all__ = ["define", "other_constants"]
 
 AGAIN_S: Final = 0.005
 """The interval of polling until the group has the class."""
 
 ALIKE: Final = range(1, 100)
 """Leaders of version 0.1.0 must be told which replicas support classes. These are all ids that a test run may have."""
-
-_defined: set[tuple[str, str, str]] = set()
-"""What this process has registered, as (namespace, name, digest). Each is registered only once, or two programs with
-different versions would keep replacing each other's.
-"""
 
 
 def define(known: ClassInfo, namespace: str, mismatch: TypeError) -> None:
@@ -55,8 +51,7 @@ def define(known: ClassInfo, namespace: str, mismatch: TypeError) -> None:
     if hasattr(client, "define"):  # a local group of tests: each of them is new, and this process's alone
         client.define(namespace, known.version, program._replace(origin=origin).encode(), True)
         return
-    key = (namespace, program.name, known.digest)
-    if key in _defined:
+    if namespace in known.registered:
         return
     if settings.embedded or is_in_run(namespace):
         if known.packed.needs_packages:
@@ -68,8 +63,17 @@ def define(known: ClassInfo, namespace: str, mismatch: TypeError) -> None:
         where = f" --namespace {shlex.quote(namespace)}" if namespace else ""
         command = f"dthreading objects add {_place_of(known)}{where}"
         why = mismatch if isinstance(mismatch, ClassMismatch) else f"the group does not know the class {program.name}"
-        raise ClassMismatch(f"{why}: an operator runs `{command}`") from None
-    _defined.add(key)
+        raise ClassMismatch(f"{other_constants(known, namespace)}{why}: an operator runs `{command}`") from None
+    known.registered.add(namespace)
+
+
+def other_constants(known: ClassInfo, namespace: str) -> str:
+    """The beginning of a message that names the constants which differ in the group's class; "" if none is known to."""
+    with contextlib.suppress(DThreadingError):  # an older group does not know the query
+        about = namespace, known.packed.program.encode()
+        if names := admin_client.ask_any(config.current(), "objects.constants", about).get("names"):
+            return f"this program has another value of {' and '.join(names)} than the group's class; "
+    return ""
 
 
 def _ask_until_done(settings: config.Settings, about: tuple[Any, ...]) -> None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import ast
 import linecache
+import re
 import sys
 from collections.abc import Iterator
 from functools import lru_cache
@@ -20,13 +21,17 @@ from typing import Any, Final, TypeAlias
 from dthreading.wire.classes.syntax_trees import Refusal, inner_codes
 
 __all__ = [
+    "MUTATORS",
     "assigned_attributes",
     "assigned_names",
     "binding_of",
+    "cell_binding",
+    "changed_by",
     "closed_over",
     "definition_of",
     "functions_of",
     "is_changed",
+    "parse",
     "rebound_in",
     "registered_with",
     "set_up_of",
@@ -34,12 +39,14 @@ __all__ = [
 
 Definition: TypeAlias = ast.ClassDef | ast.FunctionDef | ast.AsyncFunctionDef | ast.Assign
 
-_MUTATORS: Final = frozenset({
+MUTATORS: Final = frozenset({
     "add", "append", "appendleft", "clear", "difference_update", "discard", "extend", "extendleft", "insert",
     "intersection_update", "move_to_end", "pop", "popitem", "popleft", "remove", "reverse", "rotate", "setdefault",
     "sort", "subtract", "symmetric_difference_update", "update",
 })  # fmt: skip
 """Methods of Python's own containers that change them."""
+
+_KERNEL_CELL: Final = re.compile(r"ipykernel_\d+[/\\]\d+\.py$")
 
 _GENERATED: Final = ("<string", "<attrs")
 """Prefixes of the made-up file names of methods that `dataclass` and the like generate."""
@@ -55,7 +62,9 @@ def functions_of(cls: type) -> Iterator[FunctionType]:
             continue
         if inner.__name__ == "__annotate__":  # Python's own, from 3.14 on
             continue
-        if inner.__module__ == cls.__module__ and inner.__qualname__.startswith(f"{cls.__qualname__}."):
+        # A library may rename a function that it adds to the class, but its code still says where it was written.
+        names = inner.__qualname__, inner.__code__.co_qualname
+        if inner.__module__ == cls.__module__ and all(name.startswith(f"{cls.__qualname__}.") for name in names):
             yield inner
 
 
@@ -93,9 +102,10 @@ def definition_of(thing: Any) -> tuple[Definition, str]:
         found = [node for node in nodes if isinstance(node, ast.Assign) and node.value is own]
     if not found and wanted is ast.ClassDef:
         found = [node for node in nodes if isinstance(node, ast.Assign) and _makes_class(node, thing.__name__)]
-    known = _codes_in(file, lines)
     shape = _shape if _is_compiled_by_python(thing) else _outline
-    changed = any(code.co_filename == file and shape(code) not in known for code in codes)
+    changed = not _is_cell(file) and any(
+        code.co_filename == file and shape(code) not in _codes_in(file, lines) for code in codes
+    )
     if not found and not changed and thing.__name__ == "<lambda>":
         raise Refusal(f"the lambda at {file}:{line} cannot be separated from the rest of its line: write it with def")
     if changed or not found:
@@ -106,7 +116,7 @@ def definition_of(thing: Any) -> tuple[Definition, str]:
 def binding_of(name: str, file: str) -> ast.stmt | None:
     """The last top-level statement of that file that binds the name. The caller may modify the tree."""
     found: ast.stmt | None = None
-    for statement in _top_level(_parse(file).body):
+    for statement in _top_level(parse(file).body):
         match statement:
             case ast.FunctionDef(name=made) if made == name:
                 found = statement
@@ -138,7 +148,7 @@ def registered_with(name: str, file: str) -> list[ast.stmt]:
     """The functions at the top of that file that are decorated with `@name.register`."""
     return [
         statement
-        for statement in _top_level(_parse(file).body)
+        for statement in _top_level(parse(file).body)
         if any(ast.unparse(one).startswith(f"{name}.register") for one in getattr(statement, "decorator_list", ()))
     ]
 
@@ -147,7 +157,7 @@ def set_up_of(name: str, file: str) -> list[ast.stmt]:
     """The top-level statements of that file that modify what has this name: `name.add(1)`, `name.tax = 7`, and
     functions under `@name.route`. The caller may modify the trees.
     """
-    return [statement for statement in _parse(file).body if _sets_up(statement, name)]
+    return [statement for statement in parse(file).body if _sets_up(statement, name)]
 
 
 def _sets_up(statement: ast.stmt, name: str) -> bool:
@@ -220,8 +230,13 @@ def _rebound_in(lines: tuple[str, ...]) -> frozenset[str]:
 
 @lru_cache(8)
 def _changed_in(lines: tuple[str, ...]) -> frozenset[str]:
+    return changed_by(ast.parse("".join(lines)))
+
+
+def changed_by(tree: ast.AST) -> frozenset[str]:
+    """The names of the containers that this code mutates."""
     found: set[str] = set()
-    for node in ast.walk(ast.parse("".join(lines))):
+    for node in ast.walk(tree):
         match node:
             case (
                 ast.Subscript(value=owner, ctx=ast.Store() | ast.Del())
@@ -229,7 +244,7 @@ def _changed_in(lines: tuple[str, ...]) -> frozenset[str]:
                 | ast.Call(func=ast.Attribute(value=owner, attr=("__setitem__" | "__delitem__")))
             ):
                 found.add(_last_name(owner))
-            case ast.Call(func=ast.Attribute(value=owner, attr=name)) if name in _MUTATORS:
+            case ast.Call(func=ast.Attribute(value=owner, attr=name)) if name in MUTATORS:
                 found.add(_last_name(owner))
     return frozenset(found)
 
@@ -240,7 +255,8 @@ def _last_name(node: ast.expr) -> str:
     return node.id if isinstance(node, ast.Name) else node.attr if isinstance(node, ast.Attribute) else ""
 
 
-def _parse(file: str) -> ast.Module:
+def parse(file: str) -> ast.Module:
+    """The file's tree, which the caller may modify."""
     return ast.parse("".join(_lines(file)))
 
 
@@ -251,7 +267,43 @@ def _lines(file: str) -> tuple[str, ...]:
 
 def _place_of(cls: type) -> tuple[str, int]:
     """The file of a class that has no functions, such as an enum."""
-    return getattr(sys.modules.get(cls.__module__), "__file__", None) or f"<{cls.__module__}>", 0
+    names = getattr(sys.modules.get(cls.__module__), "__dict__", {})
+    for cell in _cells(names) if "get_ipython" in names else ():
+        nodes = list(ast.walk(parse(cell)))
+        if any(isinstance(node, ast.ClassDef) and node.name == cls.__name__ for node in nodes):
+            return cell, 0
+        if any(isinstance(node, ast.Assign) and _makes_class(node, cls.__name__) for node in nodes):
+            return cell, 0
+    return names.get("__file__") or f"<{cls.__module__}>", 0
+
+
+def cell_binding(name: str, file: str, names: dict[str, Any]) -> str:
+    """If the file is a notebook's cell, the latest cell that binds the name; else the file."""
+    cells = _cells(names) if _is_cell(file) else ()
+    return next((cell for cell in cells if binding_of(name, cell) is not None), file)
+
+
+def _is_cell(file: str) -> bool:
+    """Whether it is a name under which IPython keeps the text of a cell. That text never changes."""
+    return file.startswith("<ipython-input-") or _KERNEL_CELL.search(file) is not None
+
+
+def _cells(names: dict[str, Any]) -> list[str]:
+    """The cells of the notebook with these globals, the one that ran last first. Jupyter names a cell after its text,
+    so only the history shows that an earlier text has run again.
+    """
+    history = {text.strip(): number for number, text in enumerate(names.get("_ih", ()))}
+    cells = [file for file in reversed([*linecache.cache]) if _is_cell(file) and _is_python(_lines(file))]
+    return sorted(cells, key=lambda cell: -history.get("".join(_lines(cell)).strip(), sys.maxsize))
+
+
+@lru_cache(1024)
+def _is_python(lines: tuple[str, ...]) -> bool:
+    try:
+        ast.parse("".join(lines))
+    except SyntaxError:
+        return False
+    return True
 
 
 @lru_cache(8)

@@ -12,9 +12,9 @@ from collections.abc import Container, Iterator
 from types import ModuleType
 from typing import Any, Final
 
-from dthreading.objects.source import assigned_names
+from dthreading.objects.source import assigned_names, changed_by
 
-__all__ = ["SHARED", "annotated", "is_on_every_host", "is_own", "strip"]
+__all__ = ["SHARED", "annotated", "is_on_every_host", "is_own", "locals_of", "strip"]
 
 SHARED: Final = frozenset({list, dict, set})
 """The mutable types that a module may use for constants."""
@@ -57,7 +57,7 @@ def annotated(statement: ast.AST, names: dict[str, Any]) -> Iterator[Any]:
                         continue  # a Literal, say
 
 
-def strip(statement: Any, names: dict[str, Any], *, typed: bool = False) -> Any:
+def strip(statement: Any, names: dict[str, Any], *, typed: bool = False, filled: frozenset[str] = frozenset()) -> Any:
     """Strips the statement in place, and returns it.
 
     Args:
@@ -65,12 +65,13 @@ def strip(statement: Any, names: dict[str, Any], *, typed: bool = False) -> Any:
         names: the values of its names. Each attribute of a user's module, as in `helpers.total()`, is replaced by a new
             name, which is added here; "$" plus that name gives its module and original name.
         typed: whether a library reads the annotations of its attributes, which then stay as strings.
+        filled: the containers that are filled at import. A statement that fills one does not work on a copy.
 
     """
-    return _Stripper(names, typed).visit(statement)
+    return _Stripper(names, typed, changed_by(statement) & filled).visit(statement)
 
 
-def _locals_of(statement: ast.AST) -> frozenset[str]:
+def locals_of(statement: ast.AST) -> frozenset[str]:
     """The names of arguments and local variables, whose values are unknown here."""
     arguments = {node.arg for node in ast.walk(statement) if isinstance(node, ast.arg)}
     return frozenset(arguments | {node.id for node in assigned_names(statement)})
@@ -91,8 +92,8 @@ def is_own(module: Any, names: dict[str, Any]) -> bool:
 
 
 class _Stripper(ast.NodeTransformer):
-    def __init__(self, names: dict[str, Any], typed: bool) -> None:
-        self._names, self._typed = names, typed
+    def __init__(self, names: dict[str, Any], typed: bool, filled: frozenset[str]) -> None:
+        self._names, self._typed, self._filled = names, typed, filled
         self._locals: frozenset[str] = frozenset()
 
     def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
@@ -110,7 +111,7 @@ class _Stripper(ast.NodeTransformer):
 
     def visit_Name(self, node: ast.Name) -> ast.expr:
         """Copies a constant list, dict or set at each use: the group keeps no state that objects share."""
-        is_constant = type(self._names.get(node.id)) in SHARED and node.id.isupper()
+        is_constant = type(self._names.get(node.id)) in SHARED and node.id.isupper() and node.id not in self._filled
         if not is_constant or node.id in self._locals or not isinstance(node.ctx, ast.Load):
             return node
         return ast.copy_location(ast.Call(ast.Name("$copy", ast.Load()), [node], []), node)
@@ -140,7 +141,7 @@ class _Stripper(ast.NodeTransformer):
 
     def visit_Lambda(self, node: Any) -> Any:
         """Arguments and local variables shadow the globals of the same name."""
-        outside, self._locals = self._locals, self._locals | _locals_of(node)
+        outside, self._locals = self._locals, self._locals | locals_of(node)
         self.generic_visit(node)
         self._locals = outside
         return node

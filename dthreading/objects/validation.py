@@ -14,6 +14,7 @@ from contextlib import contextmanager
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
+from dthreading.objects.filled_tables import WHILE_DEFINED
 from dthreading.objects.source import assigned_attributes, closed_over, is_changed
 from dthreading.objects.stripped_source import is_own
 from dthreading.wire.classes.data import made_of
@@ -26,9 +27,6 @@ MUTABLE: Final = (list, dict, set, bytearray, deque)
 
 _MANAGING: Final = contextmanager(lambda: iter(())).__code__
 """The code of the wrapper that `@contextmanager` makes."""
-
-_WHILE_DEFINED: Final = frozenset({"__init_subclass__", "__set_name__"})
-"""Hooks that run while classes are defined, and so do the same in every host."""
 
 
 def check_methods(cls: type) -> None:
@@ -99,7 +97,7 @@ def check_stores(statement: ast.stmt, names: dict[str, Any], own: str) -> None:
         own: the class that it defines.
 
     """
-    early = [one for one in ast.walk(statement) if getattr(one, "name", "") in _WHILE_DEFINED]
+    early = [one for one in ast.walk(statement) if getattr(one, "name", "") in WHILE_DEFINED]
     excused = {node for one in early for node in ast.walk(one)}
     for node in ast.walk(statement):
         if node in excused:
