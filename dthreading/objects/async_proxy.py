@@ -20,7 +20,7 @@ from dthreading._client.process.coroutines import coroutine_function, require_lo
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import fencing
 from dthreading._client.session.calls import READ, Request
-from dthreading.errors import ClassMismatch, DThreadingError, OutcomeUnknown
+from dthreading.errors import ClassMismatch, DThreadingError, ObjectMismatch, OutcomeUnknown
 from dthreading.objects.class_proxy import NO_CLASSES, Method, Shared
 
 if TYPE_CHECKING:
@@ -55,11 +55,22 @@ class Caller:
     async def _shared_call(self, method: Method, values: list[Any]) -> Any:
         owner = self._owner
         arguments = owner._shared_arguments(method, values)
+        try:
+            return await self._call(method, arguments)
+        except TypeError:
+            if feature := owner._shared_new_feature(method, arguments[1]):
+                await _in_thread(owner._shared_check_version, method, feature)
+            raise
+
+    async def _call(self, method: Method, arguments: tuple[Any, ...]) -> Any:
+        owner = self._owner
         if not owner._proxy_settled:
             owner._proxy_settle()
         key = require_loop(), id(owner)
         if key in _first_calls or not owner._proxy_target.known:
             async with _first_calls.setdefault(key, asyncio.Lock()):
+                if not owner._proxy_target.known and owner._shared_wants_upgrade:
+                    await _in_thread(owner._proxy_exist, READ, None)
                 if not owner._proxy_target.known:
                     operation, nothing = owner._proxy_probe
                     await self._ask_with_class(Method("", operation, READ), nothing)
@@ -70,13 +81,10 @@ class Caller:
         """Makes the call, and registers the class first if the group lacks it."""
         try:
             return await self._ask(method, arguments)
-        except TypeError as mismatch:
-            if not isinstance(mismatch, ClassMismatch) and NO_CLASSES not in str(mismatch):
+        except (TypeError, ObjectMismatch) as mismatch:
+            if not isinstance(mismatch, ClassMismatch | ObjectMismatch) and NO_CLASSES not in str(mismatch):
                 raise
-        thread = ThreadPoolExecutor(1)  # all of the loop's own may be waiting for this very call
-        brought = thread.submit(self._owner._proxy_exist, READ, None)
-        thread.shutdown(wait=False)
-        await asyncio.wrap_future(brought)
+        await _in_thread(self._owner._proxy_exist, READ, None)
         return await self._ask(method, arguments)
 
     async def _ask(self, method: Method, arguments: tuple[Any, ...]) -> Any:
@@ -102,6 +110,13 @@ class Caller:
             return answer.value
         finally:
             async_call.leave()
+
+
+async def _in_thread(function: Callable[..., None], *arguments: Any) -> None:
+    thread = ThreadPoolExecutor(1)  # all of the loop's own may be waiting for this very call
+    done = thread.submit(function, *arguments)
+    thread.shutdown(wait=False)
+    await asyncio.wrap_future(done)
 
 
 class _Leaving(NamedTuple):
@@ -134,7 +149,7 @@ class Awaited(Generic[T_co]):
 
     def __getattr__(self, name: str) -> Any:
         owner = self._awaited
-        member = inspect.getattr_static(type(owner), name, None)
+        member = inspect.getattr_static(type(owner), name, None) or owner._shared_attribute(name)
         if isinstance(member, property) and hasattr(member.fget, "__wrapped__"):
             return member.__get__(Caller(owner))
         if _is_stub(member):

@@ -53,6 +53,10 @@ class ClassRequests:
             case "add", (str(namespace), int(version), bytes(program), bool(replaces), *more):
                 origins = [one for one in more if type(one) is bytes]  # beside numbers, which older leaders need
                 return self._add(namespace, version, program, replaces, origins)
+            case "constants", (str(namespace), bytes(program)) if len(program) <= PROGRAM_BYTES_MAX:
+                asked = Program.decode(program)  # which of its constants have other values in the group's class?
+                known = self._machine.classes.find(namespace, asked.name)
+                return {**done(""), "names": asked.other_constants(Program.decode(known.data)) if known else []}
             case "list", ():
                 return {**done(""), "classes": self._list()}
             case "remove", (str(namespace), str(name)):

@@ -76,8 +76,8 @@ async def test_unsupported_use_raises():
     jobs = awaited(named("jobs", Jobs))
     with pytest.raises(TypeError, match="missing 1 required"):
         jobs.put()
-    with pytest.raises(AttributeError, match="kept by the group"):
-        jobs.waiting
+    with pytest.raises(AttributeError, match="has no attribute 'other'"):
+        jobs.other
     with pytest.raises(AttributeError, match="cannot be awaited"):
         jobs.state = 1
     with pytest.raises(TypeError, match="not iterable"):
