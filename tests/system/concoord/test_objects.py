@@ -43,7 +43,7 @@ def test_builtin_objects_have_proxy_and_str_and_pass_safety_check(name: str, ins
     assert (package / "proxy" / f"{name.lower()}.py").read_text() == proxygenerator.proxy_of(cls)
     assert isinstance(Kept(name).call("__str__" if "__str__" in classes.methods_of(cls) else "__repr__"), str)
     source = (package / "object" / f"{name.lower()}.py").read_bytes()
-    assert any(safetychecker.validators(source)) == (name == "Pinger")
+    assert any(safetychecker.flaws(source)) == (name == "Pinger")
     assert not any(proxygenerator.cut_short(source))
 
 
@@ -52,7 +52,7 @@ def test_builtin_objects_have_proxy_and_str_and_pass_safety_check(name: str, ins
     ["import os.path", "from . import x", "from concoord import main", "f = [eval][0]", "().__class__.__base__"],
 )
 def test_safety_checker_rejects_external_access(text: str) -> None:
-    assert any(safetychecker.validators(text.encode()))
+    assert any(safetychecker.flaws(text.encode()))
 
 
 def test_lock_state_does_not_grow_with_calls_or_clients() -> None:
