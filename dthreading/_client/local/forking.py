@@ -9,8 +9,8 @@ anything; so the child may create anew what ended with the parent.
 Locks are exempt: their state ends with the sessions that hold or wait for them, so a free lock can be created by its
 first user. A process that has only free locks needs neither a group nor a thread to fork.
 
-Local objects (see `local`) are shared before the fork. If that fails, because the group is unreachable or an item
-cannot be sent, the object stays with the parent and the child gets its own.
+Local objects (see `local`) are shared before the fork, except queues (see `on_demand`). If that fails, because the
+group is unreachable, the object stays with the parent and the child gets its own.
 
 The parent must not detach at once either: `Process(target=work, args=(Queue(),)).start()` leaves it no proxy, and the
 child may not have run yet. So the objects are marked as `travelling`, like pickled ones.
@@ -27,6 +27,7 @@ from typing import Final
 from dthreading._client.calls import runtime
 from dthreading._client.discovery import embedded
 from dthreading._client.kinds import Family, kinds_of
+from dthreading._client.local import on_demand
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import local
 from dthreading._client.proxies.lifetimes import travelling
@@ -138,6 +139,7 @@ def _after_fork_in_child() -> None:
         private = reference()
         if private is not None:
             private._local_inherited(_unshared.get(id(private)))
+    on_demand.after_fork_in_child()
 
 
 def _alive() -> list[Proxy]:
@@ -164,4 +166,6 @@ def _is_settled(proxy: Proxy) -> bool:
 def install() -> None:
     """Registers the fork hooks, for this process and its children."""
     if hasattr(os, "register_at_fork"):
-        os.register_at_fork(before=_before_fork, after_in_child=_after_fork_in_child)
+        os.register_at_fork(
+            before=_before_fork, after_in_parent=on_demand.after_fork_in_parent, after_in_child=_after_fork_in_child
+        )

@@ -31,6 +31,7 @@ from dthreading._client.proxies.local import (
     local_objects,
     moving,
     moving_counterpart,
+    share,
     share_timeout_s,
     sharing,
 )
@@ -280,6 +281,10 @@ class Monitored(Local):
         forget(reference)
         return True
 
+    def _local_is_elsewhere(self) -> bool:
+        """Whether its state is in the process that forked this one, so that the first use has to share it."""
+        return False
+
     def _local_first_use(self) -> None:
         """Reopens the monitors at the first use, and issues the pending warning."""
         self._local_reopen()
@@ -308,7 +313,9 @@ def moved_to(proxy: Any) -> Any:
         return proxy
     with sharing:
         if isinstance(proxy, Monitored):
-            if has_warning(proxy):
+            if proxy._local_is_elsewhere():
+                share(proxy)
+            elif has_warning(proxy):
                 proxy._local_first_use()
             elif (
                 moving_counterpart(proxy) is not None

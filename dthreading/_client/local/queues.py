@@ -9,7 +9,6 @@ are taken in the group as well, since their `task_done` will go there.
 
 from __future__ import annotations
 
-import functools
 import operator
 import queue
 from bisect import bisect, insort
@@ -18,7 +17,8 @@ from itertools import count, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 
 from dthreading._client.calls import runtime
-from dthreading._client.local.monitor import Monitor, Monitored, Moved, moved_to
+from dthreading._client.local.monitor import Monitor, Moved, moved_to
+from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.local.returns import Returns, Taken
 from dthreading._client.primitives import queue_batches, queue_items, queue_tasks
 from dthreading._client.primitives.arguments import as_maxsize
@@ -248,7 +248,7 @@ class SmallestFirst(FifoOrder, InOrder):
         self.length += len(tail)
 
 
-class MonitoredQueue(Monitored):
+class MonitoredQueue(SharedOnDemand):
     """The methods that private queues have in place of calls to the group."""
 
     _local_kind: ClassVar[type[FifoOrder]] = FifoOrder
@@ -344,6 +344,8 @@ class MonitoredQueue(Monitored):
         return self._proxy_status()[0]
 
     def _proxy_peek(self, operation: str) -> Any:
+        if self._local_is_elsewhere():
+            return None
         return self._qsize() if operation == "qsize" else super()._proxy_peek(operation)
 
     @property
@@ -403,10 +405,9 @@ class MonitoredQueue(Monitored):
         if local.is_shutdown:
             shared.shutdown(self, local.discards)
 
-    def _local_inherited(self, why: object) -> None:
-        """Makes the child's queue raise: the items stay with the parent, and an empty queue would hide that."""
-        self._local = self._local_kind(0)
-        told = functools.partial(TypeError, f"this queue stayed with the process that forked this one: {why}")
+    def _local_replace(self, closed: Any) -> bool:
+        former, self._local = self._local, self._local_kind(self._local.maxsize)
         for monitor in self._local_monitors():
             with monitor.lock:
-                monitor.close(told)
+                monitor.close(closed)
+        return bool(former._qsize())

@@ -10,14 +10,14 @@ from __future__ import annotations
 
 import _thread
 import contextlib
-import functools
 from collections import deque
 from itertools import repeat
 from queue import Empty
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import runtime
-from dthreading._client.local.monitor import Monitored, Moved, moved_to
+from dthreading._client.local.monitor import Moved, moved_to
+from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.primitives import queue_items
 from dthreading._client.primitives.arguments import timeout_in_seconds
 from dthreading._client.process.interpreter import run_uninterrupted
@@ -111,7 +111,7 @@ class Line:
             self.waiting.remove(waiter)
 
 
-class LineQueue(Monitored):
+class LineQueue(SharedOnDemand):
     """The methods that a private SimpleQueue has in place of calls to the group."""
 
     _local: Line
@@ -154,6 +154,8 @@ class LineQueue(Monitored):
         return size if line.closed is None else int(_retry_target(self, line).qsize())
 
     def _proxy_peek(self, operation: str) -> Any:
+        if self._local_is_elsewhere():
+            return None
         return self.qsize() if operation == "qsize" else super()._proxy_peek(operation)
 
     # --- the move
@@ -184,12 +186,10 @@ class LineQueue(Monitored):
             each = [(False, queue_items.send(self, item), None, token) for item in items]
             runtime.client().call_each(self._proxy_target, "put", each, PUT_SIMPLE)
 
-    def _local_inherited(self, why: object) -> None:
-        """Makes the child's queue raise, as `MonitoredQueue` does."""
-        self._local = Line()
-        self._local.close(
-            functools.partial(TypeError, f"this queue stayed with the process that forked this one: {why}")
-        )
+    def _local_replace(self, closed: Any) -> bool:
+        former, self._local = self._local, Line()
+        self._local.close(closed)
+        return bool(former.items)
 
 
 # --- Calls that may be under way during a move. Functions, since the queue's class may have changed by then.

@@ -544,7 +544,7 @@ def test_fork_with_unreachable_group_has_bounded_delay(group: Group, start: Prog
     program = start(
         """
         def main():
-            results = queue.Queue()
+            results, done = queue.Queue(), threading.Event()
             if not os.fork():
                 os._exit(3)
             say(os.waitstatus_to_exitcode(os.wait()[1]))

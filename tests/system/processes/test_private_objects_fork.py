@@ -59,7 +59,81 @@ def test_unpicklable_queue_stays_with_parent_after_fork(group: Group, start: Pro
         DTHREADING_NAMING="auto",
     )
     assert "stayed with the process that forked this one: a function cannot be put" in program.hears()
-    program.ends(says=("kept second by the child 3",), complains="could not be shared before a fork")
+    program.ends(says=("kept second by the child 3",))
+
+
+def test_fork_alone_leaves_queues_private(start: Programs) -> None:
+    """They still hand out the very objects, and the process has no session."""
+    program = start(
+        """
+        import multiprocessing
+        from dthreading._client.calls import runtime
+        def main():
+            queues, item = [queue.Queue(), queue.LifoQueue(), queue.SimpleQueue()], lambda: None
+            queues[0].put(item)
+            with multiprocessing.get_context("fork").Pool(1) as pool:
+                pool.map(abs, [-1])
+            for one in queues:
+                one.put(item)
+            say(all(one.get() is item for one in queues), runtime.has_group())
+        main()
+    """,
+        options=("-W", "ignore::DeprecationWarning"),
+        DTHREADING_NAMING="auto",
+    )
+    program.ends(says=("True False",))
+
+
+def test_descendants_share_queue_that_parent_changed_and_dropped(start: Programs) -> None:
+    """The first user is a grandchild."""
+    program = start(
+        """
+        import gc
+        def main():
+            jobs, results, go = queue.PriorityQueue(), queue.SimpleQueue(), os.pipe()
+            jobs.put(2)
+            if not os.fork():
+                os.read(go[0], 1)
+                if not os.fork():
+                    with jobs.task() as job:
+                        results.put(job)
+                    jobs.qsize()
+                    os._exit(0)
+                os.wait()
+                results.put((jobs.get(), jobs.maxsize))
+                os._exit(0)
+            jobs.put(1)
+            jobs.maxsize = 5
+            del jobs
+            gc.collect()
+            os.write(go[1], b"x")
+            say(results.get(), results.get())
+            os.wait()
+        main()
+    """,
+        options=("-W", "ignore::DeprecationWarning"),
+        DTHREADING_NAMING="auto",
+    )
+    program.ends(says=("1 (2, 5)",))
+
+
+def test_parent_frees_queue_when_child_has_ended(start: Programs) -> None:
+    program = start(
+        """
+        import weakref, threading as plain
+        def main():
+            jobs, freed = queue.Queue(), plain.Event()
+            weakref.finalize(jobs, freed.set)
+            if not os.fork():
+                os._exit(0)
+            del jobs
+            os.wait()
+            say(freed.wait(60))
+        main()
+    """,
+        DTHREADING_NAMING="auto",
+    )
+    program.ends(says=("True",))
 
 
 def test_forked_child_can_reinitialize_lock(group: Group, start: Programs) -> None:
@@ -86,3 +160,21 @@ def test_forked_child_can_reinitialize_lock(group: Group, start: Programs) -> No
         DTHREADING_NAMING="auto",
     )
     program.ends(says=("7 True True True",))
+
+
+def test_child_that_closed_its_descriptors_shares_queue(start: Programs) -> None:
+    program = start(
+        """
+        def main():
+            results = queue.Queue()
+            if not os.fork():
+                os.closerange(3, 1000)
+                results.put("by the child")
+                os._exit(0)
+            say(results.get())
+            os.wait()
+        main()
+    """,
+        DTHREADING_NAMING="auto",
+    )
+    program.ends(says=("by the child",))

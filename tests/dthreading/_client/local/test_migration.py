@@ -8,7 +8,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading._client.local import forking
+from dthreading._client.local import forking, on_demand
 from dthreading._client.proxies import local
 from tests.tracing import calling_at, local_files
 
@@ -109,8 +109,9 @@ def test_named_and_redelivering_objects_start_shared(late_group):
         assert not is_local(shared)
 
 
-def test_fork_shares_all_objects_except_free_locks(late_group):
-    """With what is in them. Free locks are made anew by whoever comes first."""
+def test_fork_shares_all_objects_except_free_locks(late_group, monkeypatch):
+    """With what is in them. Free locks are made anew by whoever comes first. Linux also leaves queues to that."""
+    monkeypatch.setattr(on_demand, "IS_LINUX", False)
     free, held, line, permits = dthreading.Lock(), dthreading.Lock(), dthreading.queue.Queue(), dthreading.Semaphore(2)
     held.acquire()
     line.put("first")

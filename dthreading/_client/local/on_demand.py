@@ -1,0 +1,225 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Private queues across a fork: they stay with the parent until a child uses one.
+
+A move makes a queue copy its items, so a process pool must not move the queues of unrelated threads. Instead the parent
+listens on an abstract Unix socket. A child, or a later descendant, sends the queue's random key at its first use; the
+parent then moves the queue to the group and answers with its name.
+
+The parent keeps the queues alive for as long as a descendant may ask: each fork has a pipe, whose write end only the
+descendants hold. Where there are no abstract sockets, a fork moves the queues at once, like other objects.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+
+from __future__ import annotations
+
+import contextlib
+import os
+import select
+import socket
+import threading
+import weakref
+from typing import Any, Final, NamedTuple
+
+import msgpack
+
+from dthreading._client.local.monitor import Monitored, Moved
+from dthreading._client.naming.names import Name
+from dthreading._client.process.logger import logger
+from dthreading._client.proxies import local
+from dthreading._client.proxies.lifetimes import travelling
+from dthreading._system.platforms import IS_LINUX
+from dthreading.errors import GroupUnreachable
+from dthreading.wire.messages import Lifetime
+
+__all__ = ["SharedOnDemand", "after_fork_in_child", "after_fork_in_parent"]
+
+KEY_BYTES: Final = 16
+"""Any process of this machine can connect, so a key must not be guessable."""
+
+REQUEST_S: Final = 5.0
+"""How long the parent waits for the key of a process that has connected."""
+
+
+class _Offer(NamedTuple):
+    """Where, and by which key, a descendant asks for a queue."""
+
+    address: bytes
+    key: bytes
+    had_items: bool = False
+
+
+class _Lender:
+    """The parent's side: its socket, and the thread that answers there."""
+
+    def __init__(self) -> None:
+        self.address = f"\0dthreading-{os.urandom(KEY_BYTES).hex()}".encode()
+        self.keys: weakref.WeakKeyDictionary[SharedOnDemand, bytes] = weakref.WeakKeyDictionary()
+        self._queues: weakref.WeakValueDictionary[bytes, SharedOnDemand] = weakref.WeakValueDictionary()
+        self._kept: dict[int, list[SharedOnDemand]] = {}
+        """The queues of each fork, by the read end of its pipe."""
+        self._is_serving = False
+        with contextlib.ExitStack() as stack:
+            self._listener = stack.enter_context(socket.socket(socket.AF_UNIX))
+            self._listener.bind(self.address)
+            self._listener.listen(socket.SOMAXCONN)
+            self._poller = stack.enter_context(select.epoll())
+            self._poller.register(self._listener, select.EPOLLIN)
+            self._opened = stack.pop_all()
+        weakref.finalize(self, self._listener.detach)  # at exit it stays open for as long as the thread may answer
+
+    def offer(self, queue: SharedOnDemand) -> None:
+        if queue not in self.keys:
+            self.keys[queue] = key = os.urandom(KEY_BYTES)
+            self._queues[key] = queue
+
+    def keep(self, pipe: int, queues: list[SharedOnDemand]) -> None:
+        """Keeps the queues until the pipe has no writer, and answers from now on."""
+        self._kept[pipe] = queues
+        self._poller.register(pipe, select.EPOLLHUP)
+        with local.sharing:
+            if not self._is_serving:
+                threading.Thread(target=self._serve, name="dthreading-forks", daemon=True).start()
+                self._is_serving = True
+
+    def close(self) -> None:
+        """Closes a forked child's copies of the descriptors."""
+        self._opened.close()
+        for pipe in self._kept:
+            os.close(pipe)
+
+    def _serve(self) -> None:
+        while True:
+            for descriptor, _ in self._poller.poll():
+                if descriptor in self._kept:
+                    self._poller.unregister(descriptor)
+                    del self._kept[descriptor]
+                    os.close(descriptor)
+                else:
+                    with contextlib.suppress(OSError):  # the child has gone
+                        self._answer()
+
+    def _answer(self) -> None:
+        connection, _ = self._listener.accept()
+        with connection:
+            connection.settimeout(REQUEST_S)
+            queue = self._queues.get(connection.recv(KEY_BYTES))
+            connection.sendall(msgpack.packb({} if queue is None else _share(queue)), socket.MSG_NOSIGNAL)
+            connection.shutdown(socket.SHUT_WR)  # a process that was forked meanwhile has a copy of the descriptor
+
+
+def _share(queue: SharedOnDemand) -> dict[str, Any]:
+    """Moves the queue, and returns the answer for the child."""
+    try:
+        local.share(queue)
+    except Exception as error:  # noqa: BLE001 - raised in the child
+        return {"error": ascii(str(error))[1:-1], "is_unreachable": isinstance(error, GroupUnreachable)}
+    target = queue._proxy_target
+    travelling.add(target)
+    return {"namespace": target.namespace, "name": target.name, "arguments": target.arguments}
+
+
+def _ask(offer: _Offer) -> dict[str, Any]:
+    """The parent's answer; empty if the parent or its queue has ended."""
+    with contextlib.suppress(ConnectionError), socket.socket(socket.AF_UNIX) as connection:
+        connection.settimeout(None)
+        connection.connect(offer.address)
+        connection.sendall(offer.key, socket.MSG_NOSIGNAL)
+        with connection.makefile("rb") as stream:
+            if packed := stream.read():
+                answer: dict[str, Any] = msgpack.unpackb(packed)
+                return answer
+    return {}
+
+
+class _Fork(threading.local):
+    """The fork that the calling thread is making."""
+
+    def __init__(self) -> None:
+        self.pipe: tuple[int, int] | None = None
+        self.queues: list[SharedOnDemand] = []
+
+
+_fork: Final = _Fork()
+_lenders: Final[list[_Lender]] = []
+"""This process's, once it has forked with a private queue."""
+_inherited: Final[weakref.WeakKeyDictionary[SharedOnDemand, _Offer]] = weakref.WeakKeyDictionary()
+"""The queues that an ancestor has, and that this process has not used yet."""
+
+
+class SharedOnDemand(Monitored):
+    """A local object that a fork leaves with the parent, until a child uses it."""
+
+    __slots__ = ()
+
+    def _local_replace(self, closed: Any) -> bool:
+        """Drops the local state of a forked child. Calls raise `closed()` from now on. Returns whether it had items."""
+        raise NotImplementedError
+
+    def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:
+        if self in _inherited:
+            return True
+        if IS_LINUX and hasattr(select, "epoll"):
+            with contextlib.suppress(OSError):  # no descriptor is left, or a sandbox forbids it
+                if not _lenders:
+                    _lenders.append(_Lender())
+                _fork.pipe = _fork.pipe or os.pipe()
+                self._local_make_target()  # so that the children agree on a name if the parent ends
+                _lenders[0].offer(self)
+                _fork.queues.append(self)
+                return True
+        return super()._local_before_fork(reference, seed)
+
+    def _local_inherited(self, why: object) -> None:
+        """Makes the child's first call ask the parent. If it cannot, it raises: an empty queue would hide that."""
+        if self in _inherited:
+            return
+        key = _lenders[0].keys.get(self) if _lenders and why is None else None
+        if key is None:
+            self._local_replace(lambda: _stayed(why))
+        else:
+            _inherited[self] = _Offer(_lenders[0].address, key, had_items=self._local_replace(Moved))
+
+    def _local_is_elsewhere(self) -> bool:
+        return self in _inherited
+
+    def _local_move(self) -> None:
+        offer = _inherited.get(self)
+        if offer is None:
+            super()._local_move()
+            return
+        answer = _ask(offer)
+        if "error" in answer:
+            raise GroupUnreachable(answer["error"]) if answer["is_unreachable"] else _stayed(answer["error"])
+        if answer:
+            self._local_shared._proxy_set_name(self, Name(answer["name"], Lifetime.PRIVATE), tuple(answer["arguments"]))
+            self._proxy_target.namespace, self._proxy_settled = answer["namespace"], True
+            self._proxy_find_record()
+        elif offer.had_items:
+            logger.warning(
+                "%r begins empty: the items that it had at the fork ended with the parent", self._proxy_target
+            )
+        self.__class__ = self._local_shared
+        del _inherited[self]
+
+
+def _stayed(why: object) -> TypeError:
+    return TypeError(f"this queue stayed with the process that forked this one: {why}")
+
+
+def after_fork_in_parent() -> None:
+    """Begins to answer the child."""
+    pipe, queues, _fork.pipe, _fork.queues = _fork.pipe, _fork.queues, None, []
+    if pipe is not None:
+        reader, writer = pipe
+        os.close(writer)
+        _lenders[0].keep(reader, queues)
+
+
+def after_fork_in_child() -> None:
+    """Leaves the socket to the parent. The pipe's write end stays open until this process ends."""
+    pipe, _fork.pipe, _fork.queues = _fork.pipe, None, []
+    if pipe is not None:
+        os.close(pipe[0])
+    while _lenders:
+        _lenders.pop().close()
