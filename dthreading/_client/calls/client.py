@@ -1,20 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`Client`: makes a call, waits for its answer, and gives it up at a timeout or Ctrl-C. The thread and the socket are
-in `service`, `dialer` and `link`.
+"""`Client`: the life cycle of a call (see `life_cycle`) over a connection. The thread and the socket are in `service`,
+`dialer` and `link`.
 
-A calling thread encodes its call, writes it to the socket itself, and sleeps until the answer comes. No step on this
-path takes a lock that another call of the same thread might hold (signal handlers, `__del__`), or creates a `Thread`
-object. Any exception that ends a wait undoes the call, KeyboardInterrupt above all.
-
-A thread may also `begin` many calls before it waits for the first. A coroutine, which must not block its thread, uses
-`launch` (see `event_loops`). Calls that one thread begins reach the group in order once their objects are attached.
-Launched calls always do, within one session.
+A calling thread encodes its call, writes it to the socket itself, and sleeps until the answer comes. A coroutine, which
+must not block its thread, uses `launch` (see `event_loops`). Launched calls reach the group in order, within one
+session.
 """
 
 from __future__ import annotations
 
 import _thread
-import functools
 import os
 import socket
 import sys
@@ -22,19 +17,19 @@ from collections import deque
 from itertools import islice, repeat
 from typing import TYPE_CHECKING, Any, Final
 
+from dthreading._client.calls.life_cycle import CLOSED, BaseClient, new_wake
 from dthreading._client.connection import long_waits, reader
 from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
 from dthreading._client.connection.service import Service
-from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Request, Target, turns
+from dthreading._client.session.calls import GIVE_BACK, Answer, CallPolicy, PendingCall, Request, Target, turns
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.endings import OnLost
 from dthreading._client.session.lease import State
-from dthreading._client.session.retry_policy import Deadline, NextStep, lost_error, when_late, when_lost
+from dthreading._client.session.retry_policy import Deadline, NextStep, lost_error, when_late
 from dthreading._system.modules.module_names import readable
 from dthreading._system.os_calls import NEVER, boottime, check_stack_room, monotonic, sleep
 from dthreading._system.platforms import IS_LINUX
-from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, OutcomeUnknown, from_wire
-from dthreading.wire.messages import Status
+from dthreading.errors import GroupUnreachable, OutcomeUnknown
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -52,8 +47,6 @@ START_AGAIN_S: Final = 0.2
 
 GIVE_WAY_S: Final = 0.00001
 """The shortest sleep. A thread that releases the GIL without sleeping has it back before another is awake."""
-
-CLOSED: Final = "this client was closed"
 
 TOGETHER_MAX: Final = 256
 """The most calls of `call_each` in flight. Each takes a call slot, which the replicas remember."""
@@ -74,16 +67,17 @@ BURST_S: Final = 0.0005
 
 BURST_MAX: Final = 3
 """So many calls of a burst are written by their caller. The service thread writes the rest in batches, even if the
-event loop blocks right afterwards.
+event loop blocks right afterwards: see benchmarks/latency/asyncio_tasks.py.
 """
 
 _finalizing = sys.is_finalizing
 _get_ident = _thread.get_ident
-_allocate_lock = _thread.allocate_lock
 
 
-class Client:
+class Client(BaseClient):
     """One process's connection to one group. `runtime.client()` gives it; nothing is opened before the first call."""
+
+    _service: Service
 
     def __init__(self, settings: Settings, *, threaded: bool = True) -> None:
         self.settings = settings
@@ -95,83 +89,6 @@ class Client:
         """For calls made inside a turn of the service thread: see `_inner_client`."""
         self._burst = 0
         self._burst_until = 0.0
-
-    def call(
-        self,
-        target: Target,
-        operation: str,
-        arguments: tuple[Any, ...],
-        policy: CallPolicy,
-        timeout: float | None = None,
-        *,
-        others: tuple[Target, ...] = (),
-        kept: Callable[[Answer], object] | None = None,
-        within: int = 0,
-        begun: Callable[[], object] | None = None,
-    ) -> Answer:
-        """Performs one operation, once. Returns its answer, or raises its error.
-
-        Args:
-            target: attached on first use in each session.
-            operation: its name on the wire.
-            arguments: plain values. A `Target` among them is sent as its handle, and must be listed in `others` too.
-            policy: one of the constants of `dthreading._client.session.calls`.
-            timeout: how long it may wait in the replicated state; None is for ever.
-            others: targets among the arguments.
-            kept: called with the final answer if the wait was interrupted and `policy.interrupt_keeps` is set. The
-                interrupt is raised after that.
-            within: the session that granted what this call depends on, if any. The call is made in no other.
-            begun: called once the call is queued, so that later calls come behind it.
-
-        Returns:
-            The replica's answer. After a timeout, the object's final answer to the withdrawn call (False, or an error);
-            or Answer(False, 0) if none came and `policy.patience` allows that.
-
-        """
-        service = self._service
-        if (service.ident == _get_ident() or service.starting) and service.is_served_here():
-            if policy.silent and not others:
-                return self._send_unwaited(target, operation, arguments, policy)
-            stand_in = self._inner_client()
-            if stand_in is not self:
-                for close in list(service.closers):
-                    close()  # nobody would answer a recall while this thread waits
-                return stand_in.call(
-                    target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
-                )
-        deadline = None if timeout is None and policy.parks else self._deadline(policy, timeout)
-        while True:
-            if self.closed:
-                raise GroupUnreachable(CLOSED)
-            if _finalizing():
-                service.take_over()
-            wake = _allocate_lock()
-            wake.acquire()
-            call = PendingCall(target, operation, arguments, policy, others, timeout is not None, wake, within)
-            try:
-                self._begin(call)
-                if begun is not None:
-                    begun()
-                if not self._wait(call, deadline) and not self._outcome(call, deadline):
-                    return _TIMED_OUT
-                session = call.session
-                if call.status == _OK and not call.lost and session is not None and call.call_slot is not None:
-                    answer = _answer((call.value, session.id))
-                    if not policy.uses_up or service.received(call):
-                        session.finish(call)
-                        return answer
-                failures: list[Any] = [self._failure(call, deadline)]
-                if failures[0] is None:
-                    return _TIMED_OUT
-            except BaseException:
-                self._service.interrupted(call)
-                if policy.interrupt_keeps:
-                    self._keep(call, kept)
-                else:
-                    self._service.abandon(call)
-                raise
-            if failures[0] is not _AGAIN:
-                raise failures.pop()  # a variable would form a reference cycle with the traceback
 
     def holds_are_valid(self, session: int) -> bool:
         """Whether that session is still valid. False is final."""
@@ -217,8 +134,7 @@ class Client:
         """
         service = self._service
         if not service.dialer.cluster:
-            opened = _thread.allocate_lock()
-            opened.acquire()
+            opened = new_wake()
             service.when_open(opened)
             if not opened.acquire(True, self.settings.lease):
                 raise self._unreachable("connect")
@@ -255,19 +171,21 @@ class Client:
 
     # --- calls made in the service thread, by a finalizer or by a log handler. No other thread would read the answer.
 
-    def _send_unwaited(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Answer:
-        """Sends a call that returns no value, without waiting."""
-        call = PendingCall(target, operation, arguments, policy)
-        call.unwaited = True
-        session = self._service.session
-        if session is None or not session.begin(call):
-            self._service.submit(call)
-        self._service.wake()
-        return Answer(None, self.session)
+    def _call_from_service(self, request: Request) -> Answer | Client:
+        if request.policy.silent and not request.others:
+            call = PendingCall(request.target, request.operation, request.arguments, request.policy)
+            call.unwaited = True
+            self._submit(call, None)
+            return Answer(None, self.session)
+        stand_in = self._inner_client()
+        if stand_in is not self:
+            for close in list(self._service.closers):
+                close()  # nobody would answer a recall while this thread waits
+        return stand_in
 
     def _inner_client(self) -> Client:
-        """The client for all other such calls: an inner one with its own session and connection, which this thread
-        serves while it waits.
+        """The client for such calls that need an answer: an inner one with its own session and connection, which this
+        thread serves while it waits.
         """
         client = self
         while client._service.turning or client._service.starting:
@@ -284,6 +202,73 @@ class Client:
         if self._inner is not None:
             self._inner.take_turn()
 
+    # --- submitting and waiting
+
+    def _submit(self, call: PendingCall, flags: int | None = NO_SIGNAL, *, may_block: bool = True) -> None:
+        """Begins `call` and writes it in this thread, or hands it to the service thread if the session is not ready.
+
+        Args:
+            call: the call.
+            flags: for the write. None leaves that to the service thread.
+            may_block: whether to wait for another thread that is writing, and find out if it is stuck.
+
+        """
+        service = self._service
+        if may_block and _finalizing():
+            service.take_over()
+        session = service.session
+        if session is None or not session.begin(call):
+            service.submit(call)
+            return
+        link = service.dialer.link
+        if link is None:
+            return
+        if flags is None or not link.flush(flags):
+            if flags is None or not may_block:
+                service.wake()
+            elif link.broken is None:
+                written = link.written
+                reader.release_outer_role(link, service.wake)
+                if not call.wake.acquire(True, STUCK_S + link.slack_s):
+                    link.check_stuck(written)
+        if link.broken is not None or link.unsent:
+            service.wake()
+
+    def _wait(self, call: PendingCall, deadline: Deadline | None) -> bool:
+        while not call.settled:
+            if deadline is None:
+                self._sleep(call, -1)
+            elif (left := deadline.left(call, self._clock(), self._service.stalls.connect_s)) > 0:
+                self._sleep(call, min(left, TIMEOUT_MAX))
+            else:
+                return self._outcome(call, deadline)
+        return True
+
+    def _outcome(self, call: PendingCall, deadline: Deadline) -> bool:
+        """The end of `_wait` for a call that has timed out."""
+        session = call.session
+        match when_late(call, over=session is not None and not self._service.holds(session)):
+            case NextStep.LOST:
+                raise lost_error(call)
+            case NextStep.UNREACHABLE:
+                raise self._unreachable(str(call))
+            case NextStep.STAY:
+                return self._wait(call, None)
+            case NextStep.LEAVE:
+                pass
+            case _:
+                self._service.withdraw(call)
+                if self._sleep_until(call, deadline.last if call.policy.patience else NEVER):
+                    return True
+        self._service.abandon(call)
+        return False
+
+    def _sleep_until(self, call: PendingCall, until: float) -> bool:
+        """Returns whether `call` was settled by then."""
+        while not call.settled and (left := until - self._clock()) > 0:
+            self._sleep(call, min(left, TIMEOUT_MAX))
+        return call.settled
+
     def _sleep(self, call: PendingCall, most_s: float) -> None:
         """Waits for news of `call`, for `most_s` seconds at most (-1: no limit)."""
         service = self._service
@@ -297,107 +282,6 @@ class Client:
                 service.start()
                 most_s = min(most_s, START_AGAIN_S) if most_s >= 0 else START_AGAIN_S
             long_waits.sleep(call, most_s, self.settings)
-
-    # --- the steps of a call ---
-
-    def _begin(self, call: PendingCall) -> None:
-        service = self._service
-        session = service.session
-        if session is None or not session.begin(call):
-            service.submit(call)
-            return
-        link = service.dialer.link
-        if link is None:
-            return
-        written = link.written
-        if not link.flush() and link.broken is None:
-            reader.release_outer_role(link, service.wake)
-            if not call.wake.acquire(True, STUCK_S + link.slack_s):
-                link.check_stuck(written)
-        if link.broken is not None or link.unsent:
-            service.wake()
-
-    def _failure(self, call: PendingCall, deadline: Deadline | None) -> Exception | None:
-        """The outcome of a call that did not succeed: an exception to raise, _AGAIN to retry, or None for a timeout."""
-        if call.lost:
-            return self._lost(call, deadline)
-        if call.error is not None:
-            return call.error
-        if call.status == _ERROR:
-            failure = from_wire(*call.value)
-            if call.session is not None and call.call_slot is not None:
-                call.session.finish(call)
-            if type(failure) is ObjectGone and call.target.name not in str(failure):
-                return ObjectGone(f"{call.target}: {failure}")  # a deleted object has no name any more, but ours has
-            return failure
-        return None
-
-    def _wait(self, call: PendingCall, deadline: Deadline | None) -> bool:
-        """Waits until `call` is settled. False: the deadline has passed."""
-        if deadline is None:
-            while not call.settled:
-                self._sleep(call, -1)
-            return True
-        while not call.settled:
-            left = deadline.left(call, self._clock(), self._service.stalls.connect_s)
-            if left <= 0:
-                return False
-            self._sleep(call, min(left, TIMEOUT_MAX))
-        return True
-
-    def _outcome(self, call: PendingCall, deadline: Deadline | None) -> bool:
-        """Gets the final answer of a call that has timed out. False: none came, and its policy allows that."""
-        assert deadline is not None
-        session = call.session
-        match when_late(call, over=session is not None and not self._service.holds(session)):
-            case NextStep.LOST:
-                raise lost_error(call)
-            case NextStep.UNREACHABLE:
-                raise self._unreachable(str(call))
-            case NextStep.STAY:
-                return self._wait(call, None)
-            case NextStep.LEAVE:
-                self._service.abandon(call)
-                return False
-        self._service.withdraw(call)
-        until = deadline.last if call.policy.patience else NEVER
-        while not call.settled:
-            left = until - self._clock()
-            if left <= 0:
-                self._service.abandon(call)
-                return False
-            self._sleep(call, min(left, TIMEOUT_MAX))
-        return True
-
-    def _lost(self, call: PendingCall, deadline: Deadline | None) -> Exception | None:
-        """As `_failure`, for a call whose session has ended."""
-        assert call.session is not None or not call.sent
-        next_step = when_lost(call, late=deadline is not None and deadline.left(call, self._clock()) <= 0)
-        if next_step is NextStep.LOST:
-            return lost_error(call)
-        if self.closed:
-            return GroupUnreachable(CLOSED)
-        if next_step is NextStep.AGAIN:
-            return _AGAIN
-        if next_step is NextStep.UNREACHABLE:
-            return self._unreachable(str(call))
-        return from_wire(call.policy.expired, "") if call.policy.expired else None
-
-    def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
-        """Withdraws an interrupted call and waits until its lock is held again. Further interrupts are dropped."""
-        while not call.settled:
-            try:
-                self._service.withdraw(call)
-                self._wait(call, None)
-            except BaseException:  # noqa: BLE001, S112 - the caller raises the first one
-                continue
-        if call.lost or call.error is not None or call.status == _ERROR or call.finished or not call.sent:
-            return
-        assert call.session is not None
-        answer = Answer(call.value, call.session.id)
-        call.session.finish(call)
-        if kept is not None and not call.expired:
-            kept(answer)
 
     def _deadline(self, policy: CallPolicy, timeout: float | None) -> Deadline:
         if policy.parks:
@@ -415,103 +299,33 @@ class Client:
     # --- calls that are not waited for at once
 
     def tell(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, within: int) -> bool:
-        """Sends a call that returns no value, without waiting. It reaches the group before this thread's next call; an
-        error is only logged. False: nothing was sent, and the caller has to use `call`.
+        """Sends a call that returns no value, without waiting. It reaches the group before this thread's next call,
+        even if the process exits at once; an error is only logged. False: nothing was sent, so use `call`.
         """
         service = self._service
-        session = service.session
-        if self.closed or session is None or not session.ready or session.lent() >= AHEAD_MAX:
+        session, link = service.session, service.dialer.link
+        if self.closed or session is None or link is None or session.lent() >= AHEAD_MAX:
             return False
-        if service.ident == _get_ident() or _finalizing():
+        if within != session.id or target not in session.handles or not session.ready or not self.may_wait():
             return False
         call = PendingCall(target, operation, arguments, policy, within=within)
         call.unwaited = True
         try:
-            if not session.begin(call):
-                return False
-            link = service.dialer.link
-            if link is None or not link.flush(_tell_flags(link)) or link.broken is not None or link.unsent:
-                service.wake()
-            while call.noted and not call.settled:
-                sleep(RECONNECT_S)  # or this thread's next call could overtake it on the next connection
+            self._submit(call, NO_SIGNAL if session.expects_answers() else _tell_flags(link), may_block=False)
+            link.flush_last()
+            # Not with the kernel yet: it would end with the process, or be overtaken on the next connection.
+            while not call.settled and (call.noted or link.broken is not None or link.unsent):
+                self.sleep_on(new_wake(), RECONNECT_S)
         except BaseException:
-            service.interrupted(call)
-            service.abandon(call)
+            self._cancel(call, None, waits=False)
             raise
         return True
-
-    def begin(
-        self,
-        target: Target,
-        operation: str,
-        arguments: tuple[Any, ...],
-        policy: CallPolicy,
-        others: tuple[Target, ...] = (),
-    ) -> PendingCall:
-        """Begins a call as `call` does, without waiting. It must be passed to `end` or `leave`."""
-        if self.closed:
-            raise GroupUnreachable(CLOSED)
-        wake = _thread.allocate_lock()
-        wake.acquire()
-        call = PendingCall(target, operation, arguments, policy, others, tell=True, wake=wake)
-        call.turn = next(turns)
-        try:
-            self._begin(call)
-            return call  # inside the try, or an interrupt here would leak the call
-        except BaseException:
-            self.leave(call)
-            raise
 
     def is_parked(self, call: PendingCall) -> bool:
         """Waits for the first reply to `call`. True: it is parked; False: it is settled."""
         while call.parked_at is None and not call.settled:
             self._sleep(call, -1)
         return not call.settled
-
-    def end(
-        self, call: PendingCall, timeout: float | None = None, kept: Callable[[Answer], object] | None = None
-    ) -> Answer:
-        """Waits for the answer to a call, as `call` does.
-
-        Args:
-            call: from `begin`, in this thread or another.
-            timeout: how long it may wait, from now on.
-            kept: called with the answer: on success, and before an interrupt is raised if `policy.interrupt_keeps`.
-
-        """
-        deadline = None
-        try:
-            if timeout is not None:
-                call.parked_at = now = self._clock()
-                deadline = Deadline(timeout, self.settings.patience, now)
-            if not self._wait(call, deadline) and not self._outcome(call, deadline):
-                return _TIMED_OUT
-            session = call.session
-            if call.status == Status.OK and not call.lost and session is not None:
-                answer = Answer(call.value, session.id)
-                if kept is not None:
-                    kept(answer)
-                session.finish(call)
-                return answer
-            failure = self._failure(call, deadline)
-        except BaseException:
-            self._service.interrupted(call)
-            if call.policy.interrupt_keeps:
-                self._keep(call, kept)
-            else:
-                self._service.abandon(call)
-            raise
-        if failure is None:
-            return _TIMED_OUT
-        if type(failure) is DThreadingError:  # `call` would retry it in a new session
-            failure = GroupUnreachable(f"{call}: its session has ended")
-        raise failure
-
-    def leave(self, call: PendingCall) -> None:
-        """Abandons a call: whatever it was or will be granted is given back."""
-        if not call.finished:
-            self._service.interrupted(call)
-            self._service.abandon(call)
 
     def call_each(self, target: Target, operation: str, each: Iterable[tuple[Any, ...]], policy: CallPolicy) -> None:
         """Makes one call for each tuple of arguments, in order and pipelined. If one fails, later ones may still have
@@ -528,7 +342,7 @@ class Client:
             while True:
                 known = len(calls)
                 if known < TOGETHER_MAX and size < BYTES_MAX:
-                    calls.extend(islice(begun, 1))  # begins and records it in one step, for Ctrl-C
+                    calls.extend(islice(begun, 1))  # one step for Ctrl-C: see test_client_pipelining.py
                 if len(calls) > known:
                     size += len(calls[-1].frame)
                 elif calls:
@@ -543,48 +357,48 @@ class Client:
 
     # --- for event loops
 
-    def launch(self, request: Request, wake: Any, former: PendingCall | None = None) -> PendingCall:
-        """Begins a call without ever blocking. It must be passed to `collect` or `leave`.
+    def launch(
+        self, request: Request, wake: Any, former: PendingCall | None = None, *, is_awaited: bool = True
+    ) -> PendingCall:
+        """Begins a call behind all launched ones, without ever blocking. It must be passed to `collect` or `leave`.
 
         Args:
             request: the request.
             wake: stands in for a thread's lock. The service thread releases it when the call is settled.
             former: the previous attempt, whose session has ended.
+            is_awaited: False if the calling thread will wait for it, and may read the answer itself.
 
         """
-        call = self._begin_in_turn(request, wake, former)
+        if self.closed:
+            raise GroupUnreachable(CLOSED)
+        target, operation, arguments, policy, others, within = request
+        call = PendingCall(target, operation, arguments, policy, others, False, wake, within)
+        call.turn = next(turns)
+        now = self._clock()
+        if not policy.parks:
+            call.due = now + self.settings.lease if former is None else former.due
         service = self._service
-        if not service.threaded:
+        session = service.session
+        self._burst = self._burst + 1 if now < self._burst_until else 1
+        self._burst_until = now + BURST_S
+        try:
+            if service.is_behind() or session is None or not session.is_flowing:
+                service.submit(call)  # or it could overtake the undo of a get, or a first `set`
+            elif self._burst > BURST_MAX and session.lent() >= BURST_MAX and policy is not GIVE_BACK:
+                self._submit(call, None)  # but not task_done, which has to survive `os._exit`
+            else:
+                self._submit(call, may_block=False)
+            if is_awaited:
+                if not service.threaded:
+                    raise GroupUnreachable(f"{call}: the interpreter is shutting down")  # noqa: TRY301 - to undo it
+                if (link := service.dialer.link) is not None:
+                    link.role.awaited = True
+                    if not link.role.ours:
+                        service.wake()
+            return call
+        except BaseException:
             self.leave(call)
-            raise GroupUnreachable(f"{call}: the interpreter is shutting down")
-        link = service.dialer.link
-        if link is not None:
-            link.role.awaited = True
-            if not link.role.ours:
-                service.wake()
-        return call
-
-    def collect(self, call: PendingCall) -> Answer | None:
-        """Returns the answer to a settled call, or raises its error. None: it has had no effect, because it was
-        withdrawn in time, or because its session has ended and it has to be launched again.
-        """
-        session = call.session
-        if call.expired and call.sent and session is not None:
-            session.finish(call)
-            return None
-        if call.status == _OK and not call.lost and session is not None and call.call_slot is not None:
-            answer = _answer((call.value, session.id))
-            if not call.policy.uses_up or self._service.received(call):
-                session.finish(call)
-                return answer
-        failures = [self._failure(call, None) or self._unreachable(str(call))]
-        if failures[0] is _AGAIN:
-            return None
-        raise failures.pop()  # a variable would form a reference cycle with the traceback
-
-    def withdraw(self, call: PendingCall) -> None:
-        """Ends the call's wait. It is settled by the final answer."""
-        self._service.withdraw(call)
+            raise
 
     def may_wait(self) -> bool:
         """Whether the calling thread may block: another thread would read its answer."""
@@ -599,16 +413,13 @@ class Client:
 
         """
         if not self.may_wait():
-            return self.call(*request[:4], others=request.others, within=request.within)
+            target, operation, arguments, policy, others, within = request
+            return self.call(target, operation, arguments, policy, others=others, within=within)
         until = self._clock() + seconds
         while True:
-            wake = _thread.allocate_lock()
-            wake.acquire()
-            call = self._begin_in_turn(request, wake)
+            call = self.launch(request, new_wake(), is_awaited=False)
             try:
-                while not call.settled and (left := until - self._clock()) > 0:
-                    self._sleep(call, left)
-                if not call.settled:
+                if not self._sleep_until(call, until):
                     break
                 if (answer := self.collect(call)) is not None:
                     return answer
@@ -621,34 +432,6 @@ class Client:
             raise OutcomeUnknown(f"{call} may have happened, once, or not at all: {why}")
         error = self._service.dialer.trouble
         raise GroupUnreachable(f"{call}: {why}" + (f": {error}" if error is not None else ""))
-
-    def _begin_in_turn(self, request: Request, wake: Any, former: PendingCall | None = None) -> PendingCall:
-        if self.closed:
-            raise GroupUnreachable(CLOSED)
-        call = PendingCall(*request[:5], wake=wake, within=request.within)
-        call.turn = next(turns)
-        now = self._clock()
-        if not call.policy.parks:
-            call.due = now + self.settings.lease if former is None else former.due
-        service = self._service
-        session = service.session
-        self._burst = self._burst + 1 if now < self._burst_until else 1
-        self._burst_until = now + BURST_S
-        try:
-            # It must not overtake the service thread's backlog, such as the undo of a get, or a first `set`.
-            if service.is_behind() or session is None or not session.is_flowing or not session.begin(call):
-                service.submit(call)
-            elif (link := service.dialer.link) is not None and (
-                (self._burst > BURST_MAX and session.lent() > BURST_MAX)
-                or not link.flush()
-                or link.broken is not None
-                or link.unsent
-            ):
-                service.wake()
-            return call
-        except BaseException:
-            self.leave(call)
-            raise
 
     # --- fork and exit ---
 
@@ -665,19 +448,10 @@ class Client:
             self._inner.after_fork()
 
 
-_AGAIN: Final = DThreadingError("to be asked again in a new session")
-_TIMED_OUT: Final = Answer(False, 0)
-"""The answer to a call that timed out without a final answer, or before it was sent."""
-
-_OK: Final = int(Status.OK)
-_ERROR: Final = int(Status.ERROR)
-_answer: Final = functools.partial(tuple.__new__, Answer)
-"""Builds an `Answer` from a pair without the Python-level `__new__` of a NamedTuple."""
-
-
 def _tell_flags(link: Link) -> int:
     """The thread's next call nearly always follows at once, so the kernel holds this one back and both share a sync of
     the log. If none follows, the service thread sends it when it takes the read role back; so not while it has that.
+    See test_client_tell.py.
     """
     return NO_SIGNAL if link.role.ours else NO_HURRY
 

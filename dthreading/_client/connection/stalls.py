@@ -25,7 +25,7 @@ CONNECT_STALLS_MAX: Final = 60
 
 
 class Stalls:
-    """The recent stalls of one service thread. Any thread may read `longest_s` and the properties.
+    """The recent stalls of one service thread. Any thread may read its attributes.
 
     Args:
         listen_s: how long the thread has to listen without a stall before silence is the group's fault.
@@ -35,6 +35,8 @@ class Stalls:
     def __init__(self, listen_s: float) -> None:
         self.longest_s = 0.0
         """The longest stall since the thread became starved; 0: it is not."""
+        self.connect_s = 0.0
+        """How much longer than usual a first call may take."""
         self.expected_at = NEVER
         """When the thread should next run. A reading of the clock that is `STALL_S` later shows a stall."""
         self.listen_until = NEVER
@@ -49,15 +51,11 @@ class Stalls:
         """How much longer than usual a read or write may take."""
         return IO_STALLS_MAX * self.longest_s
 
-    @property
-    def connect_s(self) -> float:
-        """How much longer than usual a first call may take."""
-        return CONNECT_STALLS_MAX * self.longest_s
-
     def stalled(self, now: float) -> float:
         """Notes that the thread runs only now, later than expected. Returns the delay."""
         delay = now - self.expected_at
         self.longest_s = max(self.longest_s, delay)
+        self.connect_s = CONNECT_STALLS_MAX * self.longest_s
         self._stalled_at = now
         self.listen(now)
         return delay
@@ -69,4 +67,5 @@ class Stalls:
     def heard_nothing(self, now: float) -> None:
         """Notes a poll in which nothing came from the group."""
         if now >= self.listen_until:
-            self.longest_s, self.listen_until, self.is_excused = 0.0, NEVER, False
+            self.longest_s = self.connect_s = 0.0
+            self.listen_until, self.is_excused = NEVER, False

@@ -150,8 +150,23 @@ class CallSession(Protocol):
 
 
 class PendingCall:
-    """One attempt at one call, from its start to its answer. `wake`, `reading`, `taking`, `read_until`, `is_long` and
-    `is_deadlocked` belong to `dthreading._client.connection`; this package does not use them.
+    """One attempt at one call, from its start to its answer.
+
+    Its state is a set of flags, since threads change it without a lock. These are the legal states:
+
+    state      flags                               next
+    new        none                                sent, expired, failed, abandoned
+    sent       `sent`                              parked, withdrawn, answered, failed, abandoned
+    parked     `sent`, `parked_at`                 withdrawn, answered, failed, abandoned
+    withdrawn  `sent`, `withdrawn`                 answered, expired, failed, abandoned
+    answered   `settled`, `status`                 finished, abandoned; failed if its item's session has ended
+    expired    `settled`, `status`, `expired`      finished, if it was sent
+    failed     `settled`, and `lost` or `error`    none
+    finished   `settled`, `status`, `finished`     abandoned, if the caller is interrupted before it returns
+    abandoned  `abandoned`                         none; its call slot is free once the undo is confirmed
+
+    After an early answer the call stays answered, and its `unconfirmed` copy goes on from sent. `wake`, `reading`,
+    `taking`, `read_until`, `is_long` and `is_deadlocked` belong to `dthreading._client.connection`.
     """
 
     __slots__ = (
@@ -221,6 +236,16 @@ class PendingCall:
 
     def __str__(self) -> str:
         return f"{self.operation} of {self.target}"
+
+    @property
+    def has_unread_answer(self) -> bool:
+        """Whether its object has answered with a value, which the caller has not collected."""
+        return self.status == Status.OK and not (self.lost or self.expired or self.finished) and self.error is None
+
+    @property
+    def has_failed(self) -> bool:
+        """Whether it has ended with an error, and has left nothing to undo."""
+        return self.settled and (self.lost or self.error is not None or (self.status == _ERROR and self.finished))
 
     def record(self, status: int, value: Any, now: float) -> None:
         """Records the status and value of a reply."""

@@ -165,7 +165,7 @@ class ClientSession:
             return False
         if self._attaching and not self._attaching.keys().isdisjoint((addressee.target, *addressee.others)):
             return False
-        if not self.runs(now) or not is_valid(reply):
+        if self.over or not self._lease.runs(now) or not is_valid(reply):
             return False
         self._record_reply(addressee, reply, now)
         if addressee is not call:
@@ -200,6 +200,10 @@ class ClientSession:
         """Acknowledges the item that the caller is about to return. Returns whether more answers are expected."""
         if (ready := self._ready) is not None and call.call_slot is not None:
             ready.append(acknowledge_frame(self.id, call.call_slot.index, call.number))
+        return self.expects_answers()
+
+    def expects_answers(self) -> bool:
+        """Whether the group may still send something on this connection in reply."""
         return self._has_resent or self._lease.unanswered or self._call_slots.is_waiting()
 
     def reclaim(self, call: PendingCall) -> None:

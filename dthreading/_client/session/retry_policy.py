@@ -53,10 +53,12 @@ class Deadline:
         group. It is `starved_s` later while this process is starved. If it is missed by far, this process was
         suspended, and the count starts again.
         """
-        left = self.at(call) - now
         if call.policy.parks:
+            return self.at(call) - now
+        left = self.last - now
+        if left > 0:
             return left
-        if left <= 0 < left + starved_s:
+        if left + starved_s > 0:
             return min(left + starved_s, self.timeout / 10)  # the starvation may end sooner
         if left > -self.timeout / 2 or starved_s:
             return left

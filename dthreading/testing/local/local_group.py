@@ -15,18 +15,22 @@ from __future__ import annotations
 
 import _thread
 import contextlib
+import functools
 import gc
 import queue
 import threading
+from collections import deque
 from typing import TYPE_CHECKING, Any
 
 from dthreading._client.calls import runtime
+from dthreading._client.calls.life_cycle import new_wake
 from dthreading._client.proxies import process_records
 from dthreading._client.settings import config
 from dthreading.testing.local.class_host import Hosting
 from dthreading.testing.local.clients import CLUSTER, LocalClient
 from dthreading.testing.local.clocks import Clock
 from dthreading.testing.local.current_client import CurrentClient
+from dthreading.testing.local.service import LEASE_MS
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 
@@ -58,12 +62,12 @@ class LocalGroup:
         self._hosting = Hosting(self.machine, self.clock.time, self._apply)
         self._opened: dict[bytes, int] = {}
         # A SimpleQueue, since finalizers put into it in the middle of any call, and only that kind is reentrant.
-        self._commands: queue.SimpleQueue[tuple[bytes, int | None, Callable[[], None] | None] | None] = (
-            queue.SimpleQueue()
-        )
+        self._work: queue.SimpleQueue[Callable[[], object] | None] = queue.SimpleQueue()
+        self._requests: deque[Callable[[], object]] = deque()
         self.stopping = False
         self._thread = threading.Thread(target=self._run, name="dthreading-local", daemon=True)
         self._thread.start()
+        self.thread_id = self._thread.ident or 0
         self.submit(encode_ballot(self._ballot), kind=EntryKind.LEADS)
         self.own = self.client("this process")
 
@@ -77,10 +81,12 @@ class LocalGroup:
         """Expires the lease of `client`: its session ends, and what it held passes on."""
         from replicas.machine import log_commands  # noqa: PLC0415
 
+        self.catch_up()  # a launched call may be about to open the session
         epoch = self.machine.sessions[client.session].epoch
         self.submit(log_commands.codec.encode(log_commands.Expire(client.session, epoch, *self._ballot)), wait=True)
 
     def _clock_advanced(self, seconds: float) -> None:
+        self.catch_up()
         for client in list(self._clients.values()):
             client.silent_s += seconds
             if client.silent_s >= client.settings.lease:
@@ -103,19 +109,43 @@ class LocalGroup:
 
     def submit(self, command: bytes, *, kind: int | None = None, wait: bool = False) -> None:
         """Appends an entry to the log. With `wait`, returns when it has been applied."""
-        applied = _thread.allocate_lock()
-        applied.acquire()
-        self._commands.put((command, kind, applied.release if wait else None))
+        self._work.put(functools.partial(self._apply_and_run_methods, command, kind))
         if wait:
+            applied = new_wake()
+            self._work.put(applied.release)
             applied.acquire()
+
+    def request(self, work: Callable[[], object]) -> None:
+        """Has the group's thread step a client's session, after everything that was submitted so far."""
+        self._requests.append(work)
+        self._work.put(self._serve_request)
+
+    def is_behind(self) -> bool:
+        """Whether a request is unfinished. The commands that it will submit must not be overtaken, by any client."""
+        return bool(self._requests)
+
+    def _serve_request(self) -> None:
+        while self._requests:  # all of them: an interrupt may have come in the middle of `request`
+            self._requests[0]()
+            self._requests.popleft()
+
+    def _apply_and_run_methods(self, command: bytes, kind: int | None = None) -> None:
+        self._hosting.run_until_idle()
+        self._apply(command, kind)
+        self._hosting.run_until_idle()
 
     def catch_up(self) -> None:
         """Returns when everything submitted so far has been applied."""
-        self.submit(b"", kind=self._kinds.NOOP, wait=True)
+        for _ in range(2):  # the first round lets the sessions submit what they were asked for
+            self.submit(b"", kind=self._kinds.NOOP, wait=True)
 
     def open(self, client: LocalClient, nonce: bytes, label: str) -> int:
         """Opens a session, and returns its id."""
-        self.submit(encode(wire.Open(nonce, 10_000, client.settings.namespace, label)), wait=True)
+        command = encode(wire.Open(nonce, LEASE_MS, client.settings.namespace, label))
+        if self.is_here():
+            self._apply_and_run_methods(command)
+        else:
+            self.submit(command, wait=True)
         session = self._opened.pop(nonce)
         self._clients[session] = client
         return session
@@ -123,7 +153,7 @@ class LocalGroup:
     def stop(self) -> None:
         """Stops the thread. Calls that still wait raise GroupUnreachable."""
         self.stopping = True
-        self._commands.put(None)
+        self._work.put(None)
         self._thread.join()
         for client in list(self._clients.values()):
             client.ended()
@@ -131,17 +161,12 @@ class LocalGroup:
     def _run(self) -> None:
         while True:
             try:
-                work = self._commands.get(timeout=self._hosting.pause_s)
+                work = self._work.get(timeout=self._hosting.pause_s)
             except queue.Empty:
-                work = b"", self._kinds.NOOP, None
+                work = functools.partial(self._apply_and_run_methods, b"", self._kinds.NOOP)
             if work is None:
                 return
-            command, kind, applied = work
-            self._hosting.run_until_idle()
-            self._apply(command, kind)
-            self._hosting.run_until_idle()
-            if applied is not None:
-                applied()
+            work()
 
     def _apply(self, command: bytes, kind: int | None = None) -> None:
         kind = self._kinds.COMMAND if kind is None else kind

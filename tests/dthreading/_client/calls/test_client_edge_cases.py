@@ -15,7 +15,8 @@ from typing import Any
 import pytest
 from client_fake import Fake
 
-from dthreading._client.calls.client import _AGAIN, Client
+from dthreading._client.calls.client import Client
+from dthreading._client.calls.life_cycle import AGAIN
 from dthreading._client.connection.dialer import Dialer
 from dthreading._client.connection.service import Service
 from dthreading._client.discovery.discovery import Finder
@@ -206,7 +207,7 @@ def test_error_of_call_in_ended_session_depends_on_whether_sent(
     call.session, call.lost, call.sent = SimpleNamespace(why_over="it ended"), True, sent  # type: ignore[assignment]
     for timeout, expected in ((-1.0, told), (1000.0, told_in_time)):
         failure = client._lost(call, Deadline(timeout, 0.0, client._clock()))
-        assert failure is _AGAIN if expected is None else type(failure) is expected
+        assert failure is AGAIN if expected is None else type(failure) is expected
 
 
 @pytest.mark.parametrize(
@@ -232,7 +233,7 @@ def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: Make
     call.record(int(Status.OK), b"item", 1000.0)
     call.session = SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False)  # type: ignore[assignment]
     assert not client._service.received(call)
-    assert client._failure(call, None) is _AGAIN
+    assert client._failure(call, None) is AGAIN
 
 
 def test_acknowledgement_is_flushed_before_get_returns(fake: Fake, client: Client) -> None:
@@ -263,7 +264,7 @@ def test_process_pause_does_not_count_as_group_silence(make_client: MakeClient) 
     read = PendingCall(target(), "locked", (), READ)
     read.session, read.lost, read.sent = SimpleNamespace(why_over="it ended"), True, True  # type: ignore[assignment]
     slept = Deadline(10.0, 0.0, client._clock() - 100.0)
-    assert client._lost(read, slept) is _AGAIN
+    assert client._lost(read, slept) is AGAIN
     assert client._clock() < slept.at(read)
     waited = Deadline(10.0, 0.0, client._clock() - 11.0)
     assert type(client._lost(read, waited)) is GroupUnreachable

@@ -10,6 +10,7 @@ import pytest
 from client_fake import Fake
 
 import dthreading._client.calls.client
+import dthreading._client.calls.life_cycle
 import dthreading._client.connection.dialer
 import dthreading._client.connection.link
 import dthreading._client.connection.reader
@@ -26,6 +27,7 @@ FILES = {
     module.__file__
     for module in (
         dthreading._client.calls.client,
+        dthreading._client.calls.life_cycle,
         dthreading._client.connection.dialer,
         dthreading._client.connection.link,
         dthreading._client.connection.reader,

@@ -11,6 +11,7 @@ import pytest
 from client_fake import Fake
 
 import dthreading._client.calls.client
+import dthreading._client.calls.life_cycle
 from dthreading._client.calls.client import Client
 from dthreading._client.session.calls import ACQUIRE, PUT_NOWAIT, READ, RELEASE, Answer
 from dthreading.errors import GroupUnreachable
@@ -128,6 +129,6 @@ def test_call_each_interrupted_at_any_line_leaks_no_call_slot(fake: Fake, client
             place = struck_at(
                 step,
                 lambda: client.call_each(target(), "echo", [(1,), (2,)], PUT_NOWAIT),
-                {dthreading._client.calls.client.__file__},
+                {dthreading._client.calls.client.__file__, dthreading._client.calls.life_cycle.__file__},
             )
     assert step > 20

@@ -76,14 +76,18 @@ class _Client(Client):
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Nothing: when a proxy ends may be up to the collector, and that comes when it likes."""
 
-    def _begin(self, call: PendingCall) -> None:
+    def _submit(self, call: PendingCall, *arguments: Any, **named: Any) -> None:
+        if not arguments and not named:  # else no thread waits for it here
+            self._count_attempt(call)
+        super()._submit(call, *arguments, **named)
+
+    def _count_attempt(self, call: PendingCall) -> None:
         asked = self._process.thread().asked
         if asked:
             self._process.undone(asked[-1])
         asked.append(call)
         self._process.calls += 1
         assert len(asked) < ATTEMPTS_MAX, f"{call.operation} of {call.target} is asked again for ever"
-        super()._begin(call)
 
     def _sleep(self, call: PendingCall, most_s: float) -> None:
         if not call.wake.acquire(False):
@@ -98,9 +102,9 @@ class _Client(Client):
     def yield_to_threads(self) -> None:
         self._process.sleep(GIVE_WAY_S)
 
-    def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
-        if self._process.alive:  # else there is nobody to wait for the outcome
-            super()._keep(call, kept)
+    def _cancel(self, call: PendingCall, kept: Callable[[Answer], object] | None, *, waits: bool) -> None:
+        if self._process.alive or not waits:  # else there is nobody to wait for the outcome
+            super()._cancel(call, kept, waits=waits)
 
 
 def wait(call: PendingCall, most_s: float) -> bool:

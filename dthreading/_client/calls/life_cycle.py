@@ -1,0 +1,299 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The life cycle of a call, which every way of calling follows, in the real client and in the one for tests.
+
+1. `_submit` hands the call to the session.
+2. `_wait` blocks until it is settled, and withdraws it at its deadline. A coroutine awaits a wake-up instead.
+3. `collect` turns its outcome into an answer, an exception, or another attempt.
+4. `_cancel` undoes it if any of these steps is interrupted, by KeyboardInterrupt above all.
+
+`PendingCall` has the table of the states in between. No step takes a lock that another call of the same thread might
+hold (signal handlers, `__del__`), or creates a `Thread` object.
+"""
+
+from __future__ import annotations
+
+import _thread
+import functools
+from typing import TYPE_CHECKING, Any, Final, Protocol
+
+from dthreading._client.session.calls import Answer, CallPolicy, CallSession, PendingCall, Request, Target, turns
+from dthreading._client.session.retry_policy import Deadline, NextStep, lost_error, when_lost
+from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, from_wire
+from dthreading.wire.messages import Status
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Sized
+
+    from dthreading._client.settings.config import Settings
+
+__all__ = ["AGAIN", "CLOSED", "BaseClient", "SessionService", "new_wake"]
+
+CLOSED: Final = "this client was closed"
+
+AGAIN: Final = DThreadingError("to be asked again in a new session")
+"""In the place of a call's error: it has had no effect, and is made again."""
+
+_TIMED_OUT: Final = Answer(False, 0)
+"""The answer to a call that timed out without an answer of its object."""
+
+# These spare each call some bytecodes: see benchmarks/cost/opcodes.py.
+_OK: Final = int(Status.OK)
+_ERROR: Final = int(Status.ERROR)
+_get_ident: Final = _thread.get_ident
+_allocate_lock: Final = _thread.allocate_lock
+_answer: Final = functools.partial(tuple.__new__, Answer)
+
+
+class SessionService(Protocol):
+    """The thread that steps a client's `ClientSession`, as callers see it. `Service` documents the members."""
+
+    @property
+    def ident(self) -> int: ...
+    @property
+    def starting(self) -> Sized: ...
+    def is_served_here(self) -> bool: ...
+    def holds(self, session: CallSession) -> bool: ...
+    def received(self, call: PendingCall) -> bool: ...
+    def withdraw(self, call: PendingCall) -> None: ...
+    def interrupted(self, call: PendingCall) -> None: ...
+    def abandon(self, call: PendingCall) -> None: ...
+
+
+def new_wake() -> _thread.LockType:
+    """A locked lock, on which a caller sleeps until there is news of its call."""
+    wake = _allocate_lock()
+    wake.acquire()
+    return wake
+
+
+class BaseClient:
+    """The part of a client that does not depend on how it reaches its group."""
+
+    settings: Settings
+    closed: bool
+    _service: SessionService
+    _clock: Callable[[], float]
+
+    def call(
+        self,
+        target: Target,
+        operation: str,
+        arguments: tuple[Any, ...],
+        policy: CallPolicy,
+        timeout: float | None = None,
+        *,
+        others: tuple[Target, ...] = (),
+        kept: Callable[[Answer], object] | None = None,
+        within: int = 0,
+        begun: Callable[[], object] | None = None,
+    ) -> Answer:
+        """Performs one operation, once. Returns its answer, or raises its error.
+
+        Args:
+            target: attached on first use in each session.
+            operation: its name on the wire.
+            arguments: plain values. A `Target` among them is sent as its handle, and must be listed in `others` too.
+            policy: one of the constants of `dthreading._client.session.calls`.
+            timeout: how long it may wait in the replicated state; None is for ever.
+            others: targets among the arguments.
+            kept: called with the final answer if the wait was interrupted and `policy.interrupt_keeps` is set. The
+                interrupt is raised after that.
+            within: the session that granted what this call depends on, if any. The call is made in no other.
+            begun: called once the call is queued, so that later calls come behind it.
+
+        Returns:
+            The replica's answer. After a timeout, the object's final answer to the withdrawn call (False, or an error);
+            or Answer(False, 0) if none came and `policy.patience` allows that.
+
+        """
+        service = self._service
+        if (service.ident == _get_ident() or service.starting) and service.is_served_here():
+            stand_in = self._call_from_service(Request(target, operation, arguments, policy, others, within))
+            if isinstance(stand_in, Answer):
+                return stand_in
+            if stand_in is not self:
+                return stand_in.call(
+                    target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
+                )
+        deadline = None if timeout is None and policy.parks else self._deadline(policy, timeout)
+        while not self.closed:
+            wake = _allocate_lock()
+            wake.acquire()
+            call = PendingCall(target, operation, arguments, policy, others, timeout is not None, wake, within)
+            try:
+                self._submit(call)
+                if begun is not None:
+                    begun()
+                if not self._wait(call, deadline):
+                    return _TIMED_OUT
+                if (answer := self.collect(call, deadline)) is not None:
+                    return answer  # inside the try: see test_client_interrupts.py
+            except BaseException:
+                self._cancel(call, kept, waits=policy.interrupt_keeps)
+                raise
+        raise GroupUnreachable(CLOSED)
+
+    # --- the same in two halves, so that a thread can have many calls in flight
+
+    def begin(
+        self,
+        target: Target,
+        operation: str,
+        arguments: tuple[Any, ...],
+        policy: CallPolicy,
+        others: tuple[Target, ...] = (),
+    ) -> PendingCall:
+        """Begins a call as `call` does, without waiting. It must be passed to `end` or `leave`. The calls that one
+        thread begins reach the group in order, once their objects are attached.
+        """
+        if self.closed:
+            raise GroupUnreachable(CLOSED)
+        call = PendingCall(target, operation, arguments, policy, others, tell=True, wake=new_wake())
+        call.turn = next(turns)
+        try:
+            self._submit(call)
+            return call  # inside the try: see test_client_pipelining.py
+        except BaseException:
+            self.leave(call)
+            raise
+
+    def end(
+        self, call: PendingCall, timeout: float | None = None, kept: Callable[[Answer], object] | None = None
+    ) -> Answer:
+        """Waits for the answer to a call, as `call` does.
+
+        Args:
+            call: from `begin`, in this thread or another.
+            timeout: how long it may wait, from now on.
+            kept: called with the answer: on success, and before an interrupt is raised if `policy.interrupt_keeps`.
+
+        """
+        deadline = None
+        try:
+            if timeout is not None:
+                call.parked_at = self._clock()
+                deadline = self._deadline(call.policy, timeout)
+            if not self._wait(call, deadline):
+                return _TIMED_OUT
+            if (answer := self.collect(call, deadline, kept)) is not None:
+                return answer
+        except BaseException:
+            self._cancel(call, kept, waits=call.policy.interrupt_keeps)
+            raise
+        raise GroupUnreachable(f"{call}: its session has ended")
+
+    def withdraw(self, call: PendingCall) -> None:
+        """Ends the call's wait. It is settled by the final answer."""
+        self._service.withdraw(call)
+
+    def leave(self, call: PendingCall) -> None:
+        """Abandons a call, unless its answer was collected: whatever it was or will be granted is given back."""
+        if not call.finished:
+            self._cancel(call, None, waits=False)
+
+    # --- the four steps
+
+    def _submit(self, call: PendingCall) -> None:
+        """Hands `call` to the session, which sends it as soon as it can."""
+        raise NotImplementedError
+
+    def _wait(self, call: PendingCall, deadline: Deadline | None) -> bool:
+        """Waits until `call` is settled, and withdraws it at the deadline. False: it was abandoned without a final
+        answer, as its policy allows.
+        """
+        raise NotImplementedError
+
+    def collect(
+        self, call: PendingCall, deadline: Deadline | None = None, kept: Callable[[Answer], object] | None = None
+    ) -> Answer | None:
+        """Returns the answer to a settled call, or raises its error, and frees its call slot.
+
+        Args:
+            call: the call.
+            deadline: the one that `_wait` had.
+            kept: called with the object's answer while the call can still be undone.
+
+        Returns:
+            None if the call has had no effect: its session has ended and it may be made again, or `withdraw` has
+            overtaken it.
+
+        """
+        session = call.session
+        if call.status == _OK and not call.lost and not call.expired and session is not None and call.call_slot:
+            answer = _answer((call.value, session.id))
+            if not call.policy.uses_up or self._service.received(call):
+                if kept is not None:
+                    kept(answer)
+                session.finish(call)
+                return answer
+        failures = [self._failure(call, deadline)]
+        if failures[0] is None:
+            return _TIMED_OUT
+        if failures[0] is AGAIN:
+            return None
+        raise failures.pop()  # type: ignore[misc]  # a variable would form a reference cycle with the traceback
+
+    def _cancel(self, call: PendingCall, kept: Callable[[Answer], object] | None, *, waits: bool) -> None:
+        """Undoes a call whose caller gets an exception. With `waits` it is withdrawn instead, and `kept` gets its final
+        answer; further interrupts are dropped until then.
+        """
+        self._service.interrupted(call)
+        if not waits:
+            if not call.has_failed:
+                self._service.abandon(call)
+            return
+        while not call.settled:
+            try:
+                self._service.withdraw(call)
+                self._wait(call, None)
+            except BaseException:  # noqa: BLE001, S112 - the caller raises the first one
+                continue
+        if call.has_unread_answer:
+            self.collect(call, None, kept)
+
+    # --- calls that do not succeed
+
+    def _failure(self, call: PendingCall, deadline: Deadline | None) -> Exception | None:
+        """The outcome of a call that did not succeed: an exception to raise, AGAIN, or None for a timeout."""
+        if call.lost:
+            return self._lost(call, deadline)
+        if call.error is not None:
+            return call.error
+        failure = from_wire(*call.value) if call.status == _ERROR else None
+        if call.session is not None and call.call_slot is not None:
+            call.session.finish(call)
+        if call.expired and deadline is None:  # nobody has asked for a timeout
+            return AGAIN if call.sent else failure or self._unreachable(str(call))
+        if type(failure) is ObjectGone and call.target.name not in str(failure):
+            return ObjectGone(f"{call.target}: {failure}")  # a deleted object has no name any more, but ours has
+        return failure
+
+    def _lost(self, call: PendingCall, deadline: Deadline | None) -> Exception | None:
+        """As `_failure`, for a call whose session has ended."""
+        assert call.session is not None or not call.sent
+        next_step = when_lost(call, late=deadline is not None and deadline.left(call, self._clock()) <= 0)
+        if next_step is NextStep.LOST:
+            return lost_error(call)
+        if self.closed:
+            return GroupUnreachable(CLOSED)
+        if next_step is NextStep.AGAIN:
+            return AGAIN
+        if next_step is NextStep.UNREACHABLE:
+            return self._unreachable(str(call))
+        return from_wire(call.policy.expired, "") if call.policy.expired else None
+
+    # --- what else depends on how the group is reached
+
+    def _deadline(self, policy: CallPolicy, timeout: float | None) -> Deadline | None:
+        """The deadline of a call that has a timeout, or that never parks."""
+        raise NotImplementedError
+
+    def _unreachable(self, what: str) -> GroupUnreachable:
+        """The error for a group that has not answered `what`."""
+        raise NotImplementedError
+
+    def _call_from_service(self, request: Request) -> Answer | BaseClient:
+        """For a call that a finalizer or a log handler makes in the service thread, where no other thread would read
+        its answer: sends it without waiting, or returns the client that can make it.
+        """
+        raise NotImplementedError
