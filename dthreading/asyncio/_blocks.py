@@ -61,7 +61,9 @@ class _Block:
         self.is_cancelled = False
 
     def is_of(self, owner: AsyncWithBlock) -> bool:
-        return self.record == owner._proxy_record and self.owner._proxy_writes is owner._proxy_writes
+        return self.owner is owner or (
+            self.record == owner._proxy_record and self.owner._proxy_writes is owner._proxy_writes
+        )
 
     def holds(self) -> bool:
         """Whether its hold, lost or not, is still on record: the body may have released it, or wait at a Condition."""
@@ -83,8 +85,8 @@ class _Block:
             task.get_loop().call_later(SUSPENDED_POLL_S, self._cancel)
 
     def end_cancellation(self) -> bool:
-        """Withdraws this block's cancellation. Returns whether there was one, and the task has no other."""
-        return self.is_cancelled and self.task is not None and self.task.uncancel() <= self.cancelling
+        """Withdraws this block's cancellation. Returns whether the task has no other."""
+        return self.task is not None and self.task.uncancel() <= self.cancelling
 
 
 _open: Final[dict[FrameType, list[_Block]]] = {}
@@ -135,7 +137,12 @@ def _remove(owner: AsyncWithBlock, statement: FrameType) -> _Block | None:
     return block
 
 
+_last_lost: Final = [0]
+"""The latest session that was lost. A group's sessions are numbered in order."""
+
+
 def _cancel_blocks(session: int) -> None:
+    _last_lost[0] = session
     for block in _all_blocks():
         if block.holder.session == session:
             block.cancel_soon()
@@ -168,26 +175,31 @@ class AsyncWithBlock(Shared, Acquirable):
     def _proxy_entered(self) -> None:
         block = _Block(self, _statement(sys._getframe(1)))
         _open.setdefault(block.statement, []).append(block)
-        client = runtime.client()
-        if not client.holds_are_valid(block.holder.session) and client.settings.on_lost is None:
-            block.cancel_soon()  # it was lost while the grant was on its way to the task
+        if block.holder.session <= _last_lost[0]:  # it may have been lost while the grant was on its way to the task
+            client = runtime.client()
+            if not client.holds_are_valid(block.holder.session) and client.settings.on_lost is None:
+                block.cancel_soon()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None
     ) -> None:
-        block = _remove(self, _statement(sys._getframe()))
-        is_lost = block is not None and block.is_cancelled and isinstance(error, asyncio.CancelledError)
-        is_only_lost = block is not None and block.end_cancellation()
+        block = _remove(self, _statement(sys._getframe(1)))
+        is_lost = raises_loss = False
+        if block is not None and block.is_cancelled:
+            is_lost = isinstance(error, asyncio.CancelledError)
+            raises_loss = block.end_cancellation() and is_lost
         try:
-            released = acting_as(block.holder, self.release) if block and block.holds() else self.release()
+            released = (
+                acting_as(block.record, block.holder, self.release) if block and block.holds() else self.release()
+            )
             if released is not None:
                 await event_loops.wait_at_exit(released, kind)
         except Exception as failure:
-            if kind is None or (is_lost and is_only_lost and isinstance(failure, LockLost)):
+            if kind is None or (raises_loss and isinstance(failure, LockLost)):
                 raise
             if not is_lost:
                 logger.warning("%r was not released properly after an error in its body", self, exc_info=True)
-        if is_lost and is_only_lost:
+        if raises_loss:
             raise LockLost(f"{self._shared_target}: the session is lost, and what this block had acquired with it")
 
     _proxy_exit = __aexit__

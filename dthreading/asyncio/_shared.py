@@ -48,7 +48,7 @@ class Shared:
     """The base of all shared objects."""
 
     _proxy: Any
-    _proxy_grants: tuple[Target, Grants] | None = None
+    _proxy_grants: tuple[Target | None, Grants | None] = None, None
     _proxy_public: ClassVar[type[Any]]
     """The class that the user instantiated."""
     _proxy_moved_error: ClassVar[type[Exception]]
@@ -68,10 +68,12 @@ class Shared:
 
     @property
     def _proxy_granted(self) -> Grants:
-        target, known = self._shared_target, self._proxy_grants
-        if known is None or known[0] is not target:  # the pytest plugin gives a proxy a new object between tests
-            known = self._proxy_grants = target, record_of(Grants, target)
-        return known[1]
+        target, grants = self._proxy_grants
+        if grants is None or target is not self._proxy._proxy_target:  # the pytest plugin replaces it between tests
+            target = self._shared_target
+            grants = record_of(Grants, target)
+            self._proxy_grants = target, grants
+        return grants
 
     def _proxy_request(self, operation: str, policy: CallPolicy, *arguments: Any) -> Request:
         """The request for that call. A change is tied to the session of the caller's holds, or raises LockLost."""

@@ -74,12 +74,12 @@ class Holder(NamedTuple):
     """The session of the hold that is meant; 0 for the task's latest."""
 
 
-_acting: Final[ContextVar[Holder | None]] = ContextVar("dthreading.releaser", default=None)
+_acting: Final[ContextVar[tuple["HoldRecord", Holder] | None]] = ContextVar("dthreading.releaser", default=None)
 
 
-def acting_as(holder: Holder, release: Callable[[], T]) -> T:
-    """Calls `release` on behalf of that holder. It is no argument, since subclasses override `release`."""
-    former = _acting.set(holder)
+def acting_as(record: "HoldRecord", holder: Holder, release: Callable[[], T]) -> T:
+    """Calls `release` on behalf of a holder of that object. It is no argument, since subclasses override `release`."""
+    former = _acting.set((record, holder))
     try:
         return release()
     finally:
@@ -88,8 +88,8 @@ def acting_as(holder: Holder, release: Callable[[], T]) -> T:
 
 def releaser(record: "HoldRecord") -> Holder:
     """The task for which the caller releases: its own, except at the end of a block."""
-    holder = _acting.get()
-    return holder if holder is not None and record.is_held_by(*holder) else Holder(task_token())
+    of_record, holder = _acting.get() or (None, None)
+    return holder if holder is not None and of_record == record else Holder(task_token())
 
 
 class HoldRecord(Protocol):
@@ -127,8 +127,10 @@ def note_acquiring(record: HoldRecord, task: int) -> None:
 
 def note_released(record: HoldRecord, task: int) -> None:
     """Keeps the tasks that are started from now on from being fenced by this task's later holds."""
-    if not record.session_of(task):
-        _acquired.set(tuple([one for one in _acquired.get() if one != (record, task)]))
+    acquired = _acquired.get()
+    if (record, task) in acquired and not record.session_of(task):
+        place = acquired.index((record, task))
+        _acquired.set(acquired[:place] + acquired[place + 1 :])
 
 
 def _oldest_hold() -> fencing.Held | None:
@@ -188,16 +190,17 @@ class Grants(Record):
     def latest(self, task: int, session: int = 0) -> Grant | None:
         """The latest grant of that task, else of any task: for a lock, its hold. `session`: in no other."""
         with self._updating:
-            for grant in _of_this_process(reversed(self._by_task.get(task, self._all).values())):
-                if not session or grant.session in {0, session}:
+            for grant in reversed(self._by_task.get(task, self._all).values()):
+                if not grant.session or (grant.session == session if session else is_own(grant.session)):
                     return grant
             return None
 
     def session_of(self, task: int) -> int:
         """See `HoldRecord`."""
+        if (own := self._by_task.get(task)) is None:
+            return 0
         with self._updating:
-            own = self._by_task.get(task)
-            return next(reversed(own.values())).session if own else 0
+            return next(map(_session, reversed(own.values())), 0)
 
     def is_held_by(self, task: int, session: int) -> bool:
         """See `HoldRecord`."""

@@ -329,7 +329,7 @@ class DeferredCancel:
     __slots__ = ("_awaiting", "_before", "_task")
 
     def __init__(self) -> None:
-        self._task = task = asyncio.current_task(require_loop())
+        self._task = task = asyncio.current_task(running_loop() or require_loop())
         self._before = 0 if task is None else task.cancelling()
         self._awaiting = _awaiting(task)
 
@@ -381,7 +381,7 @@ class _Sleeper:
     __slots__ = ("_inbox", "future", "on_closed")
 
     def __init__(self, on_closed: Callable[[], object] | None) -> None:
-        loop = require_loop()
+        loop = running_loop() or require_loop()
         self.future: asyncio.Future[None] = loop.create_future()
         self.on_closed = on_closed
         self._inbox = _inboxes.get(loop) or _inboxes.setdefault(loop, _Inbox())
