@@ -5,6 +5,7 @@
 
 import asyncio as plain
 import contextlib
+import gc
 
 import pytest
 
@@ -177,3 +178,18 @@ async def test_failed_release_of_closed_generator_is_logged(group, lock, caplog)
     await generator.aclose()
     group.catch_up()
     assert "was not released properly" in caplog.text or "failed, and nobody waits" in caplog.text
+
+
+async def test_destroyed_task_releases(lock):
+    entered = plain.Event()
+
+    async def work():
+        async with lock:
+            entered.set()
+            await plain.Future()
+
+    plain.get_running_loop().set_exception_handler(lambda *_: None)  # "Task was destroyed but it is pending"
+    plain.ensure_future(work())  # noqa: RUF006 - it is to be collected
+    await entered.wait()
+    gc.collect()
+    assert not lock.locked()

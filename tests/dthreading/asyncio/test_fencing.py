@@ -86,3 +86,25 @@ async def test_giving_back_under_lost_hold_is_not_refused(group):
     await jobs.task_done()
     assert not permits.locked()
     await jobs.join()
+
+
+async def test_work_that_outlives_cancelled_block_stays_fenced(group):
+    """Cancelling the block does not stop its thread or its shielded task. Acquiring the lock again lifts the fence."""
+    lock, jobs, left = asyncio.Lock(name="guard"), asyncio.Queue(name="jobs"), plain.Event()
+
+    async def work():
+        await left.wait()
+        with pytest.raises(LockLost, match="did not happen"):
+            await jobs.put("stale")
+        async with lock:
+            await jobs.put("task")
+
+    with pytest.raises(LockLost):
+        async with lock:
+            task = plain.create_task(work())
+            group.lose(group.own)
+            await plain.shield(task)
+    await jobs.put("owner")
+    left.set()
+    await task
+    assert [jobs.get_nowait(), jobs.get_nowait()] == ["owner", "task"]
