@@ -17,6 +17,7 @@ import contextlib
 import inspect
 import os
 import sys
+import weakref
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import event_loops, runtime
@@ -25,7 +26,7 @@ from dthreading._client.process.logger import logger
 from dthreading._client.process.thread_ids import frames_in
 from dthreading.asyncio._acquirable import Acquirable
 from dthreading.asyncio._shared import Shared
-from dthreading.asyncio.task_holds import Holder, acting_as, task_token
+from dthreading.asyncio.task_holds import Holder, acting_as, release_lost, task_token
 from dthreading.errors import LockLost
 
 if TYPE_CHECKING:
@@ -47,7 +48,7 @@ _WRAPPERS: Final = frozenset({"__aenter__", "__aexit__", "enter_async_context", 
 class _Block:
     """One block that has acquired and not ended."""
 
-    __slots__ = ("cancelling", "generator", "holder", "is_cancelled", "owner", "record", "statement", "task")
+    __slots__ = ("_task", "cancelling", "generator", "holder", "is_cancelled", "owner", "record", "statement")
 
     def __init__(self, owner: AsyncWithBlock, statement: FrameType) -> None:
         self.owner = owner
@@ -56,9 +57,16 @@ class _Block:
         self.generator = _generator_around(statement)
         token = task_token()
         self.holder = Holder(token, self.record.session_of(token))
-        self.task = asyncio.current_task()
-        self.cancelling = 0 if self.task is None else self.task.cancelling()
+        task = asyncio.current_task()
+        self._task = None if task is None else weakref.ref(task)  # an abandoned task releases when it is collected
+        self.cancelling = 0 if task is None else task.cancelling()
         self.is_cancelled = False
+
+    @property
+    def task(self) -> asyncio.Task[Any] | None:
+        """The task that has entered it, until that is done."""
+        task = None if self._task is None else self._task()
+        return None if task is None or task.done() else task
 
     def is_of(self, owner: AsyncWithBlock) -> bool:
         return self.owner is owner or (
@@ -69,15 +77,21 @@ class _Block:
         """Whether its hold, lost or not, is still on record: the body may have released it, or wait at a Condition."""
         return self.record.is_held_by(*self.holder)
 
+    def release(self) -> SentCall | None:
+        """Releases what it has acquired."""
+        if not self.holds():
+            return self.owner.release()
+        return (release_lost if self.is_cancelled else acting_as)(self.record, self.holder, self.owner.release)
+
     def cancel_soon(self) -> None:
         """May be called from any thread."""
-        if self.task is not None:
+        if (task := self.task) is not None:
             with contextlib.suppress(RuntimeError):  # the loop is closed
-                self.task.get_loop().call_soon_threadsafe(self._cancel)
+                task.get_loop().call_soon_threadsafe(self._cancel)
 
     def _cancel(self) -> None:
         task = self.task
-        if task is None or task.done() or self.is_cancelled or self not in _open.get(self.statement, ()):
+        if task is None or self.is_cancelled or self not in _open.get(self.statement, ()):
             return
         if self.holds() and (self.generator is None or self.generator in frames_in(task)):
             self.is_cancelled = task.cancel()
@@ -86,7 +100,7 @@ class _Block:
 
     def end_cancellation(self) -> bool:
         """Withdraws this block's cancellation. Returns whether the task has no other."""
-        return self.task is not None and self.task.uncancel() <= self.cancelling
+        return (task := self.task) is not None and task.uncancel() <= self.cancelling
 
 
 _open: Final[dict[FrameType, list[_Block]]] = {}
@@ -127,9 +141,7 @@ def _remove(owner: AsyncWithBlock, statement: FrameType) -> _Block | None:
         others = [one for one in reversed(_all_blocks()) if one.is_of(owner)]
         if not others:
             return None
-        block = max(
-            others, key=lambda one: (one.holder.task == token, not one.task or one.task.done(), one.owner is owner)
-        )
+        block = max(others, key=lambda one: (one.holder.task == token, one.task is None, one.owner is owner))
     blocks = _open[block.statement]
     blocks.remove(block)
     if not blocks:
@@ -189,9 +201,7 @@ class AsyncWithBlock(Shared, Acquirable):
             is_lost = isinstance(error, asyncio.CancelledError)
             raises_loss = block.end_cancellation() and is_lost
         try:
-            released = (
-                acting_as(block.record, block.holder, self.release) if block and block.holds() else self.release()
-            )
+            released = self.release() if block is None else block.release()
             if released is not None:
                 await event_loops.wait_at_exit(released, kind)
         except Exception as failure:

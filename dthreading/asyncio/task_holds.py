@@ -11,8 +11,9 @@ import itertools
 import operator
 import weakref
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextvars import ContextVar
+from types import MappingProxyType
 from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from dthreading._client.calls.event_loops import running_loop
@@ -30,6 +31,7 @@ __all__ = [
     "new_ticket",
     "note_acquiring",
     "note_released",
+    "release_lost",
     "releaser",
     "task_token",
 ]
@@ -110,31 +112,60 @@ class HoldRecord(Protocol):
         """Whether the task was granted it in that session, lost or not, and has not released it."""
 
 
-_acquired: Final[ContextVar[tuple[tuple[HoldRecord, int], ...]]] = ContextVar("dthreading.acquired", default=())
-"""The records and tasks whose holds fence the caller's changes. Tasks and `to_thread` calls that are started under a
-lock inherit them, as `wait_for` and `gather` need.
+class _Fence:
+    """Stands for one task's holds of one object in the contexts that they fence."""
+
+    lost_session = 0
+    """Set when a cancelled block has released its lost hold. The work that it has started stays fenced."""
+
+
+_fences: Final[ContextVar[Mapping[tuple[HoldRecord, int], _Fence]]] = ContextVar(
+    "dthreading.fences", default=MappingProxyType({})
+)
+"""By record and task, the holds that fence the caller's changes. Tasks and `to_thread` calls that are started under a
+lock inherit them, as `wait_for` and `gather` need. So a mapping is replaced, and never changed.
 """
 
 
 def note_acquiring(record: HoldRecord, task: int) -> None:
     """Fences the changes that are made in this context for as long as the task holds that object."""
-    acquired = _acquired.get()
-    if (record, task) not in acquired:
-        if len(acquired) >= SWEEP_FROM:
-            acquired = tuple([(other, holder) for other, holder in acquired if other.session_of(holder)])
-        _acquired.set((*acquired, (record, task)))
+    fences = _fences.get()
+    if (record, task) in fences:
+        return
+    kept = {(record, task): _Fence()}
+    for (other, holder), fence in fences.items():
+        if fence.lost_session:
+            is_kept = other != record  # a new hold replaces an inherited one that is lost
+        else:
+            is_kept = len(fences) < SWEEP_FROM or other.session_of(holder) != 0
+        if is_kept:
+            kept[other, holder] = fence
+    _fences.set(kept)
 
 
 def note_released(record: HoldRecord, task: int) -> None:
     """Keeps the tasks that are started from now on from being fenced by this task's later holds."""
-    acquired = _acquired.get()
-    if (record, task) in acquired and not record.session_of(task):
-        place = acquired.index((record, task))
-        _acquired.set(acquired[:place] + acquired[place + 1 :])
+    if not record.session_of(task):
+        fences = dict(_fences.get())
+        if fences.pop((record, task), None) is not None:
+            _fences.set(fences)
+
+
+def release_lost(record: HoldRecord, holder: Holder, release: Callable[[], T]) -> T:
+    """`acting_as` for a cancelled block, whose threads and shielded tasks may run on."""
+    fence = _fences.get().get((record, holder.task))
+    try:
+        return acting_as(record, holder, release)
+    finally:
+        if fence is not None and holder.task == task_token() and (record, holder.task) not in _fences.get():
+            fence.lost_session = holder.session
 
 
 def _oldest_hold() -> fencing.Held | None:
-    holds = [fencing.Held(record.session_of(task), record.label) for record, task in _acquired.get()]
+    holds = [
+        fencing.Held(fence.lost_session or record.session_of(task), record.label)
+        for (record, task), fence in _fences.get().items()
+    ]
     return min((held for held in holds if held.session), default=None)
 
 
