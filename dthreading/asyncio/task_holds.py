@@ -130,9 +130,9 @@ lock inherit them, as `wait_for` and `gather` need. So a mapping is replaced, an
 def note_acquiring(record: HoldRecord, task: int) -> None:
     """Fences the changes that are made in this context for as long as the task holds that object."""
     fences = _fences.get()
-    if (record, task) in fences:
+    if (record, task) in fences and record.session_of(task):
         return
-    kept = {(record, task): _Fence()}
+    kept = {}
     for (other, holder), fence in fences.items():
         if fence.lost_session:
             is_kept = other != record  # a new hold replaces an inherited one that is lost
@@ -140,6 +140,7 @@ def note_acquiring(record: HoldRecord, task: int) -> None:
             is_kept = len(fences) < SWEEP_FROM or other.session_of(holder) != 0
         if is_kept:
             kept[other, holder] = fence
+    kept[record, task] = _Fence()
     _fences.set(kept)
 
 

@@ -108,3 +108,21 @@ async def test_work_that_outlives_cancelled_block_stays_fenced(group):
     left.set()
     await task
     assert [jobs.get_nowait(), jobs.get_nowait()] == ["owner", "task"]
+
+
+async def test_task_started_after_failed_try_is_not_fenced_by_later_loss(group):
+    lock, left = asyncio.Lock(name="guard"), plain.Event()
+
+    async def bystander():
+        await left.wait()
+        await asyncio.Event(name="done").set()
+
+    with dthreading.Lock(name="guard"):
+        assert not await lock.acquire(blocking=False)
+    task = plain.create_task(bystander())
+    with pytest.raises(LockLost):
+        async with lock:
+            group.lose(group.own)
+            await plain.Future()
+    left.set()
+    await task
