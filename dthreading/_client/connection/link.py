@@ -22,12 +22,12 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading._system.os_calls import Descriptor, raised
 from dthreading._system.platforms import IS_POSIX, SO_COOKIE
-from dthreading.errors import NotAuthenticated, ProtocolError
+from dthreading.errors import ProtocolError
 from dthreading.wire.auth.handshake import UNIX, Binding, Connector, refusal
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.limits import FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX
-from dthreading.wire.messages import BoundChallenge, Challenge, Message, Rejected, Role, Welcome
+from dthreading.wire.messages import Message, Rejected, Role, Welcome
 from dthreading.wire.sockets.unix_sockets import AF_UNIX, connect, to_unix
 
 if TYPE_CHECKING:
@@ -292,18 +292,9 @@ class Link:
         return messages
 
     def _handshake(self, message: Message) -> None:
-        match message:
-            case Challenge() | BoundChallenge() if not self._connector.satisfied:
-                try:
-                    self._send(self._connector.challenged(message))
-                except NotAuthenticated as error:
-                    self._send(self._connector.rejection(error))
-                    raise
-            case Welcome() if self._connector.satisfied:  # or an impostor could skip the challenge
-                self.welcome = message
-                self._decoder.body_bytes_max = FRAME_BYTES_MAX
-            case _:
-                raise ProtocolError(f"{type(message).__name__} in the middle of a handshake")
+        self.welcome = self._connector.step(message, self._send)
+        if self.welcome is not None:
+            self._decoder.body_bytes_max = FRAME_BYTES_MAX
 
     def _identify_peer(self) -> Binding:
         try:

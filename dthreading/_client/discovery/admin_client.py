@@ -16,8 +16,6 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import (
     Answer,
-    BoundChallenge,
-    Challenge,
     Leader,
     Message,
     MoveOn,
@@ -173,15 +171,9 @@ class _Connection:
 
     def _handshake(self, connector: Connector) -> Welcome:
         self._send(connector.hello(self._binding()))
-        challenge = self._next_message()
-        if not isinstance(challenge, Challenge | BoundChallenge):
-            raise ProtocolError(f"{self._name} sent {type(challenge).__name__} instead of a challenge")
-        try:
-            self._send(connector.challenged(challenge))
-        except NotAuthenticated as error:
-            self._send(connector.rejection(error))
-            raise
-        return self._expect(Welcome)
+        while True:
+            if (welcome := connector.step(self._next_message(), self._send)) is not None:
+                return welcome
 
     def _binding(self) -> Binding:
         if self._tls is not None:

@@ -36,12 +36,16 @@ from dthreading.wire.messages import (
     Challenge,
     Claim,
     Hello,
+    Message,
     Proof,
     Rejected,
     Role,
+    Welcome,
 )
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from dthreading.wire.auth.grants import Grant
 
 __all__ = [
@@ -139,7 +143,10 @@ _WHY_ABORTED: Final = {
 
 
 class Connector:
-    """The side that dialed. `nonce` is fresh random bytes, handed in because this module does no I/O of its own."""
+    """The side that dialed: it sends `hello`, and passes each message to `step` until that returns the Welcome.
+
+    `nonce` is fresh random bytes, handed in because this module does no I/O of its own.
+    """
 
     def __init__(self, role: Role, identity: Identity | None, nonce: bytes) -> None:
         assert len(nonce) == NONCE_BYTES
@@ -170,6 +177,27 @@ class Connector:
                 " the group has changed its secret since (`dthreading grant` makes a new one)"
             )
         return Claim(*hello, self._key.grant)
+
+    def step(self, message: object, send: "Callable[[Message], object]") -> Welcome | None:
+        """Handles one message of the acceptor, and replies through `send`. Returns the Welcome once it is trusted.
+
+        Raises:
+            NotAuthenticated: as `challenged`. The acceptor has been told why.
+            ProtocolError: a message out of place.
+
+        """
+        match message:
+            case Challenge() | BoundChallenge() if not self.satisfied:
+                try:
+                    send(self.challenged(message))
+                except NotAuthenticated as error:
+                    send(self.rejection(error))
+                    raise
+                return None
+            case Welcome() if self.satisfied:  # or an impostor could skip the challenge
+                return message
+            case _:
+                raise ProtocolError(f"{type(message).__name__} in the middle of a handshake")
 
     def challenged(self, challenge: Challenge | BoundChallenge) -> Proof:
         """The answer to the acceptor's challenge.

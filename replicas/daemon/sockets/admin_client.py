@@ -13,7 +13,7 @@ from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import limits
 from dthreading.wire.auth.handshake import Connector, Relayed, refusal
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.messages import Answer, BoundChallenge, Challenge, Query, Rejected, Role, Welcome
+from dthreading.wire.messages import Answer, Query, Rejected, Role, Welcome
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets.clients import QUESTIONS_MAX, Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
@@ -85,17 +85,15 @@ class AdminConnection(Connection):
 
     def _received(self, body: bytes) -> None:
         match decode(body):
-            case Challenge() | BoundChallenge() as challenge if not self._connector.satisfied:
-                try:
-                    self.send(encode(self._connector.challenged(challenge)))
-                except NotAuthenticated as error:
-                    self.send(encode(self._connector.rejection(error)))
-                    self._fail(error)
             case Rejected() as rejected:
                 self._fail(refusal(rejected, self._server))
-            case Welcome() as welcome if self._connector.satisfied:  # an impostor might skip the challenge
-                self._welcome = welcome
-                self._handshake_over.set()
+            case message if self._welcome is None:
+                try:
+                    self._welcome = self._connector.step(message, lambda reply: self.send(encode(reply)))
+                except NotAuthenticated as error:
+                    self._fail(error)
+                if self._welcome is not None:
+                    self._handshake_over.set()
             case Answer(number=number, value=value) if number in self._answers:
                 if not (answer := self._answers.pop(number)).done():
                     answer.set_result(value)

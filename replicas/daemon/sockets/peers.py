@@ -24,7 +24,7 @@ from dthreading.wire import limits
 from dthreading.wire.auth.handshake import ENCRYPT, Connector, Relayed
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import frame
-from dthreading.wire.messages import BoundChallenge, Challenge, Rejected, Role, Welcome
+from dthreading.wire.messages import Rejected, Role
 from dthreading.wire.sockets import dead_peers
 from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
@@ -373,7 +373,7 @@ class _Dialed(Connection):
         self._connector = Connector(Role.REPLICA, identity, os.urandom(16))
         self._deadline: asyncio.TimerHandle | None = None
         self.clogged = False
-        self.on_frame = self._challenged
+        self.on_frame = self._handshake
 
     def opened(self) -> None:
         self.limit_unread(UNREAD_BYTES_MAX)
@@ -410,34 +410,26 @@ class _Dialed(Connection):
         self._why = f"it did not finish the handshake within {HANDSHAKE_S:g} s"
         self.abort()
 
-    def _challenged(self, body: bytes) -> None:
-        match decode(body):
-            case Challenge() | BoundChallenge() as challenge:
-                try:
-                    proof = self._connector.challenged(challenge)
-                except NotAuthenticated as error:
-                    self.send(encode(self._connector.rejection(error)))
-                    self.flush()
-                    if isinstance(error, Relayed):
-                        self._dialer.relayed = True
-                        raise ProtocolError(str(error)) from None
-                    raise ProtocolError("it could not prove that it knows our secret (--secret-file)") from None
-                self.on_frame = self._welcomed
-                self.send(encode(proof))
-            case message:
-                self._refused(message)
-
-    def _welcomed(self, body: bytes) -> None:
-        match decode(body):
-            case Welcome():
-                assert self._deadline is not None
-                self._deadline.cancel()
-                self.on_frame = self._received
-                self._why = ""
-                self.send(introductions.encode(self._dialer.peers.host.introduction(self._dialer.replica)))
-                self._dialer.up(self)
-            case message:
-                self._refused(message)
+    def _handshake(self, body: bytes) -> None:
+        message = decode(body)
+        if isinstance(message, Rejected):
+            self._refused(message)
+            return
+        try:
+            welcome = self._connector.step(message, lambda reply: self.send(encode(reply)))
+        except NotAuthenticated as error:
+            self.flush()
+            if isinstance(error, Relayed):
+                self._dialer.relayed = True
+                raise ProtocolError(str(error)) from None
+            raise ProtocolError("it could not prove that it knows our secret (--secret-file)") from None
+        if welcome is not None:
+            assert self._deadline is not None
+            self._deadline.cancel()
+            self.on_frame = self._received
+            self._why = ""
+            self.send(introductions.encode(self._dialer.peers.host.introduction(self._dialer.replica)))
+            self._dialer.up(self)
 
     def _received(self, body: bytes) -> None:
         if body.startswith(ACCEPTED_PREFIX):

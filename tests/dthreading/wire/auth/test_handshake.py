@@ -20,7 +20,7 @@ from dthreading.wire.auth.handshake import (
     refusal,
 )
 from dthreading.wire.auth.keys import Key, Keys
-from dthreading.wire.messages import BoundChallenge, Challenge, Hello, Proof, Rejected, Role
+from dthreading.wire.messages import BoundChallenge, Challenge, Hello, Message, Proof, Rejected, Role, Welcome
 
 A, B = b"a" * 16, b"b" * 16
 SECRET, OTHER = b"s" * 32, b"o" * 32
@@ -235,3 +235,24 @@ def test_out_of_order_messages_raise_protocol_error() -> None:
         acceptor().step(Hello("redis", 1, 0, A))
     with pytest.raises(ProtocolError):
         acceptor().step(Rejected("not_authenticated", ""))
+
+
+def test_step_accepts_welcome_only_after_one_challenge() -> None:
+    one, other, welcome = connector(), acceptor(), Welcome("group", 1, "", ())
+    sent: list[Message] = []
+    challenge = challenge_of(other, one)
+    with pytest.raises(ProtocolError, match="Welcome in the middle"):
+        one.step(welcome, sent.append)
+    assert one.step(challenge, sent.append) is None
+    assert [other.step(message) for message in sent] == [None]
+    with pytest.raises(ProtocolError, match="BoundChallenge in the middle"):
+        one.step(challenge, sent.append)
+    assert one.step(welcome, sent.append) is welcome
+
+
+def test_step_tells_acceptor_with_another_secret_why_it_ends() -> None:
+    one = connector()
+    sent: list[Message] = []
+    with pytest.raises(NotAuthenticated):
+        one.step(challenge_of(acceptor(OTHER), one), sent.append)
+    assert sent == [Rejected("not_authenticated", "")]
