@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from types import GenericAlias
+from types import CoroutineType, GenericAlias
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of unpickled containers
@@ -17,7 +17,7 @@ from dthreading.wire.limits import ITEM_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import decode_item, encode_item
 
-__all__ = ["MISSING", "Container"]
+__all__ = ["MISSING", "Container", "holds"]
 
 T = TypeVar("T")
 
@@ -29,6 +29,15 @@ CONTAINERS_SINCE: Final = 4
 
 PRIVATE_INITIAL_BYTES_MAX: Final = 4096
 """The largest initial content that a private container keeps until its first use. It is in each pickle of it."""
+
+
+def holds(predicate: Callable[[Any], object], value: object) -> bool:
+    """The predicate's verdict. A coroutine is refused, since it would always be true."""
+    verdict = predicate(value)
+    if isinstance(verdict, CoroutineType):
+        verdict.close()
+        raise TypeError("the predicate of wait_for() must be a plain function, not a coroutine function")
+    return bool(verdict)
 
 
 class Container(Proxy):
@@ -50,16 +59,15 @@ class Container(Proxy):
         if len(batch) <= (PRIVATE_INITIAL_BYTES_MAX if target.lifetime == Lifetime.PRIVATE else ITEM_BYTES_MAX):
             target.arguments = (batch,)
         else:
-            Container._proxy_run(self, steps.update(strings, only_first=True), Container._proxy_step)
+            self._proxy_run(steps.update(strings, only_first=True))
 
-    def _proxy_run(self, work: Steps[T], call: Callable[[Any, Step], Any] | None = None) -> T:
+    def _proxy_run(self, work: Steps[T]) -> T:
         """Makes the calls of an operation, and returns its result. It blocks the thread."""
-        call = call or type(self)._proxy_step  # noqa: SLF001 - our own class
         try:
             step = next(work)
             while True:
                 try:
-                    answer = call(self, step)
+                    answer = self._proxy_step(step)
                 except BaseException as error:  # noqa: BLE001 - the operation cleans up, and raises it again
                     step = work.throw(self._proxy_explained(error))
                 else:
@@ -121,7 +129,7 @@ class Container(Proxy):
     ) -> Steps[Any]:
         def judge(rows: list[Row]) -> list[Any]:
             values = [nested.load(self, row) for row in rows]
-            return [value for value in values if predicate is None or predicate(value)]
+            return [value for value in values if predicate is None or holds(predicate, value)]
 
         return steps.wait_for(key, judge, timeout)
 

@@ -18,7 +18,7 @@ from dthreading._client.containers.steps import Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
 from dthreading.wire.values import decode_item
 
-__all__ = ["Dict", "DictBase", "Namespace", "NamespaceBase"]
+__all__ = ["Dict", "DictBase", "Keyed", "Namespace", "NamespaceBase"]
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -34,7 +34,7 @@ def _or_default(value: Any, default: Any, key: object) -> Any:
     return default if value is MISSING else value
 
 
-class _Keyed(Container):
+class Keyed(Container):
     """The operations by key, for threads and coroutines."""
 
     def _proxy_lookup(self, key: object, default: Any = MISSING) -> Steps[Any]:
@@ -75,7 +75,7 @@ class _Keyed(Container):
         return {decode_key(row.key): decode_item(row.value) for row in (yield from steps.snapshot()).rows}
 
 
-class DictBase(_Keyed):
+class DictBase(Keyed):
     """The constructor of both classes named Dict."""
 
     _proxy_kind: ClassVar = "Dict"
@@ -127,8 +127,8 @@ class Dict(DictBase, MutableMapping[K, V]):
     def __iter__(self) -> Iterator[K]:
         return iter(self._proxy_run(self._proxy_keys()))
 
-    def __reversed__(self) -> Iterator[K]:  # type: ignore[override]
-        return reversed(self._proxy_run(self._proxy_keys()))
+    def __reversed__(self) -> Iterator[K]:
+        return iter(self._proxy_run(self._proxy_keys())[::-1])
 
     def keys(self) -> KeysView[K]:
         """A view of the keys. Each loop over it reads them anew."""
@@ -211,13 +211,13 @@ class Dict(DictBase, MutableMapping[K, V]):
         """`dict.fromkeys`. The result is a plain dict, as with `multiprocessing`."""
         return dict.fromkeys(keys, value)
 
-    def __or__(self, other: Mapping[K, V]) -> dict[K, V]:
+    def __or__(self, other: object) -> dict[K, V]:
         return {**self._proxy_run(self._proxy_copy()), **other} if isinstance(other, Mapping) else NotImplemented
 
-    def __ror__(self, other: Mapping[K, V]) -> dict[K, V]:
+    def __ror__(self, other: object) -> dict[K, V]:
         return {**other, **self._proxy_run(self._proxy_copy())} if isinstance(other, Mapping) else NotImplemented
 
-    def __ior__(self, other: Mapping[K, V]) -> Self:  # type: ignore[misc]
+    def __ior__(self, other: Mapping[K, V]) -> Self:
         self._proxy_run(self._proxy_update(dict(other)))
         return self
 
@@ -256,7 +256,7 @@ _prefetch: Final = _Prefetch()
 
 class _Keys(KeysView[Any]):
     __slots__ = ("_site",)
-    _mapping: Any
+    _mapping: Dict[Any, Any]
 
     def __init__(self, mapping: Dict[Any, Any], site: _Site) -> None:
         super().__init__(mapping)
@@ -265,7 +265,7 @@ class _Keys(KeysView[Any]):
     def __iter__(self) -> Iterator[Any]:
         owner, site = self._mapping, self._site
         if site is None or site != _site_of(sys._getframe().f_back):
-            return iter(owner)
+            return iter(owner._proxy_run(owner._proxy_keys()))
         rows = deque((decode_key(row.key), row) for row in owner._proxy_run(steps.snapshot()).rows)
         _prefetch.rows, _prefetch.reader = rows, (id(owner), site)
         return iter([key for key, _ in rows])
@@ -273,16 +273,15 @@ class _Keys(KeysView[Any]):
 
 class _Items(ItemsView[Any, Any]):
     __slots__ = ()
-    _mapping: Any
+    _mapping: Dict[Any, Any]
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
-        pairs: Iterator[tuple[Any, Any]] = self._mapping._proxy_run(self._mapping._proxy_items())
-        return pairs
+        return self._mapping._proxy_run(self._mapping._proxy_items())
 
 
 class _Values(ValuesView[Any]):
     __slots__ = ()
-    _mapping: Any
+    _mapping: Dict[Any, Any]
 
     def __iter__(self) -> Iterator[Any]:
         return (value for _, value in _Items(self._mapping))
@@ -294,7 +293,7 @@ class _Values(ValuesView[Any]):
 # --- attributes
 
 
-class NamespaceBase(_Keyed):
+class NamespaceBase(Keyed):
     """The constructor of both classes named Namespace."""
 
     _proxy_kind: ClassVar = "Namespace"

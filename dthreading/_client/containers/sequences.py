@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator, MutableSequence
 from typing import TYPE_CHECKING, Any, ClassVar, Self, SupportsIndex, TypeVar, overload
 
 from dthreading._client.containers import nested, steps
-from dthreading._client.containers.base import MISSING, Container
+from dthreading._client.containers.base import MISSING, Container, holds
 from dthreading._client.containers.steps import WHOLE, Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
 from dthreading.wire.limits import ENTRIES_MAX
@@ -74,7 +74,7 @@ class Indexed(Container):
     def _proxy_wait_for_all(self, predicate: Callable[[list[Any]], object], timeout: float | None) -> Steps[list[Any]]:
         def judge(rows: list[Row]) -> list[list[Any]]:
             values = [nested.load(self, row) for row in rows]
-            return [values] if predicate(values) else []
+            return [values] if holds(predicate, values) else []
 
         return steps.wait_for(None, judge, timeout)
 
@@ -258,7 +258,7 @@ class List(ListBase, SharedSequence, MutableSequence[T]):
             return True
         return self._proxy_run(self._proxy_copy()) == list(other) if isinstance(other, list | List) else NotImplemented
 
-    def __add__(self, other: list[T] | List[T]) -> list[T]:
+    def __add__(self, other: object) -> list[T]:
         return [*self._proxy_run(self._proxy_copy()), *other] if isinstance(other, list | List) else NotImplemented
 
     def __mul__(self, times: SupportsIndex) -> list[T]:
@@ -267,5 +267,5 @@ class List(ListBase, SharedSequence, MutableSequence[T]):
     __rmul__ = __mul__
 
     def __imul__(self, times: SupportsIndex) -> Self:
-        self._proxy_run(steps.rewrite(lambda bodies: operator.imul(bodies, operator.index(times))))
+        self._proxy_run(steps.rewrite(operator.methodcaller("__imul__", operator.index(times))))
         return self

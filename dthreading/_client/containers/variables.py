@@ -21,7 +21,7 @@ from dthreading.wire.values import decode_item
 if TYPE_CHECKING:
     from dthreading._client.naming.names import Name
 
-__all__ = ["Array", "ArrayBase", "Value", "ValueBase"]
+__all__ = ["Array", "ArrayBase", "Value", "ValueBase", "WithLock"]
 
 T = TypeVar("T")
 
@@ -46,7 +46,7 @@ def _code_of(kind: Any) -> str | None:
     return code if isinstance(code, str) and code in _ZEROS else None
 
 
-class _WithLock(Container):
+class WithLock(Container):
     """A container that has a lock for its users. Its own operations do not take it."""
 
     _proxy_lock: Any
@@ -67,7 +67,7 @@ class _WithLock(Container):
         return self._proxy_lock
 
 
-class _Synchronized(_WithLock):
+class _Synchronized(WithLock):
     """The lock's methods, for threads."""
 
     def get_lock(self) -> RLock:
@@ -90,7 +90,7 @@ class _Synchronized(_WithLock):
         self._proxy_get_lock().__exit__(*error)
 
 
-class ValueBase(_WithLock):
+class ValueBase(WithLock):
     """The constructor and the operations of both classes named Value."""
 
     _proxy_kind: ClassVar = "Value"
@@ -185,7 +185,7 @@ class Value(ValueBase, _Synchronized, Generic[T]):
             return self._proxy_repr("unknown")
 
 
-class ArrayBase(_WithLock, Indexed):
+class ArrayBase(WithLock, Indexed):
     """The constructor and the operations of both classes named Array."""
 
     _proxy_kind: ClassVar = "Array"

@@ -1,0 +1,396 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Dict, List, Value, Array and Namespace for coroutines: the objects that threads reach under the same names.
+
+What cannot be awaited, such as `d[key] = value`, `in` and `len`, is a method here. A write cannot be undone, so one
+that is cancelled waits for its outcome: if it has happened it returns, and the task is cancelled at its next await.
+"""
+
+# ruff: noqa: SLF001 - proxies know each other; the underscore is for users
+# ruff: noqa: ASYNC109 - `wait_for` has the arguments that it has for threads
+
+from __future__ import annotations
+
+import asyncio
+import weakref
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
+from typing import TYPE_CHECKING, Any, Final, Generic, Never, NoReturn, SupportsIndex, TypeVar, overload
+
+from dthreading._client.calls import event_loops
+from dthreading._client.containers import copies, steps
+from dthreading._client.containers.base import MISSING, Container
+from dthreading._client.containers.keys import encode_key
+from dthreading._client.containers.mappings import DictBase, Keyed, NamespaceBase
+from dthreading._client.containers.sequences import Indexed, ListBase
+from dthreading._client.containers.steps import Step, Steps
+from dthreading._client.containers.variables import ArrayBase, ValueBase, WithLock
+from dthreading._client.process.coroutines import require_loop
+from dthreading._client.process.logger import logger
+from dthreading._client.proxies import fencing
+from dthreading._client.session.calls import READ, Request
+from dthreading.asyncio.classes import Lock
+from dthreading.errors import DThreadingError, OutcomeUnknown
+
+if TYPE_CHECKING:
+    from dthreading._client.naming.names import Name
+
+__all__ = ["Array", "Dict", "List", "Namespace", "Value"]
+
+T = TypeVar("T")
+K = TypeVar("K")
+V = TypeVar("V")
+
+_changing: Final = weakref.WeakValueDictionary[tuple[asyncio.AbstractEventLoop, int, object], asyncio.Lock]()
+"""By loop, proxy and place, the lock at which calls of `change` queue. A thousand tasks that all tried at once would
+make half a million attempts.
+"""
+
+
+class _Awaited(Container):
+    """Makes the calls of an operation from a coroutine."""
+
+    def _proxy_request(self, step: Step) -> Request:
+        if copies.watched:
+            copies.check()
+        if not self._proxy_settled:
+            self._proxy_settle()
+        target, (operation, arguments, policy, _) = self._proxy_target, step
+        if policy.parks:
+            arguments = (*arguments[:-1], 0)  # its thread does not wait
+        return Request(target, operation, arguments, policy, (), fencing.session_for(target, operation, policy))
+
+    def _proxy_step(self, step: Step) -> Any:
+        """For a change that is written through, which cannot be awaited."""
+        return event_loops.ask_now(self._proxy_request(step)).value
+
+    async def _proxy_await(self, work: Steps[T]) -> T:
+        """As `_proxy_run`."""
+        try:
+            step = next(work)
+            while True:
+                try:
+                    answer = await _ask(self._proxy_request(step), step.timeout)
+                except BaseException as error:  # noqa: BLE001 - the operation cleans up, and raises it again
+                    step = work.throw(self._proxy_explained(error))
+                else:
+                    step = work.send(answer)
+        except StopIteration as done:
+            result: T = done.value
+            return result
+
+    async def _proxy_await_change(self, place: object, work: Steps[Any]) -> Any:
+        async with _changing.setdefault((require_loop(), id(self), place), asyncio.Lock()):
+            return await self._proxy_await(work)
+
+    def _proxy_refuse(self, what: str, instead: str) -> NoReturn:
+        raise TypeError(f"{what} cannot be awaited: write `{instead}` for a {type(self).__name__} of coroutines")
+
+    def __repr__(self) -> str:
+        cls = type(self)
+        return f"<{cls.__module__}.{cls.__qualname__} {self._proxy_place()}>"  # without a round trip
+
+
+async def _ask(request: Request, timeout: float | None) -> Any:
+    if request.policy is READ:
+        return (await event_loops.ask(request)).value
+    if not request.policy.parks:
+        return await _ask_write(request)
+    try:
+        async with asyncio.timeout(timeout):
+            return (await event_loops.ask(request)).value
+    except TimeoutError:
+        return False
+
+
+async def _ask_write(request: Request) -> Any:
+    call, deferred = event_loops.AsyncCall(request), event_loops.DeferredCancel()
+    try:
+        return (await call.answer()).value
+    except asyncio.CancelledError as cancelled:
+        try:
+            answer = await call.outcome()
+        except (DThreadingError, RuntimeError, TypeError) as error:
+            if isinstance(error, OutcomeUnknown):
+                logger.warning("a call that was cancelled: %s", error)
+            raise cancelled from None
+        if answer is None:
+            raise
+        deferred.postpone(call.ignored or cancelled)
+        return answer.value
+    finally:
+        call.leave()
+
+
+class _Collection(_Awaited):
+    """Says what to write in the place of the operators."""
+
+    async def size(self) -> int:
+        """The number of entries."""
+        return await self._proxy_await(steps.size())
+
+    if not TYPE_CHECKING:
+
+        def __setitem__(self, key: Any, value: Any) -> NoReturn:
+            self._proxy_refuse("an assignment", "await x.set(key, value)")
+
+        def __delitem__(self, key: Any) -> NoReturn:
+            self._proxy_refuse("`del`", "await x.delete(key)")
+
+        def __contains__(self, key: Any) -> NoReturn:
+            self._proxy_refuse("`in`", "await x.contains(key)")
+
+        def __iter__(self) -> NoReturn:
+            self._proxy_refuse("`for`", "async for")
+
+        def __len__(self) -> NoReturn:  # noqa: PLE0303 - it raises
+            self._proxy_refuse("len()", "await x.size()")
+
+        def __bool__(self) -> NoReturn:  # noqa: PLE0304 - it raises
+            self._proxy_refuse("a truth test", "await x.size()")
+
+
+class _ByKey(_Awaited, Keyed, Generic[K, V]):
+    """What Dict and Namespace have in common."""
+
+    @overload
+    async def get(self, key: K) -> V | None: ...
+    @overload
+    async def get(self, key: K, default: T) -> V | T: ...
+    async def get(self, key: K, default: Any = None) -> Any:
+        """The key's value, or else `default`."""
+        return await self._proxy_await(self._proxy_lookup(key, default))
+
+    async def set(self, key: K, value: V) -> None:
+        """Set the key's value."""
+        await self._proxy_await(self._proxy_set(encode_key(key), value))
+
+    async def delete(self, key: K) -> None:
+        """Remove the key. Raises KeyError if it is missing."""
+        await self._proxy_await(self._proxy_delete(key))
+
+    async def contains(self, key: K) -> bool:
+        """Whether it has that key."""
+        return await self._proxy_await(steps.exists(encode_key(key)))
+
+    async def update(self, other: Any = (), /, **more: V) -> None:
+        """Set several keys at once."""
+        await self._proxy_await(self._proxy_update(dict(other, **more)))
+
+    async def copy(self) -> dict[K, V]:
+        """A plain, deep copy."""
+        return await self._proxy_await(self._proxy_copy())
+
+    async def change(self, key: K, function: Callable[[V], V], default: V = MISSING) -> V:
+        """As `dthreading.Dict.change`. `function` is a plain function."""
+        value: V = await self._proxy_await_change(encode_key(key), self._proxy_change_key(key, function, default))
+        return value
+
+    async def wait_for(self, key: K, predicate: Callable[[V], object] | None = None, timeout: float | None = None) -> V:
+        """As `dthreading.Dict.wait_for`. `predicate` is a plain function."""
+        value: V = await self._proxy_await(self._proxy_wait_for(encode_key(key), predicate, timeout))
+        return value
+
+
+class Dict(DictBase, _Collection, _ByKey[K, V]):
+    """`dthreading.Dict` for coroutines, with the same arguments. `await d[key]` reads, and `async for` gives keys."""
+
+    __module__ = "dthreading.asyncio"
+
+    async def __getitem__(self, key: K) -> V:
+        value: V = await self._proxy_await(self._proxy_lookup(key))
+        return value
+
+    async def __aiter__(self) -> AsyncIterator[K]:
+        for key in await self._proxy_await(self._proxy_keys()):
+            yield key
+
+    async def keys(self) -> list[K]:
+        """All keys."""
+        return await self._proxy_await(self._proxy_keys())
+
+    async def values(self) -> list[V]:
+        """All values."""
+        return [value for _, value in await self._proxy_await(self._proxy_items())]
+
+    async def items(self) -> list[tuple[K, V]]:
+        """All pairs."""
+        return list(await self._proxy_await(self._proxy_items()))
+
+    @overload
+    async def pop(self, key: K) -> V: ...
+    @overload
+    async def pop(self, key: K, default: T) -> V | T: ...
+    async def pop(self, key: K, default: Any = MISSING) -> Any:
+        """Remove a key and return its value, or else `default`. Raises KeyError if there is neither."""
+        return await self._proxy_await(self._proxy_pop(key, default))
+
+    async def popitem(self) -> tuple[K, V]:
+        """Remove and return the pair that was inserted last. Raises KeyError if there is none."""
+        pair: tuple[K, V] = await self._proxy_await(self._proxy_popitem())
+        return pair
+
+    async def setdefault(self, key: K, default: Any = None) -> V:
+        """Return the key's value, after setting it to `default` if it is missing."""
+        value: V = await self._proxy_await(self._proxy_setdefault(key, default))
+        return value
+
+    async def clear(self) -> None:
+        """Remove all entries."""
+        await self._proxy_await(steps.cut())
+
+
+class Namespace(NamespaceBase, _ByKey[str, Any]):
+    """`dthreading.Namespace` for coroutines, with the same arguments. Its methods take the name of an attribute."""
+
+    __module__ = "dthreading.asyncio"
+
+    def __setattr__(self, name: str, value: Any) -> None:
+        if not name.startswith("_"):
+            self._proxy_refuse("an assignment", f"await x.set({name!r}, value)")
+        super().__setattr__(name, value)
+
+
+class _ByIndex(_Collection, Indexed, Generic[T]):
+    """What List and Array have in common."""
+
+    @overload
+    async def __getitem__(self, where: SupportsIndex) -> T: ...
+    @overload
+    async def __getitem__(self, where: slice) -> list[T]: ...
+    async def __getitem__(self, where: SupportsIndex | slice) -> Any:
+        return await self._proxy_await(self._proxy_at(where))
+
+    async def __aiter__(self) -> AsyncIterator[T]:
+        for value in await self._proxy_await(self._proxy_values()):
+            yield value
+
+    async def set(self, where: SupportsIndex | slice, value: T | Iterable[T]) -> None:
+        """Assign to an index or a slice."""
+        await self._proxy_await(self._proxy_assign(where, value))
+
+    async def contains(self, value: object) -> bool:
+        """Whether an element equals `value`."""
+        return value in await self._proxy_await(self._proxy_copy())
+
+    async def index(self, value: object) -> int:
+        """The index of the first element that equals `value`. Raises ValueError if there is none."""
+        return (await self._proxy_await(self._proxy_copy())).index(value)
+
+    async def count(self, value: object) -> int:
+        """The number of elements that equal `value`."""
+        return (await self._proxy_await(self._proxy_copy())).count(value)
+
+    async def copy(self) -> list[T]:
+        """A plain, deep copy."""
+        return await self._proxy_await(self._proxy_copy())
+
+    async def change(self, index: SupportsIndex, function: Callable[[T], T]) -> T:
+        """As `dthreading.List.change`. `function` is a plain function."""
+        value: T = await self._proxy_await_change(index, self._proxy_change_at(index, function))
+        return value
+
+
+class List(ListBase, _ByIndex[T]):
+    """`dthreading.List` for coroutines, with the same arguments. `await x[index]` reads an element or a slice."""
+
+    __module__ = "dthreading.asyncio"
+
+    async def append(self, value: T) -> None:
+        """Add an element at the end."""
+        await self._proxy_await(self._proxy_extend([value]))
+
+    async def extend(self, values: Iterable[T]) -> None:
+        """Add elements at the end."""
+        await self._proxy_await(self._proxy_extend(values))
+
+    async def insert(self, index: SupportsIndex, value: T) -> None:
+        """Add an element before that index."""
+        await self._proxy_await(self._proxy_insert(index, value))
+
+    async def delete(self, where: SupportsIndex | slice) -> None:
+        """Remove an element or a slice."""
+        await self._proxy_await(self._proxy_delete(where))
+
+    async def pop(self, index: SupportsIndex = -1) -> T:
+        """Remove and return an element. Raises IndexError if there is none."""
+        value: T = await self._proxy_await(self._proxy_pop(index))
+        return value
+
+    async def remove(self, value: T) -> None:
+        """Remove the first element that equals `value`. Raises ValueError if there is none."""
+        await self._proxy_await(self._proxy_remove(value))
+
+    async def clear(self) -> None:
+        """Remove all elements."""
+        await self._proxy_await(steps.cut())
+
+    async def reverse(self) -> None:
+        """Reverse the order."""
+        await self._proxy_await(steps.rewrite(list.reverse))
+
+    async def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
+        """Sort the elements."""
+        await self._proxy_await(self._proxy_sort(key, reverse))
+
+    async def wait_for(self, predicate: Callable[[list[T]], object], timeout: float | None = None) -> list[T]:
+        """As `dthreading.List.wait_for`. `predicate` is a plain function."""
+        return await self._proxy_await(self._proxy_wait_for_all(predicate, timeout))
+
+
+class _Synchronized(WithLock):
+    """The lock of a Value or an Array. `async with` holds it."""
+
+    def _proxy_new_lock(self, named: Name) -> Lock:
+        lock = Lock.__new__(Lock)
+        lock._proxy_share_as("RLock", named)  # as for threads, which may share it
+        return lock
+
+    def get_lock(self) -> Lock:
+        """The lock that it was made with, or else its own. Raises AttributeError after `lock=False`."""
+        lock: Lock = self._proxy_get_lock()
+        return lock
+
+    async def __aenter__(self) -> None:
+        await self._proxy_get_lock().__aenter__()
+
+    async def __aexit__(self, *error: object) -> None:
+        await self._proxy_get_lock().__aexit__(*error)
+
+
+class Value(ValueBase, _Synchronized, _Awaited, Generic[T]):
+    """`dthreading.Value` for coroutines, with the same arguments."""
+
+    __module__ = "dthreading.asyncio"
+
+    @property
+    def value(self) -> Coroutine[Any, Any, T]:
+        """The current value, to be awaited."""
+        return self._proxy_await(self._proxy_read())
+
+    @value.setter
+    def value(self, _: Never) -> None:
+        self._proxy_refuse("an assignment", "await x.set(value)")
+
+    async def get(self) -> T:
+        """The current value."""
+        value: T = await self._proxy_await(self._proxy_read())
+        return value
+
+    async def set(self, value: T) -> None:
+        """Set the value."""
+        await self._proxy_await(self._proxy_write(value))
+
+    async def change(self, function: Callable[[T], T]) -> T:
+        """As `dthreading.Value.change`. `function` is a plain function."""
+        value: T = await self._proxy_await_change(None, self._proxy_change_value(function))
+        return value
+
+    async def wait_for(self, predicate: Callable[[T], object] | None = None, timeout: float | None = None) -> T:
+        """As `dthreading.Value.wait_for`. `predicate` is a plain function."""
+        value: T = await self._proxy_await(self._proxy_wait_for_value(predicate, timeout))
+        return value
+
+
+class Array(ArrayBase, _Synchronized, _ByIndex[T]):
+    """`dthreading.Array` for coroutines, with the same arguments. `await x[index]` reads an element or a slice."""
+
+    __module__ = "dthreading.asyncio"
