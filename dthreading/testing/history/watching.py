@@ -16,6 +16,7 @@ from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, Outcome
 from dthreading.objects.class_proxy import Shared
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.models.replicated import name_of
+from dthreading.testing.history.watched_containers import WRAPPERS, content_of
 
 if TYPE_CHECKING:
     from types import TracebackType
@@ -231,6 +232,11 @@ class Watcher:
     def watch(self, proxy: Any, name: str | None, made_with: tuple[Any, ...] | None) -> Any:
         """See `History.watch`."""
         kind = kind_of(proxy)
+        if kind in WRAPPERS:
+            name = name or proxy._proxy_get_name()  # noqa: SLF001 - the `name` of a Namespace is data
+            self.history.declare(name, kind, *((content_of(kind, proxy),) if made_with is None else made_with))
+            self._proxies.append((name, proxy))
+            return WRAPPERS[kind](self, proxy, name)
         name = name or getattr(proxy, "name", None) or f"{kind} {len(self.history.objects) + 1}"
         if isinstance(proxy, Shared):
             self._proxies.append((name, proxy))
@@ -248,11 +254,15 @@ class Watcher:
         self._proxies.append((name, proxy))
         return Watched(self, proxy, name)
 
-    def run(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> tuple[Call, Any]:
-        """Makes a call, and records its beginning and any exception. The caller records the result, by `returned`."""
+    def begin(self, target: str, operation: str, arguments: tuple[Any, ...]) -> Call:
+        """Records the beginning of a call."""
         self._notice_new_session()
         thread = str(runtime.thread_token())
-        call = self.history.invoke(self.history.process, target, operation, arguments, time.monotonic(), thread=thread)
+        return self.history.invoke(self.history.process, target, operation, arguments, time.monotonic(), thread=thread)
+
+    def run(self, target: str, operation: str, arguments: tuple[Any, ...], make: Callable[[], Any]) -> tuple[Call, Any]:
+        """Makes a call, and records its beginning and any exception. The caller records the result, by `returned`."""
+        call = self.begin(target, operation, arguments)
         try:
             return call, make()
         except BaseException as error:

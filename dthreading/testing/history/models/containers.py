@@ -65,7 +65,9 @@ class Dict(Model):
         return [(answer, Content(data))]
 
     def _wait_for(self, state: Content, call: Call) -> Answers:
-        """The predicate is not recorded, so the wait may time out in any state."""
+        """The predicate is not recorded, so the wait may time out, or go on, in any state."""
+        if not call.is_settled:
+            return []
         if not call.arguments:
             return [(Error("TimeoutError"), state), (state.data, state)]
         found = [(state.data[key], state) for key in call.arguments if key in state.data]

@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Histories of containers: correct ones pass, and a write that bypasses the history is found."""
+
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+
+import pytest
+
+import dthreading
+from dthreading.testing.history import History
+
+pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
+
+
+def use_dict(shared, number):
+    shared.change("hits", lambda hits: hits + 1, 0)
+    shared[number % 2] = [number]
+    shared.update(a=number)
+    shared.setdefault("b", number)
+    shared.wait_for("hits")
+    with suppress(KeyError):
+        del shared[0]
+    return shared.pop("b", None), shared.get(1), 0 in shared, len(shared), dict(shared.items())
+
+
+def use_list(shared, number):
+    shared.extend([number, 0])
+    shared.change(0, abs)
+    with suppress(IndexError):
+        shared[5] = shared.pop(0)
+    return list(shared), shared.wait_for(bool)
+
+
+def use_array(shared, number):
+    shared[number % 2] = shared[0] + 1
+
+
+def use_value(shared, number):
+    shared.value += number
+    shared.change(lambda value: value + 1)
+
+
+def use_namespace(shared, number):
+    shared.a = getattr(shared, "a", 0) + number
+    with suppress(AttributeError):
+        del shared.a
+
+
+USES = {
+    "Dict": (dthreading.Dict, use_dict, lambda shared: shared.update(hits=-5)),
+    "List": (dthreading.List, use_list, lambda shared: shared.append(-5)),
+    "Array": (lambda: dthreading.Array("i", 2), use_array, lambda shared: shared.__setitem__(0, -5)),
+    "Value": (lambda: dthreading.Value(0), use_value, lambda shared: shared.set(-5)),
+    "Namespace": (dthreading.Namespace, use_namespace, lambda shared: setattr(shared, "a", -5)),
+}
+
+
+@pytest.mark.parametrize(("make", "use", "bypass"), USES.values(), ids=list(USES))
+def test_history_passes_until_unrecorded_write(make, use, bypass):
+    history = History()
+    shared = history.watch(make())
+    with ThreadPoolExecutor(2) as pool:
+        list(pool.map(use, [shared] * 6, range(6)))
+    history.check(settled=True)
+    bypass(shared.watched)
+    use(shared, 1)
+    with pytest.raises(AssertionError):
+        history.check()
