@@ -20,6 +20,10 @@ CALLS_MAX: Final = 1000
 OWNED: Final = kinds_of(Family.LOCK, Family.CONDITION)
 """Calls to these are not replayed: an acquire and its release leave no state."""
 
+CONTAINERS: Final = kinds_of(Family.CONTAINER)
+CONDITIONAL: Final = frozenset({"store", "splice", "remove"})
+"""Their operations whose last argument may be a version, which means nothing in another namespace."""
+
 
 class Imports:
     """The recorded calls, in order."""
@@ -34,8 +38,10 @@ class Imports:
         if proxy is None or policy is READ or proxy._proxy_kind in OWNED:
             return
         kind = proxy._proxy_kind
-        if kind == "Event" and operation == "wait":
+        if (kind == "Event" and operation == "wait") or (kind in CONTAINERS and policy.parks):
             return
+        if kind in CONTAINERS and operation in CONDITIONAL and arguments[-1]:
+            self.can_repeat = False
         takes = kind == "Barrier" or (kind.endswith("Queue") and policy.hands_out)
         if takes or len(self._calls) == CALLS_MAX or threading.current_thread() is not threading.main_thread():
             self.can_repeat = False
