@@ -110,6 +110,12 @@ def _read_write() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.READ_WRITE)
 
 
+def _containers() -> Callable[[int], Any]:
+    """Those in which threads share a Dict and a List."""
+    running = importlib.import_module("tests.faults.sim.runner")
+    return lambda seed: running.run_group(seed, running.CONTAINERS)
+
+
 def _deadlocks() -> Callable[[int], Any]:
     """Those in which threads and tasks wait for each other."""
     running = importlib.import_module("tests.faults.sim.runner")
@@ -144,6 +150,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "coroutines": _coroutines,
     "database": _database,
     "read-write": _read_write,
+    "containers": _containers,
     "deadlocks": _deadlocks,
     "keeping": _keeping,
 }

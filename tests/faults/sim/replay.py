@@ -40,7 +40,17 @@ def _parser() -> argparse.ArgumentParser:
     parser = argparse.ArgumentParser(prog="python -m tests.faults.sim.replay", description=__doc__)
     parser.add_argument(
         "what",
-        choices=("group", "programs", "coroutines", "read-write", "deadlocks", "database", "keeping", "consensus"),
+        choices=(
+            "group",
+            "programs",
+            "coroutines",
+            "read-write",
+            "containers",
+            "deadlocks",
+            "database",
+            "keeping",
+            "consensus",
+        ),
     )
     parser.add_argument("seed", type=int)
     parser.add_argument("--replicas", type=int)
@@ -91,6 +101,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> Simulati
         without=tuple(filter(None, options.without.split(","))),
         programs=options.what == "programs",
         coroutines=options.what == "coroutines",
+        containers=options.what == "containers",
         read_write=options.what == "read-write",
         deadlocks=options.what == "deadlocks",
         database=options.what == "database",

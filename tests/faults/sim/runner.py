@@ -12,6 +12,7 @@ from tests.faults.sim.clients.network_clients import KINDS
 from tests.faults.sim.group import operator_actions
 from tests.faults.sim.group.plan import FAULTS_US, Menu, Plan, drawn
 from tests.faults.sim.group.simulation import Simulation
+from tests.faults.sim.scenarios import containers as containers_world
 from tests.faults.sim.scenarios import coroutines as coroutines_world
 from tests.faults.sim.scenarios import database as database_world
 from tests.faults.sim.scenarios import deadlocks as deadlocks_world
@@ -54,11 +55,15 @@ class Options(NamedTuple):
     """The same for simulations whose log a database keeps."""
     keeping: bool = False
     """The same for programs that keep their locks."""
+    containers: bool = False
+    """The same for programs that share a Dict and a List."""
 
     def plan(self, seed: int) -> Plan:
         """The simulation of a seed."""
         if self.database:
             return database_world.plan_of(seed).without(self.without)
+        if self.containers:
+            return containers_world.plan_of(seed).without(self.without)
         if self.read_write:
             return read_write_lock.plan_of(seed).without(self.without)
         if self.deadlocks:
@@ -80,7 +85,7 @@ class Options(NamedTuple):
 
     def command(self, seed: int) -> str:
         """What to type to see this simulation again."""
-        kinds = ("read_write", "deadlocks", "database", "keeping", "coroutines", "programs")
+        kinds = ("containers", "read_write", "deadlocks", "database", "keeping", "coroutines", "programs")
         what = next((kind for kind in kinds if getattr(self, kind)), "group")
         words = [f"python -m tests.faults.sim.replay {what.replace('_', '-')} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
@@ -96,6 +101,7 @@ PROGRAMS = Options(programs=True)
 COROUTINES = Options(coroutines=True)
 DATABASE = Options(database=True)
 READ_WRITE = Options(read_write=True)
+CONTAINERS = Options(containers=True)
 DEADLOCKS = Options(deadlocks=True)
 KEEPING = Options(keeping=True)
 
@@ -104,6 +110,8 @@ def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Sim
     """The simulation of that plan, of the kind that it needs."""
     if plan.database:
         return database_world.DatabaseSimulation(plan, story)
+    if plan.containers:
+        return containers_world.ContainersSimulation(plan, story)
     if plan.read_write:
         return read_write_lock.ReadWriteSimulation(plan, story)
     if plan.deadlocks:

@@ -14,6 +14,7 @@ from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects import KINDS
 from replicas.objects.kinds.barrier import ACTING, BROKEN, Barrier
+from replicas.objects.kinds.container import ENTRY_BYTES, Container
 from replicas.objects.kinds.lock import Ownable
 from replicas.objects.kinds.queue import SimpleQueue
 from replicas.objects.kinds.semaphore import Semaphore
@@ -193,6 +194,9 @@ def _check_usages(machine: Machine) -> None:
     putters: Counter[int] = Counter()
     for known in machine.registry.objects.values():
         size = _size(known) if isinstance(known, SimpleQueue) else 0
+        if isinstance(known, Container):
+            size = sum(len(entry.key) + len(entry.value) + ENTRY_BYTES for entry in known.entries.values())
+            size += sum(len(part) for large in known.staged.values() for part in large.parts)
         found = (1, sum(map(len, known.queues)), size)
         counted[known.namespace] = [*map(add, counted.get(known.namespace, (0, 0, 0)), found)]
         assert known.usage is machine.registry.usages[known.namespace]

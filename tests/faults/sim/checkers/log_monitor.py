@@ -223,7 +223,7 @@ def nobody_waits_for_what_is_free(machine: Machine) -> None:
                 free = summary["set"]
             case "Barrier":
                 free = summary["phase"] == "broken" or waiting[0] >= summary["parties"] > 0
-            case "Condition" | "Object":
+            case "Condition" | "Object" | "Dict" | "List" | "Value":
                 free = False
             case _:
                 getters, putters = waiting[0], waiting[1]

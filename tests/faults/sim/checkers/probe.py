@@ -122,6 +122,7 @@ _LAST: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
     "Event": ("is_set", ()),
     "Barrier": ("wait", (False, 1)),
     "Condition": ("waiters", ()),
+    **dict.fromkeys(("Dict", "List", "Value"), ("rows", (None, None, 0, True))),
     "Object": ("look", SIGHT),
 }
 """What is asked of each kind in the end; of queues all their items."""

@@ -12,9 +12,11 @@ from collections.abc import Callable
 from typing import Any
 
 from dthreading.wire import messages as wire
+from dthreading.wire.containers import pack_strings
 from replicas.machine import log_commands
 from replicas.paxos.values import Ballot
 from tests.faults.sim.checkers.models.base import Model
+from tests.faults.sim.checkers.models.containers import Dict
 from tests.faults.sim.checkers.models.locks import Condition, Lock, ReadWriteLock
 from tests.faults.sim.checkers.models.queues import SimpleQueue
 from tests.faults.sim.checkers.models.reference import Reference, Session
@@ -177,6 +179,8 @@ class Queries:
                 return ("wait", (rng.random() < 0.3, thread)) if rng.random() < 0.6 else late
             case SimpleQueue():
                 return rng.choice(self._of_queue(model, thread, waits))
+            case Dict():
+                return rng.choice(self._of_container(model, thread))
             case Object():
                 asked = (("put", [thread]), ("take", []), ("spoil", [thread]))
                 asked = asked if model.arguments[0] == DEPOT.name else (("meet", []), ("lease", []))
@@ -197,6 +201,23 @@ class Queries:
         depth = self._rng.randint(1, 3)
         saves = [("release_save", (thread, fence)), ("acquire_restore", (thread, depth))]
         return [("acquire", (waits, thread)), ("release", (fence, thread)), *saves]
+
+    def _of_container(self, container: Dict, thread: int) -> list[tuple[str, tuple[Any, ...]]]:
+        rng = self._rng
+        key = rng.choice([b"probe", *(entry.key for entry in container.entries)])
+        version = rng.choice([0, container.version, *(entry.version for entry in container.entries)])
+        index, expected = rng.randint(-3, 3), rng.choice((None, version))
+        place = index if container.is_sequence or rng.random() < 0.2 else key
+        batch = pack_strings([key, b"probe"])
+        asked: list[tuple[str, tuple[Any, ...]]] = [
+            ("store", (place, b"probe", expected)),
+            ("remove", (place, True, expected)),
+            ("entry", (place, True)),
+            ("changed", (rng.choice((key, None)), version, thread)),
+            ("update", (batch, rng.random() < 0.3)),
+            ("cut", (index, None)),
+        ]
+        return [*asked, ("splice", (index, rng.randint(-3, 3), batch, expected))] if container.is_sequence else asked
 
     def _of_condition(self, condition: Condition, session: Session, waits: bool) -> tuple[str, tuple[Any, ...]] | None:
         namespace, name, _ = condition.arguments

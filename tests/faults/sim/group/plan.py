@@ -103,6 +103,8 @@ class Plan(NamedTuple):
     keeping: bool = False
     """And those use locks that stay in their processes (see keeping_world.py)."""
     coroutines: bool = False
+    containers: bool = False
+    """Its programs share containers."""
     read_write: bool = False
     """And those are of asyncio (see coroutines_world.py)."""
     deadlocks: bool = False

@@ -1,0 +1,19 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations of Dict, List and Value in which connections, leaders, sessions and processes fail."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.faults.sim.runner import CONTAINERS, run_group
+
+SEEDS = 12
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
+def test_writes_are_atomic_and_happen_once(seed: int) -> None:
+    """The reference judges each entry of the log, and the programs what their threads get."""
+    seen = run_group(seed, CONTAINERS).kernel.seen
+    assert seen["container: a write came too late"]
+    assert seen["containers: a wait has ended"]
+    assert seen["containers: a wait has timed out"]

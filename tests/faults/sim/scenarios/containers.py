@@ -1,0 +1,165 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Scenario in which programs' threads share a Dict and a List through outages about as long as their leases."""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from functools import partial
+from itertools import count
+from typing import TYPE_CHECKING, Any, ClassVar
+from unittest import mock
+
+import dthreading
+from dthreading._client.containers import steps
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from tests.faults.sim.checkers.invariants.documented_errors import heard
+from tests.faults.sim.clients.programs import LOSSES, Program
+from tests.faults.sim.scenarios import user_programs
+from tests.faults.sim.scenarios.user_programs import ProgramsSimulation
+
+if TYPE_CHECKING:
+    from tests.faults.sim.clients.processes import Process
+    from tests.faults.sim.group.plan import Plan
+    from tests.faults.sim.workloads.base import Scene
+
+__all__ = ["ContainersSimulation", "plan_of"]
+
+
+def plan_of(seed: int) -> Plan:
+    """The simulation of a seed: that of programs, with the ones below."""
+    plan = user_programs.plan_of(seed)
+    uses = tuple(ContainersSimulation.kinds)
+    return plan._replace(clients=tuple(part._replace(uses=uses) for part in plan.clients), containers=True)
+
+
+@contextmanager
+def writing(process: Process) -> Iterator[None]:
+    """A write fails only as a `put` does, and the program goes on."""
+    with suppress(*LOSSES), heard(process, "`put`", waits=False):
+        yield
+
+
+class Counting(Program):
+    """`change` loses and doubles no increment, and `wait_for` returns only what its predicate accepts."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._begun = 0
+        self._results = {100}
+
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.Dict({"hits": 100}, name="counts"))
+
+    def _turn(self, process: Process, rng: random.Random, counts: dthreading.Dict[str, int]) -> None:
+        def increment(hits: int) -> int:
+            process.sleep(rng.choice((0.001, 0.2)))
+            return hits + 1
+
+        known = max(self._results)
+        with writing(process):
+            if rng.random() < 0.25:
+                try:
+                    assert counts.wait_for("hits", lambda hits: hits > known + 1, rng.choice((0.05, 2.0))) > known + 1
+                    process.saw("containers: a wait has ended")
+                except TimeoutError:
+                    process.saw("containers: a wait has timed out")
+                return
+            self._begun += 1
+            result = counts.change("hits", increment)
+            assert result not in self._results, f"two increments have made {result}"
+            assert known < result <= 100 + self._begun, f"{result} after {known}, of {self._begun} increments"
+            self._results.add(result)
+
+
+class Logging(Program):
+    """A change that is written through stays, and an `update` is seen whole."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._tokens = count()
+        self._logged: set[int] = set()
+
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.Dict({"job": {"log": []}}, name="jobs"))
+
+    def _turn(self, process: Process, rng: random.Random, jobs: dthreading.Dict[Any, Any]) -> None:
+        token, logged = next(self._tokens), {*self._logged}
+        with writing(process):
+            seen = jobs.copy()
+            log = seen["job"]["log"]
+            assert logged <= {*log}, f"{logged - {*log}} have vanished"
+            assert len(log) == len({*log}), f"a line was logged twice: {log}"
+            assert seen.get("left") == seen.get("right"), f"half an update: {seen}"
+            if rng.random() < 0.4:
+                jobs.update(left=token, right=token)
+            elif rng.random() < 0.4:
+                assert jobs.setdefault(key := rng.randrange(4), key) == key
+                jobs.pop(rng.randrange(4), None)
+            else:
+                job = jobs["job"]
+                process.sleep(self.scene.until_trouble(rng) / 10)
+                job["log"].append(token)
+                self._logged.add(token)
+
+
+class Popping(Program):
+    """An element of a List goes to one caller, also while others reorder it."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._tokens = count()
+        self._popped: set[int] = set()
+
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.List(name="work"))
+
+    def _turn(self, process: Process, rng: random.Random, work: dthreading.List[int]) -> None:
+        def slowly(token: int) -> int:
+            process.sleep(0.005)
+            return token
+
+        way = rng.random()
+        with writing(process), suppress(IndexError):
+            if way < 0.4:
+                work.insert(rng.choice((0, 1, 99)), next(self._tokens))
+            elif way < 0.6:
+                work.sort(key=slowly)
+            else:
+                token = work.pop(rng.choice((0, -1)))
+                assert token not in self._popped, f"{token} was popped twice"
+                self._popped.add(token)
+
+
+class Depositing(Program):
+    """A read and a write under a lock overwrite no other deposit, even if the lock is lost between them."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._balances: set[int] = set()
+
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.Value(0, name="balance"))
+
+    def _turn(self, process: Process, rng: random.Random, balance: dthreading.Value[int]) -> None:
+        with suppress(*LOSSES), balance.get_lock():
+            amount = balance.value + 1
+            process.sleep(self.scene.until_trouble(rng))
+            balance.value = amount
+            assert amount not in self._balances, f"two deposits have made {amount}"
+            self._balances.add(amount)
+
+
+class ContainersSimulation(ProgramsSimulation):
+    """See above."""
+
+    kinds: ClassVar = {"counting": Counting, "logging": Logging, "popping": Popping, "depositing": Depositing}
+    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+
+    def run(self) -> None:
+        with mock.patch.object(steps, "monotonic", self._now_s):
+            super().run()
+
+    def _now_s(self) -> float:
+        return self.kernel.now_us / 1e6
