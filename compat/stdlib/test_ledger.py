@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import compat.stdlib.test_asyncio
 import compat.stdlib.test_locks
+import compat.stdlib.test_managers
 import compat.stdlib.test_queues  # noqa: F401 - decorating their classes is what counts
 from compat.stdlib.ledger import unused
 

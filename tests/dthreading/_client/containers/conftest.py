@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Fixtures for the tests of containers, which run on an in-process group."""
+
+import pytest
+
+from dthreading._client.containers import base, copies
+
+
+@pytest.fixture(autouse=True)
+def _on_a_group(_quiet_names, group):
+    yield
+    copies.watched.clear()
+
+
+@pytest.fixture
+def calls(monkeypatch):
+    """The operations that containers have called."""
+    made, call = [], base.Container._proxy_step
+
+    def noted(self, step):
+        made.append(step.operation)
+        return call(self, step)
+
+    monkeypatch.setattr(base.Container, "_proxy_step", noted)
+    return made
+
+
+@pytest.fixture
+def between(monkeypatch):
+    """`between("rows", action)` runs `action` once, right after the next call of that operation."""
+    pending, call = {}, base.Container._proxy_step
+
+    def interleaved(self, step):
+        answer = call(self, step)
+        pending.pop(step.operation, lambda: None)()
+        return answer
+
+    monkeypatch.setattr(base.Container, "_proxy_step", interleaved)
+    return pending.__setitem__

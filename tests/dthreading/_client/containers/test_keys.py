@@ -1,0 +1,57 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Keys have the same identity exactly if they are equal, and come back as they were."""
+
+import datetime as dt
+import enum
+import math
+import uuid
+from decimal import Decimal
+from fractions import Fraction
+from itertools import product
+from pathlib import PurePosixPath
+from typing import NamedTuple
+
+import pytest
+
+from dthreading._client.containers.keys import decode_key, encode_key
+from dthreading.wire.containers import identity_of
+
+Color = enum.Enum("Color", "RED GREEN")
+Shade = enum.Enum("Shade", "RED")
+Level = enum.IntEnum("Level", "LOW")
+Mode = enum.StrEnum("Mode", "a")
+Access = enum.Flag("Access", "READ WRITE")
+
+
+class Point(NamedTuple):
+    x: int
+    y: int
+
+
+KEYS = [
+    None, "", "a", "1", "\udc80", "é", b"", b"a", 0, -0.0, False, 1, 1.0, True, Level.LOW, Decimal(1), -1, 2**200, 0.5,
+    Fraction(1, 2), Decimal("0.5"), 0.1, Decimal("0.1"), math.inf, -math.inf, (), ((),), (1, 2), (True, 2.0),
+    Point(1, 2), ("a", "a"), ("aa",), ("a", ("a", None)), Color.RED, Color.GREEN, Shade.RED, Mode.a, Access.READ,
+    Access(0), Access.READ | Access.WRITE, frozenset("ab"), frozenset("ba"), uuid.UUID(int=1),
+    dt.date(2020, 1, 1), "2020-01-01", PurePosixPath("a"),
+]  # fmt: skip
+
+
+def test_keys_have_one_identity_exactly_if_equal():
+    for one, other in product(KEYS, repeat=2):
+        assert (identity_of(encode_key(one)) == identity_of(encode_key(other))) == (one == other), (one, other)
+
+
+def test_keys_come_back_with_their_type():
+    for key in KEYS:
+        decoded = decode_key(encode_key(key))
+        assert (decoded, type(decoded)) == (key, type(key))
+
+
+@pytest.mark.parametrize(
+    ("key", "message"),
+    [([], "unhashable"), ((1, {}), "unhashable"), (math.nan, "NaN"), (range(3), "a range cannot be a key")],
+)
+def test_key_without_one_encoding_raises_type_error(key, message):
+    with pytest.raises(TypeError, match=message):
+        encode_key(key)

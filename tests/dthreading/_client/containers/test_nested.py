@@ -1,0 +1,196 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A change of a dict, list or set that was read from a container is kept, or raises."""
+
+import copy
+import dataclasses
+import gc
+import heapq
+import json
+import pickle
+import random
+import weakref
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+from dthreading import Dict, List, Value
+from dthreading._client.containers import nested
+
+CHANGES = [
+    "x['log'].append(1)", "x['log'].extend(n for n in (5, 4))", "x['log'] += [1]", "x['log'] *= 2", "x['log'].sort()",
+    "x['log'].reverse()", "x['log'].insert(1, 7)", "x['log'].remove(2)", "x['log'].pop()", "x['log'].clear()",
+    "del x['log'][0]", "x['log'][:1] = [8, 9]", "x['tags'].add('b')", "x['tags'] -= {'a'}", "x['tags'] ^= {'c'}",
+    "x['tags'].intersection_update('b')", "x['tags'].pop()", "x.update(n=1, self=2)", "x |= {'n': 1}", "del x['log']",
+    "x.setdefault('new', []).append(1)", "x.setdefault('log').append(1)", "x.popitem()", "x.clear()",
+    "x['pair'][1].append(1)", "x['rows'][0]['n'] = 5", "x['new'] = {'a': []}; x['new']['a'].append(1)",
+    "for row in x['rows']: row['n'] += 1", "for key in x: x[key] = 0",
+    "rows = x['rows']; last = rows[1]; del rows[0]; last['n'] = 9",
+    "rows = x['rows']; first = rows[0]; rows.sort(key=lambda row: -row['n']); first['n'] = 9",
+    "rows = x['rows']; rows[0], rows[1] = rows[1], rows[0]; rows[0]['n'] = 9",
+    "log = x['log']; x['log'] += [3]; x['n'] = 1; log.append(4)",
+]  # fmt: skip
+
+
+def job():
+    return {"log": [2, 1], "tags": {"a"}, "pair": (0, []), "rows": [{"n": 0}, {"n": 1}]}
+
+
+@pytest.mark.parametrize("statement", CHANGES)
+def test_change_is_kept_and_shown(statement):
+    shared, plain = Dict(job=job()), job()
+    read = shared["job"]
+    exec(statement, {"x": read})
+    exec(statement, {"x": plain})
+    assert shared.copy()["job"] == read == plain
+
+
+@pytest.mark.parametrize(
+    "read",
+    [
+        lambda d: d.get("a"), lambda d: d.setdefault("a"), lambda d: next(iter(d.values())), lambda d: dict(d)["a"],
+        lambda d: dict(d.items())["a"], lambda d: d.wait_for("a"), lambda d: d.change("a", list),
+    ],
+)  # fmt: skip
+def test_every_read_of_dict_writes_through(read):
+    shared = Dict(a=[])
+    read(shared).append(1)
+    assert shared["a"] == [1]
+
+
+def test_elements_of_list_and_value_write_through():
+    shared, value = List([{"n": 0}, {"n": 1}]), Value([])
+    last = shared[-1]
+    shared.insert(0, {"n": 2})
+    last["last"] = True
+    for row in shared:
+        row["n"] += 10
+    value.value.append(1)
+    assert (shared, value.value) == ([{"n": 12}, {"n": 10}, {"n": 11, "last": True}], [1])
+
+
+def test_concurrent_appends_lose_nothing():
+    shared = Dict(job=job())
+    held = shared["job"]["log"]
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda n: (held if n % 2 else shared["job"]["log"]).append(n), range(3, 60)))
+    assert sorted(shared["job"]["log"]) == list(range(1, 60))
+
+
+@pytest.mark.parametrize(
+    ("part", "other", "statement", "why"),
+    [
+        ("['rows'][0]", "d['job']['rows'].pop(0)", "x['n'] = 9", "element of a list"),
+        ("['pair'][1]", "d['job']['pair'] = (1, [])", "x.append(9)", "element of a list"),
+        ("['log']", "d['job']['log'].pop(0)", "x[0] = 9", "the list has changed"),
+        ("['log']", "d['job']['log'] = [7]", "x.clear()", "the list has changed"),
+        ("['log']", "del d['job']['log']", "x.append(9)", "removed from its entry"),
+        ("['log']", "d['job']['log'] = {}", "x.append(9)", "replaced"),
+        ("['log']", "d['job'] = d['job'].copy()", "x.append(9)", "assigned"),
+        ("", "del d['job']", "x['n'] = 9", "removed"),
+    ],
+)
+def test_change_of_outdated_part_raises_and_writes_nothing(part, other, statement, why):
+    shared = Dict(job=job())
+    names = {"d": shared}
+    exec(f"x = d['job']{part}; {other}", names)
+    before = shared.copy()
+    with pytest.raises(RuntimeError, match=why):
+        exec(statement, names)
+    assert shared.copy() == before
+
+
+def test_change_of_part_that_was_taken_out_raises():
+    read = Dict(job=job())["job"]
+    first = read["rows"][0]
+    read["rows"].remove(first)
+    with pytest.raises(RuntimeError, match="no longer a part"):
+        first["n"] = 9
+
+
+def test_random_changes_never_reach_the_wrong_element():
+    rng, shared = random.Random(1), Dict(rows=[{"id": n} for n in range(8)])
+    lists, kept = [shared["rows"]], 0
+    rows = [*lists[0]]
+    for number in range(8, 300):
+        try:
+            if (way := rng.random()) < 0.5:
+                row = rng.choice(rows[-12:])
+                row["seen"] = row["id"]
+                kept += 1
+            elif way < 0.6:
+                lists.append(shared["rows"])
+                rows += lists[-1]
+            else:
+                chosen = rng.choice(lists[-2:])
+                chosen.insert(rng.choice((0, 2)), {"id": number}) if len(chosen) < 8 else chosen.pop(0)
+        except RuntimeError:
+            continue
+        assert all(row.get("seen", row["id"]) == row["id"] for row in shared.copy()["rows"])
+    assert kept > 20
+
+
+@pytest.mark.parametrize("make", [lambda: Dict({0: []}), lambda: List([[]])])
+def test_value_that_is_assigned_back_goes_on_writing_through(make):
+    shared = make()
+    log = shared[0]
+    for number in range(2):
+        log.append(number)
+        shared[0] = log
+    assert shared[0] == [0, 1]
+
+
+@pytest.mark.parametrize(
+    "make", [lambda x: x.copy(), copy.copy, copy.deepcopy, lambda x: pickle.loads(pickle.dumps(x))]
+)
+def test_copy_is_plain(make):
+    shared = Dict(job=job())
+    plain = make(shared["job"])
+    plain["log"].append(3)
+    assert [type(part) for part in (plain, plain["log"], plain["tags"])] == [dict, list, set]
+    assert shared["job"] == job()
+
+
+def test_value_works_with_json_and_dataclasses():
+    read = Dict(a={"log": [1]})["a"]
+    assert json.dumps(read) == '{"log": [1]}'
+    converted = dataclasses.asdict(dataclasses.make_dataclass("Holder", ["job"])(read))
+    converted["job"]["log"].append(2)
+    assert converted["job"].copy() == {"log": [1, 2]}
+    assert read == {"log": [1]}
+
+
+def test_value_that_contains_itself_writes_through():
+    loop = []
+    loop.append(loop)
+    shared = Dict(a=loop)
+    shared["a"][0].append(1)
+    assert shared["a"][0][0][1] == 1
+
+
+def test_value_is_freed_without_garbage_collector():
+    gc.disable()
+    try:
+        reference = weakref.ref(Dict(job=job())["job"])
+        assert reference() is None
+    finally:
+        gc.enable()
+
+
+def test_change_by_heapq_warns_unless_stored(recwarn):
+    shared = Dict(heap=[2])
+    heap = shared["heap"]
+    heapq.heappush(heap, 1)
+    shared["heap"] = heap
+    del heap
+    assert not recwarn
+    with pytest.warns(RuntimeWarning, match="without its methods"):
+        heapq.heappush(shared["heap"], 0)
+
+
+def test_private_container_in_another_outlives_its_proxy(monkeypatch):
+    monkeypatch.setattr("dthreading._client.proxies.lifetimes.LINGER_S", 0)
+    monkeypatch.setattr(nested, "_stored_proxies", {})
+    shared = Dict()
+    shared["a"] = {"inner": List([1])}
+    shared["a"]["inner"].append(2)
+    assert shared["a"]["inner"] == [1, 2]

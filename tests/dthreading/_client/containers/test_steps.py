@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reads and writes that take several calls: pages, and values that travel in parts."""
+
+import pytest
+
+from dthreading import Dict, LimitExceeded, List
+from dthreading._client.containers import steps
+from replicas.objects.kinds import container
+
+LARGE = bytes(range(256)) * 5
+
+
+@pytest.fixture(autouse=True)
+def _small_limits(monkeypatch):
+    for module in steps, container:
+        monkeypatch.setattr(module, "ITEM_BYTES_MAX", 1000)
+        monkeypatch.setattr(module, "PART_BYTES", 300)
+    monkeypatch.setattr(container, "PAGE_ROWS_MAX", 4)
+
+
+def test_pages_add_up_to_one_moment(between):
+    shared = Dict(dict.fromkeys(range(10), "old"))
+
+    def write():
+        del shared[1], shared[5]
+        shared.update({0: "new", 9: "new", 1: "new"})
+
+    between("rows", write)
+    expected = {0: "new", **dict.fromkeys((2, 3, 4, 6, 7, 8), "old"), 9: "new", 1: "new"}
+    assert list(shared.copy().items()) == list(expected.items())
+
+
+def test_slice_is_read_again_when_old_element_moves_into_it(between):
+    shared = List(range(10))
+    between("rows", shared.pop)
+    assert shared[-6:] == [3, 4, 5, 6, 7, 8]
+
+
+def test_large_values_travel_in_parts(calls):
+    shared = Dict()
+    shared["a"] = LARGE
+    shared.update(b=LARGE, c=1)
+    assert shared.change("b", lambda value: value[::-1]) == LARGE[::-1]
+    assert shared.copy() == {"a": LARGE, "b": LARGE[::-1], "c": 1}
+    assert (shared.pop("a"), list(shared)) == (LARGE, ["b", "c"])
+    assert {"stage", "value_part"} <= {*calls}
+
+
+@pytest.mark.parametrize("read", [lambda d: d["a"], lambda d: d.copy()["a"], lambda d: d.pop("a")])
+def test_large_value_that_changes_while_it_is_read_is_not_mixed(between, read):
+    shared = Dict(a=LARGE)
+    between("value_part", lambda: shared.update(a=LARGE[::-1]))
+    assert read(shared) == LARGE[::-1]
+
+
+def test_interrupted_large_write_leaves_no_parts(group, between):
+    shared = Dict(name="d")
+
+    def interrupt():
+        raise KeyboardInterrupt
+
+    between("stage", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        shared["a"] = LARGE
+    assert group.machine.find(shared._proxy_target.namespace, "d").summary() == {"entries": 0, "bytes": 0}
+
+
+def test_batch_above_limit_raises_limit_exceeded(monkeypatch):
+    monkeypatch.setattr(steps, "LARGE_ITEM_BYTES_MAX", 2000)
+    with pytest.raises(LimitExceeded, match="LARGE_ITEM_BYTES_MAX"):
+        List().extend([LARGE, LARGE])

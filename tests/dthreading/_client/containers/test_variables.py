@@ -1,0 +1,72 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Value and Array, and their locks."""
+
+import ctypes
+import pickle
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import dthreading
+from dthreading import Array, Value
+
+
+@pytest.mark.parametrize(
+    ("arguments", "initial"),
+    [
+        ((), None), ((5,), 5), (("idle",), "idle"), (([1],), [1]), (("i",), 0), (("d",), 0.0), (("i", 7), 7),
+        ((ctypes.c_bool,), False), ((ctypes.c_int, 7), 7), ((str, "i"), "i"),
+    ],
+)  # fmt: skip
+def test_value_takes_initial_value_with_or_without_type_code(arguments, initial):
+    assert repr(Value(*arguments).value) == repr(initial)
+
+
+def test_value_lock_is_shared_by_name_and_pickle(background):
+    named, private = Value(0, name="v"), Value(0)
+    for value, same in (named, Value(name="v")), (private, pickle.loads(pickle.dumps(private))):
+        with value, value.get_lock():
+            assert not background(same.acquire, False).result()
+
+
+def test_increments_under_lock_lose_nothing():
+    counter = Value("i", 0)
+
+    def increment(_):
+        with counter.get_lock():
+            counter.value += 1
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(increment, range(40)))
+    assert counter.change(lambda count: count + 2) == 42
+
+
+def test_value_uses_given_lock_or_none():
+    lock = dthreading.Lock()
+    assert Value(0, lock=lock).get_lock() is lock
+    with pytest.raises(AttributeError, match="lock=False"):
+        Value(0, lock=False).get_lock()
+
+
+def test_value_wait_for_returns_accepted_value(background, until_waiting):
+    state = Value(name="state")
+    state.set("starting")
+    waiting = background(state.wait_for, "ready".__eq__)
+    until_waiting(state)
+    state.value = "ready"
+    assert waiting.result() == "ready"
+
+
+def test_array_converts_elements_and_keeps_its_length():
+    numbers = Array("d", 3)
+    numbers[0], numbers[1:] = 1, range(2)
+    assert (str(numbers), numbers.change(0, lambda _: 4), len(numbers)) == ("[1.0, 0.0, 1.0]", 4.0, 3)
+    with pytest.raises(ValueError, match="same size"):
+        numbers[1:] = [1]
+    with pytest.raises(TypeError):
+        numbers.change(0, str)
+    with pytest.raises(OverflowError):
+        Array("b", [300])
+    with pytest.raises(TypeError, match="type code"):
+        Array("int", 3)
+    assert Array(ctypes.c_char, b"ab")[:] == [b"a", b"b"]

@@ -1,0 +1,104 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Dict, List, Value and Manager among real processes: leaders that die, backups, and an operator."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from tests.cluster import Cluster
+from tests.command_runner import run
+from tests.system.processes.test_fork import QUIET
+from tests.system.programs import Group, Programs, home_of_a_user, without_a_group
+
+INCREMENTER = """
+    from threading import Thread
+    counts, results = threading.Dict(name="counts"), []
+    stop = Thread(target=told)
+    stop.start()
+    while stop.is_alive() or not results:
+        results.append(counts.change("hits", lambda hits: hits + 1, 0))
+        if len(results) == 1:
+            say("running")
+    say(*results)
+"""
+
+
+@pytest.mark.deep
+def test_changes_of_eight_processes_happen_once_while_leaders_are_killed(group: Group, start: Programs) -> None:
+    incrementers = [start(INCREMENTER, DTHREADING_LEASE=600) for _ in range(8)]
+    watcher = start(
+        """
+        counts = threading.Dict(name="counts")
+        while told() == "go":
+            hits = counts["hits"]
+            counts.wait_for("hits", lambda later: later > hits + 20)
+            say("grown")
+        say(counts["hits"])
+        """,
+        script="watcher",
+        DTHREADING_LEASE=600,
+    )
+    for incrementer in incrementers:
+        incrementer.hears("running")
+    for _ in range(4):
+        leader = group.cluster.leader()
+        group.cluster.kill(leader)
+        watcher.tell()
+        watcher.hears("grown")
+        group.cluster.start(leader)
+    for incrementer in incrementers:
+        incrementer.tell()
+    results = sorted(int(word) for incrementer in incrementers for word in incrementer.hears().split())
+    assert results == list(range(1, len(results) + 1))
+    watcher.tell("stop")
+    watcher.ends(says=(str(len(results)),))
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_manager_objects_reach_pool_on_embedded_group(tmp_path: Path, method: str) -> None:
+    program = """
+        import multiprocessing
+
+        def work(number, jobs, done, total, settings):
+            jobs["all"]["log"].append(number)
+            done.append(number * settings.factor)
+            with total.get_lock():
+                total.value += number
+
+        if __name__ == "__main__":
+            with threading.Manager() as manager, multiprocessing.get_context(sys.argv[1]).Pool(2) as pool:
+                jobs, done, total = manager.dict(all={"log": []}), manager.list(), manager.Value("i", 0)
+                settings = manager.Namespace(name="data", factor=2)
+                pool.starmap(work, [(number, jobs, done, total, settings) for number in range(4)])
+            say(sorted(jobs["all"]["log"]), sorted(done), total.value, settings.name)
+    """
+    with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
+        start(program, method, options=QUIET).ends(says=("[0, 1, 2, 3] [0, 2, 4, 6] 6 data",))
+
+
+def test_operator_sees_entries_and_waiters(group: Group, start: Programs) -> None:
+    start('threading.Dict(a=1, b=2, name="jobs").wait_for("c")')
+    group.until_waiting("jobs", 1)
+    shown = run(["-m", "dthreading.commands", "locks", "jobs"], group.environment()).stdout
+    assert "entries=2" in shown
+    assert " in Dict.wait_for" in shown
+
+
+def test_backup_restores_containers_with_large_values(tmp_path: Path) -> None:
+    names = (
+        'jobs, log = threading.Dict(name="jobs"), threading.List([0], name="log"); large = b"0123456789" * 900_000; '
+    )
+    with Cluster(1) as cluster, Programs(cluster.client_environment(DTHREADING_NAMESPACE="n"), tmp_path) as start:
+        start(names + "jobs.update(b=large, a=1); log[:] = [2, 1]").ends()
+        backup = run(["-m", "dthreading.commands", "backup", str(tmp_path / "backup")], cluster.client_environment())
+        assert backup.returncode == 0, backup.stderr
+        cluster.stop()
+        (node,) = cluster.nodes
+        node.data = tmp_path / "restored"
+        options = ["--restore", str(tmp_path / "backup"), "--data-dir", str(node.data), "--listen", node.address]
+        restored = run(["-m", "replicas.cli", *options], {})
+        assert restored.returncode == 0, restored.stderr
+        cluster.start()
+        start(names + 'say(*jobs, jobs["b"] == large, log)').ends(says=("b a True [2, 1]",))
