@@ -13,6 +13,7 @@ import os
 import secrets
 import subprocess
 import sys
+from types import SimpleNamespace
 from typing import Any
 
 from harness.adapter import HOST, Client, System, free_ports, wait_until
@@ -31,6 +32,7 @@ class DthreadingClient(Client):
         os.environ["DTHREADING_KEEP_LOCKS"] = "0"  # the group is what is compared
         dthreading.configure(servers=servers, secret=secret, namespace=NAMESPACE)
         self._mirror, self._queues = dthreading, dthreading.queue
+        self._store = dthreading.Dict(name="store")
 
     def lock(self, name: str) -> Any:
         return self._mirror.Lock(name=name)
@@ -44,11 +46,18 @@ class DthreadingClient(Client):
     def barrier(self, name: str, parties: int) -> Any:
         return self._mirror.Barrier(parties, name=name)
 
+    def counter(self, name: str) -> Any:
+        value = self._mirror.Value(0, name=name)
+        return SimpleNamespace(incr=lambda: value.change(lambda count: count + 1))
+
+    def put(self, key: str, value: bytes) -> None:
+        self._store[key] = value
+
 
 class Dthreading(System):
     """Three `dthreading-server` processes."""
 
-    features = frozenset({"lock", "semaphore", "queue", "barrier"})
+    features = frozenset({"lock", "semaphore", "queue", "barrier", "counter", "put"})
     nodes = 3
     durability = "synced to the disks of a quorum"
     crash_ttl = 10.0

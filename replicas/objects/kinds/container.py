@@ -321,11 +321,13 @@ class Container(Replicated):
         if former is None:
             entry = Entry(key, value, version, version, version, writer)
         else:
-            self._count(former, -1)
             assigned = former.assigned if keeps_assigned else version
             entry = Entry(former.key, value, former.serial, assigned, version, writer)
         self.entries[identity] = entry
-        self._count(entry, 1)
+        if former is None or former.writer != writer or len(former.value) != len(value):
+            self._count(entry, 1)
+            if former is not None:
+                self._count(former, -1)
         return entry
 
     def _note_change(self, identity: bytes) -> None:
