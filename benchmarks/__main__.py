@@ -40,6 +40,7 @@ NAMES = {
     "kept": "latency.kept_locks",
     "coroutines": "latency.asyncio_tasks",
     "objects": "latency.replicated_objects",
+    "data": "cost.shared_data",
     "traffic": "cost.traffic",
     "at_rest": "load.idle_objects",
     "sessions": "load.session_expiry",

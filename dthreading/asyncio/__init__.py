@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """`asyncio` for programs that run as many processes: `import dthreading.asyncio as asyncio`.
 
-Lock, ReadWriteLock, Semaphore, BoundedSemaphore, Event, Condition, Barrier and the queues are the same objects that
-threads reach under the same names. All other names are asyncio's own.
+Lock, ReadWriteLock, Semaphore, BoundedSemaphore, Event, Condition, Barrier, the queues and the containers are the same
+objects that threads reach under the same names. All other names are asyncio's own.
 
     classes         the public classes; a private object is asyncio's own
     async_proxies   the methods of shared objects
@@ -13,7 +13,7 @@ threads reach under the same names. All other names are asyncio's own.
 import asyncio as _asyncio
 import importlib as _importlib
 
-__all__ = [*_asyncio.__all__, "ReadWriteLock"]  # noqa: PLE0604 - found by `__getattr__`
+__all__ = [*_asyncio.__all__, "ReadWriteLock", "Array", "Dict", "List", "Namespace", "Value"]  # noqa: PLE0604 - found by `__getattr__`
 
 _OURS = frozenset({
     "Barrier", "BoundedSemaphore", "Condition", "Event", "LifoQueue", "Lock", "PriorityQueue", "Queue", "ReadWriteLock",
@@ -21,10 +21,13 @@ _OURS = frozenset({
 })  # fmt: skip
 """Imported on first use. Other names are looked up in asyncio each time, since tools patch them there."""
 
+_CONTAINERS = frozenset({"Array", "Dict", "List", "Namespace", "Value"})
+
 
 def __getattr__(name: str) -> object:
-    if name in _OURS:
-        value = globals()[name] = getattr(_importlib.import_module(f"{__name__}.classes"), name)
+    if name in _OURS or name in _CONTAINERS:
+        module = "classes" if name in _OURS else "_containers"
+        value = globals()[name] = getattr(_importlib.import_module(f"{__name__}.{module}"), name)
         return value
     if name.startswith("__"):
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

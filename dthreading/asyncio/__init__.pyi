@@ -49,6 +49,11 @@ from asyncio.timeouts import *
 from asyncio.transports import *
 from asyncio.unix_events import *
 
+from dthreading.asyncio._containers import Array as Array
+from dthreading.asyncio._containers import Dict as Dict
+from dthreading.asyncio._containers import List as List
+from dthreading.asyncio._containers import Namespace as Namespace
+from dthreading.asyncio._containers import Value as Value
 from dthreading.asyncio.classes import Barrier as Barrier
 from dthreading.asyncio.classes import BoundedSemaphore as BoundedSemaphore
 from dthreading.asyncio.classes import Condition as Condition

@@ -15,7 +15,9 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.limits import ITEM_BYTES_MAX
+from replicas.objects import KINDS
 from replicas.objects.base import Replicated
+from replicas.objects.kinds.container import Container
 from replicas.replica.clients.quota_limits import Shares
 
 if TYPE_CHECKING:
@@ -30,6 +32,9 @@ BATCH: Final = 61
 """
 
 _BATCH_BYTES_MAX: Final = BATCH * ITEM_BYTES_MAX
+
+STORING: Final = frozenset({"put", "put_many", "offer", "add_part", "store", "update", "splice", "stage"})
+"""The operations that add bytes to a queue or a container."""
 
 WINDOW_MS: Final = 1000
 """The window in which calls are counted."""
@@ -70,7 +75,7 @@ class Quotas:
             self._near.clear()
         batch = 1 if self._is_near(session, target) else BATCH
         if batch == 1 and _takes(target, call) and not _is_copy(session, call):
-            why = self._excess(session, target, stores=call.operation in {"put", "put_many", "offer", "add_part"})
+            why = self._excess(session, target, stores=call.operation in STORING)
             if why:
                 return 0, why
         for whose in (session.id, target.namespace):
@@ -117,6 +122,7 @@ class Quotas:
         used = {
             "objects_per_session_max": len(session.handles),
             "objects_per_namespace_max": -1 if usage is None else usage.objects,
+            "queued_bytes_per_namespace_max": usage.bytes if usage is not None and _has_content(attach) else -1,
         }
         why = self._first_reached(used, session, attach.namespace)
         # An object that exists may be held by this very session, which has to reach it to release it.
@@ -146,6 +152,11 @@ class Quotas:
 def _takes(target: Replicated, call: Call) -> bool:
     operation = target.operations.get(call.operation)
     return operation is not None and operation.takes
+
+
+def _has_content(attach: Attach) -> bool:
+    """Whether it brings the initial content of a container."""
+    return bool(attach.arguments) and issubclass(KINDS.get(attach.kind, Replicated), Container)
 
 
 def _is_copy(session: Session, call: Call) -> bool:

@@ -35,6 +35,7 @@ SIMULATIONS: Final = {
     "classes": ("classes",),
     "coroutines": ("coroutines",),
     "read_write": ("read-write",),
+    "containers": ("containers",),
     "deadlocks": ("deadlocks",),
     "database": ("database",),
     "keeping": ("keeping",),
