@@ -15,7 +15,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
-from dthreading._system.nonces import process_in
+from dthreading._system.nonces import is_marked, process_in
 from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Expire
 from replicas.replica.clients.acknowledgements import HOLD_MS
@@ -82,6 +82,12 @@ class LocalSessions:
         """The session was bound to a connection of this replica."""
         if session in self._living:
             self._came[session] = epoch
+
+    def forbids_keeping(self, session: int, nonce: bytes) -> bool:
+        """Whether the client is to be told to keep no locks: this replica has looked for its process in vain, so its
+        death would block a free lock for a lease. Clients of version 0.1.0 keep none, and do not know the message.
+        """
+        return self._contained is not None and session not in self._living and is_marked(nonce)
 
     def died(self, session: int) -> None:
         """The session's process has exited."""
