@@ -15,8 +15,8 @@ from tests.replicas.replica.harness import TTL_MS, Group
 class Clients:
     """A group, and a holder of the lock "x" on connection 7 of its leader."""
 
-    def __init__(self) -> None:
-        self.group = Group()
+    def __init__(self, version: int = 0) -> None:
+        self.group = Group(version=version)
         self.leader = self.group.leader()
         self.core = self.group.replicas[self.leader]
         self.holder = self.opens(7)
@@ -131,3 +131,19 @@ def test_open_from_cloned_machine_does_not_end_connected_session(where: str) -> 
         clients.group.say(clients.leader % 3 + 1, 70, resume)
     clients.opens(8, stack=320)
     assert clients.lives
+
+
+@pytest.mark.parametrize(("operation", "arguments", "lives"), [("locked", (), True), ("acquire", (True, 1), False)])
+def test_read_of_kept_lock_does_not_end_other_holds(operation: str, arguments: tuple, lives: bool) -> None:
+    """A caller that wants the lock does, or a stopped keeper would block it for a day."""
+    clients = Clients(version=3)
+    group, leader = clients.group, clients.leader
+    group.say(leader, 7, wire.Attach(clients.holder, 2, "test", "kept", "Lock", (), 0, True))
+    group.say(leader, 7, wire.Call(clients.holder, 1, 1, 2, "keep", (5,), False))
+    assert clients.core.machine.find("test", "kept").kept
+    other = clients.opens(8, pid=2)
+    clients.leases_pass((leader, 8, other))
+    group.say(leader, 8, wire.Attach(other, 1, "test", "kept", "Lock", (), 0, True))
+    group.say(leader, 8, wire.Call(other, 0, 1, 1, operation, arguments, False))
+    group.pass_ms(3 * grace_period.LOOK_MS, step_ms=100)
+    assert clients.lives is lives
