@@ -5,6 +5,8 @@ debugger, or on a suspended laptop, can continue.
 Nothing here bears on safety. The session's `Expire` is only proposed later, ahead of anybody else's first command on an
 object that it holds or waits for. Until then it counts as running, so the unnamed objects of its namespace are not
 reset.
+
+A lock that the session only keeps is most likely free, so a look at it does not cost the session its other holds.
 """
 
 from __future__ import annotations
@@ -60,9 +62,15 @@ class GracePeriod:
         for waiter in session.waits.values():
             assert waiter.queue is not None
             objects += (waiter.owner, waiter.queue.owner)
-        if any(waiter.session != session.id for one in objects for queue in one.queues for waiter in queue):
-            return False
-        self.in_grace_period[session.id] = since_ms, {(one.namespace, one.name) for one in objects}
+        # Calls on these are deferred, and found here at the next check.
+        kept = (
+            [one for one in objects if one.kept] if sum(one.excludes for one in session.holdings.values()) > 1 else []
+        )
+        for one in objects:
+            others = (waiter for queue in one.queues for waiter in queue if waiter.session != session.id)
+            if any(one not in kept or not waiter.operation.reads for waiter in others):
+                return False
+        self.in_grace_period[session.id] = since_ms, {(one.namespace, one.name) for one in objects if one not in kept}
         return True
 
     def blockers_of_command(self, command: object) -> list[int]:
