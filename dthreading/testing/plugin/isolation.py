@@ -90,6 +90,8 @@ class Isolation:
         self._replayed: set[str] = set()
         """The namespaces in which the imports' calls were replayed."""
         self._used: dict[int, weakref.ref[Proxy]] = {}
+        self._granted: dict[str, str] = {}
+        """By object, the line of the latest call that was granted something."""
         self._lines: dict[str, tuple[str, Target]] = {}
         """By KIND NAME: the source line of the last call that could wait or take something, and its target."""
         self._redelivering: set[str] = set()
@@ -168,6 +170,7 @@ class Isolation:
                 proxy._proxy_point_to(Target("", named.text, proxy._proxy_kind, arguments, int(named.lifetime)))
         self._used.clear()
         self._lines.clear()
+        self._granted.clear()
         self._redelivering.clear()
         self._reported.clear()
         self.calls = 0
@@ -263,6 +266,8 @@ class Isolation:
                 else:
                     continue
                 line = self._lines[thing][0] if is_own and thing in self._lines else ""
+                if is_own and what == "holds":
+                    line = self._granted.get(thing, line)
                 yield leftover, f"{who} still {does}" + (f", since {line}" if line else "")
 
     # --- tracking
@@ -282,8 +287,9 @@ class Isolation:
         ) -> Any:
             self.calls += 1
             thing = f"{target.kind} {target.name}"
+            line = _line(sys._getframe(1)) if policy.parks or policy.hands_out else ""
             if policy.parks or policy.hands_out:
-                self._lines[thing] = _line(sys._getframe(1)), target
+                self._lines[thing] = line, target
                 if target.kind in QUEUES and any(target.arguments[1:]):
                     self._redelivering.add(thing)
             is_main = threading.current_thread() is threading.main_thread()
@@ -298,6 +304,8 @@ class Isolation:
             finally:
                 if is_main and policy.parks:
                     self.waits.present = None
+            if policy.hands_out and answer.value is not False:
+                self._granted[thing] = line
             if self._importing:
                 proxy = next((one for ref in list(self._used.values()) if _is_of(one := ref(), target)), None)
                 self._imports.note(proxy, operation, arguments, policy)
