@@ -332,7 +332,10 @@ class Deadlocked(NamedTuple):
 
 
 class Recall(NamedTuple):
-    """Asks the session to give back the lock that it keeps under this token. Sent only to clients that keep one."""
+    """Asks the session to give back the lock that it keeps under this token. Sent only to clients that keep one.
+
+    The token 0 tells a client of version 0.2.0 or later to keep no lock on this connection; 0.2.0 ignores it.
+    """
 
     token: int
 

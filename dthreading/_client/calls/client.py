@@ -97,6 +97,18 @@ class Client(BaseClient):
             return self._service.holds(present)
         return self._inner is not None and self._inner.holds_are_valid(session)
 
+    def why_ended(self, session: int) -> str:
+        """Why that session has ended; "" if that is no longer known."""
+        present = self._service.session
+        if present is None or present.id != session:
+            return ""
+        return present.why_over or "its lease ran out"
+
+    def was_forced(self, fence: int) -> bool | None:
+        """Whether an operator has released a hold since that grant. None: the notice may have been missed."""
+        session = self._service.session
+        return None if session is None else session.was_forced(fence)
+
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Detaches a target that is no longer used, unless the weak reference `pin` survives the garbage collection.
         Safe in `__del__` and finalizers: it only enqueues.

@@ -16,6 +16,7 @@ import _thread
 import functools
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from dthreading._client.process import outer_waits
 from dthreading._client.session.calls import Answer, CallPolicy, CallSession, PendingCall, Request, Target, turns
 from dthreading._client.session.retry_policy import Deadline, NextStep, lost_error, when_lost
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, from_wire
@@ -57,6 +58,7 @@ class SessionService(Protocol):
     def withdraw(self, call: PendingCall) -> None: ...
     def interrupted(self, call: PendingCall) -> None: ...
     def abandon(self, call: PendingCall) -> None: ...
+    def fail(self, call: PendingCall, error: Exception) -> None: ...
 
 
 def new_wake() -> _thread.LockType:
@@ -120,16 +122,24 @@ class BaseClient:
             wake = _allocate_lock()
             wake.acquire()
             call = PendingCall(target, operation, arguments, policy, others, timeout is not None, wake, within)
+            give_way = functools.partial(service.fail, call, AGAIN) if policy.gives_way else None
             try:
+                if give_way is not None:
+                    outer_waits.enter(give_way)
                 self._submit(call)
                 if begun is not None:
                     begun()
-                if not self._wait(call, deadline):
+                is_settled = self._wait(call, deadline)
+                if give_way is not None and not outer_waits.leave(give_way):
+                    service.abandon(call)  # it may have been sent only after it gave way
+                elif not is_settled:
                     return _TIMED_OUT
-                if (answer := self.collect(call, deadline)) is not None:
+                elif (answer := self.collect(call, deadline)) is not None:
                     return answer  # inside the try: see test_client_interrupts.py
             except BaseException:
                 self._cancel(call, kept, waits=policy.interrupt_keeps)
+                if give_way is not None:
+                    outer_waits.leave(give_way)
                 raise
         raise GroupUnreachable(CLOSED)
 
@@ -239,7 +249,7 @@ class BaseClient:
         """
         self._service.interrupted(call)
         if not waits:
-            if not call.has_failed:
+            if not call.has_failed or call.error is AGAIN:  # it may have been sent after it gave way
                 self._service.abandon(call)
             return
         while not call.settled:

@@ -100,6 +100,8 @@ class Dialer:
     ) -> None:
         self.recalled: set[int] = set()
         """Tokens of kept locks that the group has recalled, until the service thread has handled them."""
+        self.unwatched: Link | None = None
+        """The latest connection whose replica would not see this process die, so that no lock is kept on it."""
         self.link: Link | None = None
         """The connection on which the session is accepted."""
         self.trouble: DThreadingError | None = None
@@ -296,6 +298,8 @@ class Dialer:
                 self._route.told(addresses)
             case wire.MoveOn(reason=reason):
                 link.broken = f"{link.name} sends its clients on: {reason}"
+            case wire.Recall(token=0):
+                self.unwatched = link
             case wire.Recall(token=token):
                 self.recalled.add(token)
             case wire.Answer(number=wire.NOTICE, value=str(text)):

@@ -166,6 +166,10 @@ class Service:
             call.session.reclaim(call)
         self._request(self._abandon, call)
 
+    def fail(self, call: PendingCall, error: Exception) -> None:
+        """Undoes a call, begun or not, and wakes its caller with `error`."""
+        self._request(lambda _: (call.session or self._living_session()).fail(call, error), None)
+
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Notes an unused target for a later turn. For finalizers, so it wakes nobody."""
         session = self.session

@@ -43,20 +43,22 @@ class CallPolicy(NamedTuple):
     """It returns no value, so a finalizer that runs in the service thread does not wait for it."""
     early: bool = False
     """The leader may answer it before it is chosen. Its caller goes on, and the session keeps it until then."""
+    gives_way: bool = False
+    """It is undone and made again if a signal handler or finalizer of its thread waits for a lock meanwhile."""
     gives_back: bool = False
     """It only returns what was taken, so it is made even if its caller has lost a lock: see `fencing`."""
     expired: str = ""
     """The error code of a timed call that expires before it is sent or retried. With "" it returns False."""
 
 
-ACQUIRE: Final = CallPolicy(parks=True, hands_out=True, patience=True, on_lost=TAKES)
+ACQUIRE: Final = CallPolicy(parks=True, hands_out=True, patience=True, gives_way=True, on_lost=TAKES)
 TRY_ACQUIRE: Final = CallPolicy(parks=False, hands_out=True, on_lost=TAKES)
 REENTER: Final = CallPolicy(parks=True, hands_out=True, patience=True, on_lost=USES)
 """acquire of an RLock by the thread that holds it."""
 TRY_REENTER: Final = CallPolicy(parks=False, hands_out=True, on_lost=USES)
 RELEASE: Final = CallPolicy(parks=False, on_lost=USES, early=True)
 """release, release_save, notify."""
-RESTORE: Final = CallPolicy(parks=True, hands_out=True, on_lost=USES)
+RESTORE: Final = CallPolicy(parks=True, hands_out=True, gives_way=True, on_lost=USES)
 """acquire_restore."""
 WAIT_CONDITION: Final = CallPolicy(parks=True, on_lost=USES, interrupt_keeps=True, carries_item=True)
 """Its item is the notification, which goes to another waiter unless it is acknowledged."""
@@ -142,6 +144,7 @@ class CallSession(Protocol):
     def reclaim(self, call: "PendingCall") -> None: ...
     def withdraw(self, call: "PendingCall", code: str = "") -> None: ...
     def abandon(self, call: "PendingCall") -> None: ...
+    def fail(self, call: "PendingCall", error: Exception) -> None: ...
     def holds(self, now: float) -> bool: ...
     def runs(self, now: float) -> bool: ...
     def in_doubt(self, now: float) -> bool: ...

@@ -45,6 +45,7 @@ from dthreading.errors import from_wire
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
+from dthreading.wire.limits import LANES_PER_SESSION_MAX
 
 __all__ = ["ClientSession"]
 
@@ -112,6 +113,9 @@ class ClientSession:
         """Frames that get no reply, each with the number of the last keepalive before it: see `_send_one_way`."""
         self._has_resent = False
         """Whether calls were resent on this connection, so that an answer may come twice."""
+        self._forced_fence = 0
+        """No hold with a greater fence was released by an operator, as far as this client has heard."""
+        self._has_resumed = False
 
     # --- any thread ---
 
@@ -158,7 +162,10 @@ class ClientSession:
         of an unwaited one. False: the reply has to go to `step`.
         """
         call_slot = self._call_slots.get(reply.call_slot)
-        addressee = None if call_slot is None else call_slot.pending
+        if call_slot is None:
+            self._note_forced(reply)
+            return False
+        addressee = call_slot.pending
         if addressee is None or addressee.number != reply.number:
             return False
         if addressee is not call and not (addressee.unwaited and reply.status == _OK):
@@ -181,6 +188,17 @@ class ClientSession:
         if not call.settled and call.unconfirmed is None:  # else the serving thread has handled it meanwhile
             self._call_slots.unwaited[copy], call.unconfirmed = True, copy  # one statement, for Ctrl-C
             call.record(_OK, value[0], now)
+
+    def _note_forced(self, reply: wire.Reply) -> None:
+        """An operator releases a hold in its session's name, on a call slot that no client has. That call's number is
+        at least the fence.
+        """
+        if reply.call_slot >= LANES_PER_SESSION_MAX and reply.status == _OK:
+            self._forced_fence = max(self._forced_fence, reply.number)
+
+    def was_forced(self, fence: int) -> bool | None:
+        """Whether an operator has released a hold since that grant. None: a connection was lost, so it is unknown."""
+        return self._forced_fence >= fence or (None if self._has_resumed else False)
 
     def finish(self, call: PendingCall) -> None:
         """Frees the call slot once the caller has read the answer. That is the last step here."""
@@ -401,9 +419,12 @@ class ClientSession:
             case wire.Resumed() | wire.Ended() if not self.id and self._outbox is not None:
                 self._outbox.extend([frame(encode(answer)) for answer in self.opening.step(message, now)])
             case wire.Resumed(session=session) if session == self.id and self._ready is None:
+                self._has_resumed = True
                 self._on_accepted(now)
             case wire.Ended(session=session) if session == self.id:
-                self._end(State.LOST, "the group has ended it")
+                is_early = self.runs(now) and now > self.opening.since  # the clock of an in-process group stands still
+                how = "before its lease ran out, as an operator can" if is_early else "because its lease ran out"
+                self._end(State.LOST, f"the group has ended it {how}")
 
     def tick(self, now: float) -> None:
         """Expires due calls, checks the lease, and sends a keepalive if one is due. Idempotent."""
@@ -476,6 +497,7 @@ class ClientSession:
     def _on_reply(self, reply: wire.Reply, now: float) -> None:
         call_slot = self._call_slots.get(reply.call_slot)
         if call_slot is None:
+            self._note_forced(reply)
             return
         if call_slot.undo is not None:
             if call_slot.undo.undone_by(reply):

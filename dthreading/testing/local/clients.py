@@ -116,6 +116,13 @@ class LocalClient(BaseClient):
     def holds_are_valid(self, session: int) -> bool:
         return session == self.session != 0
 
+    def why_ended(self, _session: int) -> str:
+        return "its lease ran out"
+
+    def was_forced(self, _fence: int) -> bool:
+        """Never: this group has no operators."""
+        return False
+
     def has_had(self, session: int) -> bool:
         """Whether that session is or was this client's. All clients share the records of the real process."""
         return session in self._service.session_ids

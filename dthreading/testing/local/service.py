@@ -112,6 +112,9 @@ class LocalService:
             call.session.reclaim(call)
         self._request(lambda: (call.session or self._session).abandon(call))
 
+    def fail(self, call: PendingCall, error: Exception) -> None:
+        self._request(lambda: (call.session or self._session).fail(call, error))
+
     def detach(self, target: Target, pin: Callable[[], object] | None) -> None:
         self._unused.append((target, pin))
         self._detach_unused()

@@ -16,7 +16,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.calls.client import GIVE_WAY_S, Client
 from dthreading._client.connection.service import Service
 from dthreading._client.process.thread_ids import rename
-from dthreading._client.proxies import process_records
+from dthreading._client.proxies import process_records, slow_keepers
 from dthreading._client.session.calls import Answer, PendingCall, Target
 from dthreading._client.settings import config
 from dthreading._client.settings.config import Settings
@@ -147,6 +147,7 @@ class Process(SimulatedClient):
         self._own: dict[tuple[Any, str], Any] = {
             (config, "_bound"): settings,
             (process_records, "_known"): type(process_records._known)(),
+            (slow_keepers, "ask_any"): lambda *_: (),  # it would open a real connection
             (runtime, "_clients"): {runtime._CLIENT: _Client(self, settings, self._service)},
         }
 
@@ -280,7 +281,8 @@ class Process(SimulatedClient):
         if not self.alive or self._paused:
             return
         now = self.now()
-        former, self.session = self.session, self._service.do_due_work(now) or self.session
+        with self._in_place():
+            former, self.session = self.session, self._service.do_due_work(now) or self.session
         self._lost += former is not self.session
         self.line.tend(self.session, now)
         self._tell_news()
