@@ -71,8 +71,9 @@ class _Record(IntEnum):
 
 def weight(record: tuple[Any, ...], body: bytes) -> int:
     """How much of a slice's budget a record uses. `body` is the packed record."""
-    is_row = record[0] is _Record.ROW and type(record[1]) is tuple
-    return len(body) + (_VALUE_WEIGHT * (4 + len(record[1])) if is_row else 0)  # a row itself takes as long as four
+    kind, row = record[0], record[-1]
+    is_row = kind is _Record.ROW and type(row) is tuple
+    return len(body) + (_VALUE_WEIGHT * (4 + len(row)) if is_row else 0)  # a row itself takes as long as four
 
 
 _SESSION: Final = pack_state((int(_Record.SESSION), *range(7)))[:2]

@@ -137,10 +137,11 @@ class Fifo:
     def take_out(self, priority: Any, serial: int) -> Entry | None:  # noqa: ARG002 - of `Sorted`
         older = 0
         for back, entry in enumerate(reversed(self._entries), 1):
-            if entry[1] == serial:
+            _, found, _, _ = entry
+            if found == serial:
                 del self._entries[-back]
                 return entry
-            older += entry[1] < serial
+            older += found < serial
             if older > OLDER_MAX:
                 break
         return None
@@ -253,7 +254,8 @@ class Sorted:
             position = bisect_left(block, before)
         except (IndexError, TypeError):  # it is gone, and what is left is smaller or of another type
             return None
-        if block[position][1] != serial:
+        _, found, _, _ = block[position]
+        if found != serial:
             return None
         if len(block) == 1:
             del self._blocks[index]
