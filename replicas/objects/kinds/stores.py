@@ -47,6 +47,7 @@ RUN_BYTES_MAX: Final = 128 * 1024
 replica's loop, and must stay within what `unpack_state` accepts.
 """
 
+_priority: Final = itemgetter(0)
 _last: Final = itemgetter(-1)
 
 
@@ -180,34 +181,72 @@ class Lifo(Fifo):
         self._entries.extend(reversed(entries))
 
 
+class _Block(list[Entry]):
+    """Consecutive entries of `Sorted`. The greatest is always the last; the others may wait to be sorted."""
+
+    is_sorted = True
+
+    def in_order(self) -> _Block:
+        if not self.is_sorted:
+            self.sort()
+            self.is_sorted = True
+        return self
+
+    def image(self) -> Iterator[list[Entry]]:
+        """Yields the entries that it has now, in order. They are sorted when they are asked for, not all at once."""
+        entries = self[:]
+        if self.is_sorted:
+            return iter((entries,))
+        return (self.in_order()[:] if self == then else sorted(then) for then in (entries,))
+
+
+def _shape_of(priority: Any) -> object:
+    """Priorities of one shape can all be compared with each other. None if that is not known."""
+    if type(priority) is not tuple:
+        return type(priority)
+    shape = tuple(map(type, priority))
+    return None if tuple in shape else shape
+
+
 class Sorted:
     """The smallest first, by Python's own `<` on priorities, in sorted blocks.
 
     Not a heap: a heap may meet two priorities that cannot be compared while it *pops*, and then an innocent getter gets
-    the error. Here all comparisons are made on insertion.
+    the error. Here all comparisons that can fail are made on insertion. While all priorities have one shape none can,
+    so a block is sorted only when it is needed: searching it for each new entry would take ten times as long in a long
+    queue, whose blocks are not in the processor's cache (the benchmark `backlog`). The state is the same either way.
     """
 
     def __init__(self) -> None:
-        # Invariants: no block is empty, each is ascending, and so is their concatenation. The block boundaries decide
-        # which comparisons an insertion makes, so they are part of the state.
-        self._blocks: deque[list[Entry]] = deque()
+        # Invariants: no block is empty, and their concatenation is ascending once each is in order. The block
+        # boundaries decide which comparisons an insertion makes, so they are part of the state.
+        self._blocks: deque[_Block] = deque()
         self._length = 0
+        self._shape: object = None  # of all priorities since it was last empty; None if they differ
 
     def __len__(self) -> int:
         return self._length
 
     def append(self, entry: Entry) -> None:
         if not self._blocks:
-            self._blocks.append([entry])
-            self._length += 1
+            self._load([entry], begins_block=True)
             return
-        index = min(bisect_left(self._blocks, entry, key=_last), len(self._blocks) - 1)
+        if self._shape is not None and _shape_of(_priority(entry)) != self._shape:
+            self._shape = None
+        found = bisect_left(self._blocks, entry, key=_last)
+        index = min(found, len(self._blocks) - 1)
         block = self._blocks[index]
-        insort(block, entry)
+        if self._shape is None or found == 0:  # the first block is about to be needed
+            insort(block.in_order(), entry)
+        elif found > index:
+            block.append(entry)
+        else:
+            block.insert(-1, entry)
+            block.is_sorted = False
         self._length += 1
         if len(block) > BLOCK_MAX:
             half = len(block) // 2
-            self._blocks.insert(index + 1, block[half:])
+            self._blocks.insert(index + 1, _Block(block.in_order()[half:]))
             del block[half:]
 
     def extend(self, entries: Iterable[Entry]) -> None:
@@ -215,7 +254,7 @@ class Sorted:
             self.append(entry)
 
     def pop(self) -> Entry:
-        block = self._blocks[0]
+        block = self._blocks[0].in_order()
         entry = block.pop(0)
         self._length -= 1
         if not block:
@@ -225,7 +264,7 @@ class Sorted:
     def pop_many(self, n: int) -> list[Entry]:
         entries: list[Entry] = []
         while (left := n - len(entries)) > 0:
-            block = self._blocks[0]
+            block = self._blocks[0].in_order()
             entries += block[:left]
             del block[:left]
             if not block:
@@ -234,7 +273,7 @@ class Sorted:
         return entries
 
     def peek(self, n: int) -> Iterable[Entry]:
-        return islice(chain.from_iterable(self._blocks), n)
+        return islice(chain.from_iterable(map(_Block.in_order, self._blocks)), n)
 
     def put_back(self, entries: list[Entry]) -> None:
         """Each to its old place. One that cannot be compared with the entries put meanwhile goes to the head."""
@@ -242,7 +281,7 @@ class Sorted:
             try:
                 self.append(entry)
             except TypeError:
-                self._blocks.appendleft([entry])
+                self._blocks.appendleft(_Block([entry]))
                 self._length += 1
 
     def take_out(self, priority: Any, serial: int) -> Entry | None:
@@ -250,7 +289,7 @@ class Sorted:
         before = (priority, serial, b"", -1)
         try:
             index = bisect_left(self._blocks, before, key=_last)
-            block = self._blocks[index]
+            block = self._blocks[index].in_order()
             position = bisect_left(block, before)
         except (IndexError, TypeError):  # it is gone, and what is left is smaller or of another type
             return None
@@ -264,25 +303,32 @@ class Sorted:
 
     def dump_rows(self) -> Iterable[Any]:
         """Each entry, and whether it begins a block."""
-        blocks = [block[:] for block in self._blocks]
-        return ((entry[ROW], position == 0) for block in blocks for position, entry in enumerate(block))
+        return ((entry[ROW], position == 0) for block in self._images() for position, entry in enumerate(block))
 
     def load_row(self, row: tuple[tuple[Any, int, bytes], bool]) -> Entry:
-        entry, begins = row
-        if begins:
-            self._blocks.append([])
-        self._blocks[-1].append((*entry, 0))
-        self._length += 1
-        return self._blocks[-1][-1]
+        (priority, serial, item), begins_block = row
+        entry = (priority, serial, item, 0)
+        self._load([entry], begins_block=begins_block)
+        return entry
 
     def dump_runs(self) -> Iterable[Any]:
-        return chain.from_iterable(map(_runs, [block[:] for block in self._blocks]))
+        return chain.from_iterable(map(_runs, self._images()))
 
     def load_run(self, row: Any) -> int:
         run = _Run(*row)
-        entries = run.entries()
-        if run.begins_block:
-            self._blocks.append([])
-        self._blocks[-1] += entries
-        self._length += len(entries)
+        self._load(run.entries(), begins_block=run.begins_block)
         return len(run.items)
+
+    def _images(self) -> Iterator[list[Entry]]:
+        return chain.from_iterable([block.image() for block in self._blocks])
+
+    def _load(self, entries: list[Entry], *, begins_block: bool) -> None:
+        """Adds entries that are known to come last."""
+        shapes = set(map(_shape_of, map(_priority, entries)))
+        if self._blocks:
+            shapes.add(self._shape)
+        self._shape = shapes.pop() if len(shapes) == 1 else None
+        if begins_block:
+            self._blocks.append(_Block())
+        self._blocks[-1].extend(entries)
+        self._length += len(entries)

@@ -4,12 +4,13 @@
 from __future__ import annotations
 
 import random
-from typing import Any
+from typing import Any, cast
 
 import pytest
 
 from dthreading.wire.codec import pack_state, unpack_state
 from dthreading.wire.limits import ELEMENTS_MAX
+from replicas.objects.kinds import stores
 from replicas.objects.kinds.stores import BLOCK_MAX, RUN_BYTES_MAX, RUN_ENTRIES_MAX, Fifo, Lifo, Sorted, Store
 
 STORES = [Fifo, Lifo, Sorted]
@@ -76,3 +77,46 @@ def test_dump_runs_ignores_later_changes(cls: type[Store]) -> None:
     expected, runs = list(store.dump_runs()), store.dump_runs()
     store.pop_many(1500)
     assert list(runs) == expected
+
+
+def history_of_sorted(seed: int) -> list[Any]:
+    """All that a store answers to random calls. Now and then a priority has another shape, or cannot be compared."""
+    rng, store = random.Random(seed), Sorted()
+    seen: list[Any] = []
+    images = []
+    priorities: list[Any] = []
+    for serial in range(1500):
+        priority: Any = (rng.randrange(40), rng.choice("abc"))
+        if seed % 2 and rng.random() < 0.004:
+            priority = rng.choice([(rng.randrange(40), 1), (1.5, "a"), (rng.randrange(40), ("a",)), "text"])
+        priorities.append(priority)
+        try:
+            store.append((priority, serial, b"", 0))
+        except TypeError:
+            seen.append("refused")
+        n = min(len(store), rng.choice([1, 1, 20]))
+        match rng.randrange(60):
+            case 0:
+                seen.append(store.pop_many(n))
+            case 1:
+                seen.append(list(store.peek(40)))
+            case 2:
+                store.put_back([store.pop() for _ in range(n)])
+            case 3:
+                seen.append([store.pop() for _ in range(n)])
+            case 4:
+                seen.append(store.take_out(priorities[wanted := rng.randrange(serial + 1)], wanted))
+            case 5:
+                images += [store.dump_runs(), store.dump_rows()]
+            case 6 if rng.random() < 0.2:
+                store = cast("Sorted", reloaded(store)[0])
+    return [*seen, *map(list, images), list(store.dump_rows())]
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_sorting_blocks_late_changes_nothing(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Older replicas, and those that have loaded a snapshot, sort at other moments."""
+    monkeypatch.setattr(stores, "BLOCK_MAX", 8)
+    late = history_of_sorted(seed)
+    monkeypatch.setattr(stores, "_shape_of", lambda _: None)
+    assert late == history_of_sorted(seed)
