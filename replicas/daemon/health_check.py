@@ -51,7 +51,7 @@ class HealthCheck:
         self._leader: int | None = None
         self._unbroken: tuple[Machine, int] | None = None
         """The state and `Daemon.faults` when no object was found broken. Saves a scan of all objects each second."""
-        self._forced = 0, float("-inf")
+        self._forced_count, self._forced_at_s = 0, float("-inf")
         """How often operators have used force, and when that was last seen to grow."""
         self._events: dict[str, deque[dict[str, Any]]] = defaultdict(lambda: deque(maxlen=EVENTS_MAX))
 
@@ -137,9 +137,9 @@ class HealthCheck:
         }
         if core is None:
             return facts | ({} if join is None else {"hindrance": join.hindrance, "disk_lost": join.disk_lost})
-        if core.losses.forced != self._forced[0]:
-            self._forced = core.losses.forced, self._loop.time()
-        facts["forced"] = core.losses.last_forced if self._loop.time() < self._forced[1] + RECENT_S else ""
+        if core.losses.forced != self._forced_count:
+            self._forced_count, self._forced_at_s = core.losses.forced, self._loop.time()
+        facts["forced"] = core.losses.last_forced if self._loop.time() < self._forced_at_s + RECENT_S else ""
         facts["deadlocks"] = core.deadlocks.shown()
         facts["in_reach"] = len(core.servers) - len(facts["silent"])
         state = core.machine, daemon.faults

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections import deque
 from operator import attrgetter
-from typing import Final
+from typing import Final, NamedTuple
 
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.limits import (
@@ -28,6 +28,13 @@ _kind: Final = attrgetter("kind")
 _value: Final = attrgetter("value")
 
 
+class _Mark(NamedTuple):
+    """A heartbeat, and the last slot that was sent before it: its answer shows what got lost."""
+
+    heartbeat: int
+    sent: int
+
+
 class Follower:
     """What the leader knows of one other member."""
 
@@ -40,7 +47,7 @@ class Follower:
         self.catching_up = False  # it still fetches what was chosen before this ballot: entries would be dropped
         self.beat = 0  # highest heartbeat answered
         self.heard_ms = now_ms
-        self.mark: tuple[int, int] | None = None  # (heartbeat, `sent` when it left): its answer shows what got lost
+        self.mark: _Mark | None = None
         self.told = 0  # the last commit that was sent to it
         self.wants = 0  # it waits for this slot to be chosen
 
@@ -131,8 +138,8 @@ class Leadership:
             pages.popleft()
         if received > follower.sent:  # sent over an earlier connection, or chosen before
             follower.sent = min(received, last)
-        if heartbeat and follower.mark is not None and heartbeat >= follower.mark[0]:
-            lost = follower.mark[1] > received
+        if heartbeat and follower.mark is not None and heartbeat >= follower.mark.heartbeat:
+            lost = follower.mark.sent > received
             follower.mark = None
             if lost:
                 # Even below what it has acknowledged: after a crash those slots may be doubtful on its disk.
@@ -245,7 +252,7 @@ class Leadership:
                 if not follower.catching_up and sent + 1 < log.first:
                     send.append((member, Truncated(log.first)))
                 if follower.mark is None:
-                    follower.mark = (heartbeat, sent)
+                    follower.mark = _Mark(heartbeat, sent)
             told = follower.told = log.chosen
             if follower.wants > told or sent < last:
                 self.due = True

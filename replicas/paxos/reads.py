@@ -33,7 +33,8 @@ class Confirmations:
         """A quorum has answered this heartbeat or a later one. Returns the tokens that this confirms."""
         tokens: list[object] = []
         while self.under_way and self.under_way[0][0] <= heartbeat:
-            tokens += self.under_way.popleft()[1]
+            _, confirmed = self.under_way.popleft()
+            tokens += confirmed
         return tokens
 
     def drop(self) -> list[object]:

@@ -217,11 +217,11 @@ def _parse(raw: bytes) -> Header | None:
     (crc,) = _CRC.unpack_from(raw, HEADER_BYTES - _CRC.size)
     if crc32(raw[: -_CRC.size]) != crc:
         return None
-    _, number, mark, segment, sectors, length, *promise, chosen, first, last, previous = _FIELDS.unpack_from(raw)
+    _, number, mark, segment, sectors, length, round, replica, chosen, first, last, previous = _FIELDS.unpack_from(raw)
     if mark != number - 1 or length > BATCH_BYTES_MAX or sectors != sectors_for(length):
         return None
     chain = raw[_FIELDS.size : _FIELDS.size + CHAIN_BYTES]
-    promised = (promise[0], promise[1])
+    promised = (round, replica)
     return Header(number, mark, segment, sectors, length, promised, chosen, first, last, previous, chain)
 
 

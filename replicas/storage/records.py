@@ -35,8 +35,8 @@ Stored = Entry | Doubtful
 
 
 def encode_entry(entry: Entry) -> bytes:
-    slot, ballot, kind, value = entry
-    head = _HEAD.pack(len(value), _ACCEPTED, kind, slot, ballot[0], ballot[1])
+    slot, (round, replica), kind, value = entry
+    head = _HEAD.pack(len(value), _ACCEPTED, kind, slot, round, replica)
     return head + _CRC.pack(crc32(value, crc32(head))) + value
 
 

@@ -11,7 +11,7 @@ import itertools
 from collections.abc import Iterator
 from contextlib import closing
 from dataclasses import dataclass, field
-from typing import Final
+from typing import Final, NamedTuple
 
 from replicas.paxos.values import Entry
 from replicas.storage import batches
@@ -98,6 +98,15 @@ def load_segment(disk: Disk, index: int) -> bytes:
     with closing(disk.open(segment_name(index))) as file:
         file.forget_cached()  # after a sync that failed, the cache shows what the disk never got
         return file.read(0, file.size() // SECTOR * SECTOR)
+
+
+class _Place(NamedTuple):
+    """Where a batch may begin."""
+
+    segment: int
+    data: bytes
+    """The contents of that segment."""
+    position: int
 
 
 class _Reader:
@@ -202,7 +211,7 @@ class _Reader:
         """Classifies the next batch, which was not found. It may be at the end of the log, or begin a later segment."""
         state = self._state
         wanted = state.number + 1
-        reached: tuple[int, bytes, int] | None = None
+        reached: _Place | None = None
         others: list[tuple[int, int, int]] = []
         for place in self._places(index, data):
             place_index, place_data, position = place
@@ -212,25 +221,29 @@ class _Reader:
                 stamp = batches.stamp_at(place_data, at)
                 if stamp != wanted:
                     others.append((place_index, at, stamp))
-        outcome, header = batches.judge(reached[1], reached[2], wanted) if reached is not None else (Outcome.TORN, None)
-        if header is not None and (reached is None or (header.previous, header.segment) != (state.chain, reached[0])):
+        outcome, header = (
+            batches.judge(reached.data, reached.position, wanted) if reached is not None else (Outcome.TORN, None)
+        )
+        if header is not None and (
+            reached is None or (header.previous, header.segment) != (state.chain, reached.segment)
+        ):
             state.rot = f"{segment_name(index)} is followed by what another log holds"
         elif _was_durable(wanted, others, reached, header):
             state.rot = f"batch {wanted} of its log was durable and cannot be read in {segment_name(index)}"
         elif outcome is Outcome.ROT:
             assert reached is not None
-            where = f"number {wanted}, in {segment_name(reached[0])}"
+            where = f"number {wanted}, in {segment_name(reached.segment)}"
             state.rot = f"the last batch of its log ({where}) does not even tell any more what it promised"
         elif outcome is Outcome.DOUBTFUL:
             assert reached is not None
             assert header is not None
-            state.lost = self._salvage(reached[0], header, batches.salvage(reached[1], reached[2], header))
+            state.lost = self._salvage(reached.segment, header, batches.salvage(reached.data, reached.position, header))
         # What is torn was never acknowledged: as if it had not been written.
 
-    def _places(self, index: int, data: bytes) -> Iterator[tuple[int, bytes, int]]:
-        yield index, data, self._state.position
+    def _places(self, index: int, data: bytes) -> Iterator[_Place]:
+        yield _Place(index, data, self._state.position)
         for later in self._rest:
-            yield later, load_segment(self._disk, later), 0
+            yield _Place(later, load_segment(self._disk, later), 0)
 
     def _salvage(self, index: int, header: Header, body: bytes) -> Lost:
         # A slot occurs at most once in a batch, so an intact record is that slot's latest, whatever follows it.
@@ -244,7 +257,7 @@ class _Reader:
 
 
 def _was_durable(
-    wanted: int, others: list[tuple[int, int, int]], reached: tuple[int, bytes, int] | None, header: Header | None
+    wanted: int, others: list[tuple[int, int, int]], reached: _Place | None, header: Header | None
 ) -> bool:
     """Whether something was written after batch `wanted`: `others` are the sectors that are not stamped as its own.
 

@@ -8,7 +8,7 @@ for a snapshot.
 from __future__ import annotations
 
 import gc
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
 from replicas.daemon.disk.worker import Worker
 from replicas.daemon.process.log_output import log
@@ -40,6 +40,13 @@ PART_BYTES: Final = 1024 * 1024
 T = TypeVar("T")
 
 
+class _Unfinished(NamedTuple):
+    """A snapshot that is being written."""
+
+    header: SnapshotHeader
+    writer: SnapshotWriter | MemorySnapshotWriter
+
+
 class SnapshotHandler(Protocol):
     """Receives the results, in the loop."""
 
@@ -61,8 +68,8 @@ class SnapshotKeeper:
         self._worker = Worker("dthreading-snapshots", loop, self._failed)
         self._preparing = False  # whether `_prepare` is queued
         # These two belong to the thread.
-        self._writing: tuple[SnapshotHeader, SnapshotWriter | MemorySnapshotWriter] | None = None
-        self._receiving: tuple[SnapshotHeader, SnapshotWriter | MemorySnapshotWriter] | None = None
+        self._writing: _Unfinished | None = None
+        self._receiving: _Unfinished | None = None
 
     def do(self, work: SnapshotWork, digest: bytes) -> None:
         """Queues one request of the replica. `digest` is that of its machine at this moment."""
@@ -114,12 +121,12 @@ class SnapshotKeeper:
     def _begin(self, header: SnapshotHeader) -> None:
         if self._writing is not None:
             # The replica has started over, since a peer's snapshot was installed meanwhile.
-            self._writing[1].abort()
-        self._writing = header, self._storage.begin_snapshot(header)
+            self._writing.writer.abort()
+        self._writing = _Unfinished(header, self._storage.begin_snapshot(header))
 
     def _write(self, data: bytes) -> None:
         assert self._writing is not None
-        self._writing[1].write(data)
+        self._writing.writer.write(data)
 
     def _finish(self) -> None:
         assert self._writing is not None
@@ -147,9 +154,9 @@ class SnapshotKeeper:
         try:
             if part.offset == 0:
                 self._start_receiving(SnapshotHeader.decode(part.header), part)
-            if self._receiving is None or self._receiving[0].slot != part.slot:
+            if self._receiving is None or self._receiving.header.slot != part.slot:
                 return
-            writer = self._receiving[1]
+            writer = self._receiving.writer
             if writer.offset != part.offset:
                 return
             writer.write(part.data)
@@ -164,9 +171,9 @@ class SnapshotKeeper:
         if header.slot != part.slot:
             raise SnapshotDamaged(f"its header is of slot {header.slot}, it was sent as that of {part.slot}")
         if self._receiving is not None:
-            self._receiving[1].abort()
+            self._receiving.writer.abort()
         log.info("fetching a snapshot of slot %d, %d bytes", header.slot, header.size)
-        self._receiving = header, self._storage.receive_snapshot(header)
+        self._receiving = _Unfinished(header, self._storage.receive_snapshot(header))
 
     def _install(self, writer: SnapshotWriter | MemorySnapshotWriter) -> None:
         header = writer.finish()

@@ -110,10 +110,12 @@ class Barrier(Replicated):
         if len(self.arrived) != self.parties:
             return
         for index, waiter in enumerate(self.arrived):
-            if waiter.payload[0] != index:  # an earlier party has left
-                waiter.amend((index, waiter.payload[1]))
+            former_index, has_action = waiter.payload
+            if former_index != index:  # an earlier party has left
+                waiter.amend((index, has_action))
         for waiter in reversed(self.arrived):
-            if waiter.payload[1]:
+            _, has_action = waiter.payload
+            if has_action:
                 self._act(waiter)
                 return
         self._release()
@@ -123,11 +125,13 @@ class Barrier(Replicated):
         self.runner = runner.session
         self.machine.add_holder(runner.session, self)
         runner.leave()
-        runner.answer((runner.payload[0], True))
+        index, _ = runner.payload
+        runner.answer((index, True))
 
     def _release(self) -> None:
         for waiter in self.arrived.unpark_all():
-            waiter.answer((waiter.payload[0], False))
+            index, _ = waiter.payload
+            waiter.answer((index, False))
 
     def _end_action(self, *, ok: bool) -> None:
         assert self.phase == ACTING
@@ -171,15 +175,16 @@ class Barrier(Replicated):
         return "Barrier.wait" if waiter.operation.name == "meet" else super().title(waiter)
 
     def withdrawn(self, waiter: Waiter) -> None:
+        kind, _ = waiter.payload
         if waiter.operation.name == "meet" and (self.phase == FILLING or waiter.queue is self.entrance):
             super().withdrawn(waiter)
         elif waiter.queue is self.arrived:
             if self.phase == FILLING:
                 self._break()
             # Else the action runs: its outcome decides the answer.
-        elif waiter.payload[0] == _PARTY:
+        elif kind == _PARTY:
             waiter.amend((_LATE, False))
-        elif waiter.payload[0] != _LATE:
+        elif kind != _LATE:
             super().withdrawn(waiter)
 
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:

@@ -14,7 +14,7 @@ when it was notified.
 from __future__ import annotations
 
 from collections.abc import Iterable
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
 from replicas.objects.kinds.lock import Ownable
@@ -28,6 +28,15 @@ elements. With more, they are written as rows.
 """
 
 
+class _Payload(NamedTuple):
+    """Names the fields of a waiter's payload, which is stored as a plain tuple."""
+
+    depth: int
+    """Of the lock, to be restored."""
+    is_notified: bool
+    lock_number: int
+
+
 class Condition(Replicated):
     """`threading.Condition` over the lock that its arguments name: (namespace, name, kind)."""
 
@@ -37,7 +46,6 @@ class Condition(Replicated):
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
-        # A waiter's payload is (depth to restore, notified, the lock's number).
         # Invariant: each waiter, here or in the lock's queue, has pinned the lock and this condition.
         self.waiting = WaitQueue(self)
         # By session, the call slots whose answer says "notified" and may not have arrived. Invariant: none is empty.
@@ -90,7 +98,7 @@ class Condition(Replicated):
 
     def _lock_of(self, waiter: Waiter) -> Ownable | None:
         """The lock that the waiter gave up; None when that one was deleted (another may have its name now)."""
-        lock = self.machine.numbered(waiter.payload[2])
+        lock = self.machine.numbered(_Payload(*waiter.payload).lock_number)
         if lock is None:
             return None
         assert isinstance(lock, Ownable)
@@ -123,11 +131,11 @@ class Condition(Replicated):
     def reacquired(self, waiter: Waiter, fence: int) -> None:
         self.machine.touch(self)
         self._unpin(waiter)
-        if waiter.payload[1]:
+        if _Payload(*waiter.payload).is_notified:
             if waiter.session not in self.unacknowledged:
                 self.machine.add_holder(waiter.session, self)
             self.unacknowledged.setdefault(waiter.session, {})[waiter.call_slot] = None
-        waiter.answer((waiter.payload[1], fence))
+        waiter.answer((_Payload(*waiter.payload).is_notified, fence))
 
     def acknowledged(self, session: int, call_slot: int) -> None:
         call_slots = self.unacknowledged.get(session, {})
@@ -143,7 +151,7 @@ class Condition(Replicated):
         return tuple(self.unacknowledged)
 
     def blockers(self, waiter: Waiter) -> Blockers:
-        lock = self.machine.numbered(waiter.payload[2])  # notified or not, it needs the lock again
+        lock = self.machine.numbered(_Payload(*waiter.payload).lock_number)  # needed again, notified or not
         return Blockers() if lock is None else lock.blockers(waiter)
 
     def withdrawn(self, waiter: Waiter) -> None:
@@ -154,7 +162,7 @@ class Condition(Replicated):
 
     def abandoned(self, waiter: Waiter, queue: WaitQueue | None) -> None:
         self._unpin(waiter)
-        if waiter.payload[1]:
+        if _Payload(*waiter.payload).is_notified:
             self._notify(1)
 
     def is_initial(self) -> bool:
