@@ -43,6 +43,7 @@ NAMES = {
     "data": "cost.shared_data",
     "traffic": "cost.traffic",
     "at_rest": "load.idle_objects",
+    "backlog": "load.long_queue",
     "sessions": "load.session_expiry",
     "hogs": "load.cpu_contention",
     "drift": "load.soak",

@@ -44,6 +44,7 @@ SIMULATIONS: Final = {
     "naming": (),  # no simulation has name servers
     "private": (),  # whatever simulated clients have is the group's
     "page": (),  # no simulation has browsers
+    "long_queues": (),  # no simulation has queues of several blocks, or an embedded group
 }
 """Which simulations look for the bugs of an area, the cheap one first. Where nothing is said it is whole groups."""
 
