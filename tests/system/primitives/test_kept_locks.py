@@ -681,3 +681,95 @@ def test_release_as_other_kind_with_same_name_releases_nothing(start: Programs, 
         """)
     )
     program.ends(says=("refused",) * 2)
+
+
+# --- keeping must not endanger other holds
+
+
+@pytest.mark.parametrize("make", ['Lock(name="job")', 'Semaphore(name="job")', 'ReadWriteLock(name="job").reader'])
+def test_lock_is_not_kept_while_another_is_held(start: Programs, make: str) -> None:
+    program = start(
+        keeping(f"""
+        never_idle()
+        hold_kept(lock := threading.Lock(name="x"))
+        lock.release()
+        with threading.{make}:
+            assert not is_kept(lock)
+            for _ in range(300):
+                with lock:
+                    assert not is_kept(lock)
+        hold_kept(lock)
+        """)
+    )
+    program.ends()
+
+
+def test_nested_locks_in_constant_use_are_both_kept(start: Programs) -> None:
+    program = start(
+        keeping("""
+        outer, inner = threading.Lock(name="outer"), threading.Lock(name="inner")
+        def are_kept():
+            with outer, inner:
+                return is_kept(outer) and is_kept(inner)
+        while not all(are_kept() for _ in range(100)):
+            pass
+        """)
+    )
+    program.ends()
+
+
+def test_lock_is_not_kept_by_process_that_its_replica_cannot_see(start: Programs) -> None:
+    program = start(
+        keeping("""
+        import dthreading._system.processes
+        dthreading._system.processes.pid_space = bytes
+        lock = threading.Lock(name="x")
+        for _ in range(300):
+            with lock:
+                assert local_of(lock) is None
+        """)
+    )
+    program.ends()
+
+
+@pytest.mark.deep
+def test_error_names_stopped_keeper(start: Programs) -> None:
+    keeper = start(
+        keeping("""
+        never_idle()
+        hold_kept(threading.Lock(name="x"))
+        say("kept")
+        told()
+        """),
+        script="keeper",
+        DTHREADING_LEASE=60,
+    )
+    keeper.hears("kept")
+    keeper.stop()
+    monitor = start(
+        """
+        try:
+            threading.Lock(name="x").locked()
+        except threading.GroupUnreachable as error:
+            say("it is kept by keeper" in str(error))
+        """,
+        DTHREADING_LEASE=3,
+    )
+    monitor.ends(says=("True",), complains=None)
+
+
+def test_forced_release_is_named_in_the_error(group: Group, start: Programs) -> None:
+    program = start(
+        """
+        try:
+            with threading.Lock(name="x"):
+                say("held")
+                told()
+        except threading.LockLost as error:
+            say("an operator has taken" in str(error))
+        """
+    )
+    program.hears("held")
+    assert command(group, "release", "x", "--force").returncode == 0
+    program.tell()
+    program.ends(says=("True",))

@@ -11,8 +11,10 @@ import pytest
 
 from dthreading._client.calls.client import Client
 from dthreading._client.primitives import kept_locks as module
-from dthreading._client.primitives.kept_locks import KeptLock, Turn
-from dthreading._client.proxies.holds import Hold, Holds
+from dthreading._client.primitives.kept_locks import KeptLock
+from dthreading._client.process.thread_ids import thread_token
+from dthreading._client.proxies import fencing
+from dthreading._client.proxies.holds import Hold, Holds, Turn
 from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.session.calls import Target
 from dthreading._client.session.core import ClientSession
@@ -63,3 +65,17 @@ def test_leave_during_recall_reports_whether_group_has_hold() -> None:
             break
         assert left == [holds.of(THREAD) is None], step
     assert step > 5
+
+
+def test_holder_is_fenced_before_and_after_recall() -> None:
+    (local, holds), turn = kept([0.0]), Turn(thread_token(), _thread.allocate_lock(), 0)
+    assert local.enter(turn, True, -1)
+    fencing.note_kept(local, turn.thread)
+    assert local.leave(turn)
+    assert fencing._oldest_of_thread() is None
+    assert local.enter(turn, True, -1)
+    for _ in range(2):
+        assert fencing._oldest_of_thread() == fencing.Held(SESSION, "")
+        local.close()
+    holds.forget_all()
+    assert fencing._oldest_of_thread() is None

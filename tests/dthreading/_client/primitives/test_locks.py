@@ -469,9 +469,10 @@ def test_unpickle_in_other_group_raises_wrong_group(group, lock):
         pickle.loads(pickled)
 
 
-def test_private_lock_lives_until_last_proxy_is_dropped(monkeypatch):
-    """And is gone for good after that: who finds it gone must not get another of the same name."""
+def test_private_lock_lives_until_last_proxy_is_dropped(group, monkeypatch):
+    """After that a pickle makes it anew: nobody can have held it."""
     lock = dthreading.Lock()
+    target = _target(lock)
     pickled = pickle.dumps(lock)
     del lock
     second = pickle.loads(pickled)  # the sender had let go of it before
@@ -479,8 +480,10 @@ def test_private_lock_lives_until_last_proxy_is_dropped(monkeypatch):
     dthreading.Lock(name="x").locked()
     assert not second.locked()
     del second
-    with pytest.raises(dthreading.ObjectGone):
-        pickle.loads(pickled)
+    group.catch_up()
+    assert group.machine.find(target.namespace, target.name) is None
+    with pickle.loads(pickled):
+        assert pickle.loads(pickled).locked()
 
 
 @BOTH

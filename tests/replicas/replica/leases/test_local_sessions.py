@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading._system.nonces import nonce, process_in
+from dthreading._system.nonces import marked, nonce, process_in
 from dthreading.wire import messages as wire
 from replicas.replica.leases.local_sessions import ELSEWHERE_MS
 from replicas.replica.output import ReplicaOutput
@@ -178,3 +178,17 @@ def test_process_in_rejects_malformed_nonce() -> None:
     strange = (b"", b"short", fresh, fresh + HOME, fresh + HOME + b"/", fresh + HOME + b"/-1", fresh + HOME + b"/1x")
     assert [process_in(other, HOME) for other in (*strange, fresh + HOME + b"/" + b"9" * 50)] == [0] * 8
     assert process_in(fresh + b"/1", b"") == 0
+
+
+@pytest.mark.parametrize(
+    ("home", "in_container", "is_old", "is_told"),
+    [(HOME, 0, False, False), (b"far", 0, False, True), (b"far", PROCESS, False, False), (b"far", 0, True, False)],
+)
+def test_client_whose_process_is_not_seen_is_told_to_keep_no_locks(
+    home: bytes, in_container: int, is_old: bool, is_told: bool
+) -> None:
+    machine = Machine()
+    machine.core.set_pid_space(HOME, lambda _: in_container)
+    fresh = b"7" * 16 if is_old else marked(b"7" * 16, 1, 8)
+    machine.group.say(machine.here, 7, wire.Open(nonce(fresh, home, PROCESS), TTL_MS, "test", "a test"))
+    assert any(type(said) is wire.Recall and not said.token for said in machine.group.said[7]) is is_told
