@@ -55,8 +55,12 @@ class KeepProtocol:
 
     # --- implemented by `Kept`
 
-    def _begin(self) -> bool:
-        """Called before the group is asked. False: there is no need to ask."""
+    def _begin(self, now: float) -> bool:
+        """Called before the group is asked. False: it is kept already, or may not be kept now."""
+        raise NotImplementedError
+
+    def _endangers_other_holds(self, now: float) -> bool:
+        """Whether the process has come to hold something that it must not keep a lock beside."""
         raise NotImplementedError
 
     def _open(self) -> None:
@@ -112,17 +116,20 @@ class KeepProtocol:
     def step(self, now: float) -> float | None:
         """Advances the protocol. Returns when to be called again; None: keeping has ended."""
         session, dialer, call = self._session, self._service.dialer, self._call
+        # A replica that cannot see this process die would leave a free lock with it for a lease.
+        is_watched = dialer.unwatched is None or dialer.unwatched is not self._link
         # A recall may have been lost with a connection.
-        is_safe = session.ready and session.runs(now) and dialer.link is self._link
+        is_safe = session.ready and session.runs(now) and dialer.link is self._link and is_watched
         if not self._is_asked:
-            if not is_safe or len(self._service.periodic_tasks) > KEPT_MAX or not self._begin():
+            if not is_safe or len(self._service.periodic_tasks) > KEPT_MAX or not self._begin(now):
                 return None
             self._is_asked, self._trusted_until = True, now
             self._service.closers.add(self.close)
             call.target = self._oldest_attachment()
             session.submit(call)
         idle_at = self._trusted_until + IDLE_S
-        if is_safe and now < idle_at and not self.is_closed and self._token not in dialer.recalled:
+        is_wanted = self._token in dialer.recalled
+        if is_safe and now < idle_at and not (self.is_closed or is_wanted or self._endangers_other_holds(now)):
             return idle_at
         self.close()
         if not call.finished:

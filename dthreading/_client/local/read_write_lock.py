@@ -26,6 +26,8 @@ class MonitoredReadWriteLock:
         self.levels: dict[int, tuple[Level, ...]] = {}
         self.line: dict[object, bool] = {}
         """The waiting calls, in order, each with whether it wants to write."""
+        self._waiting: dict[int, object] = {}
+        """By thread, its innermost call in the line."""
 
     def acquire(self, writes: bool, seconds: float | None) -> bool:
         """Acquires one more level for the calling thread."""
@@ -33,7 +35,12 @@ class MonitoredReadWriteLock:
         with self._cond:
             levels = self.levels.get(me, ())
             refuse_upgrade(levels, writes)
+            outer = self._waiting.get(me)  # a signal handler's call must not wait behind the one that it interrupts
+            outer_writes = self.line.get(outer)
             try:
+                self._waiting[me] = call
+                if outer is not None:
+                    self._leave_line(outer)
                 self.line[call] = writes
                 granted = bool(levels) or self._cond.wait_for(lambda: self._is_turn(call), seconds)
                 if granted:
@@ -42,6 +49,11 @@ class MonitoredReadWriteLock:
             except BaseException:
                 self._leave_line(call)
                 raise
+            finally:
+                self._waiting.pop(me, None)
+                if outer_writes is not None:
+                    self._waiting[me], self.line[outer] = outer, outer_writes
+                    self._cond.notify_all()
         return granted
 
     def _is_turn(self, call: object) -> bool:

@@ -15,7 +15,7 @@ from dthreading._client.primitives.decorators import holding
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
 from dthreading._client.primitives.with_statement import Within
 from dthreading._client.proxies import local
-from dthreading._client.proxies.holds import Hold
+from dthreading._client.proxies.holds import ConditionWait, Hold
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import RELEASE, WAIT_CONDITION
 from dthreading._system import standard_types
@@ -157,15 +157,22 @@ class Condition(Proxy, standard_types.Condition):
         thread, hold = self._require_held("cannot wait on un-acquired lock")
         holds = self._lock._proxy_holds
         lock = self._lock._proxy_target
-        arguments = (lock, thread, None if hold is None else hold.fence)
+        waiting = ConditionWait(None if hold is None else hold.fence)
+        arguments = (lock, thread, waiting.fence)
 
         def reacquired(answer: Answer) -> None:
+            holds.condition_waits.pop(thread, None)
+            if waiting.is_taken_over:
+                if holds.of(thread) is None:
+                    self._lock.acquire()
+                return
             (_, fence), session = answer
             now = Hold(fence, session, 1) if hold is None else hold._replace(fence=fence, session=session)
             self._lock._proxy_holds.note(thread, now)
 
         answer: Answer | None = None
         try:
+            holds.condition_waits[thread] = waiting
             if hold is not None:
                 holds.forget(hold)
             answer = self._proxy_call("wait", arguments, WAIT_CONDITION, seconds, (lock,), reacquired)
@@ -182,6 +189,8 @@ class Condition(Proxy, standard_types.Condition):
             elif hold is not None and holds.of(thread) is None:
                 holds.note(thread, hold)  # the wait never began; or the hold is lost, which must stay on record
             raise
+        finally:
+            holds.condition_waits.pop(thread, None)
 
     def wait_for(self, predicate: Callable[[], T], timeout: float | None = None) -> T:
         """Wait until `predicate()` is true or the time has run out, and return its last value.

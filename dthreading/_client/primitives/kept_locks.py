@@ -7,6 +7,9 @@ changes the line and *then* checks `is_closed`; a closer sets `is_closed` and *t
 decides. Its holders become ordinary holders in the group, and its waiters go on to wait there.
 
 Anything unusual closes the line (an interrupt, a timeout, reading the fence), so only the group's path handles those.
+
+A call of another process on a kept lock ends the session of a keeper that is paused beyond its lease, and all its holds
+with it. So nothing is kept while the process holds another lock, unless that one is in constant use too.
 """
 
 from __future__ import annotations
@@ -15,15 +18,16 @@ import _thread
 import contextlib
 import functools
 import os
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
+from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.calls.keep_protocol import IDLE_S, KeepProtocol
 from dthreading._client.primitives.with_statement import WithBlock
+from dthreading._client.process import outer_waits
 from dthreading._client.process.interpreter import Decisions
 from dthreading._client.proxies import fencing
-from dthreading._client.proxies.holds import Hold, Holds
-from dthreading._client.proxies.process_records import USES, KeepableRecord
+from dthreading._client.proxies.holds import Hold, Holds, Turn
+from dthreading._client.proxies.process_records import USES, KeepableRecord, Record, all_records, keeping, outliving
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.wire.messages import Lifetime
 
@@ -35,17 +39,7 @@ if TYPE_CHECKING:
     from dthreading._client.session.calls import Target
     from dthreading._client.session.core import ClientSession
 
-__all__ = ["ANYBODY", "Keepable", "Kept", "KeptLock", "KeptSemaphore", "Turn"]
-
-
-class Turn(NamedTuple):
-    """An entry of the line."""
-
-    thread: int
-    wake: _thread.LockType
-    """The lock that the thread sleeps on."""
-    outer: int
-    """How many outer levels of an RLock the thread holds."""
+__all__ = ["ANYBODY", "Keepable", "Kept", "KeptLock", "KeptSemaphore"]
 
 
 ANYBODY: Final = 0
@@ -65,12 +59,15 @@ that is held for long delays that permission, and must not leave the other permi
 HOLDERS_MAX: Final = 200
 """A semaphore with more holders than this goes back to the group: each acquire and release scans the holders."""
 
+NOTED_MAX: Final = 1000
+"""The most threads that a line remembers. A server may start a new thread for each use."""
+
 _OPENING: Final = Turn(ANYBODY, _thread.allocate_lock(), 0)
 """Stands first in line until the group answers. Threads that already wait in the group go first; new ones wait here."""
 
 _getpid: Final = os.getpid
 _get_ident: Final = _thread.get_ident
-_new_turn: Final = functools.partial(tuple.__new__, Turn)
+_new_tuple: Final = tuple.__new__
 """Skips the Python-level `__new__` of a NamedTuple, for the cost of a pair in `benchmarks/latency/kept_locks.py`."""
 
 
@@ -91,6 +88,9 @@ class Kept(KeepProtocol):
         self._line = [_OPENING]
         self._outcome = Decisions()
         """The outcome of closing, which exactly one thread decides."""
+        self._check_holds_at = 0.0
+        self.noted: set[int] = set()
+        """The threads whose turns `fencing` need not be told of."""
 
     @classmethod
     def consider(cls, record: KeepableRecord, pin: Pin) -> None:
@@ -106,6 +106,7 @@ class Kept(KeepProtocol):
             record.counted_since - since <= record.uses_needed * GAP_S
             and (session := client.session_for_keeping()) is not None
         ):
+            record.busy_until = record.counted_since + IDLE_S
             client.add_periodic_task(cls(client, session, record, pin).step)
 
     # --- what locks and semaphores differ in
@@ -117,6 +118,19 @@ class Kept(KeepProtocol):
     def _forget(self) -> None:
         """Removes the calling thread's hold from the record: it was lost before its acquire could return."""
         raise NotImplementedError
+
+    # --- the process's other holds
+
+    def endangers(self, other: Record) -> bool:
+        """Whether that record has a hold beside which this object may not be kept."""
+        return other.excludes and not other.is_busy(self.clock()) and other.has(self.session_id)
+
+    def _endangers_other_holds(self, now: float) -> bool:
+        """New holds close the line themselves. This finds those of locks that were in constant use at their grant."""
+        if now < self._check_holds_at:
+            return False
+        self._check_holds_at = now + IDLE_S
+        return any(map(self.endangers, list(outliving)))
 
     # --- threads that use it
 
@@ -131,18 +145,12 @@ class Kept(KeepProtocol):
 
     def holder(self, thread: int) -> Turn | None:
         """The turn by which that thread holds the lock or a permit; of an RLock, the innermost one."""
-        for turn in self._holders():
+        for turn in self._line[: self._places]:  # `_holders`, inlined for benchmarks/latency/kept_locks.py
+            if turn is _OPENING:
+                break
             if not thread or thread == turn.thread:
                 return None if self.is_closed else turn
         return None
-
-    def fences(self, thread: int, session: int) -> bool:
-        """Whether the thread holds it here, in that session. If not, the record shows all that it holds."""
-        if self.holder(thread) is not None:
-            return session == self.session_id
-        if self.is_closed:
-            self.close()  # the thread that began to close it may not have recorded the holders yet
-        return False
 
     def is_open(self) -> bool:
         """Whether the line is still open and the lease runs, so that what was just read from the line is valid."""
@@ -151,11 +159,9 @@ class Kept(KeepProtocol):
         return not self.is_closed
 
     def enter(self, turn: Turn, blocking: bool, timeout: float) -> bool | None:
-        """As `acquire`. None: the line has closed, and it is this thread's turn to ask the group. It calls
-        `remove_turn` once it has asked, so that the waiters keep their order.
-        """
+        """Joins the line. As `acquire`, or None if the thread has to `wait_for_turn`."""
         line = self._line
-        if not turn.outer and (not blocking or timeout == 0) and self._is_full():
+        if (not blocking or timeout == 0) and not turn.outer and self._is_full():
             return False
         if self.clock() >= self._trusted_until or _getpid() != self._pid or _get_ident() == self._service.ident:
             self._renew()
@@ -163,8 +169,14 @@ class Kept(KeepProtocol):
             line.insert(0, turn)
         else:
             line.append(turn)
-        if turn in self._holders() and not self.is_closed:
+        if (turn in line[:1] or turn in self._holders()) and not self.is_closed:  # the first test is only faster
             return True
+        return None
+
+    def wait_for_turn(self, turn: Turn, blocking: bool, timeout: float) -> bool:
+        """Returns True if the turn holds. False: the line has closed, and it is this thread's turn to ask the group. It
+        calls `remove_turn` once it has asked, so that the waiters keep their order.
+        """
         seconds = 0.0 if not blocking else IDLE_S if timeout < 0 else min(timeout, IDLE_S)
         if not self.fence:
             seconds = min(max(seconds, OPENING_S), self._opening_s)
@@ -174,10 +186,10 @@ class Kept(KeepProtocol):
             if turn.outer or self.is_valid():
                 return True
             self._forget()
-        elif turn not in list(line):
+        elif turn not in list(self._line):
             return True  # it held the Lock, and another thread has already released it
         self._wait(turn, IDLE_S)
-        return None
+        return False
 
     def is_valid(self) -> bool:
         """Whether the holds that were handed over to the group are still valid."""
@@ -237,6 +249,7 @@ class Kept(KeepProtocol):
 
     def close(self) -> None:
         self.is_closed = True
+        keeping.pop(self, None)
         turns, held, unrecorded = self._outcome.decide("holder", self._holds_in(list(self._line)))
         self._give_back(held)
         self.record.note_once(unrecorded)  # after `give_back`, which a holder's release must not overtake
@@ -249,10 +262,17 @@ class Kept(KeepProtocol):
 
     # --- the service thread, which alone sets `record.kept`
 
-    def _begin(self) -> bool:
-        if self.record.kept is None:
-            self.record.kept = self
-        return self.record.kept is self
+    def _begin(self, now: float) -> bool:
+        if self.record.kept is not None:
+            return False
+        keeping[self] = None  # first: a grant is either found below, or finds this
+        self._check_holds_at = now + IDLE_S
+        if any(self.endangers(other) for other in all_records() if other is not self.record):
+            self.close()
+            self._end(idle=False)
+            return False
+        self.record.kept = self
+        return True
 
     def _open(self) -> None:
         self.remove_turn(_OPENING)
@@ -263,7 +283,11 @@ class Kept(KeepProtocol):
         if record.kept is self:
             record.kept = None
         record.uses_left = record.uses_needed = USES if idle else min(2 * record.uses_needed, USES_MAX)
-        record.counted_since = self.clock()
+        record.counted_since = now = self.clock()
+        if self.fence:
+            record.busy_until = now if idle else now + IDLE_S
+        if idle:
+            record.stop_keeping_others(self.session_id)  # a thread may still hold it
 
 
 class KeptLock(Kept):
@@ -335,13 +359,21 @@ class Keepable(WithBlock, Proxy):
         """Acquires through the line. `outer`: how many levels of the RLock this thread holds already."""
         if self._proxy_target is not kept.target and not self._join_keeping(kept):
             return self._ask_to_acquire(blocking, timeout)
-        turn = _new_turn((thread, _thread.allocate_lock(), outer))
+        turn = _new_tuple(Turn, (thread, _thread.allocate_lock(), outer))
         since = kept.clock() if timeout > 0 else 0.0
+        give_way = None
         try:
             granted = kept.enter(turn, blocking, timeout)
+            if granted is None:
+                give_way = functools.partial(self._give_up_turn, kept, [turn])
+                outer_waits.enter(give_way)
+                is_held = kept.wait_for_turn(turn, blocking, timeout)
+                granted = True if outer_waits.leave(give_way) and is_held else None
             if granted is not None:
-                if granted:
-                    fencing.note(kept.record, thread, kept.session_id)
+                if granted and thread not in kept.noted and fencing.note_kept(kept, thread):
+                    if len(kept.noted) >= NOTED_MAX:
+                        kept.noted.clear()
+                    kept.noted.add(thread)
                 return granted
             if outer:
                 kept.remove_turn(turn)
@@ -350,11 +382,25 @@ class Keepable(WithBlock, Proxy):
                 timeout = max(timeout - (kept.clock() - since), 1e-6)  # 0 would be a call of another policy
             return self._ask_to_acquire(blocking, timeout, functools.partial(kept.remove_turn, turn))
         except BaseException:
+            if give_way is None:
+                self._give_up_turn(kept, [turn])
+            else:
+                outer_waits.leave(give_way)
+                give_way()
+            raise
+
+    def _give_up_turn(self, kept: Kept, pending: list[Turn]) -> None:
+        """Undoes the acquire whose turn is in `pending`, only once: a signal handler may make it give way, and then
+        raise.
+        """
+        while pending:
+            turn = pending.pop()
             is_held = kept.hands_over(turn)
             kept.remove_turn(turn)
+            with contextlib.suppress(RuntimeError):
+                turn.wake.release()
             if is_held:
                 self._undo_turn(kept, turn)
-            raise
 
     def _release_kept(self, kept: Kept, thread: int) -> bool:
         """Releases through the line. False: the thread holds nothing there."""

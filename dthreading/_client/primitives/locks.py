@@ -9,16 +9,18 @@ raises LockLost.
 from __future__ import annotations
 
 import _thread
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Never
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Never
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming import names
 from dthreading._client.naming.names import name_given, private_site
+from dthreading._client.primitives.answers import Holder
 from dthreading._client.primitives.arguments import FOR_EVER_S, misplaced_argument
-from dthreading._client.primitives.kept_locks import ANYBODY, Keepable, Kept, KeptLock, Turn
+from dthreading._client.primitives.kept_locks import ANYBODY, Keepable, Kept, KeptLock
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
 from dthreading._client.process.logger import logger
-from dthreading._client.proxies.holds import Hold, Holds, generation, is_in_fork, is_inherited
+from dthreading._client.proxies.holds import ConditionWait, Hold, Holds, Turn, generation, is_in_fork, is_inherited
+from dthreading._client.proxies.losses import check_valid, refusal
 from dthreading._client.proxies.process_records import record_of
 from dthreading._client.proxies.proxy import local_class_of
 from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, RESTORE, TRY_ACQUIRE, TRY_REENTER
@@ -34,14 +36,8 @@ if TYPE_CHECKING:
 
 __all__ = ["Lock", "Ownable", "RLock"]
 
-
-class _Holder(NamedTuple):
-    """The group's answer to `holder`."""
-
-    session: int
-    thread: int
-    fence: int
-    depth: int
+RECHECK_S: Final = 0.05
+"""How often an acquire that has interrupted its thread's `Condition.wait` checks whether that wait has got the lock."""
 
 
 class Ownable(Keepable):
@@ -134,7 +130,7 @@ class Ownable(Keepable):
 
         """
         if not self._proxy_settled:
-            return None
+            self._proxy_settle()  # this process may hold it through another proxy
         holds = self._proxy_holds
         holds.reset_use_count()  # only the group has new fences
         hold = holds.of_anybody(runtime.thread_token())
@@ -146,11 +142,7 @@ class Ownable(Keepable):
     # --- inside
 
     def _check_valid(self, hold: Hold) -> None:
-        if not runtime.client().holds_are_valid(hold.session):
-            raise LockLost(
-                f"{self._proxy_target}: the lease of session {hold.session} has ended, and the hold with fence"
-                f" {hold.fence} with it; somebody else may hold it now"
-            )
+        check_valid(self._proxy_target, hold.session, hold.fence)
 
     def _undo_turn(self, kept: Kept, turn: Turn) -> None:
         if (hold := self._proxy_holds.of(turn.thread)) is not None and hold.fence == kept.fence:
@@ -161,6 +153,11 @@ class Ownable(Keepable):
     ) -> bool:
         """`within`: the session in which this thread already holds it."""
         thread = runtime.thread_token()
+        if blocking and timeout and (waiting := self._proxy_holds.condition_waits.pop(thread, None)) is not None:
+            try:
+                return self._acquire_inside_wait(waiting, timeout, begun)
+            finally:
+                self._proxy_holds.condition_waits[thread] = waiting
         if not blocking or timeout == 0:
             arguments, policy, seconds = (False, thread), TRY_REENTER if within else TRY_ACQUIRE, None
         else:
@@ -183,6 +180,20 @@ class Ownable(Keepable):
                 self._proxy_holds.note(thread, hold or self._hold_from(answer))
                 self._release_quietly()
             raise
+
+    def _acquire_inside_wait(self, waiting: ConditionWait, timeout: float, begun: Callable[[], object] | None) -> bool:
+        """For a signal handler or finalizer. The wait that it has interrupted cannot give way without losing its
+        notification, and may be granted the lock at any moment. So this never stays in line for long.
+        """
+        until = monotonic() + timeout if timeout > 0 else float("inf")
+        while (left := until - monotonic()) > 0:
+            if self._ask_to_acquire(True, min(left, RECHECK_S), begun) or self._take_over(waiting):
+                return True
+        return False
+
+    def _take_over(self, waiting: ConditionWait) -> bool:  # noqa: ARG002 - used by Lock
+        """Uses the grant that has ended the wait, if there is one. An RLock needs none of this: it is reentered."""
+        return False
 
     def _holds_kept(self) -> bool:
         """Whether this process keeps it, and this thread holds it."""
@@ -240,7 +251,7 @@ class Ownable(Keepable):
     def _is_released(self, thread: int, hold: Hold) -> bool:
         """Asks the group whether the release has happened, and if so updates the record."""
         held = self._proxy_call("holder", (), READ).value
-        if held is None or (holder := _Holder(*held)).fence != hold.fence:
+        if held is None or (holder := Holder(*held)).fence != hold.fence:
             self._proxy_holds.forget(hold)
         elif holder.depth < hold.depth:
             self._proxy_holds.note(thread, hold._replace(depth=holder.depth))
@@ -285,10 +296,9 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
             _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
         if not self._proxy_settled:
             self._proxy_settle()  # the process may keep it through another proxy
-        if self._proxy_holds.kept is not None:
-            thread = runtime.thread_token()
-            if (kept := self._proxy_holds.kept_for(thread)) is not None:
-                return self._acquire_kept(kept, thread, 0, blocking, timeout)
+        holds = self._proxy_holds
+        if (kept := holds.kept) is not None and not holds.has_thread(thread := runtime.thread_token()):
+            return self._acquire_kept(kept, thread, 0, blocking, timeout)
         return self._ask_to_acquire(blocking, timeout)
 
     def release(self) -> None:
@@ -296,14 +306,14 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
 
         Raises:
             RuntimeError: it is not locked.
-            LockLost: our lease ended while we held it; or another process released it, and it was acquired again; or
-                the hold belongs to the process that forked this one. Nothing was released.
+            LockLost: the hold has ended with our session, an operator or another process has released it, or it belongs
+                to the process that forked this one. The message says which. Nothing was released.
 
         """
         hold = None
         if self._proxy_settled:
             thread, holds = runtime.thread_token(), self._proxy_holds
-            if holds.kept is not None and (kept := holds.kept_for(thread)) and self._release_kept(kept, ANYBODY):
+            if (kept := holds.kept) is not None and not holds.has_thread(thread) and self._release_kept(kept, ANYBODY):
                 return
             hold = holds.of_anybody(thread)
         if hold is None:  # a lock used as a signal: somebody else has acquired it
@@ -314,24 +324,31 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
             self._check_valid(hold)
             self._release_once(0, hold)
             self._proxy_holds.forget(hold)
-        except LockLost as lost:
+        except LockLost:
             self._proxy_holds.note_left(hold)
-            if not runtime.client().holds_are_valid(hold.session):
-                raise
-            raise LockLost(
-                f"{self._proxy_target}: another process has released the hold with fence {hold.fence}, and somebody"
-                " acquired the lock after that; nothing was released now. Where one process acquires and another"
-                " releases, in both directions, use a Semaphore(1), whose permits are nobody's"
-            ) from lost
+            raise refusal(self._proxy_target, hold.session, hold.fence) from None
         except (DThreadingError, RecursionError):
             self._proxy_holds.note_left(hold)
             raise
-        except RuntimeError:
-            self._proxy_holds.forget(hold)  # another process released it meanwhile
-            raise
+        except RuntimeError as error:
+            self._proxy_holds.forget(hold)  # it is free
+            if hold.left:  # an earlier release has happened after all
+                raise
+            raise refusal(self._proxy_target, hold.session, hold.fence, error) from None
         except BaseException:  # Ctrl-C, or what a signal handler raises
             self._finish_release(thread, hold)
             raise
+
+    def _take_over(self, waiting: ConditionWait) -> bool:
+        thread, (held, session) = runtime.thread_token(), self._proxy_call("holder", (), READ)
+        holder = None if held is None else Holder(*held)
+        if holder is None or (holder.session, holder.thread) != (session, thread) or holder.fence == waiting.fence:
+            return False
+        if waiting.is_taken_over:  # the handler holds it already
+            return False
+        waiting.is_taken_over = True
+        self._proxy_holds.note(thread, Hold(holder.fence, session, 1))
+        return True
 
     def _exit_interrupted(self, before: Hold | None) -> None:  # noqa: ARG002 - used by RLock
         # Any hold on record belongs to this `with`.
@@ -375,13 +392,12 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
             _thread.RLock().acquire(blocking, timeout)
         if not self._proxy_settled:
             self._proxy_settle()  # this thread may hold it through another proxy
-        if self._proxy_holds.kept is not None:
-            thread = runtime.thread_token()
-            if (kept := self._proxy_holds.kept_for(thread)) is not None:
-                if (turn := kept.holder(thread)) is not None:
-                    return self._acquire_kept(kept, thread, turn.outer + 1, blocking, timeout)
-                if not kept.is_closed:
-                    return self._acquire_kept(kept, thread, 0, blocking, timeout)
+        holds = self._proxy_holds
+        if (kept := holds.kept) is not None and not holds.has_thread(thread := runtime.thread_token()):
+            if (turn := kept.holder(thread)) is not None:
+                return self._acquire_kept(kept, thread, turn.outer + 1, blocking, timeout)
+            if not kept.is_closed:
+                return self._acquire_kept(kept, thread, 0, blocking, timeout)
         hold = self._own_hold()
         if hold is None or (hold.left >= hold.depth and not self._is_owned()):
             return self._ask_to_acquire(blocking, timeout)
@@ -402,7 +418,8 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
 
         Raises:
             RuntimeError: this thread does not hold it.
-            LockLost: our lease ended while we held it, or the hold belongs to the process that forked this one.
+            LockLost: the hold has ended with our session, an operator has released it, or it belongs to the process
+                that forked this one.
 
         """
         if not self._proxy_settled:
@@ -426,12 +443,14 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
             self._set_depth(thread, hold, self._release_once(thread, hold))
         except LockLost:
             self._set_depth(thread, hold, hold.depth - 1)
-            raise
+            raise refusal(self._proxy_target, hold.session, hold.fence) from None
         except (DThreadingError, RecursionError):
             raise
-        except RuntimeError:
-            self._proxy_holds.forget(hold)  # it was taken away by force
-            raise
+        except RuntimeError as error:
+            self._proxy_holds.forget(hold)
+            if hold.left:  # an earlier release has happened after all
+                raise
+            raise refusal(self._proxy_target, hold.session, hold.fence, error) from None
         except BaseException:  # as in Lock.release
             self._finish_release(thread, hold)
             raise
@@ -539,7 +558,7 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
         # The owner is (session, thread): `dthreading locks` says which process that is.
         owner, depth = "0", 0
         if held:
-            holder = _Holder(*held)
+            holder = Holder(*held)
             owner, depth = f"{holder.session}/{holder.thread}", holder.depth + self._proxy_holds.inner(holder.fence)
         cls = type(self)
         name = f"{cls.__module__}.{cls.__qualname__}"

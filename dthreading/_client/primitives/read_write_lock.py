@@ -15,6 +15,7 @@ from dthreading._client.primitives.with_statement import INTERRUPTS_MAX, WithBlo
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import fencing
 from dthreading._client.proxies.holds import is_in_fork
+from dthreading._client.proxies.losses import check_valid, refusal
 from dthreading._client.proxies.process_records import Record, outliving, record_of
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Request
@@ -72,6 +73,7 @@ class Levels(Record):
             outliving.add(self)
         if levels:
             fencing.note(self, thread, levels[0].session)
+            self.stop_keeping_others(levels[0].session)
 
     def fences(self, thread: int, session: int) -> bool:
         """See `fencing`."""
@@ -232,6 +234,8 @@ class ReadWriteLock(Proxy):
             self._check_valid(level)
             if level not in rest:
                 self._proxy_call("release", (level.fence,), RELEASE, within=level.session)
+        except LockLost:
+            raise refusal(self._proxy_target, level.session, level.fence) from None
         except DThreadingError:
             raise
         except BaseException:  # Ctrl-C, or what a signal handler raises
@@ -301,11 +305,7 @@ class ReadWriteLock(Proxy):
         return levels[0].fence
 
     def _check_valid(self, level: Level) -> None:
-        if not runtime.client().holds_are_valid(level.session):
-            raise LockLost(
-                f"{self._proxy_target}: the lease of session {level.session} has ended, and the hold with fence"
-                f" {level.fence} with it; somebody else may hold it now"
-            )
+        check_valid(self._proxy_target, level.session, level.fence)
 
     def _proxy_call(self, *arguments: Any, **named: Any) -> Answer:
         try:

@@ -5,14 +5,16 @@ from __future__ import annotations
 
 import threading as _threading
 import warnings
-from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple, Never
+from typing import TYPE_CHECKING, Any, ClassVar, Never
 
 from dthreading._client.calls import runtime
+from dthreading._client.primitives.answers import BarrierState
 from dthreading._client.primitives.arguments import as_count, misplaced_argument, named_by_keyword, timeout_in_seconds
-from dthreading._client.primitives.kept_locks import Keepable, Kept, KeptSemaphore, Turn
+from dthreading._client.primitives.kept_locks import Keepable, Kept, KeptSemaphore
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
 from dthreading._client.process.logger import logger
-from dthreading._client.proxies.holds import generation, is_in_fork
+from dthreading._client.proxies.holds import Turn, generation, is_in_fork
+from dthreading._client.proxies.losses import check_valid
 from dthreading._client.proxies.permits_and_tasks import PARENTS, Taking
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import (
@@ -30,7 +32,7 @@ from dthreading._client.session.calls import (
 )
 from dthreading._client.session.endings import CHANGES
 from dthreading._system import standard_types
-from dthreading.errors import LockLost
+from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
@@ -138,7 +140,8 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
         Raises:
             LockLost: their session has ended and returned them, or they belong to the process that forked this one.
                 Only those that were not lost are released.
-            OutcomeUnknown: the session ended during the call; they were released once or not at all.
+            OutcomeUnknown: the session ended during a release of permits that this process had not acquired, or of a
+                semaphore that began at 0. They were released once or not at all.
 
         """
         if n < 1:
@@ -155,8 +158,17 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
                 if not taken_in and self._proxy_taken.forker_held:
                     self._release_parents(count)
                 else:
-                    self._proxy_call("release", (count, taken_in) if taken_in else (count,), RELEASE_PERMITS)
+                    self._release_permits(count, taken_in)
                 parts.popleft()
+
+    def _release_permits(self, n: int, taken_in: int) -> None:
+        """Releases permits that were acquired in that session; 0: not by this process."""
+        try:
+            self._proxy_call("release", (n, taken_in) if taken_in else (n,), RELEASE_PERMITS)
+        except (OutcomeUnknown, GroupUnreachable):
+            if taken_in and self._proxy_taken.excludes:
+                check_valid(self._proxy_target, taken_in)  # they are back, whatever became of the call
+            raise
 
     def _release_parents(self, n: int) -> None:
         """For a forked child that may have reached its parent's `finally: release()`. The group accepts that only for a
@@ -246,14 +258,6 @@ class Event(Proxy, standard_types.Event):
         up = self._proxy_peek("is_set")
         state = "unknown" if up is None else "set" if up else "unset"
         return self._proxy_repr(state)
-
-
-class _BarrierState(NamedTuple):
-    """The group's answer to `state`."""
-
-    parties: int
-    waiting: int
-    broken: bool
 
 
 class Barrier(Proxy, standard_types.Barrier):
@@ -350,15 +354,15 @@ class Barrier(Proxy, standard_types.Barrier):
     @property
     def n_waiting(self) -> int:
         """How many are waiting now."""
-        return _BarrierState(*self._proxy_call("state", (), READ).value).waiting
+        return BarrierState(*self._proxy_call("state", (), READ).value).waiting
 
     @property
     def broken(self) -> bool:
         """Whether it is broken."""
-        return _BarrierState(*self._proxy_call("state", (), READ).value).broken
+        return BarrierState(*self._proxy_call("state", (), READ).value).broken
 
     def __repr__(self) -> str:
         if (answer := self._proxy_peek("state")) is None:
             return self._proxy_repr("unknown")
-        state = _BarrierState(*answer)
+        state = BarrierState(*answer)
         return self._proxy_repr("broken" if state.broken else f"waiters={state.waiting}/{state.parties}")

@@ -8,24 +8,20 @@ The records of the objects say who holds what. This module only remembers where 
 drops an entry when it finds that the hold has ended. So releases cost nothing, whichever thread makes them.
 """
 
-from __future__ import annotations
-
 import threading
 import weakref
-from typing import TYPE_CHECKING, Final, NamedTuple, Protocol
+from collections.abc import Callable
+from typing import Final, NamedTuple, Protocol
 
 from dthreading._client.calls import runtime
 from dthreading._client.process import pool_jobs
 from dthreading._client.process.thread_ids import thread_token
+from dthreading._client.proxies.losses import ending_of
+from dthreading._client.session.calls import CallPolicy, Target
 from dthreading._client.session.endings import CHANGES
 from dthreading.errors import LockLost
 
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.session.calls import CallPolicy, Target
-
-__all__ = ["Held", "note", "note_moved", "session_for", "sources"]
+__all__ = ["Held", "note", "note_kept", "note_moved", "session_for", "sources"]
 
 SWEEP_MIN: Final = 32
 """An index is searched for ended holds after this many grants, plus as many as it had entries after the last search."""
@@ -46,6 +42,18 @@ class Holdable(Protocol):
 
     def fences(self, thread: int, session: int) -> bool:
         """Whether the thread was granted it in that session, lost or not, and has not released it."""
+
+
+class Line(Protocol):
+    """A kept lock or semaphore, whose record shows its holders only once it is closed."""
+
+    is_closed: bool
+    session_id: int
+
+    @property
+    def record(self) -> Holdable: ...
+    def holder(self, thread: int) -> object: ...
+    def close(self) -> None: ...
 
 
 class _Index:
@@ -101,6 +109,8 @@ class _Own(threading.local):
 
     def __init__(self) -> None:
         self.index = _Index()
+        self.lines: dict[tuple[Line, int], None] = {}
+        """The kept objects that the thread has used, each with its token."""
         self.is_pool_thread = pool_jobs.is_pool_thread()
 
 
@@ -119,6 +129,30 @@ def note(record: Holdable, thread: int, session: int) -> None:
         _own.index.note(record, thread, session)
         if _own.is_pool_thread:
             pool_jobs.note_grant(record)
+
+
+def note_kept(line: Line, thread: int) -> bool:
+    """Notes that the calling thread holds a kept object. True: its further turns there need not be noted."""
+    if (line, thread) not in _own.lines:
+        _own.lines[line, thread] = None
+        _held_in_lines(thread)  # drops the closed ones
+    if _own.is_pool_thread:
+        pool_jobs.note_grant(line.record)
+    return not _own.is_pool_thread
+
+
+def _held_in_lines(thread: int) -> Held | None:
+    """A hold of the calling thread in a kept object. Closed lines are replaced by their records, in the index."""
+    held = None
+    for line, user in list(_own.lines):
+        if user == thread and line.holder(thread) is not None:
+            here = Held(line.session_id, line.record.label)
+            held = min(held or here, here)
+        elif line.is_closed:
+            line.close()  # the thread that began to close it may not have recorded the holders yet
+            _own.index.note(line.record, user, line.session_id)
+            _own.lines.pop((line, user), None)
+    return held
 
 
 def note_moved(record: Holdable, thread: int, session: int) -> None:
@@ -146,8 +180,8 @@ def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
         return 0
     if not runtime.client().holds_are_valid(held.session):
         raise LockLost(
-            f"{operation} of {target} did not happen: the caller has acquired {held.lock} and not released it, and that"
-            f" hold ended with session {held.session}; somebody else may hold it now"
+            f"{operation} of {target} did not happen: the caller has acquired {held.lock} and not released it, but"
+            f" {ending_of(held.session)}; somebody else may hold it now"
         )
     return held.session
 
@@ -164,4 +198,6 @@ def _oldest_of_thread() -> Held | None:
             for holder, session in holds:
                 if holder == thread:
                     index.note(record, thread, session)
-    return index.oldest(thread) if index.records else None
+    kept = _held_in_lines(thread) if _own.lines else None
+    held = index.oldest(thread) if index.records else None
+    return min(held, kept) if held and kept else held or kept

@@ -7,17 +7,18 @@ acquires again, so that every late release raises `LockLost`. Otherwise the seco
 non-holder, and free the new holder's lock.
 """
 
+import _thread
 import os
 import sys
 import threading
 from collections.abc import Iterator
 from types import CodeType, FrameType
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading._client.proxies import fencing
 from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving
 
-__all__ = ["Hold", "Holds", "generation", "is_in_fork", "is_inherited"]
+__all__ = ["ConditionWait", "Hold", "Holds", "Turn", "generation", "is_in_fork", "is_inherited"]
 
 
 class Hold(NamedTuple):
@@ -32,10 +33,32 @@ class Hold(NamedTuple):
     """RLock levels beyond `depth`, of which only this process knows."""
 
 
+class Turn(NamedTuple):
+    """An entry in the line of a kept lock or semaphore: see `kept_locks`."""
+
+    thread: int
+    wake: _thread.LockType
+    """The lock that the thread sleeps on."""
+    outer: int
+    """How many outer levels of an RLock the thread holds."""
+
+
+class ConditionWait:
+    """A thread's `Condition.wait`, as a signal handler or finalizer that interrupts it needs to know it."""
+
+    __slots__ = ("fence", "is_taken_over")
+
+    def __init__(self, fence: int | None) -> None:
+        self.fence = fence
+        """That of the hold which the wait releases."""
+        self.is_taken_over = False
+        """Whether the handler has used the grant that ended the wait, so that the waiter has to acquire again."""
+
+
 class Holds(KeepableRecord):
     """The holds of one lock in this process, by thread."""
 
-    __slots__ = ("_by_thread", "_pin", "anybody", "forker_held", "inherited")
+    __slots__ = ("_by_thread", "_pin", "anybody", "condition_waits", "forker_held", "has_thread", "inherited")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
@@ -45,14 +68,16 @@ class Holds(KeepableRecord):
         """Whether the forking thread held it, so that this process may reach the parent's `finally: release()`."""
         self.anybody = 0
         """The token under which the unknown holder of a private Lock was recorded when it moved."""
+        self.condition_waits: dict[int, ConditionWait] = {}
+        """By thread, the `Condition.wait` that it is in."""
         # One dictionary and nothing else, each operation of which is atomic: a signal handler or a sibling thread may
         # come in between any two lines.
         self._by_thread: dict[int, Hold] = {}
+        self.has_thread = self._by_thread.__contains__
+        """Whether a thread has a hold in the group, lost or not, which it must release before it uses a kept lock. A C
+        function, for the cost of a pair in `benchmarks/latency/kept_locks.py`.
+        """
         self._pin: object = None
-
-    def kept_for(self, thread: int) -> Any:
-        """The `KeptLock`, unless `thread` first has to release a hold in the group, lost or not."""
-        return None if thread in self._by_thread else self.kept
 
     def of(self, thread: int) -> Hold | None:
         """What `thread` holds, by our record. A hold of a kept lock is first handed over to the group."""
@@ -72,8 +97,6 @@ class Holds(KeepableRecord):
 
     def fences(self, thread: int, session: int) -> bool:
         """See `fencing`."""
-        if (kept := self.kept) is not None and kept.fences(thread, session):
-            return True
         hold = self._by_thread.get(thread)
         return hold is not None and hold.session == session and hold.left < hold.depth + hold.inner
 
@@ -87,6 +110,7 @@ class Holds(KeepableRecord):
         if self._outlives_proxies:
             outliving.add(self)
         fencing.note(self, thread, hold.session)
+        self.stop_keeping_others(hold.session)
 
     def note_left(self, hold: Hold) -> None:
         """Notes that the release of a Lock has failed. The hold stays on record, but no longer fences its thread."""

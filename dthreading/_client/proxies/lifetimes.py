@@ -3,26 +3,21 @@
 to another process), or until somebody deletes it.
 """
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import weakref
 from collections import deque
-from typing import TYPE_CHECKING, Final, NamedTuple
+from collections.abc import Callable
+from typing import Final, NamedTuple
 
 from dthreading._client.calls import runtime
 from dthreading._client.connection.unused_objects import is_collecting
 from dthreading._client.discovery.admin_client import ask_any
 from dthreading._client.proxies.process_records import stop_keeping
+from dthreading._client.session.calls import Target
 from dthreading._client.settings import config
 from dthreading._client.settings.projects import place_of
 from dthreading._system.os_calls import monotonic
-
-if TYPE_CHECKING:
-    from collections.abc import Callable
-
-    from dthreading._client.session.calls import Target
 
 __all__ = ["Pin", "delete", "travelling"]
 

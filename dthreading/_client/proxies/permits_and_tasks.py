@@ -43,6 +43,8 @@ class _Own(threading.local):
     def __init__(self, everybody: weakref.WeakValueDictionary[int, _Counts]) -> None:
         self.counts = everybody[thread_token()] = _Counts()
         self.release_count = 0
+        self.failed = _Counts()
+        """How many of `counts` are back on record after a failed release. They do not fence the thread."""
 
 
 class Taken(KeepableRecord):
@@ -69,17 +71,24 @@ class Taken(KeepableRecord):
             self._count(self._own.counts, session, n)
         if self.excludes:
             fencing.note(self, thread_token(), session)
+            self.stop_keeping_others(session)
+
+    def note_failed(self, session: int, n: int) -> None:
+        """Puts `n` back on record, because their release has failed."""
+        self.note(session, n)
+        self._own.failed[session] = self._own.failed.get(session, 0) + n
 
     def fences(self, thread: int, session: int) -> bool:
         """See `fencing`. Only the thread's latest permits count: another process may have released the earlier ones,
         as a consumer does for its producer.
         """
-        if (kept := self.kept) is not None and kept.fences(thread, session):
-            return True
+        del thread  # it is the calling one, whose counts are its own
         with self._updating:
             self._count_handed()
-            latest = max(filter(is_own, list(self._own.counts)), default=0)
-            return session == latest and session in self._counts and not self._is_disowned
+            own = self._own
+            is_latest = session == max(filter(is_own, list(own.counts)), default=0)
+            is_held = own.counts.get(session, 0) > own.failed.get(session, 0) and session in self._counts
+            return is_latest and is_held and not self._is_disowned
 
     def note_once(self, holds: Iterator[tuple[int, int]]) -> None:
         self._handed.extend(holds)
@@ -144,6 +153,8 @@ class Taken(KeepableRecord):
                 for counts in (self._counts, own):
                     _decrement(counts, session, taken)
                 if taken:
+                    if self._own.failed.get(session, 0) > own.get(session, 0):  # this retries a failed release
+                        _decrement(self._own.failed, session, taken)
                     given[session] = given.get(session, 0) + taken
                     n -= taken
             self._update_outliving()
@@ -173,7 +184,8 @@ class Taken(KeepableRecord):
     def forget_all(self) -> None:
         self.stop_keeping()
         self._handed.clear()
-        self._counts.clear()
+        for counts in (self._counts, self._own.counts, self._own.failed):
+            counts.clear()
         outliving.discard(self)
 
     @property
@@ -241,7 +253,7 @@ class Giving:
             self.parts.popleft()
         for session, count in self.parts:
             if session:
-                self._taken.note(session, count)
+                self._taken.note_failed(session, count)
 
 
 _parents: Final[list[object]] = []

@@ -21,7 +21,19 @@ if TYPE_CHECKING:
 
     from dthreading._client.session.calls import Target
 
-__all__ = ["USES", "KeepableRecord", "Record", "forget_all", "is_own", "outliving", "record_of", "stop_keeping"]
+__all__ = [
+    "USES",
+    "KeepableRecord",
+    "Record",
+    "all_records",
+    "excludes",
+    "forget_all",
+    "is_own",
+    "keeping",
+    "outliving",
+    "record_of",
+    "stop_keeping",
+]
 
 USES: Final = 50
 """After this many consecutive grants the process asks to keep a lock or semaphore. Fewer are not worth it."""
@@ -58,6 +70,18 @@ class Record:
         """Empties the record."""
         raise NotImplementedError
 
+    def is_busy(self, now: float) -> bool:
+        """Whether the object is acquired so often that this process keeps it, or tries to."""
+        del now
+        return False
+
+    def stop_keeping_others(self, session: int) -> None:
+        """Called when the group has granted this object: gives back the locks that may not be kept beside its hold."""
+        if keeping:
+            for kept in list(keeping):
+                if kept.session_id == session and kept.endangers(self):
+                    kept.close()
+
     def stop_keeping(self) -> None:
         """Gives the object back to the group, if this process keeps it."""
 
@@ -69,14 +93,17 @@ class Record:
 class KeepableRecord(Record):
     """The record of a lock or semaphore, which the process may keep: see `kept_locks`."""
 
-    __slots__ = ("counted_since", "kept", "uses_left", "uses_needed")
+    __slots__ = ("busy_until", "counted_since", "kept", "uses_left", "uses_needed")
 
     def __init__(self, *, outlives_proxies: bool) -> None:
         super().__init__(outlives_proxies=outlives_proxies)
         self.kept: Any = None
         """The `Kept`, while this process keeps the object. Its holders are recorded only when it closes."""
         self.uses_needed, self.uses_left = USES, 1
-        self.counted_since = float("-inf")
+        self.counted_since = self.busy_until = float("-inf")
+
+    def is_busy(self, now: float) -> bool:
+        return self.kept is not None or now < self.busy_until
 
     def fences(self, thread: int, session: int) -> bool:
         """See `fencing`."""
@@ -110,6 +137,9 @@ R = TypeVar("R", bound=Record)
 outliving: Final[set[Record]] = set()
 """Strong references to the non-empty records of objects that may get a new proxy."""
 
+keeping: Final[dict[Any, None]] = {}
+"""An ordered set: the `Kept` of each object that this process keeps, or has asked to keep."""
+
 RECENT_MAX: Final = 200
 """The records of this many recent grants stay alive, at a few hundred bytes to a kilobyte each."""
 
@@ -129,12 +159,13 @@ def record_of(kind: type[R], target: Target) -> R:
         known = _known.get(place)
         if known is None:
             known = _known[place] = kind(outlives_proxies=target.lifetime != Lifetime.PRIVATE)
-            known.label, known.excludes = repr(target), _excludes(target)
+            known.label, known.excludes = repr(target), excludes(target.kind, target.arguments)
         return cast("R", known)
 
 
-def _excludes(target: Target) -> bool:
-    return bool(target.arguments[0]) if target.kind.endswith("Semaphore") else target.kind.endswith("Lock")
+def excludes(kind: str, arguments: tuple[Any, ...]) -> bool:
+    """Whether an object of that kind, made with these arguments, is a lock or a semaphore that begins with permits."""
+    return bool(arguments[0]) if kind.endswith("Semaphore") else kind.endswith("Lock")
 
 
 def _takers(namespace: str, name: str, session: int) -> dict[int, int]:
@@ -150,6 +181,11 @@ def is_own(session: int) -> bool:
     """Whether a session on record is, or was, the caller's. A local group of tests plays several processes in one."""
     has_had = getattr(client(), "has_had", None)
     return has_had is None or has_had(session)
+
+
+def all_records() -> list[Record]:
+    """The records of all objects that this process knows."""
+    return [record for reference in _known.valuerefs() if (record := reference()) is not None]
 
 
 def forget_all() -> None:

@@ -15,11 +15,12 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming import names
-from dthreading._client.proxies import exit_warning, fencing, former_projects, legacy_pickles, lifetimes
+from dthreading._client.proxies import exit_warning, fencing, former_projects, legacy_pickles, lifetimes, slow_keepers
 from dthreading._client.proxies.lifetimes import Pin
+from dthreading._client.proxies.process_records import excludes
 from dthreading._client.session.calls import READ, Target
 from dthreading._client.settings import config
-from dthreading.errors import WrongGroup
+from dthreading.errors import GroupUnreachable, WrongGroup
 from dthreading.wire.group_ids import descends
 from dthreading.wire.messages import Lifetime
 
@@ -168,9 +169,13 @@ class Proxy:
         target = self._proxy_target
         if not within and self._proxy_is_fenced:
             within = fencing.session_for(target, operation, policy)
-        return runtime.client().call(
-            target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
-        )
+        try:
+            return runtime.client().call(
+                target, operation, arguments, policy, timeout, others=others, kept=kept, within=within, begun=begun
+            )
+        except GroupUnreachable:
+            slow_keepers.blame_keeper(target, operation)
+            raise
 
     def _proxy_exist(self, policy: CallPolicy, seconds: float | None) -> None:
         """Makes the group create the object, if it does not exist yet."""
@@ -255,7 +260,9 @@ def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dic
     if servers and not config.is_configured():
         config.configure(servers=",".join(servers))
     namespace, name, kind, arguments, lifetime = described
-    create = lifetime != Lifetime.PRIVATE
+    is_private = lifetime == Lifetime.PRIVATE
+    # A private object ends with its last user. Holds and waits end with their users anyway, so a lock is made anew.
+    create = not is_private or excludes(kind, arguments) or kind == "Condition"
     target = Target(namespace, name, kind, tuple(arguments), lifetime, create=create)
     proxy = cls.__new__(cls)
     proxy._proxy_named = names.Name(name, lifetime)
@@ -276,7 +283,7 @@ def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dic
     proxy._proxy_revived(state)
     if target.namespace != namespace:
         proxy._proxy_relocated()
-    if not create:
+    if is_private:
         remember(proxy)
         proxy._proxy_call(*proxy._proxy_probe, READ)  # attaches, so that the object outlives its other users
     return proxy

@@ -1,0 +1,23 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The group's answers to reads that have several fields."""
+
+from typing import NamedTuple
+
+__all__ = ["BarrierState", "Holder"]
+
+
+class Holder(NamedTuple):
+    """The answer to `holder` of a lock that is held."""
+
+    session: int
+    thread: int
+    fence: int
+    depth: int
+
+
+class BarrierState(NamedTuple):
+    """The answer to `state` of a barrier."""
+
+    parties: int
+    waiting: int
+    broken: bool

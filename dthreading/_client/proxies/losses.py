@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The `LockLost` errors of locks and permits, each of which says how the hold has ended."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dthreading._client.calls import runtime
+from dthreading.errors import LockLost
+
+if TYPE_CHECKING:
+    from dthreading._client.session.calls import Target
+
+__all__ = ["check_valid", "ending_of", "refusal"]
+
+
+def ending_of(session: int) -> str:
+    """A clause that says why a session of this process has ended."""
+    why = runtime.client().why_ended(session) or "its lease ran out, or an operator ended it"
+    return f"session {session} has ended ({why})"
+
+
+def check_valid(target: Target, session: int, fence: int = 0) -> None:
+    """Raises LockLost if the session of a hold has ended. `fence`: 0 for a permit."""
+    if not runtime.client().holds_are_valid(session):
+        raise _ended(target, session, fence)
+
+
+def _ended(target: Target, session: int, fence: int) -> LockLost:
+    hold = f"the hold with fence {fence}" if fence else "its permit"
+    return LockLost(f"{target}: {ending_of(session)}, and {hold} with it; somebody else may hold it now")
+
+
+def refusal(target: Target, session: int, fence: int, error: Exception | None = None) -> LockLost:
+    """The error for a hold whose release the group has refused. `error`: the standard library's, for a free lock."""
+    if not runtime.client().holds_are_valid(session):
+        return _ended(target, session, fence)
+    return LockLost(f"{target}: {_who_released(target, fence)}" + ("" if error is None else f" ({error})"))
+
+
+def _who_released(target: Target, fence: int) -> str:
+    was_forced = target.kind != "Lock" or runtime.client().was_forced(fence)  # only a Lock can be released by others
+    if was_forced is None:
+        return f"an operator or another process has released the hold with fence {fence}"
+    if was_forced:
+        return f"an operator has taken the hold with fence {fence} with `dthreading release --force`"
+    return (
+        f"another process has released the hold with fence {fence}, so nothing was released now. Processes"
+        " that release each other's holds in turn need a Semaphore(1), whose permits have no owner"
+    )
