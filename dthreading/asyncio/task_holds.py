@@ -218,6 +218,7 @@ class Grants(Record):
                 self.forget(next(iter(self._all.values())))
             if self._outlives_proxies:
                 outliving.add(self)
+        self.stop_keeping_others(grant.session)
 
     def latest(self, task: int, session: int = 0) -> Grant | None:
         """The latest grant of that task, else of any task: for a lock, its hold. `session`: in no other."""
