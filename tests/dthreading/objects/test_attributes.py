@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 
 from dthreading.objects import awaited
@@ -43,6 +44,11 @@ class Quota:
     left: int = attrs.field(default=3, validator=attrs.validators.ge(0))
 
 @replicated
+class Flags:
+    cancelled = False
+    def state(self): return self.cancelled
+
+@replicated
 class Options:
     def __init__(self, **given): vars(self).update(given)
 """
@@ -67,6 +73,20 @@ def test_attribute_of_replicated_base_is_inherited(module: Any) -> None:
     assert not hasattr(longer, "ended")
     longer.finish()
     assert (longer.total, longer.ended) == (3, True)
+
+
+def test_class_attribute_is_default_that_callers_can_replace(module: Any) -> None:
+    flags = module.Flags()
+    flags.cancelled = True
+    assert (flags.cancelled, flags.state()) == (True, True)
+    assert (module.Flags().cancelled, module.Flags.cancelled) == (False, False)
+
+
+def test_array_in_attribute_is_read_only() -> None:
+    found = read_only([np.zeros(2)])
+    with pytest.raises(ValueError, match="read-only"):
+        found[0][0] = 1
+    assert found.copy()[0].flags.writeable
 
 
 def test_invalid_assignment_changes_nothing(module: Any) -> None:

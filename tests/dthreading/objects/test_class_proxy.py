@@ -3,9 +3,13 @@
 
 from __future__ import annotations
 
+import re
+from array import array
 from collections.abc import Iterator
+from datetime import datetime
 from pathlib import Path
 from typing import Any
+from zoneinfo import ZoneInfo
 
 import numpy as np
 import pytest
@@ -18,7 +22,7 @@ from dthreading.wire.messages import Lifetime
 from tests.replicas.classes.harness import module_of
 
 TEXT = """
-import time
+import functools, time
 from collections import UserDict
 import numpy as np
 from dthreading.objects import replicated, when
@@ -32,6 +36,16 @@ class Table(UserDict):
 class Annotated:
     def echo(self, value: np.ndarray): return value
     def double(self, value): value *= 2; return value
+
+@replicated
+class Notes:
+    def __init__(self): self.notes = []
+    @functools.singledispatchmethod
+    def note(self, what, times=1): self.notes += [what] * times
+    @note.register
+    def _(self, what: int): self.notes.append(-what)
+    def extend(self, *many): self.notes += [one for each in many for one in each]
+    end = functools.partialmethod(extend, ".")
 
 @replicated
 class Unaware:
@@ -71,6 +85,22 @@ def test_numpy_value_keeps_type_and_shape(module: Any, value: Any) -> None:
     found = module.Annotated().echo(value)
     assert (type(found), found.dtype.name, found.shape) == (type(value), value.dtype.name, value.shape)
     assert np.array_equal(found, value)
+
+
+@pytest.mark.parametrize(
+    "value", [array("I", [1]), re.compile(r"a", re.IGNORECASE), datetime(2020, 1, 1, tzinfo=ZoneInfo("Europe/Paris"))]
+)
+def test_standard_library_value_arrives_unchanged(module: Any, value: Any) -> None:
+    assert repr(module.Unaware().echo(value)) == repr(value)
+
+
+def test_wrapped_methods_run_in_group_and_take_generators(module: Any) -> None:
+    notes = module.Notes()
+    notes.note("a", times=2)
+    notes.note(1)
+    notes.extend((2 * n for n in (1, 2)), map(str, [5]))
+    notes.end()
+    assert notes.notes == ["a", "a", -1, 2, 4, "5", "."]
 
 
 def test_array_argument_is_writable(module: Any) -> None:

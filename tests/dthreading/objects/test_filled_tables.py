@@ -41,6 +41,11 @@ FILLED = {
         "    def __init__(self, n): self.n = n * self.k\nclass A(Rule): k = 2\nclass B(A): k = 3\n"
         "class It:\n    def run(self): return [rule(10).n for rule in RULES]"
     ),
+    "subclasses in a class attribute": (
+        "class Rule:\n    known = {}\n    def __init_subclass__(cls, key): Rule.known[key] = cls\n"
+        "class A(Rule, key=1): pass\nclass B(A, key=2): pass\n"
+        "class It:\n    def run(self): return {key: cls.__name__ for key, cls in Rule.known.items()}"
+    ),
     "methods": (
         f"{ON}class It:\n    @on('a')\n    def a(self): return 1\n"
         "    def run(self): return [rule(self) for rule in RULES.values()]"

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A rate limiter's changed limit is part of the replicated state, from machine version 4 on."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from dthreading.errors import ObjectMismatch
+from dthreading.wire.classes.data import Data
+from dthreading.wire.classes.program import RATE_LIMITER
+from replicas.objects.rate_limits import ACCEPTED_MAX, rate_in_arguments
+from tests.replicas.classes.harness import Led
+from tests.replicas.machine.harness import Handle
+
+
+def attached(led: Led, calls: int) -> Handle:
+    return led.open().attach("Object", "api", RATE_LIMITER, led.data.dumps([[calls, 600], {}]), 1, "")
+
+
+def admitted(led: Led, handle: Handle) -> int:
+    """How many of twenty calls the limiter allows now."""
+    return sum(handle.call("take", led.data.dumps([]), False) is not False for _ in range(20))
+
+
+def test_new_rate_waits_for_old_users_and_survives_failover() -> None:
+    led = Led()
+    old = attached(led, 2)
+    assert admitted(led, old) == 2
+    with pytest.raises(ObjectMismatch):
+        admitted(led, attached(led, 5))
+    old.detach()
+    new = attached(led, 5)
+    led.again()
+    assert admitted(led, new) == 3
+
+
+def test_resize_serves_waiters_and_survives_failover() -> None:
+    led = Led()
+    old = attached(led, 0)
+    waiting = old.parked("call", "take", led.data.dumps([]))
+    led.say(attached(led, 0), "resize", 4, None)
+    assert not waiting.waits
+    led.again()
+    assert admitted(led, attached(led, 4)) == 3
+
+
+def test_accepted_rates_are_bounded() -> None:
+    led = Led()
+    handle = attached(led, 0)
+    for calls in range(2 * ACCEPTED_MAX):
+        led.say(handle, "resize", calls, None)
+    assert len(led.object("api").rates) == ACCEPTED_MAX
+
+
+def test_rate_is_fixed_below_machine_version_4() -> None:
+    led = Led()
+    led.machine.limits = replace(led.machine.limits, machine_version=3)
+    old = attached(led, 2)
+    led.say(old, "resize", 5, None)
+    old.detach()
+    with pytest.raises(ObjectMismatch):
+        admitted(led, attached(led, 5))
+
+
+@pytest.mark.parametrize("given", [None, [[], {}], [["2"], {}], [[2], {1: 2}], [[float("nan")], {}], [[2, 1, 1], {}]])
+def test_invalid_arguments_are_no_rate(given: Any) -> None:
+    assert rate_in_arguments(Data({}).dumps(given)) is None
