@@ -13,9 +13,10 @@ from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Any, Final, NoReturn
 
 from dthreading.objects.source import MUTATORS
+from dthreading.wire.classes import arrays
 from dthreading.wire.classes.syntax_trees import inner_codes
 
-__all__ = ["Attribute", "attribute_names", "has_computed_names", "read_only"]
+__all__ = ["Attribute", "ClassAttribute", "attribute_names", "has_computed_names", "read_only"]
 
 _COMPUTING: Final = frozenset({"setattr", "__setattr__", "__dict__", "vars"})
 """Code that uses one of these may set attributes whose names are not in the source."""
@@ -23,6 +24,18 @@ _COMPUTING: Final = frozenset({"setattr", "__setattr__", "__dict__", "vars"})
 
 class Attribute(property):
     """An attribute of the object in the group, as opposed to a property of its class."""
+
+
+class ClassAttribute(Attribute):
+    """One that no method sets, so that it has the class's value until a caller assigns another."""
+
+    default: Any
+
+    def __get__(self, owner: Any, cls: type | None = None) -> Any:
+        try:
+            return self.default if owner is None else super().__get__(owner, cls)
+        except AttributeError:  # the group is too old to read it, and so to set it
+            return self.default
 
 
 def attribute_names(classes: list[type]) -> set[str]:
@@ -58,32 +71,35 @@ def _codes(classes: list[type]) -> Iterator[CodeType]:
 
 def read_only(value: Any) -> Any:
     """The value, with its containers replaced by equal ones that cannot be changed."""
-    return _rebuilt(value, _READ_ONLY.__getitem__, {})
+    return _rebuilt(value, {}, writable=False)
 
 
 def _plain(value: Any) -> Any:
     """The inverse."""
-    return _rebuilt(value, lambda base: base, {})
+    return _rebuilt(value, {}, writable=True)
 
 
-def _rebuilt(value: Any, class_for: Callable[[type], Any], made: dict[int, Any]) -> Any:
-    """Copies the containers in `value` into those of other classes. `made`: the copies so far, by the original's id."""
+def _rebuilt(value: Any, made: dict[int, Any], *, writable: bool) -> Any:
+    """Copies the containers in `value`. `made`: the copies so far, by the original's id."""
     base = value.__class__
     if base is tuple:
-        return tuple([_rebuilt(one, class_for, made) for one in value])
+        return tuple([_rebuilt(one, made, writable=writable) for one in value])
+    if base.__name__ == "ndarray" and arrays.is_numpy(value):
+        value = value.copy() if writable else value.view()
+        value.flags.writeable = writable
     if base not in _READ_ONLY or id(value) in made:
         return made.get(id(value), value)
-    copy = made[id(value)] = base.__new__(class_for(base))
+    copy = made[id(value)] = base.__new__(base if writable else _READ_ONLY[base])
     if isinstance(value, dict):
         for key, one in value.items():
-            base.__setitem__(copy, key, _rebuilt(one, class_for, made))
+            base.__setitem__(copy, key, _rebuilt(one, made, writable=writable))
         if base is defaultdict:
             copy.default_factory = value.default_factory  # type: ignore[attr-defined]
     elif base is deque:
         deque.__init__(copy, (), value.maxlen)
-        deque.extend(copy, [_rebuilt(one, class_for, made) for one in value])
+        deque.extend(copy, [_rebuilt(one, made, writable=writable) for one in value])
     else:
-        base.__init__(copy, [_rebuilt(one, class_for, made) for one in value])
+        base.__init__(copy, [_rebuilt(one, made, writable=writable) for one in value])
     return copy
 
 

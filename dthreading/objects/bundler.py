@@ -27,7 +27,7 @@ from typing import Any, Final, NamedTuple, NewType, TypeVar, Union, get_args, ge
 
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._system.modules.module_names import module_name
-from dthreading.objects.filled_tables import filling_statements, is_running_before
+from dthreading.objects.filled_tables import filling_statements, is_registry, is_running_before
 from dthreading.objects.source import (
     assigned_attributes,
     assigned_names,
@@ -99,8 +99,8 @@ def plain_class(cls: Any) -> Any:
 
 
 def pack(cls: type, released: Mapping[str, type] | None = None) -> Packed:
-    """Raises Refusal for the first thing that the group could not keep. `released`: by name, the classes to bundle in
-    the place of ready-made ones.
+    """Raises Refusal for the first thing that the group could not keep. With `released`, the result is that of version
+    0.2.0: those classes take the place of the ready-made ones of their names, and constants lose time zone rules.
     """
     check_methods(cls)
     bundler = _Bundler(released or {})
@@ -190,6 +190,27 @@ class _Bundler:
             self.parts = [one for one in self.parts if one != part]
         if part not in self._set_up or part not in self.parts:
             self.parts.append(part)
+        if isinstance(thing, type):
+            self._take_registered(thing, where)
+
+    def _take_registered(self, cls: type, where: _Where) -> None:
+        """Bundles all subclasses of a class that keeps a table of them."""
+        tables = [name for name, value in vars(cls).items() if isinstance(value, MUTABLE)]
+        for name in [name for name in tables if "__init_subclass__" in vars(cls) and is_registry(name, where.file)]:
+            self._check_filled(_Use(name, 0), where)
+            pending: list[type] = type.__subclasses__(cls)
+            for subclass in pending:
+                pending += type.__subclasses__(subclass)
+                self.take(subclass)
+
+    @staticmethod
+    def _check_filled(use: _Use, where: _Where) -> list[ast.stmt]:
+        """The statements that fill a container at import. Raises ForwardReference unless they have all run."""
+        statements = filling_statements(use.name, where.file) or []
+        if statements and is_running_before(where.file, last := statements[-1].end_lineno or 0):
+            why = f"{where.own} uses {use.name}, which is still being filled in line {last}: use the object after that"
+            raise ForwardReference(why, use.line)
+        return statements
 
     def constants(self) -> Iterator[tuple[str, bytes]]:
         """The class attributes that are computed, so that running the class body again might give other values."""
@@ -274,10 +295,7 @@ class _Bundler:
 
     def _take_filled(self, table: Any, use: _Use, where: _Where) -> None:
         """Bundles such a container by its contents; if those have no names, by the statements that fill it."""
-        name, statements = use.name, filling_statements(use.name, where.file) or []
-        if statements and is_running_before(where.file, last := statements[-1].end_lineno or 0):
-            why = f"{where.own} uses {name}, which is still being filled in line {last}: use the object after that"
-            raise ForwardReference(why, use.line)
+        name, statements = use.name, self._check_filled(use, where)
         with contextlib.suppress(_NoValue), self._transaction():
             if type(table) in SHARED:
                 self._assign(where, name, table, _call(type(table).__name__))  # for the decorators that fill it
@@ -446,6 +464,8 @@ class _Bundler:
         if type(value) in SHARED:
             return self._shared(value, use, where)
         if type(value) in {float, *_IMMUTABLE}:
+            if self._released and type(getattr(value, "tzinfo", None)).__name__ == "ZoneInfo":
+                value = value.replace(tzinfo=None if (offset := value.utcoffset()) is None else timezone(offset))
             return _call("$constant", ast.Constant(Data({}).dumps(value)))
         if isinstance(value, Proxy) and value._proxy_kind not in {"Lock", "RLock"}:  # noqa: SLF001
             raise Refusal(f"{what} is another object of the group, and a method cannot call those", use.line)

@@ -10,7 +10,7 @@ from typing import Any
 from dthreading.errors import LimitExceeded
 from dthreading.objects.bundler import RELEASED, Packed, pack
 from dthreading.wire.classes.data import Data, NumPy
-from dthreading.wire.classes.program import BEGINNING_BYTES_MAX, READY
+from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
 
 __all__ = ["ClassInfo"]
 
@@ -49,9 +49,7 @@ class ClassInfo:
 
     @cached_property
     def released_digest(self) -> str:
-        """The digest that version 0.2.0 computes, which differs if the class is built on a ready-made one."""
-        if not any(part.module == READY for part in self.packed.program.parts):
-            return self.digest
+        """The digest that version 0.2.0 computes, which differs for some classes: see `pack`."""
         released = import_module(RELEASED)
         return pack(self.cls, {name: getattr(released, name) for name in released.__all__}).program.digest
 

@@ -25,13 +25,13 @@ from dthreading._client.settings import config
 from dthreading._system.modules.module_names import find_module
 from dthreading.errors import ClassMismatch, ObjectMismatch, is_too_old
 from dthreading.objects import items, registration
-from dthreading.objects.attributes import Attribute, attribute_names, has_computed_names, read_only
+from dthreading.objects.attributes import Attribute, ClassAttribute, attribute_names, has_computed_names, read_only
 from dthreading.objects.bundler import PLAIN, ForwardReference, plain_class
 from dthreading.objects.class_info import ClassInfo
 from dthreading.objects.stubs import stub
-from dthreading.wire.classes import arrays
-from dthreading.wire.classes.data import OMITTED, Data, NotPlain
-from dthreading.wire.classes.marks import ATTRIBUTE, is_public, parameters_of, signature_of
+from dthreading.wire.classes.data import OMITTED, Data, Iterated, NotPlain
+from dthreading.wire.classes.instance_parts import is_immutable
+from dthreading.wire.classes.marks import ATTRIBUTE, is_public, is_wrapped_method, parameters_of, signature_of
 from dthreading.wire.classes.program import RATE_LIMITER, READY, TAKES_OVER
 from dthreading.wire.messages import Lifetime
 
@@ -44,6 +44,9 @@ NO_CLASSES: Final = "'Object' is no kind of object"
 """The error of a group that does not support classes, such as one of version 0.1.0."""
 
 NO_ARGUMENTS: Final = Data({}).dumps([])
+
+_NEW_TAGS: Final = tuple(map(Data({}).dumps, ("ndarray", "array", "pattern", "omitted")))
+"""The tags of encoded arguments that a host of version 0.2.0 cannot read."""
 
 _GIVING_BACK: Final = frozenset({"Claim.release", "Election.resign", "JobManager.finish", "Members.leave"})
 """The ready-made methods that only give something back, so that a lost lock does not refuse them."""
@@ -138,7 +141,7 @@ class Shared(Proxy):
         known = self._shared_known
         if method.name.startswith(ATTRIBUTE):
             return f"access to the attribute {method.name.strip('.=')!r}"
-        if arrays.TAG.encode() in arguments or b"omitted" in arguments:
+        if any(tag in arguments for tag in _NEW_TAGS):
             return f"an argument of {method.name}()"
         if known.cls.__module__ != READY:
             return ""
@@ -167,10 +170,8 @@ class Shared(Proxy):
             values[at] = items.wrapped(values[at], known.item_data)
         try:
             return method.name, known.data.dumps(values)
-        except NotPlain:  # it may be a default, such as the private sentinel of `MutableMapping.pop`
-            pairs = zip(method.parameters, values, strict=False)
-            given = [OMITTED if value is parameter.default else value for parameter, value in pairs]
-            return method.name, known.data.dumps(given or values)
+        except NotPlain:
+            return method.name, known.data.dumps([*map(_substitute, method.parameters, values)] or values)
 
     def _shared_result(self, answer: Any) -> Any:
         """Returns or raises what the method did, given the operation's answer."""
@@ -274,7 +275,7 @@ class Shared(Proxy):
     def __setattr__(self, name: str, value: object) -> None:
         if (attribute := self._shared_attribute(name)) is not None:
             attribute.__set__(self, value)
-        elif name.startswith("_") or getattr(getattr(type(self), name, None), "fset", None):
+        elif name.startswith("_") or getattr(inspect.getattr_static(type(self), name, None), "fset", None):
             super().__setattr__(name, value)
         else:
             raise AttributeError(
@@ -285,6 +286,17 @@ class Shared(Proxy):
     def __repr__(self) -> str:
         cls = type(self)
         return f"<{cls.__module__}.{cls.__qualname__} {self._proxy_place()}>"
+
+
+def _substitute(parameter: inspect.Parameter, value: Any) -> Any:
+    """What is sent for a default, such as the private sentinel of `MutableMapping.pop`, and for a generator or another
+    built-in iterator.
+    """
+    if value is parameter.default:
+        return OMITTED
+    if parameter.kind is parameter.VAR_POSITIONAL:
+        return tuple([_substitute(parameter.replace(kind=parameter.POSITIONAL_ONLY), one) for one in value])
+    return Iterated(value) if type(value).__module__ == "builtins" and hasattr(value, "__next__") else value
 
 
 def _sendable(value: Any) -> Any:
@@ -325,12 +337,15 @@ def shared_class(cls: type, version: int) -> type:
             continue
         if isinstance(value, cached_property):
             value = property(value.func)
+        elif is_wrapped_method(value):
+            value = lambda _, /, *_arguments, **_named: None  # noqa: E731 - only its parameters matter
         is_plain = isinstance(value, staticmethod | classmethod | type)
         if isinstance(value, property) or (not is_plain and isinstance(inspect.unwrap(value), FunctionType)):
             if is_public(name):
                 held[name] = _stub_for(name, value, guarded=guarded)
         elif name not in _FROM_OBJECT and not name.startswith("_") and name not in own:
-            held[name] = value
+            is_default = not (name.isupper() or is_plain or callable(value)) and is_immutable(value)
+            held[name] = _class_attribute(name, value) if is_default else value
     if hasattr(cls, "__class_getitem__"):  # Cache[str, int]()
         held["__class_getitem__"] = classmethod(GenericAlias)
 
@@ -368,6 +383,13 @@ def _is_called_in_function() -> bool:
     while frame is not None and frame.f_globals.get("__name__") == "typing":  # Cache[str, int]()
         frame = frame.f_back
     return frame is None or bool(frame.f_code.co_flags & CO_OPTIMIZED)
+
+
+def _class_attribute(name: str, default: Any) -> ClassAttribute:
+    accessors = _attribute(name)
+    made = ClassAttribute(accessors.__get__, accessors.fset)  # no stub, so `awaited` leaves it a plain value
+    made.default = default
+    return made
 
 
 def _attribute(name: str) -> Attribute:

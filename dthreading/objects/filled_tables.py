@@ -10,10 +10,10 @@ import sys
 from types import FrameType
 from typing import Final, TypeAlias
 
-from dthreading.objects.source import changed_by, parse
+from dthreading.objects.source import changed_by, is_changed, parse
 from dthreading.objects.stripped_source import locals_of
 
-__all__ = ["WHILE_DEFINED", "filling_statements", "is_running_before"]
+__all__ = ["WHILE_DEFINED", "filling_statements", "is_registry", "is_running_before"]
 
 WHILE_DEFINED: Final = frozenset({"__init_subclass__", "__set_name__"})
 """Hooks that run while classes are defined, and so do the same in every host."""
@@ -33,6 +33,12 @@ def filling_statements(name: str, file: str) -> list[ast.stmt] | None:
     used = {used for one in (*found, *fillers.values()) for used in _names_in(one)}
     is_unused = any(own not in used and not _is_for_importers(one) for own, one in fillers.items())
     return None if is_unused or any(map(_is_for_main, found)) else found
+
+
+def is_registry(name: str, file: str) -> bool:
+    """Whether the class attribute of that name is changed, but only by the definitions of subclasses."""
+    statements = filling_statements(name, file) if is_changed(name, file) else None
+    return statements is not None and all(isinstance(statement, ast.ClassDef) for statement in statements)
 
 
 def is_running_before(file: str, line: int) -> bool:

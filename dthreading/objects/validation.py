@@ -14,7 +14,7 @@ from contextlib import contextmanager
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from dthreading.objects.filled_tables import WHILE_DEFINED
+from dthreading.objects.filled_tables import WHILE_DEFINED, is_registry
 from dthreading.objects.source import assigned_attributes, closed_over, is_changed
 from dthreading.objects.stripped_source import is_own
 from dthreading.wire.classes.data import made_of
@@ -126,6 +126,8 @@ def check_attributes(cls: type, statement: ast.ClassDef, file: str) -> None:
             if type(value) is object:
                 why = f"{cls.__name__}.{name} is an object(), which cannot be sent from there: make it above the class"
                 raise Refusal(why, inner.lineno)
+            if "__init_subclass__" in vars(cls) and is_registry(name, file):
+                continue
             if isinstance(value, MUTABLE) and is_changed(name, file) and name not in assigned_attributes(statement):
                 why = f"{cls.__name__}.{name} is a {type(value).__name__} that all its objects would share, and the"
                 raise Refusal(f"{why} group does not keep: make it in __init__", inner.lineno)

@@ -9,7 +9,7 @@ from functools import cached_property
 from inspect import Parameter
 from typing import Any
 
-from dthreading.wire.classes.marks import ATTRIBUTE, is_public, parameters_of
+from dthreading.wire.classes.marks import ATTRIBUTE, is_public, is_wrapped_method, parameters_of
 from replicas.classes.images import Refusal
 
 __all__ = ["Method", "Methods"]
@@ -90,6 +90,8 @@ class Methods:
             return found.fset if name.endswith("=") else found.fget
         if isinstance(found, cached_property):
             return lambda me: getattr(me, name)
+        if is_wrapped_method(found):
+            return lambda me, /, *arguments, **named: getattr(me, name)(*arguments, **named)
         is_function = not isinstance(found, staticmethod | classmethod) and inspect.isfunction(inspect.unwrap(found))
         return found if is_function else None
 

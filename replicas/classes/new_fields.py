@@ -21,7 +21,7 @@ Default: TypeAlias = Callable[[Any], Any]
 
 def add_new_fields(state: Any) -> None:
     """Completes the instances of dataclasses, attrs classes and pydantic models that `state` refers to."""
-    defaults_of = cache(lambda cls: dict(_defaults(cls)))
+    defaults_of: Callable[[type], dict[str, Default]] = cache(lambda cls: dict(_defaults(cls)))
     seen, pending = {id(state): state}, [state]
     while pending:
         value = pending.pop()

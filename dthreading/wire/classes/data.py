@@ -11,6 +11,8 @@ from __future__ import annotations
 import builtins
 import contextlib
 import importlib
+import re
+from array import array
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, time, timedelta, timezone
@@ -105,10 +107,12 @@ def _write_timezone(value: Any) -> tuple[Any, ...]:
 
 
 def _clock_writer(tag: str) -> Writer:
-    """The writer for datetimes and times, whose ISO text lacks the fold and the timezone's name."""
+    """The writer for datetimes and times, whose ISO text lacks the fold and the time zone's name or rules."""
 
     def write(value: Any) -> tuple[Any, ...]:
         zone = value.tzinfo if type(value.tzinfo) is timezone and len(_write_timezone(value.tzinfo)) > 2 else None
+        if type(value.tzinfo).__name__ == "ZoneInfo" and value.tzinfo.key:
+            zone = value.tzinfo
         more = (value.fold, zone) if value.fold or zone is not None else ()
         return tag, value.isoformat(), *more
 
@@ -154,6 +158,12 @@ WRITERS: Final[dict[type, Writer]] = {
 cannot be sent.
 """
 
+_ARGUMENT_WRITERS: Final[dict[type, Writer]] = {
+    array: lambda value: ("array", value.typecode, value.tolist()),
+    re.Pattern: lambda value: ("pattern", value.pattern, value.flags),
+}
+"""The same for arguments alone. In an answer these are pickled, which callers of version 0.2.0 can read."""
+
 _TEXTS: Final = {
     name: module
     for module, names in {
@@ -167,6 +177,8 @@ _TEXTS: Final = {
 
 _READERS: Final[dict[str, Reader]] = {
     arrays.TAG: arrays.read,
+    "array": array,
+    "pattern": re.compile,
     "omitted": lambda: OMITTED,
     "complex": complex,
     "namespace": lambda held: SimpleNamespace(**held),
@@ -267,6 +279,8 @@ class Data:
             raise NotPlain
         if (writer := WRITERS.get(cls)) is not None:
             return writer(value)
+        if cls in _ARGUMENT_WRITERS and not exactly:
+            return _ARGUMENT_WRITERS[cls](value)
         if cls is list:  # a read-only one, which reports that class too
             return "list", *value
         if self.numpy is not NumPy.REFUSED and arrays.is_numpy(value):

@@ -11,6 +11,7 @@ import inspect
 import sys
 from collections.abc import Callable
 from datetime import datetime
+from functools import partialmethod, singledispatchmethod
 from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 __all__ = [
@@ -19,6 +20,7 @@ __all__ = [
     "at",
     "caller",
     "is_public",
+    "is_wrapped_method",
     "left",
     "parameters_of",
     "present",
@@ -128,6 +130,13 @@ def is_public(name: str) -> bool:
     other special methods describe the proxy or construct the object.
     """
     return not name.startswith("_") or name in _CALLED
+
+
+def is_wrapped_method(member: object) -> bool:
+    """Whether it is a method without a guard that `functools` has wrapped. Callers pass their arguments as they are."""
+    if not isinstance(member, partialmethod | singledispatchmethod):
+        return False
+    return inspect.isfunction(member.func) and "when" not in vars(member.func)
 
 
 def signature_of(function: Callable[..., Any]) -> inspect.Signature:
