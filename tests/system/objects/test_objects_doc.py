@@ -54,6 +54,11 @@ def test_job_queue_example_shares_jobs_between_two_workers(home: Path, tmp_path:
     assert sorted(lines) == sorted([f"done: picture {number}" for number in range(3)] * 2)
 
 
+def test_copy_example_prints_what_its_comment_says(home: Path, tmp_path: Path) -> None:
+    text = PROGRAMS["carts.py"]
+    assert said(tmp_path, home, "carts.py", text) == text.rpartition("# ")[2]
+
+
 HANDED = """
 from multiprocessing import get_context
 from dthreading.objects.ready import Counter
