@@ -7,8 +7,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from dthreading.errors import ProtocolError
-from dthreading.wire.classes.data import Data
+import msgpack
 
 __all__ = ["ACCEPTED_MAX", "Rate", "rate_in_answer", "rate_in_arguments"]
 
@@ -17,8 +16,6 @@ ACCEPTED_MAX: Final = 16
 
 ENCODED_BYTES_MAX: Final = 64
 """Two numbers with their names take less. Replicas decode nothing larger."""
-
-_PLAIN: Final = Data({}, answers=True)
 
 
 class Rate(NamedTuple):
@@ -43,9 +40,12 @@ def rate_in_answer(answer: Any) -> Rate | None:
 
 
 def _decoded(data: Any) -> Any:
+    """Numbers, lists and dicts are plain msgpack, and a tuple is an extension that holds a list."""
+    if type(data) is not bytes or len(data) > ENCODED_BYTES_MAX:
+        return None
     try:
-        return _PLAIN.loads(data) if type(data) is bytes and len(data) <= ENCODED_BYTES_MAX else None
-    except ProtocolError:
+        return msgpack.unpackb(data, ext_hook=lambda _, inner: tuple(msgpack.unpackb(inner)))
+    except (ValueError, TypeError, OverflowError, msgpack.UnpackException):
         return None
 
 
