@@ -33,6 +33,7 @@ SIMULATIONS: Final = {
     "storage": ("storage", "group"),
     "members": ("members",),
     "classes": ("classes",),
+    "class_lifetimes": ("classes",),
     "coroutines": ("coroutines",),
     "read_write": ("read-write",),
     "containers": ("containers",),
