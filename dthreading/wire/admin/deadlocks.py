@@ -58,7 +58,7 @@ def format_deadlock(deadlock: ShownDeadlock) -> Iterator[str]:
         where = f"{wait['operation']} of {wait['name']!r}"
         who = _printable(wait["label"]) + f" (session {wait['session']})"
         if "who" in wait:
-            who = f"{_printable(wait['who'])} of {who}"
+            who += f", {_printable(wait['who'])},"
         yield f"{_letter(index)} {who} waits in {where} for {others}"
         if wait["places"]:
             yield f"    at {_printable(', called from '.join(wait['places']))}"

@@ -334,7 +334,7 @@ def test_deadlock_report_omits_thread_startup_frames(running: dict[str, Program]
 
 @pytest.mark.parametrize(("name", "who"), [("join", "thread 'MainThread'"), ("tasks", "task 'Task-2'")])
 def test_deadlock_report_names_thread_or_task(running: dict[str, Program], name: str, who: str) -> None:
-    until(lambda: f") {who} of {name}.py " in running[name].complaints())
+    until(lambda: f"), {who}, waits in " in running[name].complaints())
 
 
 @pytest.mark.parametrize("name", NONE)
