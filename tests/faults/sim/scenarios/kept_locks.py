@@ -92,7 +92,8 @@ class Stops:
     def _line(self, frame: FrameType, event: str, _argument: object) -> Any:
         if event == "line" and self._process.alive:
             # Whether a permit has gone to the group when its release is struck cannot be told.
-            if frame.f_code.co_qualname != "Semaphore.release" or "parts" not in frame.f_locals:
+            name = frame.f_code.co_qualname
+            if name != "Semaphore._release_permits" and (name != "Semaphore.release" or "parts" not in frame.f_locals):
                 self._lines_to_strike -= 1
                 if not self._lines_to_strike:
                     raise KeyboardInterrupt
