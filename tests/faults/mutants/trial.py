@@ -204,7 +204,7 @@ def main(argv: list[str] | None = None) -> int:
     """Exit code 0 however the simulations end; whoever asked reads the lines."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.mutants.trial", description=__doc__)
     parser.add_argument("bug", help="its name, or - for none")
-    parser.add_argument("worlds", nargs="+", metavar="group:7", help="simulation and seed")
+    parser.add_argument("simulations", nargs="+", metavar="group:7", help="simulation and seed")
     parser.add_argument("--catches", type=int, default=1, help="how many failing worlds are enough; 0: run all")
     options = parser.parse_args(argv)
     importer = None if options.bug == NO_BUG else install_mutant(load()[options.bug])
