@@ -190,7 +190,7 @@ class _ByKey(_Awaited, Keyed, Generic[K, V]):
         return value
 
 
-class Dict(DictBase, _Collection, _ByKey[K, V]):
+class Dict(DictBase[K, V], _Collection, _ByKey[K, V]):
     """`dthreading.Dict` for coroutines, with the same arguments. `await d[key]` reads, and `async for` gives keys."""
 
     __module__ = "dthreading.asyncio"
@@ -289,7 +289,7 @@ class _ByIndex(_Collection, Indexed, Generic[T]):
         return value
 
 
-class List(ListBase, _ByIndex[T]):
+class List(ListBase[T], _ByIndex[T]):
     """`dthreading.List` for coroutines, with the same arguments. `await x[index]` reads an element or a slice."""
 
     __module__ = "dthreading.asyncio"
@@ -356,7 +356,7 @@ class _Synchronized(WithLock):
         await self._proxy_get_lock().__aexit__(*error)
 
 
-class Value(ValueBase, _Synchronized, _Awaited, Generic[T]):
+class Value(ValueBase[T], _Synchronized, _Awaited):
     """`dthreading.Value` for coroutines, with the same arguments."""
 
     __module__ = "dthreading.asyncio"

@@ -9,7 +9,7 @@ import _thread
 import sys
 from collections import deque
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
-from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn, Self, TypeAlias, TypeVar
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NoReturn, Self, TypeAlias, TypeVar
 
 from dthreading._client.containers import nested, steps
 from dthreading._client.containers.base import MISSING, Container
@@ -75,19 +75,27 @@ class Keyed(Container):
         return {decode_key(row.key): decode_item(row.value) for row in (yield from steps.snapshot()).rows}
 
 
-class DictBase(Keyed):
+class DictBase(Keyed, Generic[K, V]):
     """The constructor of both classes named Dict."""
 
     _proxy_kind: ClassVar = "Dict"
 
     @named_by_keyword
-    def __init__(self, content: Any = (), /, *, name: str | None = None, private: bool = False, **more: Any) -> None:
-        strings = _encode_pairs(dict(content, **more))
+    def __init__(
+        self,
+        content: Mapping[K, V] | Iterable[tuple[K, V]] = (),
+        /,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        **more: V,
+    ) -> None:
+        strings = _encode_pairs({**dict(content), **more})
         self._proxy_init(name, private=private)
         self._proxy_set_initial(strings)
 
 
-class Dict(DictBase, MutableMapping[K, V]):
+class Dict(DictBase[K, V], MutableMapping[K, V]):
     """A `dict` for all processes that use the group. Each method is atomic, and a loop sees the Dict at one moment.
 
     Values are sent as queue items are. A dict, list or set that is read from it writes its changes through, as in
@@ -217,7 +225,7 @@ class Dict(DictBase, MutableMapping[K, V]):
     def __ror__(self, other: object) -> dict[K, V]:
         return {**other, **self._proxy_run(self._proxy_copy())} if isinstance(other, Mapping) else NotImplemented
 
-    def __ior__(self, other: Mapping[K, V]) -> Self:
+    def __ior__(self, other: Any) -> Self:
         self._proxy_run(self._proxy_update(dict(other)))
         return self
 

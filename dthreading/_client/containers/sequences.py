@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import operator
 from collections.abc import Callable, Iterable, Iterator, MutableSequence
-from typing import TYPE_CHECKING, Any, ClassVar, Self, SupportsIndex, TypeVar, overload
+from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, SupportsIndex, TypeVar, overload
 
 from dthreading._client.containers import nested, steps
 from dthreading._client.containers.base import MISSING, Container, holds
@@ -109,13 +109,13 @@ class SharedSequence(Indexed):
         return str(self._proxy_run(self._proxy_copy()))
 
 
-class ListBase(Indexed):
+class ListBase(Indexed, Generic[T]):
     """The constructor of both classes named List, and the operations that change the length."""
 
     _proxy_kind: ClassVar = "List"
 
     @named_by_keyword
-    def __init__(self, content: Iterable[Any] = (), /, *, name: str | None = None, private: bool = False) -> None:
+    def __init__(self, content: Iterable[T] = (), /, *, name: str | None = None, private: bool = False) -> None:
         strings = self._proxy_encode(content)
         self._proxy_init(name, private=private)
         self._proxy_set_initial(strings)
@@ -157,7 +157,7 @@ class ListBase(Indexed):
         return steps.rewrite(lambda bodies: bodies.sort(key=rank, reverse=reverse))
 
 
-class List(ListBase, SharedSequence, MutableSequence[T]):
+class List(ListBase[T], SharedSequence, MutableSequence[T]):
     """A `list` for all processes that use the group. Each method is atomic, and a loop sees the List at one moment.
 
     Elements behave as the values of a `Dict` do. Slices and the results of `+` and `*` are plain lists.

@@ -90,12 +90,18 @@ class _Synchronized(WithLock):
         self._proxy_get_lock().__exit__(*error)
 
 
-class ValueBase(WithLock):
+class ValueBase(WithLock, Generic[T]):
     """The constructor and the operations of both classes named Value."""
 
     _proxy_kind: ClassVar = "Value"
 
+    @overload
+    def __init__(self, value: T = ..., *, lock: Any = True, name: str | None = None, private: bool = False) -> None: ...
+    @overload
     def __init__(
+        self, typecode: str | type, value: T, lock: Any = True, *, name: str | None = None, private: bool = False
+    ) -> None: ...
+    def __init__(  # type: ignore[misc]  # a value that stands alone arrives as `typecode`
         self,
         typecode: Any = MISSING,
         value: Any = MISSING,
@@ -126,7 +132,7 @@ class ValueBase(WithLock):
         return self._proxy_wait_for(_KEY, predicate, timeout)
 
 
-class Value(ValueBase, _Synchronized, Generic[T]):
+class Value(ValueBase[T], _Synchronized):
     """One variable for all processes that use the group: `Value(0)`, or `Value("i", 0)` as in `multiprocessing`.
 
     It holds whatever a `Dict` does. `counter.value += 1` is a read and a write, so it needs `with counter.get_lock():`;

@@ -9,7 +9,7 @@ import dthreading.asyncio
 
 hits: dthreading.Dict[str, int] = dthreading.Dict(name="hits")
 names = dthreading.List[str]()
-total = dthreading.Value[float](0.0)
+total = dthreading.Value(0.0)
 mapping: MutableMapping[str, int] = hits
 sequence: MutableSequence[str] = names
 
@@ -20,6 +20,9 @@ assert_type(hits.wait_for("a", timeout=1), int)
 assert_type(names[1:], list[str])
 assert_type([*names], list[str])
 assert_type(dthreading.Manager().Value("i", 0).value, int)
+assert_type(dthreading.Value("i", 0).value, int)
+assert_type(dthreading.Dict({"a": 1.0})["a"], float)
+assert_type(dthreading.List([b""]).pop(), bytes)
 with total.get_lock():
     total.value += 1
 
