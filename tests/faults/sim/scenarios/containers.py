@@ -50,24 +50,24 @@ class Counting(Program):
         self._results = {100}
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
-        return partial(self._turn, process, rng, dthreading.Dict({"hits": 100}, name="counts"))
+        return partial(self._turn, process, rng, dthreading.Dict({"runs": 100}, name="counts"))
 
     def _turn(self, process: Process, rng: random.Random, counts: dthreading.Dict[str, int]) -> None:
-        def increment(hits: int) -> int:
+        def increment(runs: int) -> int:
             process.sleep(rng.choice((0.001, 0.2)))
-            return hits + 1
+            return runs + 1
 
         known = max(self._results)
         with writing(process):
             if rng.random() < 0.25:
                 try:
-                    assert counts.wait_for("hits", lambda hits: hits > known + 1, rng.choice((0.05, 2.0))) > known + 1
+                    assert counts.wait_for("runs", lambda runs: runs > known + 1, rng.choice((0.05, 2.0))) > known + 1
                     process.saw("containers: a wait has ended")
                 except TimeoutError:
                     process.saw("containers: a wait has timed out")
                 return
             self._begun += 1
-            result = counts.change("hits", increment)
+            result = counts.change("runs", increment)
             assert result not in self._results, f"two increments have made {result}"
             assert known < result <= 100 + self._begun, f"{result} after {known}, of {self._begun} increments"
             self._results.add(result)
