@@ -78,6 +78,10 @@ def test_manager_objects_reach_pool_on_embedded_group(tmp_path: Path, method: st
         start(program, method, options=QUIET).ends(says=("[0, 1, 2, 3] [0, 2, 4, 6] 6 data",))
 
 
+def test_initial_content_may_be_longer_than_a_name(start: Programs) -> None:
+    start('say(len(threading.List(range(2000), name="numbers")))').ends(says=("2000",))
+
+
 def test_operator_sees_entries_and_waiters(group: Group, start: Programs) -> None:
     start('threading.Dict(a=1, b=2, name="jobs").wait_for("c")')
     group.until_waiting("jobs", 1)

@@ -11,7 +11,7 @@ from tests.system.released.test_mixed_versions import group
 
 PROGRAM = """
     try:
-        threading.Dict(a=1, name="jobs")["a"]
+        threading.Dict(a=bytes(2000), name="jobs")["a"]
     except TypeError as error:
         say(error)
     say(threading.Lock(name="orders").acquire())
