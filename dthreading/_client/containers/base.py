@@ -57,7 +57,7 @@ class Container(Proxy):
             return
         batch, target = pack_strings(strings), self._proxy_target
         if len(batch) <= (PRIVATE_INITIAL_BYTES_MAX if target.lifetime == Lifetime.PRIVATE else ITEM_BYTES_MAX):
-            target.arguments = (batch,)
+            target.arguments = ((batch,),)  # a bare string counts as a name, and replicas disconnect at a long one
         else:
             self._proxy_run(steps.update(strings, only_first=True))
 

@@ -95,7 +95,7 @@ class _WaitersByKey(WaitQueue):
 
 
 class Container(Replicated):
-    """The argument of an attachment, if any, is a batch with the initial content. It is used if nothing was ever
+    """The argument of an attachment, if any, is `(batch,)` with the initial content. It is used if nothing was ever
     written, and is not kept. `expected` is always a version, with 0 for a missing entry and None for any.
     """
 
@@ -358,11 +358,15 @@ class Container(Replicated):
         self.admit(initial)
 
     def admit(self, arguments: tuple[Any, ...]) -> bool:
-        if tuple(map(type, arguments)) not in {(), (bytes,)}:
-            raise Refused("type", f"{self.kind}() takes {self.parameters_text}")
-        if arguments and not self.is_written:
-            self.machine.touch(self)
-            self._initialize(0, _unpacked(arguments[0]))
+        match arguments:
+            case ():
+                pass
+            case ((bytes(batch),),):
+                if not self.is_written:
+                    self.machine.touch(self)
+                    self._initialize(0, _unpacked(self._received(0, batch)))
+            case _:
+                raise Refused("type", f"{self.kind}() takes {self.parameters_text}")
         return True
 
     def session_ended(self, session: int) -> None:

@@ -27,8 +27,8 @@ def test_kind_is_unknown_in_older_machine_version() -> None:
         client(3).attach("Dict", "x").size()
 
 
-@pytest.mark.parametrize(("initial", "stays"), [((), False), ((pack_strings([b"key", b"value"]),), True)])
-def test_emptied_container_is_dropped_unless_it_had_initial_content(initial: tuple[bytes, ...], stays: bool) -> None:
+@pytest.mark.parametrize(("initial", "stays"), [((), False), (((pack_strings([b"key", b"value"]),),), True)])
+def test_emptied_container_is_dropped_unless_it_had_initial_content(initial: tuple[Any, ...], stays: bool) -> None:
     ann = client(4)
     shared = ann.attach("Dict", "x", *initial)
     shared.store(b"key", b"other", None)
@@ -50,7 +50,7 @@ def test_versions_do_not_repeat_after_container_is_dropped() -> None:
 def test_late_initial_content_wakes_waiter() -> None:
     ann = client(4)
     waiting = ann.attach("Dict", "x").parked("changed", b"key", 0, 1)
-    ann.attach("Dict", "x", pack_strings([b"key", b"value"]))
+    ann.attach("Dict", "x", (pack_strings([b"key", b"value"]),))
     assert waiting.outcome() is True
 
 
@@ -72,7 +72,7 @@ def test_refused_write_changes_nothing(
     monkeypatch: pytest.MonkeyPatch, kind: str, operation: str, arguments: tuple[Any, ...], error: type[Exception]
 ) -> None:
     monkeypatch.setattr(container, "ENTRIES_MAX", 3)
-    shared = client(4).attach(kind, "x", pack_strings([b"key", b"value"]))
+    shared = client(4).attach(kind, "x", (pack_strings([b"key", b"value"]),))
     before = shared.rows(None, None, 0, True)
     with pytest.raises(error):
         getattr(shared, operation)(*arguments)
@@ -81,7 +81,7 @@ def test_refused_write_changes_nothing(
 
 def test_page_ends_at_its_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(container, "PAGE_BYTES_MAX", 300)
-    shared = client(4).attach("List", "x", pack_strings([bytes(100)] * 3))
+    shared = client(4).attach("List", "x", (pack_strings([bytes(100)] * 3),))
     *_, strings, order = shared.rows(None, None, 0, True)
     assert (len(unpack_strings(strings, 6)), order) == (4, None)
 
@@ -119,7 +119,7 @@ def test_byte_quota_refuses_writes_and_initial_content_but_not_removal() -> None
         replica.machine.set_limits(Limits(machine_version=4).to_settings())
     two.attach(ANN, 2, "x", "Dict")
     assert two.call(ANN, 1, 2, "store", b"key", bytes(1000), None)[0] is True
-    two.attach(BOB, 1, "y", "List", pack_strings([b"value"]))
+    two.attach(BOB, 1, "y", "List", (pack_strings([b"value"]),))
     assert two.core.machine.find("test", "y") is None
     assert "queued_bytes_per_namespace_max" in two.call(ANN, 1, 2, "store", b"more", b"value", None)
     assert two.call(ANN, 1, 2, "remove", b"key", False, None) is not None

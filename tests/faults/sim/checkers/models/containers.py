@@ -41,7 +41,8 @@ class Dict(Model):
     def admits(self, arguments: tuple[Any, ...]) -> bool:
         if arguments:
             self.reference.touched.add(self.key)
-            self.do_update(None, arguments[0], True)
+            ((batch,),) = arguments
+            self.do_update(None, batch, True)
         return True
 
     def do_entry(self, _: Caller, place: bytes | int, with_value: bool) -> Any:
