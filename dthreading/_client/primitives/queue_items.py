@@ -52,18 +52,19 @@ LEAST_S: Final = 1e-6
 
 
 class Timer:
-    """The timeout of an operation that takes several calls.
+    """The timeout of an operation that takes several calls. It runs from the first call on.
 
     Args:
         seconds: 0 not to wait, None to wait for ever.
 
     """
 
-    __slots__ = ("_until", "waits")
+    __slots__ = ("_seconds", "_until", "waits")
 
     def __init__(self, seconds: float | None) -> None:
         self.waits = seconds != 0
-        self._until = monotonic() + seconds if seconds else None
+        self._seconds = seconds or None
+        self._until: float | None = None
 
     @classmethod
     def of(cls, block: bool, timeout: float | None) -> Timer:
@@ -74,7 +75,12 @@ class Timer:
 
     def left(self, least_s: float = LEAST_S) -> float | None:
         """The timeout of the next call; None if there is none."""
-        return None if self._until is None else max(least_s, self._until - monotonic())
+        if self._seconds is None:
+            return None
+        if self._until is None:
+            self._until = monotonic() + self._seconds
+            return max(least_s, self._seconds)
+        return max(least_s, self._until - monotonic())
 
     @property
     def is_over(self) -> bool:
