@@ -13,6 +13,7 @@ from dthreading import queue
 from dthreading._client.primitives import queue_batches, queue_items, queue_warnings
 from dthreading._client.proxies.local import Local
 from dthreading.errors import ItemUnreadable, LockLost
+from dthreading.testing.history import History
 from dthreading.wire.batches import BATCH_ITEMS_MAX
 from dthreading.wire.values import encode_item
 
@@ -375,6 +376,31 @@ def test_subclass_hooks_see_each_item(group):
     with jobs.tasks(2):
         assert jobs.get_many(5) == [3]
     assert (jobs.unfinished_tasks, jobs.failed) == (1, 0)
+
+
+@KINDS
+def test_history_of_batches_and_blocks_is_linearizable(group, background, kind):
+    history = History()
+    jobs = history.watch(getattr(queue, kind)(3, name="jobs", max_deliveries=4))
+
+    def work():
+        with suppress(queue.ShutDown):
+            while True:
+                with suppress(JobFailed), jobs.task() as item:
+                    if item == 2:
+                        raise JobFailed
+
+    with pytest.raises(queue.Full):
+        jobs.put_many([0, 1, 2, 3], block=False)
+    fail(jobs.tasks(2))
+    workers = [background(work) for _ in range(2)]
+    jobs.put_many(range(3, 8))
+    jobs.join()
+    jobs.shutdown()
+    for worker in workers:
+        worker.result()
+    history.check()
+    assert jobs.failed.get_many(9) == [2]
 
 
 # --- a group that is too old

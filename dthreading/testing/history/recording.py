@@ -49,7 +49,8 @@ class Recording:
         Args:
             object: its name in the calls.
             kind: "Lock", "Queue", ...; a "Condition" takes the name of its lock as its argument.
-            arguments: the model's: Semaphore(value), Barrier(parties, has_action, timeout), Queue(maxsize, redeliver).
+            arguments: the model's: Semaphore(value), Barrier(parties, has_action, timeout),
+                Queue(maxsize, redeliver, max_deliveries).
 
         """
         if kind not in MODELS and kind != "Condition":

@@ -1,17 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
 """The models of Queue, LifoQueue, PriorityQueue and SimpleQueue, with shutdown as CPython 3.13 has it.
 
-put(item, block, timeout), get(block, timeout), task_done(), join(), qsize(), empty(), full(), unfinished_tasks(),
+put(item, block, timeout), get(block, timeout), task_done(n), join(), qsize(), empty(), full(), unfinished_tasks(),
 is_shutdown(), maxsize(), set_maxsize(n), shutdown(immediate). Items are compared by `==`.
+
+put_many(items, block, timeout) is a series of puts, and answers (how many were put, the name of its error or None).
+get_many(max_items, block, timeout) answers a list. A `with tasks()` block is tasks(max_items, block, timeout, number)
+and end_tasks(number, is_done), where the number identifies it in its process.
 
 When a session ends, items that it had taken return to the head of the queue:
 
 - always, the item of a get whose caller never received the answer;
+- always, the items of an open block;
 - with redelivery, every item that was not reported done;
 - without, possibly any item whose receipt the group need not know of. It learns of that with the next call on the same
   call slot, which only the client knows, and at the latest with a `task_done()` of the same thread.
 
 Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost.
+
+An item that has come back three times goes to the tail, and one that has used up `max_deliveries` leaves the queue. The
+failure of a block certainly counts as a return. The end of a session may, if the group knew of the receipt.
 """
 
 from __future__ import annotations
@@ -19,8 +27,9 @@ from __future__ import annotations
 from bisect import insort
 from collections import Counter
 from collections.abc import Iterable, Iterator
-from itertools import product
-from typing import Any, ClassVar, NamedTuple
+from dataclasses import dataclass, replace
+from itertools import chain, product
+from typing import Any, ClassVar, Final, NamedTuple
 
 from dthreading.testing.history.models.model import Answers, Calls, Estimates, Model, may_fail, ranked
 from dthreading.testing.history.models.ordering import order_of_items
@@ -29,9 +38,26 @@ from dthreading.testing.history.recorded import UNDO, Call, Error, Outcome, free
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]
 
+RETURNS_TO_TAIL: Final = 3
+
+_BATCH_GETS: Final = frozenset({"get_many", "tasks"})
+
+
+@dataclass(frozen=True, slots=True)
+class Returned:
+    """An item that has come back, with the bounds of how often the group has counted that."""
+
+    item: Any
+    least: int = 0
+    most: int = 0
+
+
+def _counted(item: Any) -> Returned:
+    return item if type(item) is Returned else Returned(item)
+
 
 class TakenItem(NamedTuple):
-    """An entry that is taken and not reported done. Kept only if its session will end or its get be abandoned."""
+    """An entry that is taken and not reported done. Kept only if it may come back."""
 
     session: str
     thread: str
@@ -39,6 +65,8 @@ class TakenItem(NamedTuple):
     entry: Any
     arrived: bool = False
     """The group certainly knows that the getter received it."""
+    block: tuple[str, int] | None = None
+    """The process and the number of the block that has it."""
 
 
 class QueueState(NamedTuple):
@@ -54,6 +82,16 @@ class QueueState(NamedTuple):
     joiners: frozenset[int]
     """The waiting joins that will raise TasksLost; they move to `told` when tasks are lost."""
     told: frozenset[int]
+    tail: tuple[Any, ...] = ()
+    """The entries that come when there are no others, in a queue that is not FIFO."""
+
+    @property
+    def size(self) -> int:
+        return len(self.items) + len(self.tail)
+
+    @property
+    def in_blocks(self) -> int:
+        return sum(taken.block is not None for taken in self.taken)
 
 
 class SimpleQueue(Model):
@@ -63,10 +101,11 @@ class SimpleQueue(Model):
     runs_are_alike: ClassVar[bool] = True
     """Whether returned items stay adjacent, so that only their number matters and not which ones they are."""
 
-    def __init__(self, maxsize: int = 0, redeliver: bool = False, *_: Any) -> None:
+    def __init__(self, maxsize: int = 0, redeliver: bool = False, max_deliveries: int = 0, *_: Any) -> None:
         super().__init__()
         self.maxsize = maxsize
         self.redelivers = bool(redeliver)
+        self.max_deliveries = max_deliveries
 
     def initial(self) -> QueueState:
         return QueueState((), self.maxsize, 0, False, False, (), frozenset(), frozenset())
@@ -74,42 +113,98 @@ class SimpleQueue(Model):
     def prepare(self, calls: Calls) -> None:
         super().prepare(calls)
         self._items = {call.number: freeze(call.argument(0, None)) for call in calls if call.operation == "put"}
-        gets = [call for call in calls if call.operation == "get"]
-        self._got = {call.number: freeze(call.value) for call in gets if call.outcome is Outcome.RETURNED}
+        gets = [call for call in calls if call.operation == "get" or call.operation in _BATCH_GETS]
+        returned = [call for call in gets if call.outcome is Outcome.RETURNED]
+        self._got = {call.number: freeze(call.value) for call in returned if call.operation == "get"}
+        self._batches = {call.number: [*map(freeze, call.value)] for call in returned if call.operation != "get"}
         self._unanswered = frozenset(call.number for call in gets if not call.is_settled)
         self._given_up = frozenset(call.after for call in calls if call.operation == UNDO)
         # Items that several gets were given: all but the last of these came back.
-        seen = Counter(self._got.values())
-        self._received_again = frozenset(number for number, item in self._got.items() if seen[item] > 1)
+        seen = Counter(chain(self._got.values(), *self._batches.values()))
+        self._received_again = frozenset(item for item, count in seen.items() if count > 1)
+
+    def parts(self, call: Call) -> tuple[str, ...]:
+        if call.operation != "put_many":
+            return super().parts(call)
+        count, error = call.value if call.is_settled else (len(call.arguments[0]), None)
+        return tuple([f"put_many {index}" for index in range(count + (error is not None))]) or ("put_nothing",)
+
+    def answers(self, state: QueueState, call: Call, part: str) -> Answers:
+        operation, _, index = part.partition(" ")
+        return (
+            self._put_next(state, call, int(index)) if operation == "put_many" else super().answers(state, call, part)
+        )
 
     # --- in and out
 
     def do_put(self, state: QueueState, call: Call) -> Answers:
+        return self._put(state, call, call.argument(0, None))
+
+    def _put(self, state: QueueState, call: Call, item: Any) -> Answers:
         if state.is_shutdown:
             yield Error("ShutDown"), state
         elif not is_full(state):
             unfinished = state.unfinished + self.counts_tasks
-            yield None, self._push(state, call)._replace(unfinished=unfinished)
+            yield None, self._push(state, item)._replace(unfinished=unfinished)
         elif may_fail(call, 1):
             yield Error("Full"), state
 
-    def do_get(self, state: QueueState, call: Call) -> Answers:
-        if state.items:
-            entry, following = self._pop(state)
-            if call.session in self.ending or call.number in self._given_up:
-                taken = TakenItem(call.session, call.thread, call.number, entry)
-                following = following._replace(taken=(*following.taken, taken))
-            if call.number not in self._got:
-                yield self._item(entry), following
-            elif self._got[call.number] == self._item(entry):
+    def _put_next(self, state: QueueState, call: Call, index: int) -> Answers:
+        """One put of a `put_many`. Only the one after those that it reports as put fails."""
+        count, error = call.value if call.is_settled else (index + 1, None)
+        for answer, following in self._put(state, call, call.arguments[0][index]):
+            if answer == (None if index < count else Error(error)):
                 yield call.value, following
-        elif state.is_shutdown:
+
+    def do_put_nothing(self, state: QueueState, call: Call) -> Answers:
+        yield call.value, state
+
+    def do_get(self, state: QueueState, call: Call) -> Answers:
+        if not state.size:
+            yield from self._get_nothing(state, may_give_up=may_fail(call))
+            return
+        item, following = self._take(state, call)
+        if call.number not in self._got:
+            yield item, following
+        elif self._got[call.number] == item:
+            yield call.value, following
+
+    def do_get_many(self, state: QueueState, call: Call) -> Answers:
+        """Any number of the first items may be taken, from one on."""
+        if not state.size:
+            yield from self._get_nothing(state, may_give_up=may_fail(call, 1))
+        items: list[Any] = []
+        while state.size and len(items) < call.arguments[0]:
+            item, state = self._take(state, call)
+            items = [*items, item]
+            if call.number not in self._batches:
+                yield items, state
+            elif self._batches[call.number] == items:
+                yield call.value, state
+
+    def _get_nothing(self, state: QueueState, *, may_give_up: bool) -> Answers:
+        if state.is_shutdown:
             yield Error("ShutDown"), state
-        elif may_fail(call):
+        elif may_give_up:
             yield Error("Empty"), state
 
-    def _push(self, state: QueueState, call: Call) -> QueueState:
-        return state._replace(items=(*state.items, self._items[call.number]))
+    def _take(self, state: QueueState, call: Call) -> tuple[Any, QueueState]:
+        """Removes the next item for that call."""
+        entry, state = self._pop(state) if state.items else (state.tail[0], state._replace(tail=state.tail[1:]))
+        block = (call.process, call.arguments[3]) if call.operation == "tasks" else None
+        item = _counted(self._item(entry)).item
+        if block is None and not self.redelivers:
+            entry = self._with_item(entry, item)  # its returns are forgotten
+        if block is not None or call.session in self.ending or call.number in self._given_up:
+            taken = TakenItem(call.session, call.thread, call.number, entry, block=block)
+            state = state._replace(taken=(*state.taken, taken))
+        return item, state
+
+    def _push(self, state: QueueState, item: Any) -> QueueState:
+        return state._replace(items=(*state.items, freeze(item)))
+
+    def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
+        return state._replace(items=(*state.items, *entries))
 
     def _pop(self, state: QueueState) -> tuple[Any, QueueState]:
         return state.items[0], state._replace(items=state.items[1:])
@@ -121,21 +216,39 @@ class SimpleQueue(Model):
         """The item in an entry."""
         return entry
 
+    def _with_item(self, entry: Any, item: Any) -> Any:
+        """The entry with another item in it."""
+        return item
+
     # --- reads
 
     def do_qsize(self, state: QueueState, call: Call) -> Answers:
-        yield len(state.items), state
+        yield state.size, state
 
     def do_empty(self, state: QueueState, call: Call) -> Answers:
-        yield not state.items, state
+        yield not state.size, state
 
     # --- sessions
 
     def ended(self, state: QueueState, session: str) -> Iterator[QueueState]:
         own = [taken for taken in state.taken if taken.session == session]
         rest = state._replace(taken=tuple([taken for taken in state.taken if taken.session != session]))
+        in_progress = max(0, state.unfinished - state.size - state.in_blocks)
         for back in self._requeue_choices(own):
-            yield self._give_back(rest, back, len(own) - len(back))
+            # Another session may have reported some of them done: no more can be lost than are unfinished.
+            plain = [taken for taken in back if taken.block is None]
+            done = plain[: max(0, len(plain) - in_progress)] if self.redelivers else []
+            kept = [taken for taken in back if not any(taken is other for other in done)]
+            lost = min(len(own) - len(back), max(0, in_progress - len(plain)))
+            for following in self._give_back(rest, [self._came_back(taken, is_certain=False) for taken in kept]):
+                yield _lose(following, lost)
+
+    def _came_back(self, taken: TakenItem, *, is_certain: bool) -> Any:
+        """Its entry, with one more return."""
+        if taken.block is None and not self.redelivers:
+            return taken.entry
+        former = _counted(self._item(taken.entry))
+        return self._with_item(taken.entry, replace(former, least=former.least + is_certain, most=former.most + 1))
 
     def _requeue_choices(self, own: list[TakenItem]) -> Iterator[list[TakenItem]]:
         """Each possible set of returning items; first those with the items that another get received later.
@@ -144,11 +257,11 @@ class SimpleQueue(Model):
         """
         runs: list[list[list[TakenItem]]] = []
         for taken in own:
-            if self.redelivers or taken.number in self._unanswered:
+            if self.redelivers or taken.block is not None or taken.number in self._unanswered:
                 runs.append([[taken]])
             elif taken.arrived:
                 runs.append([[]])
-            elif taken.number in self._received_again:
+            elif self._item(taken.entry) in self._received_again:
                 runs.append([[taken], []])
             elif self.runs_are_alike and runs and len(runs[-1]) > 1 and not runs[-1][0]:
                 runs[-1].append([*runs[-1][-1], taken])
@@ -157,24 +270,30 @@ class SimpleQueue(Model):
         for choice in product(*runs):
             yield [taken for run in choice for taken in run]
 
-    def _give_back(self, state: QueueState, back: list[TakenItem], lost: int) -> QueueState:
-        # Another session may have reported some of them done: no more can be lost than are unfinished.
-        in_progress = max(0, state.unfinished - len(state.items))
-        if self.redelivers:
-            back = back[max(0, len(back) - in_progress) :]
+    def _give_back(self, state: QueueState, entries: list[Any]) -> Iterator[QueueState]:
+        """Each possible state after these entries have come back."""
         if state.discards:
-            state = state._replace(unfinished=max(0, state.unfinished - len(back)))
-        else:
-            state = self._push_back(state, [taken.entry for taken in back])
-        lost = min(lost, max(0, in_progress - len(back)))
-        if not lost:
-            return state
-        return state._replace(unfinished=state.unfinished - lost, joiners=frozenset(), told=state.told | state.joiners)
+            yield state._replace(unfinished=max(0, state.unfinished - len(entries)))
+            return
+        for places in product(*map(self._places, entries)):
+            head, tail = (
+                [e for e, place in zip(entries, places, strict=True) if place == end] for end in ("head", "tail")
+            )
+            following = self._push_last(self._push_back(state, head), tail)
+            yield following._replace(unfinished=max(0, state.unfinished - places.count("failed")))
+
+    def _places(self, entry: Any) -> Iterable[str]:
+        """Where an entry that has come back may go."""
+        counted = _counted(self._item(entry))
+        return dict.fromkeys(
+            "failed" if 0 < self.max_deliveries <= returns else "tail" if returns >= RETURNS_TO_TAIL else "head"
+            for returns in range(counted.most, counted.least - 1, -1)
+        )
 
     def undone(self, state: QueueState, call: Call) -> Iterable[QueueState]:
-        own = [taken for taken in state.taken if taken.number == call.after]
-        rest = state._replace(taken=tuple([taken for taken in state.taken if taken not in own]))
-        return (self._give_back(rest, own, 0),)
+        own = [taken.entry for taken in state.taken if taken.number == call.after]
+        rest = state._replace(taken=tuple([taken for taken in state.taken if taken.number != call.after]))
+        return self._give_back(rest, own)
 
     def estimates(self, calls: Calls) -> Estimates:
         """First in, first out: the items' order can mostly be told from all puts and gets together."""
@@ -188,7 +307,8 @@ class Queue(SimpleQueue):
     counts_tasks: ClassVar[bool] = True
 
     def do_task_done(self, state: QueueState, call: Call) -> Answers:
-        if state.unfinished <= 0:
+        n = call.argument(0, 1)
+        if n and state.unfinished - state.in_blocks < n:
             yield Error("ValueError"), state
             return
         for session in self.releasable_sessions(call, [taken.session for taken in state.taken]):
@@ -197,10 +317,25 @@ class Queue(SimpleQueue):
                 taken._replace(arrived=True) if (taken.session, taken.thread) == (session, call.thread) else taken
                 for taken in state.taken
             ]
-            own = [taken for taken in before if taken.session == session]
-            done = next((taken for taken in own if taken.thread == call.thread), own[0] if own else None)
-            taken = tuple([other for other in before if other is not done])
-            yield None, state._replace(unfinished=state.unfinished - 1, taken=taken)
+            own = [taken for taken in before if taken.session == session and taken.block is None]
+            done = sorted(own, key=lambda taken: taken.thread != call.thread)[:n]
+            taken = tuple([other for other in before if not any(other is one for one in done)])
+            yield None, state._replace(unfinished=state.unfinished - n, taken=taken)
+
+    def do_tasks(self, state: QueueState, call: Call) -> Answers:
+        return self.do_get_many(state, call)
+
+    def do_end_tasks(self, state: QueueState, call: Call) -> Answers:
+        number, is_done = call.arguments
+        own = [taken for taken in state.taken if taken.block == (call.process, number)]
+        rest = state._replace(taken=tuple([taken for taken in state.taken if taken not in own]))
+        if is_done:
+            yield None, rest._replace(unfinished=max(0, state.unfinished - len(own)))
+            return
+        for following in self._give_back(rest, [self._came_back(taken, is_certain=True) for taken in own]):
+            yield None, following
+        if any(taken.session != call.session for taken in own):
+            yield None, state  # a failed block does not report that its session was lost
 
     def parts(self, call: Call) -> tuple[str, ...]:
         lost = call.operation == "join" and call.outcome is Outcome.RAISED and call.value == "TasksLost"
@@ -237,8 +372,8 @@ class Queue(SimpleQueue):
         if not call.argument(0, False):
             yield None, state._replace(is_shutdown=True)
             return
-        unfinished = max(0, state.unfinished - len(state.items))
-        yield None, state._replace(items=(), is_shutdown=True, discards=True, unfinished=unfinished)
+        unfinished = max(0, state.unfinished - state.size)
+        yield None, state._replace(items=(), tail=(), is_shutdown=True, discards=True, unfinished=unfinished)
 
 
 class LifoQueue(Queue):
@@ -250,6 +385,9 @@ class LifoQueue(Queue):
     def _push_back(self, state: QueueState, entries: list[Any]) -> QueueState:
         return state._replace(items=(*state.items, *reversed(entries)))
 
+    def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
+        return state._replace(tail=(*state.tail, *entries))
+
     def estimates(self, calls: Calls) -> Estimates:
         return {}
 
@@ -259,32 +397,22 @@ class PriorityQueue(Queue):
 
     runs_are_alike: ClassVar[bool] = False
 
-    def prepare(self, calls: Calls) -> None:
-        super().prepare(calls)
-        self._priorities: dict[int, Any] = {}
-        self._without_priority: dict[int, str] = {}
-        for call in calls:
-            if call.operation == "put":
-                try:
-                    self._priorities[call.number] = priority(call.argument(0, None))
-                except (TypeError, ValueError) as error:
-                    self._without_priority[call.number] = type(error).__name__
-
-    def do_put(self, state: QueueState, call: Call) -> Answers:
-        wrong = self._without_priority.get(call.number)
-        if wrong is not None:
-            return ((Error(wrong), state),)
+    def _put(self, state: QueueState, call: Call, item: Any) -> Answers:
         try:
-            return tuple(super().do_put(state, call))
-        except TypeError:  # raised by the put of an incomparable item, never by a get
-            return ((Error("TypeError"), state),)
+            priority(item)
+            return tuple(super()._put(state, call, item))
+        except (TypeError, ValueError) as error:  # raised by the put of an incomparable item, never by a get
+            return ((Error(type(error).__name__), state),)
 
-    def _push(self, state: QueueState, call: Call) -> QueueState:
-        key = self._priorities[call.number]
+    def _push(self, state: QueueState, item: Any) -> QueueState:
+        key = priority(item)
         # It goes behind equal entries; if it returns, it goes in front of later ones.
-        equal = [entry for entry in (*state.items, *[taken.entry for taken in state.taken]) if entry[0] == key]
-        turn = 1 + max([entry[1] for entry in equal], default=0)
-        return _insert(state, (key, turn, self._items[call.number]))
+        others = (*state.items, *state.tail, *[taken.entry for taken in state.taken])
+        turn = 1 + max([entry[1] for entry in others if entry[0] == key], default=0)
+        return _insert(state, (key, turn, freeze(item)))
+
+    def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
+        return state._replace(tail=(*state.tail, *entries))
 
     def _push_back(self, state: QueueState, entries: list[Any]) -> QueueState:
         for entry in reversed(entries):
@@ -296,6 +424,9 @@ class PriorityQueue(Queue):
 
     def _item(self, entry: Any) -> Any:
         return entry[2]
+
+    def _with_item(self, entry: Any, item: Any) -> Any:
+        return (*entry[:2], item)
 
     def estimates(self, calls: Calls) -> Estimates:
         return {}
@@ -311,5 +442,12 @@ def _insert(state: QueueState, entry: tuple[Any, int, Any]) -> QueueState:
     return state._replace(items=tuple(items))
 
 
+def _lose(state: QueueState, lost: int) -> QueueState:
+    """The state after so many tasks were lost with their session."""
+    if not lost:
+        return state
+    return state._replace(unfinished=state.unfinished - lost, joiners=frozenset(), told=state.told | state.joiners)
+
+
 def is_full(state: QueueState) -> bool:
-    return 0 < state.maxsize <= len(state.items)
+    return 0 < state.maxsize <= state.size

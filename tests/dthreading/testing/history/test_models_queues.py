@@ -311,3 +311,65 @@ def test_emptied_priority_queue_accepts_previously_incomparable_item(tell):
             story.one("A", "get", gives=1)
         story.one("P", "put", "text")
         assert story.holds() is taken
+
+
+@pytest.mark.parametrize("got", [[1], [1, 2], [2], [1, 3], [], [1, 2, 3]])
+def test_get_many_returns_first_items(tell, got):
+    story = tell("Queue")
+    story.one("P", "put_many", [1, 2, 3], gives=(3, None))
+    story.one("A", "get_many", 2, gives=got)
+    assert story.holds() is (got in ([1], [1, 2]))
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_put_many_stops_only_when_full(tell, count):
+    story = tell("Queue", 2)
+    story.one("P", "put_many", [1, 2, 3], False, gives=(count, "Full"))
+    assert story.holds() is (count == 2)
+
+
+@pytest.mark.parametrize("got", [[1], [1, 2], [2]])
+def test_lost_put_many_may_have_put_its_first_items(tell, got):
+    story = tell("Queue")
+    story.history.lost(story("P", "put_many", [1, 2]))
+    story.one("A", "get_many", 2, gives=got)
+    assert story.holds() is (got != [2])
+
+
+@pytest.mark.parametrize("again", [1, 2])
+@pytest.mark.parametrize("ending", ["error", "session"])
+def test_only_item_of_unfinished_block_returns(tell, again, ending):
+    story = tell("Queue")
+    fill(story, 1, 2)
+    story.one("A", "tasks", 1, True, None, 7, gives=[1])
+    story.one("A", "tasks", 1, True, None, 8, gives=[2])
+    story.one("A", "end_tasks", 8, True)
+    if ending == "error":
+        story.one("A", "end_tasks", 7, False)
+    else:
+        story.history.session_lost("A")
+    story.one("B", "get", gives=again)
+    assert story.holds() is (again == 1)
+
+
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
+@pytest.mark.parametrize("failures", [2, 3])
+@pytest.mark.parametrize("following", [1, 2])
+def test_item_goes_to_tail_after_three_failures(tell, kind, failures, following):
+    story = tell(kind)
+    fill(story, *((2, 1) if kind == "LifoQueue" else (1, 2)))
+    for number in range(failures):
+        story.one("A", "tasks", 1, True, None, number, gives=[1])
+        story.one("A", "end_tasks", number, False)
+    story.one("B", "get", gives=following)
+    assert story.holds() is (following == failures - 1)
+
+
+@pytest.mark.parametrize("max_deliveries", [1, 2])
+def test_join_does_not_wait_for_failed_item(tell, max_deliveries):
+    story = tell("Queue", 0, False, max_deliveries)
+    fill(story, 1)
+    story.one("A", "tasks", 1, True, None, 1, gives=[1])
+    story.one("A", "end_tasks", 1, False)
+    story.one("B", "join")
+    assert story.holds() is (max_deliveries == 1)
