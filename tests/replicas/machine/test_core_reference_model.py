@@ -165,6 +165,7 @@ class Users(Chaos):
     def applied(self, entry: Entry, effects: Effects) -> None:
         assert not effects.faults, effects.faults
         reference = self.reference
+        reference.machine_version = self.machine.limits.machine_version
         command: Any = log_commands.codec.decode(entry.value) if entry.kind == EntryKind.COMMAND else None
         judged(reference, entry, command, effects)
         case = f"slot {entry.slot} is {command}"

@@ -8,6 +8,7 @@ seed, and gives up early: see the limits below.
 
 from __future__ import annotations
 
+from itertools import repeat
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.session.calls import PendingCall
@@ -16,6 +17,8 @@ from dthreading.testing.history.linearizability import Verdict, beginning, searc
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.recorded import Call, Outcome
 from dthreading.testing.history.report import describe
+from dthreading.wire.batches import cut, sizes_of
+from dthreading.wire.deliveries import FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime, Status
 from tests.faults.sim.core.kernel import Kernel
 
@@ -52,6 +55,7 @@ OPERATIONS: Final = {
     "Condition": {"wait", "notify"},
     "Queue": {"put", "get", "task_done", "join", "qsize", "set_maxsize", "shutdown"},
 }
+OPERATIONS["Queue"] |= {"put_many", "get_many", "tasks_done", "end_block"}
 OPERATIONS |= dict.fromkeys(("LifoQueue", "PriorityQueue", "SimpleQueue"), OPERATIONS["Queue"])
 OPERATIONS["RLock"] = OPERATIONS["Lock"]
 
@@ -147,6 +151,8 @@ class BlackBox:
             if kind == "RLock":
                 self._left_out.add(name)  # release_save: half of its calls would be missing
             return None
+        if name.endswith(FAILED_SUFFIX):
+            return None  # no call puts its items
         arguments = target.arguments
         if kind == "Condition":
             lock = ask.others[0]
@@ -171,14 +177,30 @@ class BlackBox:
             case "notify":
                 return ("notify_all", ()) if arguments[2] == -1 else ("notify", (arguments[2],))
             case "put":
-                item = arguments[1] if kind != "PriorityQueue" else (arguments[2], frozenset([arguments[1]]))
-                self._items[arguments[1]] = item
-                return "put", (item, arguments[0], ask.timeout)
+                return "put", (self._item(kind, arguments[1], arguments[2]), arguments[0], ask.timeout)
+            case "put_many":
+                waits, sizes, bodies, priorities, _ = arguments
+                pairs = zip(cut(bodies, sizes_of(sizes)), priorities or repeat(None), strict=False)
+                return "put_many", ([self._item(kind, *pair) for pair in pairs], waits, ask.timeout)
+            case "get_many":
+                waits, _, most, block = arguments
+                return (
+                    ("tasks", (most, waits, ask.timeout, block)) if block else ("get_many", (most, waits, ask.timeout))
+                )
+            case "tasks_done":
+                return "task_done", arguments[2:]
+            case "end_block":
+                block, _, is_done = arguments
+                return "end_tasks", (block, is_done)
             case "get":
                 return "get", (arguments[0], ask.timeout)
             case "task_done" | "join":
                 return ask.operation, ()
         return ask.operation, arguments
+
+    def _item(self, kind: str, body: bytes, priority: Any) -> Any:
+        item = self._items[body] = body if kind != "PriorityQueue" else (priority, frozenset([body]))
+        return item
 
     def _as_told(self, ask: Ask, value: Any) -> Any:
         match ask.target.kind, ask.operation:
@@ -190,6 +212,12 @@ class BlackBox:
                 return value[0]
             case _, "get":
                 return self._items.get(value, value)
+            case _, "get_many":
+                sizes, bodies = value
+                return [self._items.get(body, body) for body in cut(bodies, sizes_of(sizes))]
+            case _, "put_many":
+                count, code = value
+                return count, ERRORS.get(code)
             case _, "join":
                 return None
         return value

@@ -40,6 +40,7 @@ def shows(reference: Reference, machine: Machine) -> None:
     """What this entry has touched is as the reference has it, as far as anybody may ask: so nothing was done twice in
     silence.
     """
+    reference.machine_version = machine.limits.machine_version  # a simulation may begin with any
     for key in reference.touched:
         model, shown = reference.objects.get(key), machine.registry.objects.get(key)
         assert (model is None) == (shown is None), f"slot {machine.applied}: {key} is {shown}, not {model}"

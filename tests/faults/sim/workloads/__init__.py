@@ -15,6 +15,7 @@ from tests.faults.sim.workloads.lifetimes import Automatic, Crowd, Handed, Misfi
 from tests.faults.sim.workloads.locks import LockUse, NestedUse
 from tests.faults.sim.workloads.mixed import Philosophers, Pipeline
 from tests.faults.sim.workloads.objects import Sailing, Storing
+from tests.faults.sim.workloads.queue_blocks import Jobs
 from tests.faults.sim.workloads.queue_variants import LifoParcels, Parcels, PriorityParcels, SimpleParcels
 from tests.faults.sim.workloads.queues import Goods
 from tests.faults.sim.workloads.semaphores import Excess, PermitUse, SemaphoreUse, Tickets
@@ -40,6 +41,7 @@ KINDS: dict[str, type[Workload]] = {
     "lifo": LifoParcels,
     "priority": PriorityParcels,
     "simple": SimpleParcels,
+    "jobs": Jobs,
     "private": Handed,
     "automatic": Automatic,
     "misfits": Misfits,

@@ -3,9 +3,11 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
+from dthreading.wire.batches import cut, joined, sizes_of
 from tests.faults.sim.checkers.models.base import Caller, Model, Raises, Waiting
 
 
@@ -18,6 +20,8 @@ class Handed:
     thread: int
     item: Any
     heard: bool = False
+    block: int = 0
+    """The `with task()` block that has it."""
 
 
 class SimpleQueue(Model):
@@ -25,13 +29,17 @@ class SimpleQueue(Model):
 
     kind = "SimpleQueue"
     reads = ("qsize", "state")
-    undoable = frozenset({"get", "offer"})
+    undoable = frozenset({"get", "get_many", "offer"})
     counts: ClassVar[bool] = False
     """Whether tasks are counted."""
 
     def made(self) -> None:
-        self.maxsize, self.redelivers = self.arguments if self.counts else (0, False)
+        self.maxsize, self.redelivers, self.max_deliveries = (*self.arguments, 0)[:3] if self.counts else (0, False, 0)
         self.items: list[Any] = []
+        self.tail: list[Any] = []
+        """Items that come when there are no others."""
+        self.returns: dict[int, int] = {}
+        """By the number of an item's put, how often it has come back."""
         self.handed: list[Handed] = []
         self.at_work: dict[int, int] = {}
         """Per session: taken, known to have arrived, not done; without redelivery this is all that is kept."""
@@ -57,6 +65,18 @@ class SimpleQueue(Model):
         """To where they came from."""
         self.items[:0] = items
 
+    def place_last(self, items: list[Any]) -> None:
+        """Behind all others."""
+        (self.items if self.kind in {"Queue", "SimpleQueue"} else self.tail).extend(items)
+
+    def _size(self) -> int:
+        return len(self.items) + len(self.tail)
+
+    def _next_items(self, most: int) -> list[Any]:
+        if self.items:
+            return [self.next_item() for _ in range(min(most, len(self.items)))]
+        return [self.tail.pop(0) for _ in range(min(most, len(self.tail)))]
+
     # --- calls
 
     def do_put(self, caller: Caller, blocking: bool, item: bytes, priority: Any = None, thread: int = 0) -> Any:
@@ -75,26 +95,62 @@ class SimpleQueue(Model):
     def _receipt(self, priority: Any) -> tuple[Any, int]:
         return (priority if self.kind == "PriorityQueue" else None, self.puts)
 
+    def do_put_many(
+        self, caller: Caller, blocking: bool, sizes: bytes, bodies: bytes, priorities: Any, thread: int
+    ) -> Any:
+        items = cut(bodies, sizes_of(sizes))
+        left = list(zip(priorities or [None] * len(items), items, strict=True))
+        if self.over:
+            return (0, "shutdown")
+        self._all_in(left)
+        if left and blocking:
+            return self.park(caller, self.putters, thread, (len(items), left))
+        return (len(items) - len(left), "full" if left else "")
+
     def do_get(self, caller: Caller, blocking: bool, thread: int = 0) -> Any:
-        if self.items:
-            item = self.next_item()
-            self._hand(caller.session, caller.call_slot, thread, item)
+        return self.do_get_many(caller, blocking, thread, 1, 0)
+
+    def do_get_many(self, caller: Caller, blocking: bool, thread: int, most: int, block: int) -> Any:
+        if self._size():
+            answer = self._hand(caller, thread, block, self._next_items(most))
             self._let_in()
-            return item[2]
+            return answer
         if self.over:
             raise Raises("shutdown")
         if not blocking:
             raise Raises("empty")
-        return self.park(caller, self.getters, thread)
+        return self.park(caller, self.getters, thread, (most, block))
 
     def do_task_done(self, caller: Caller, thread: int = 0, taken_in: int = 0) -> None:
+        self.do_tasks_done(caller, thread, taken_in, 1)
+
+    def do_tasks_done(self, caller: Caller, thread: int, taken_in: int, n: int) -> None:
+        taker = self._taker(caller, taken_in)
+        if self.unfinished - self._in_blocks() < n:
+            raise Raises("value")
+        for _ in range(n):
+            self._done(taker, thread)
+        self._fewer(n)
+
+    def do_end_block(self, caller: Caller, block: int, taken_in: int, is_done: bool) -> None:
+        taker = self._taker(caller, taken_in)
+        own = [handed for handed in self.handed if (handed.session, handed.block) == (taker, block)]
+        self.handed = [handed for handed in self.handed if handed not in own]
+        if is_done:
+            self._fewer(len(own))
+        else:
+            self._count_returns(own)
+            self._back([handed.item for handed in own])
+        self._perhaps_nothing(taker)
+
+    def _taker(self, caller: Caller, taken_in: int) -> int:
         taker = taken_in or caller.session
         if taker != caller.session and self._has_nothing(taker):
             raise Raises("lock_lost")
-        if self.unfinished <= 0:
-            raise Raises("value")
-        self._done(taker, thread)
-        self._fewer(1)
+        return taker
+
+    def _in_blocks(self) -> int:
+        return sum(handed.block != 0 for handed in self.handed)
 
     def do_join(self, caller: Caller, thread: int = 0) -> Any:
         return self.park(caller, self.joiners, thread) if self.unfinished else True
@@ -103,12 +159,13 @@ class SimpleQueue(Model):
         self.over = True
         if immediate:
             self.dropped = True
-            count = len(self.items)
+            count = self._size()
             self.items.clear()
+            self.tail.clear()
             self._fewer(count)
         for line in (self.getters, self.putters):
             while (waiting := self.first(line)) is not None:
-                self.refused(waiting, "shutdown")
+                self._turn_away(waiting, "shutdown")
 
     def do_set_maxsize(self, caller: Caller, n: int) -> None:
         self.maxsize = n
@@ -117,30 +174,68 @@ class SimpleQueue(Model):
     # --- in and out
 
     def _is_full(self) -> bool:
-        return 0 < self.maxsize <= len(self.items)
+        return 0 < self.maxsize <= self._size()
 
     def _in(self, priority: Any, item: bytes) -> None:
+        self._store(priority, item)
+        self._serve()
+
+    def _store(self, priority: Any, item: bytes) -> None:
         self.puts += 1
         if self.counts:
             self.unfinished += 1
-        self._offer((priority, self.puts, item))
+        self.place((priority, self.puts, item))
 
-    def _offer(self, item: Any) -> None:
+    def _all_in(self, left: list[tuple[Any, bytes]]) -> None:
+        """As many as fit; getters make room for more."""
+        while left and not self._is_full():
+            while left and not self._is_full():
+                self._store(*left.pop(0))
+            self._serve()
+
+    def _serve(self) -> None:
+        """Those who wait share what there is equally."""
+        while self._size() and self.getters:
+            share = math.ceil(self._size() / len(self.getters))
+            most, _ = self.getters[0].data
+            self._give(self._next_items(min(most, share)))
+
+    def _give(self, items: list[Any]) -> None:
         waiting = self.first(self.getters)
-        if waiting is None:
-            self.place(item)
-        else:
-            self._hand(waiting.caller.session, waiting.caller.call_slot, waiting.thread, item)
-            self.told(waiting, item[2])
+        assert waiting is not None
+        _, block = waiting.data
+        self.told(waiting, self._hand(waiting.caller, waiting.thread, block, items))
 
     def _let_in(self) -> None:
-        while not self._is_full() and (waiting := self.first(self.putters)) is not None:
-            self._in(*waiting.data)
-            self.told(waiting, self._receipt(waiting.data[0]) if waiting.caller.operation == "offer" else None)
+        while not self._is_full() and self.putters:
+            waiting = self.putters[0]
+            if waiting.caller.operation != "put_many":
+                waiting.leave()
+                self._in(*waiting.data)
+                self.told(waiting, self._receipt(waiting.data[0]) if waiting.caller.operation == "offer" else None)
+                continue
+            count, left = waiting.data
+            self._all_in(left)
+            if not left:
+                waiting.leave()
+                self.told(waiting, (count, ""))
 
-    def _hand(self, session: int, call_slot: int, thread: int, item: Any) -> None:
-        self.handed.append(Handed(session, call_slot, thread, item))
-        self.reference.has(session, self)
+    def _turn_away(self, waiting: Waiting, code: str) -> None:
+        if waiting.caller.operation == "put_many":
+            count, left = waiting.data
+            self.told(waiting, (count - len(left), code))
+        else:
+            self.refused(waiting, code)
+
+    def _hand(self, caller: Caller, thread: int, block: int, items: list[Any]) -> Any:
+        """Returns the answer."""
+        for item in items:
+            self.handed.append(Handed(caller.session, caller.call_slot, thread, item, block=block))
+            if not (self.redelivers or block):
+                self.returns.pop(item[1], None)
+        self.reference.has(caller.session, self)
+        bodies = [body for _, _, body in items]
+        return joined(bodies) if caller.operation == "get_many" else bodies[0]
 
     def _fewer(self, n: int) -> None:
         self.unfinished = max(0, self.unfinished - n)
@@ -152,14 +247,38 @@ class SimpleQueue(Model):
         if self.dropped:
             self._fewer(len(items))
             return
-        while items and self.getters:
-            self._offer(items.pop(0))
-        self.place_back(items)
+        head, tail, failed = [], [], []
+        for item in items:
+            returns = self.returns.get(item[1], 0)
+            (failed if 0 < self.max_deliveries <= returns else tail if returns >= 3 else head).append(item)
+        if failed:
+            self._fail(failed)
+        while head and self.getters and self.getters[0].caller.operation == "get":
+            self._give([head.pop(0)])
+        self.place_back(head)
+        self.place_last(tail)
+        self._serve()
+
+    def _count_returns(self, back: list[Handed]) -> None:
+        if self.reference.machine_version >= 4:
+            for handed in back:
+                self.returns[handed.item[1]] = self.returns.get(handed.item[1], 0) + 1
+
+    def _fail(self, items: list[Any]) -> None:
+        namespace, name = self.key
+        key, reference = (namespace, f"{name}.failed"), self.reference
+        if key not in reference.objects:
+            reference.made += 1
+            reference.objects[key] = Queue(reference, key, (0, False), self.lifetime)
+        reference.touched.add(key)
+        for _, _, body in items:
+            reference.objects[key]._in(None, body)
+        self._fewer(len(items))
 
     # --- what was handed out
 
     def _arrived(self, handed: Handed) -> None:
-        if self.redelivers:
+        if self.redelivers or handed.block:
             handed.heard = True
             return
         self.handed.remove(handed)
@@ -167,7 +286,7 @@ class SimpleQueue(Model):
             self.at_work[handed.session] = self.at_work.get(handed.session, 0) + 1
 
     def _done(self, session: int, thread: int) -> None:
-        mine = [handed for handed in self.handed if handed.session == session]
+        mine = [handed for handed in self.handed if handed.session == session and not handed.block]
         of_thread = [handed for handed in mine if handed.thread == thread]
         if self.redelivers:
             for handed in (of_thread or mine)[:1]:
@@ -214,16 +333,15 @@ class SimpleQueue(Model):
         self._back([handed.item for handed in back])
 
     def ended(self, session: int) -> None:
-        back = [handed.item for handed in self.handed if handed.session == session]
-        self.handed = [handed for handed in self.handed if handed.session != session]
-        lost = self.at_work.pop(session, 0)
         # Others may have said "done" of its tasks: no more than are in anybody's hands can come back or be lost.
-        in_hands = max(0, self.unfinished - len(self.items))
-        if self.redelivers:
-            back = back[max(0, len(back) - in_hands) :]
-        returned = len(back)
-        self._back(back)
-        lost = min(lost, max(0, in_hands - returned))
+        in_hands = max(0, self.unfinished - self._size() - self._in_blocks())
+        own = [handed for handed in self.handed if handed.session == session]
+        self.handed = [handed for handed in self.handed if handed.session != session]
+        plain = [handed for handed in own if not handed.block]
+        done = plain[: max(0, len(plain) - in_hands)] if self.redelivers else []
+        self._count_returns([handed for handed in own if handed.heard])
+        self._back([handed.item for handed in own if handed not in done])
+        lost = min(self.at_work.pop(session, 0), max(0, in_hands - len(plain)))
         if lost:
             while (waiting := self.first(self.joiners)) is not None:
                 self.refused(waiting, "tasks_lost")
@@ -235,15 +353,15 @@ class SimpleQueue(Model):
         if line is self.joiners:
             self.told(waiting, False)
         else:
-            self.refused(waiting, "empty" if line is self.getters else "full")
+            self._turn_away(waiting, "empty" if line is self.getters else "full")
 
     def initial(self) -> bool:
-        nobody = not self.items and not self.handed and not self.at_work
+        nobody = not self._size() and not self.handed and not self.at_work
         as_made = not self.counts or self.maxsize == self.arguments[0]
         return nobody and as_made and not self.unfinished and not self.over
 
     def view(self) -> tuple[Any, ...]:
-        return (len(self.items), (len(self.items), self.maxsize, self.unfinished, self.over))
+        return (self._size(), (self._size(), self.maxsize, self.unfinished, self.over))
 
 
 class Queue(SimpleQueue):

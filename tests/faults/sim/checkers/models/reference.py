@@ -67,6 +67,7 @@ class Reference:
     def __init__(self) -> None:
         self.invented = True
         """It is asked what no client would say; False where each thread of a simulation has a number of its own."""
+        self.machine_version = 1
         self.slot = 0
         self.fence = 0
         self.made = 0

@@ -1,0 +1,24 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Scenario in which clients put batches and take them in `with task()` blocks, under the faults of any whole group."""
+
+from __future__ import annotations
+
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from tests.faults.sim import injectors
+from tests.faults.sim.group.plan import Menu, Plan, drawn
+from tests.faults.sim.group.simulation import Simulation
+
+__all__ = ["QueuesSimulation", "plan_of"]
+
+
+def plan_of(seed: int) -> Plan:
+    """The simulation of a seed: that of a group whose members stay, with this workload alone."""
+    plan = drawn(seed, Menu(injectors.MISHAPS, {"jobs:j": 1.0}), replicas=3, clients=3)
+    clients = tuple(part._replace(uses=("jobs:j",), think_s=1.0) for part in plan.clients)
+    return plan._replace(clients=clients, actions=(), visits=(), brings=(), queues=True)
+
+
+class QueuesSimulation(Simulation):
+    """See above."""
+
+    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
