@@ -183,6 +183,8 @@ def declared_private(instance: object, given: str | None) -> Name:
     if given is not None:
         raise ValueError(f"{kind}() takes name= or private=True, not both: a name shares it with other processes")
     frame = _calling_frame(instance)
+    if frame is not None and frame.f_globals.get("__name__") == "dthreading.managers":
+        frame = frame.f_back  # the object belongs to the manager's caller
     if frame is None:
         return Name(mint(kind), Lifetime.PRIVATE, is_declared_private=True)
     place = place_of(frame.f_globals, frame.f_code.co_filename)
