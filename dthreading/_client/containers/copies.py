@@ -69,8 +69,8 @@ def _compare(copy: _Copy) -> None:
         return
     if is_changed:
         warn(
-            f"a {type(copy.value).__qualname__} that was read from {copy.container} was changed and never stored. It is"
-            " a copy: assign it back, or use change()"
+            f"the {type(copy.value).__qualname__} that was read from {copy.container} was changed and never stored. It"
+            " is a copy: assign it back, or use change()"
         )
 
 

@@ -362,7 +362,11 @@ def encode(value: object) -> bytes:
     """The bytes of a value that the program stores."""
     if type(value) in SCALARS:
         return encode_item(value)
-    body = encode_item(value)
+    try:
+        body = encode_item(value)
+    except TypeError as error:
+        error.add_note("A shared container takes the same values as a queue.")
+        raise
     _prepare([value], set())
     return body
 

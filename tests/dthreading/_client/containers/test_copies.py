@@ -56,5 +56,5 @@ def test_stored_or_unchanged_copy_does_not_warn(recwarn):
 def test_copy_that_is_still_held_warns_at_exit():
     job = Dict(a=Job())["a"]
     job.log.append(1)
-    with pytest.warns(RuntimeWarning, match="a Job"):
+    with pytest.warns(RuntimeWarning, match="the Job"):
         copies.check(exiting=True)

@@ -1,0 +1,30 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Manager. CPython's own tests of its containers are in compat/."""
+
+import pytest
+
+from dthreading import Manager
+
+pytestmark = pytest.mark.usefixtures("group")
+
+AT_MODULE_LEVEL = Manager().dict()
+
+
+def test_objects_are_private_even_with_strict_naming(monkeypatch):
+    monkeypatch.setenv("DTHREADING_NAMING", "strict")
+    manager = Manager()
+    for shared in AT_MODULE_LEVEL, manager.list(), manager.Value("i", 0), manager.Lock(), manager.Queue():
+        assert "test_managers:" in shared.name
+
+
+def test_arguments_are_data_and_never_a_name():
+    manager = Manager()
+    assert manager.dict(name="Bob", private=1) == {"name": "Bob", "private": 1}
+    assert str(manager.Namespace(name="Bob", private=1)) == "Namespace(name='Bob', private=1)"
+    assert manager.list("ab") == ["a", "b"]
+
+
+def test_objects_outlive_shutdown():
+    with Manager() as manager:
+        results = manager.list([1])
+    assert results == [1]
