@@ -29,6 +29,8 @@ if TYPE_CHECKING:
 __all__ = ["HoldersSimulation", "plan_of"]
 
 FAULTS_US: Final = 12_000_000
+CALM_US: Final = 4_000_000
+"""The length of a simulation without faults, in which no lost session ends a wait that would last for ever."""
 
 MAKERS: Final[tuple[Callable[..., Any], ...]] = (
     dthreading.Lock,
@@ -39,11 +41,14 @@ MAKERS: Final[tuple[Callable[..., Any], ...]] = (
 
 
 def plan_of(seed: int, program: str) -> Plan:
-    """The simulation of a seed, in which two processes run that program. The seed also picks the kind of lock."""
+    """The simulation of a seed, in which two processes run that program. The seed also picks the kind of lock.
+    Half of the simulations with signals have no faults.
+    """
     plan = user_programs.plan_of(seed)
-    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < FAULTS_US)
+    is_calm = program == "signalled" and seed // len(MAKERS) % 2 == 0
+    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < FAULTS_US and not is_calm)
     return plan._replace(
-        trouble_us=FAULTS_US,
+        trouble_us=CALM_US if is_calm else FAULTS_US,
         delay_us=(100, 3_000),
         clients=tuple(Part(name, (program,), 0.05) for name in kept_locks.PARTS),
         mishaps=strikes,
