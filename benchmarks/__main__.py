@@ -20,6 +20,7 @@ from benchmarks.harness.core import Options, Section
 NAMES = {
     "pair": "latency.lock_pair",
     "rates": "load.throughput",
+    "queues": "load.queue_rates",
     "raw": "load.raw_commands",
     "calls": "cost.cpu_per_call",
     "scale": "load.scale",

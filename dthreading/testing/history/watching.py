@@ -3,16 +3,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
+import itertools
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator
+from queue import Full
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.proxies.local import Local
 from dthreading._client.proxies.proxy import Proxy
-from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, OutcomeUnknown
+from dthreading.errors import ClassMismatch, GroupUnreachable, LockLost, OutcomeUnknown, ShutDown
 from dthreading.objects.class_proxy import Shared
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.models.replicated import name_of
@@ -41,7 +44,8 @@ METHODS: Final[dict[str, tuple[tuple[str, Any], ...]]] = {
     "reset": (),
     "put": (("item", None), ("block", True), ("timeout", None)),
     "get": (("block", True), ("timeout", None)),
-    "task_done": (),
+    "get_many": (("max_items", None), ("block", True), ("timeout", None)),
+    "task_done": (("n", None),),
     "join": (),
     "qsize": (),
     "empty": (),
@@ -65,13 +69,18 @@ NEVER_RETRIED: Final = frozenset({"release", "notify", "notify_all"})
 TIMEOUT_ERRORS: Final = frozenset({"Empty", "Full", "BrokenBarrierError", "TimeoutError"})
 """The errors of a wait that has timed out."""
 
-TIMEOUT_POSITIONS: Final = {"acquire": 1, "get": 1, "put": 2, "wait": 0}
+TIMEOUT_POSITIONS: Final = {"acquire": 1, "get": 1, "get_many": 2, "tasks": 2, "put": 2, "put_many": 2, "wait": 0}
 """The position of the timeout among the arguments. That of `within` is not among them."""
+
+GRANTING: Final = frozenset({"acquire", "get", "get_many", "tasks"})
+"""Operations whose grant goes back if their caller gives up."""
 
 UNRECORDED: Final = frozenset({"__iter__"})
 """Methods of users' classes that are not recorded, because their result can be read only once."""
 
 OBJECT_ERRORS: Final = frozenset({("release", "ValueError"), ("task_done", "ValueError")})
+
+_block_numbers: Final = itertools.count(1)
 
 
 class Watched:
@@ -109,6 +118,47 @@ class Watched:
     def get_nowait(self) -> Any:
         """Recorded as a `get`."""
         return self.get(False)
+
+    def put_many(self, items: Iterable[Any], block: bool = True, timeout: float | None = None) -> None:
+        """Recorded with the answer (how many were put, the name of the error that stopped it or None)."""
+        items, refusals = list(items), []
+
+        def make() -> tuple[int, str | None]:
+            try:
+                self.watched.put_many(items, block, timeout)
+            except (Full, ShutDown, TypeError) as error:
+                if isinstance(error, TypeError) and not vars(error)["put"]:
+                    raise
+                refusals.append(error)
+                return vars(error)["put"], type(error).__name__
+            return len(items), None
+
+        self._record(self._name, "put_many", (items, block, timeout), make)
+        if refusals:
+            raise refusals.pop()
+
+    @contextlib.contextmanager
+    def task(self, block: bool = True, timeout: float | None = None) -> Iterator[Any]:
+        """Recorded as `tasks(1)`."""
+        with self._block(self.watched.task(block, timeout), (1, block, timeout), lambda item: [item]) as item:
+            yield item
+
+    def tasks(self, max_items: int, block: bool = True, timeout: float | None = None) -> Any:
+        """Its beginning and its end are recorded as two calls."""
+        return self._block(self.watched.tasks(max_items, block, timeout), (max_items, block, timeout), list)
+
+    @contextlib.contextmanager
+    def _block(self, manager: Any, arguments: tuple[Any, ...], as_list: Callable[[Any], list[Any]]) -> Iterator[Any]:
+        number = next(_block_numbers)
+        call, given = self._watcher.run(self._name, "tasks", (*arguments, number), manager.__enter__)
+        self._watcher.returned(call, as_list(given))
+        try:
+            yield given
+        except BaseException as error:
+            end = functools.partial(manager.__exit__, type(error), error, error.__traceback__)
+            self._record_ahead(self._name, "end_tasks", (number, False), end)
+            raise
+        self._record_ahead(self._name, "end_tasks", (number, True), lambda: manager.__exit__(None, None, None))
 
     def wait(self, timeout: float | None = None) -> Any:
         return self._record(self._name, "wait", (timeout,), lambda: self.watched.wait(timeout))
@@ -272,7 +322,8 @@ class Watcher:
     def returned(self, call: Call, value: Any, hold: Hold | None = None) -> None:
         """Records the result; `hold` is that of a successful acquire."""
         self._notice_new_session()
-        if value is False and self._may_be_unanswered(call):
+        is_refusal = value is False or (call.operation == "put_many" and value[1] == "Full")
+        if is_refusal and self._may_be_unanswered(call):
             self._record_unanswered(call, time.monotonic())
         elif hold is None:
             session = call.session if call.operation in NEVER_RETRIED else None
@@ -318,7 +369,7 @@ class Watcher:
         return limit not in {None, -1} and time.monotonic() - call.at >= limit + client.settings.patience
 
     def _record_unanswered(self, call: Call, now: float) -> None:
-        (self.history.gave_up if call.operation in {"acquire", "get"} else self.history.unknown)(call, now)
+        (self.history.gave_up if call.operation in GRANTING else self.history.unknown)(call, now)
 
     def _is_argument_error(self, call: Call, error: BaseException) -> bool:
         if self.history.objects[call.object][0] == "Object":
@@ -370,5 +421,5 @@ def arguments_of(kind: str, proxy: Any) -> tuple[Any, ...]:
             return (proxy.parties, proxy._action is not None, proxy._timeout)  # noqa: SLF001 - as above
         case "Queue" | "LifoQueue" | "PriorityQueue":
             target = getattr(proxy, "_proxy_target", None)  # private ones and the standard library's have none
-            return (proxy.maxsize, bool(target is not None and target.arguments[1]))
+            return (proxy.maxsize, *((False,) if target is None else target.arguments[1:]))
     return ()

@@ -35,6 +35,7 @@ SIMULATIONS: Final = {
     "classes": ("classes",),
     "class_lifetimes": ("classes",),
     "coroutines": ("coroutines",),
+    "queues": ("queues",),
     "read_write": ("read-write",),
     "containers": ("containers",),
     "deadlocks": ("deadlocks",),

@@ -116,6 +116,12 @@ def _containers() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.CONTAINERS)
 
 
+def _queues() -> Callable[[int], Any]:
+    """Those with batches and `with task()` blocks."""
+    running = importlib.import_module("tests.faults.sim.runner")
+    return lambda seed: running.run_group(seed, running.QUEUES)
+
+
 def _deadlocks() -> Callable[[int], Any]:
     """Those in which threads and tasks wait for each other."""
     running = importlib.import_module("tests.faults.sim.runner")
@@ -149,6 +155,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "programs": _programs,
     "coroutines": _coroutines,
     "database": _database,
+    "queues": _queues,
     "read-write": _read_write,
     "containers": _containers,
     "deadlocks": _deadlocks,

@@ -16,7 +16,7 @@ from tests.faults.sim.scenarios import containers as containers_world
 from tests.faults.sim.scenarios import coroutines as coroutines_world
 from tests.faults.sim.scenarios import database as database_world
 from tests.faults.sim.scenarios import deadlocks as deadlocks_world
-from tests.faults.sim.scenarios import kept_locks, read_write_lock
+from tests.faults.sim.scenarios import kept_locks, queue_blocks, read_write_lock
 from tests.faults.sim.scenarios.authentication import GuardedSimulation
 from tests.faults.sim.scenarios.membership import MovingSimulation
 from tests.faults.sim.scenarios.user_classes import ClassesSimulation
@@ -49,6 +49,8 @@ class Options(NamedTuple):
     """The same for programs of asyncio."""
     read_write: bool = False
     """The same for those with a ReadWriteLock."""
+    queues: bool = False
+    """The same for clients that use batches and blocks."""
     deadlocks: bool = False
     """And for those that deadlock."""
     database: bool = False
@@ -64,6 +66,8 @@ class Options(NamedTuple):
             return database_world.plan_of(seed).without(self.without)
         if self.containers:
             return containers_world.plan_of(seed).without(self.without)
+        if self.queues:
+            return queue_blocks.plan_of(seed).without(self.without)
         if self.read_write:
             return read_write_lock.plan_of(seed).without(self.without)
         if self.deadlocks:
@@ -85,7 +89,7 @@ class Options(NamedTuple):
 
     def command(self, seed: int) -> str:
         """What to type to see this simulation again."""
-        kinds = ("containers", "read_write", "deadlocks", "database", "keeping", "coroutines", "programs")
+        kinds = ("containers", "queues", "read_write", "deadlocks", "database", "keeping", "coroutines", "programs")
         what = next((kind for kind in kinds if getattr(self, kind)), "group")
         words = [f"python -m tests.faults.sim.replay {what.replace('_', '-')} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
@@ -100,6 +104,7 @@ DRAWN = Options()
 PROGRAMS = Options(programs=True)
 COROUTINES = Options(coroutines=True)
 DATABASE = Options(database=True)
+QUEUES = Options(queues=True)
 READ_WRITE = Options(read_write=True)
 CONTAINERS = Options(containers=True)
 DEADLOCKS = Options(deadlocks=True)
@@ -112,6 +117,8 @@ def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Sim
         return database_world.DatabaseSimulation(plan, story)
     if plan.containers:
         return containers_world.ContainersSimulation(plan, story)
+    if plan.queues:
+        return queue_blocks.QueuesSimulation(plan, story)
     if plan.read_write:
         return read_write_lock.ReadWriteSimulation(plan, story)
     if plan.deadlocks:

@@ -209,7 +209,7 @@ def _check_usages(machine: Machine) -> None:
 
 def _size(queue: SimpleQueue) -> int:
     """Bytes of what is in it, of what waits for room, and of what would come back."""
-    items = [item for _, _, item, _ in queue.store.peek(len(queue.store))]
+    items = [item for _, _, item, _ in (*queue.store.peek(queue.size), *queue.postponed.peek(queue.size))]
     items += [waiter.payload[1] for waiter in queue.putters]
     items += [item for _, _, item, _ in queue.deliveries.kept()]
     items += [part for large in queue.large_items.values() for part in large.parts]
@@ -289,8 +289,8 @@ def _check_object(known: object) -> None:
             assert len(known.arrived) < known.parties
         case SimpleQueue():
             assert len(known.store) == sum(1 for _ in known.store.dump_rows())
-            assert not (len(known.store) and known.getters)
-            assert not known.putters or 0 < known.maxsize <= len(known.store)
+            assert not (known.size and known.getters)
+            assert not known.putters or 0 < known.maxsize <= known.size
             assert known.unfinished >= 0
         case _:
             pass

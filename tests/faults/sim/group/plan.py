@@ -109,6 +109,8 @@ class Plan(NamedTuple):
     """And those are of asyncio (see coroutines_world.py)."""
     deadlocks: bool = False
     """Or they deadlock (see deadlocks_world.py)."""
+    queues: bool = False
+    """Its clients use batches and blocks (see scenarios/queue_blocks.py)."""
     database: bool = False
     """A database keeps the log (see database_world.py)."""
 
