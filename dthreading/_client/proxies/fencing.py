@@ -163,11 +163,11 @@ def note_moved(record: Holdable, thread: int, session: int) -> None:
 def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
     """The session in which the caller has to make that call; 0 if any will do.
 
-    Calls that change an object or take an item out of it are fenced. Those that read, wait, acquire or give something
-    back are not.
+    Calls that change an object are fenced. Those that read, wait, acquire or give something back are not. A `get` is
+    refused after a loss, since its item could not be passed on; once begun, it goes on in the next session.
 
     Raises:
-        LockLost: the call is fenced, and the caller has lost a lock or permit that it has not released yet.
+        LockLost: the call is a change or a `get`, and the caller has lost a lock or permit that it has not released yet.
 
     """
     if policy.gives_back or not (policy.on_lost is CHANGES or policy.uses_up):
@@ -183,7 +183,7 @@ def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
             f"{operation} of {target} did not happen: the caller has acquired {held.lock} and not released it, but"
             f" {ending_of(held.session)}; somebody else may hold it now"
         )
-    return held.session
+    return held.session if policy.on_lost is CHANGES else 0
 
 
 def _oldest_of_thread() -> Held | None:

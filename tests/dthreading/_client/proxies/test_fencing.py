@@ -95,20 +95,13 @@ def test_other_threads_are_not_fenced(group, guard, items, background):
     assert items.qsize() == 1
 
 
-@pytest.mark.parametrize(("call", "error"), [("get", LockLost), ("put", OutcomeUnknown)])
-def test_waiting_call_is_not_retried_in_next_session(group, background, until_waiting, call, error):
+def test_waiting_put_is_not_retried_in_next_session(group, background, until_waiting):
     items = queue.Queue(1, name="items")
-    if call == "put":
-        items.put(0)
-
-    def work():
-        with dthreading.Lock(name="guard"):
-            items.get() if call == "get" else items.put(1)
-
-    worker = background(work)
-    until_waiting(items, f"{call}ters")
+    items.put(0)
+    worker = background(dthreading.Lock(name="guard")(lambda: items.put(1)))
+    until_waiting(items, "putters")
     group.lose(group.own)
-    with pytest.raises(error):
+    with pytest.raises(OutcomeUnknown):
         worker.result()
 
 

@@ -67,7 +67,7 @@ class Fenced(Program):
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         event = dthreading.Event(name="changed")
         items: queue.Queue[int] = queue.Queue(name="changes")
-        changes = [event.set, event.clear, partial(items.put, 1), partial(self._take, items)]
+        changes = [event.set, event.clear, partial(items.put, 1)]
         return partial(self._turn, process, rng, _make(self.scene, process.name), changes)
 
     def _turn(self, process: Process, rng: random.Random, lock: Any, changes: list[Callable[[], object]]) -> None:
@@ -98,11 +98,6 @@ class Fenced(Program):
             pass
         sent_in = {call.session.id for call in process.thread().asked if call.sent and call.session is not None}
         assert not session or sent_in <= {session}, f"a change under a hold of session {session} was sent in {sent_in}"
-
-    @staticmethod
-    def _take(items: queue.Queue[int]) -> None:
-        with suppress(queue.Empty):
-            items.get_nowait()
 
 
 class Signalled(Program):
