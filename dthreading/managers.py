@@ -9,8 +9,9 @@ import builtins
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
-import dthreading
 from dthreading import queue
+from dthreading._client.containers import mappings, sequences, variables
+from dthreading._client.primitives import conditions, locks, signals
 
 if TYPE_CHECKING:
     from typing import SupportsIndex
@@ -29,59 +30,59 @@ class Manager:
 
     __module__ = "dthreading"
 
-    def dict(self, content: Any = (), /, **more: Any) -> dthreading.Dict[Any, Any]:
+    def dict(self, content: Any = (), /, **more: Any) -> mappings.Dict[Any, Any]:
         """A `Dict`, with the arguments of `dict`."""
-        return dthreading.Dict(builtins.dict(content, **more), private=True)
+        return mappings.Dict(builtins.dict(content, **more), private=True)
 
-    def list(self, content: Iterable[T] = (), /) -> dthreading.List[T]:
+    def list(self, content: Iterable[T] = (), /) -> sequences.List[T]:
         """A `List`, with the argument of `list`."""
-        return dthreading.List(iter(content), private=True)
+        return sequences.List(iter(content), private=True)
 
-    def Value(self, typecode: Any, value: T, lock: Any = True) -> dthreading.Value[T]:
+    def Value(self, typecode: Any, value: T, lock: Any = True) -> variables.Value[T]:
         """A `Value`."""
-        return dthreading.Value(typecode, value, lock, private=True)
+        return variables.Value(typecode, value, lock, private=True)
 
-    def Array(self, typecode: Any, sequence: SupportsIndex | Iterable[T], lock: Any = True) -> dthreading.Array[T]:
+    def Array(self, typecode: Any, sequence: SupportsIndex | Iterable[T], lock: Any = True) -> variables.Array[T]:
         """An `Array`."""
-        return dthreading.Array(typecode, sequence, lock, private=True)
+        return variables.Array(typecode, sequence, lock, private=True)
 
-    def Namespace(self, /, **attributes: Any) -> dthreading.Namespace:
+    def Namespace(self, /, **attributes: Any) -> mappings.Namespace:
         """A `Namespace` with these attributes, which may include `name`."""
         reserved = {name: attributes.pop(name) for name in ("name", "private") if name in attributes}
-        namespace = dthreading.Namespace(private=True, **attributes)
+        namespace = mappings.Namespace(private=True, **attributes)
         for name, value in reserved.items():
             setattr(namespace, name, value)
         return namespace
 
-    def Lock(self) -> dthreading.Lock:
+    def Lock(self) -> locks.Lock:
         """A `Lock`."""
-        return dthreading.Lock(private=True)
+        return locks.Lock(private=True)
 
-    def RLock(self) -> dthreading.RLock:
+    def RLock(self) -> locks.RLock:
         """An `RLock`."""
-        return dthreading.RLock(private=True)
+        return locks.RLock(private=True)
 
-    def Condition(self, lock: dthreading.Lock | dthreading.RLock | None = None) -> dthreading.Condition:
+    def Condition(self, lock: locks.Lock | locks.RLock | None = None) -> conditions.Condition:
         """A `Condition`."""
-        return dthreading.Condition(lock, private=True)
+        return conditions.Condition(lock, private=True)
 
-    def Semaphore(self, value: int = 1) -> dthreading.Semaphore:
+    def Semaphore(self, value: int = 1) -> signals.Semaphore:
         """A `Semaphore`."""
-        return dthreading.Semaphore(value, private=True)
+        return signals.Semaphore(value, private=True)
 
-    def BoundedSemaphore(self, value: int = 1) -> dthreading.BoundedSemaphore:
+    def BoundedSemaphore(self, value: int = 1) -> signals.BoundedSemaphore:
         """A `BoundedSemaphore`."""
-        return dthreading.BoundedSemaphore(value, private=True)
+        return signals.BoundedSemaphore(value, private=True)
 
-    def Event(self) -> dthreading.Event:
+    def Event(self) -> signals.Event:
         """An `Event`."""
-        return dthreading.Event(private=True)
+        return signals.Event(private=True)
 
     def Barrier(
         self, parties: int, action: Callable[[], object] | None = None, timeout: float | None = None
-    ) -> dthreading.Barrier:
+    ) -> signals.Barrier:
         """A `Barrier`. Its action runs in one of the parties."""
-        return dthreading.Barrier(parties, action, timeout, private=True)
+        return signals.Barrier(parties, action, timeout, private=True)
 
     def Queue(self, maxsize: int = 0) -> queue.Queue[Any]:
         """A `queue.Queue`."""
