@@ -9,7 +9,7 @@ from __future__ import annotations
 import atexit
 import os
 import sys
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading._client.calls.client import TIMEOUT_MAX, Client
 from dthreading._client.process.thread_ids import renumber, thread_token
@@ -29,7 +29,7 @@ _clients: Final[dict[str, Client]] = {}
 
 def client() -> Client:
     """The process's client for the configured group: made on first use, and anew in a forked child."""
-    if _first_thread[0][0] != _getpid():
+    if _process[0].pid != _getpid():
         _after_fork_in_child()
     present = _clients.get(_CLIENT)
     if present is not None:
@@ -59,14 +59,20 @@ def has_group() -> bool:
     return present is not None and present.session != 0
 
 
+class _Process(NamedTuple):
+    """The process's pid, and the token of the parent's thread that forked it."""
+
+    pid: int
+    forking_thread: int
+
+
 _getpid: Final = os.getpid
-_first_thread: Final = [(_getpid(), 0)]
-"""This process's pid, and the token of the parent's thread that forked it."""
+_process: Final = [_Process(_getpid(), 0)]
 
 
 def forking_thread() -> int:
     """In a forked child: the token that its first thread had in the parent."""
-    return _first_thread[0][1]
+    return _process[0].forking_thread
 
 
 exit_hooks: Final[list[Callable[[], object]]] = []
@@ -88,10 +94,10 @@ def _hook_multiprocessing(_: Client) -> None:
 
 def _after_fork_in_child() -> None:
     """Runs once in each child. `client` calls it too: fork hooks registered before ours may use our locks."""
-    if _first_thread[0][0] != _getpid():
+    if _process[0].pid != _getpid():
         parents = dict(_clients)
         _clients.clear()
-        _first_thread[0] = (_getpid(), renumber())
+        _process[0] = _Process(_getpid(), renumber())
         for client in parents.values():
             client.after_fork()
 

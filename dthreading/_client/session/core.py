@@ -21,7 +21,7 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from typing import Final
+from typing import Final, NamedTuple
 
 from dthreading._client.session.call_slots import CallSlots
 from dthreading._client.session.calls import CallSlot, PendingCall, Target, turns
@@ -52,6 +52,13 @@ __all__ = ["ClientSession"]
 _OK: Final = int(wire.Status.OK)
 _PARKED: Final = int(wire.Status.PARKED)
 _ERROR: Final = int(wire.Status.ERROR)
+
+
+class _OneWay(NamedTuple):
+    """A frame that gets no reply, and the number of the last keepalive before it."""
+
+    beat: int
+    frame: bytes
 
 
 class ClientSession:
@@ -109,8 +116,8 @@ class ClientSession:
         self._handle_numbers = itertools.count(1)
         self._attaching: dict[Target, int] = {}
         """Attachments that no answer has confirmed yet, in the order of their handles."""
-        self._one_way: deque[tuple[int, bytes]] = deque()
-        """Frames that get no reply, each with the number of the last keepalive before it: see `_send_one_way`."""
+        self._one_way: deque[_OneWay] = deque()
+        """See `_send_one_way`."""
         self._has_resent = False
         """Whether calls were resent on this connection, so that an answer may come twice."""
         self._forced_fence = 0
@@ -404,7 +411,7 @@ class ClientSession:
             case wire.Alive(session=session, beat=beat) if session == self.id:
                 if self._lease.acknowledged(beat, now):
                     self.state = State.CONNECTED
-                    while self._one_way and self._one_way[0][0] < beat:
+                    while self._one_way and self._one_way[0].beat < beat:
                         self._one_way.popleft()
                     while self._held_replies and self.runs(now):
                         self._on_reply(self._held_replies.popleft(), now)
@@ -485,7 +492,7 @@ class ClientSession:
         for call_slot in self._call_slots.all():
             if call_slot not in ordered:
                 outbox.extend(resend_frames(self.id, call_slot))
-        self._one_way = deque((self._lease.beat, data) for _, data in self._one_way)
+        self._one_way = deque(_OneWay(self._lease.beat, data) for _, data in self._one_way)
         outbox.extend([data for _, data in self._one_way])
         self._keepalive(now)
         waiting, self._waiting = self._waiting, deque()
@@ -555,5 +562,5 @@ class ClientSession:
         on it. An attachment then lasts as long as its session. An item counts as undelivered until its call slot is
         reused, and is delivered again if this client dies before that.
         """
-        self._one_way.append((self._lease.beat, frame(encode(message))))
+        self._one_way.append(_OneWay(self._lease.beat, frame(encode(message))))
         self._send(message)

@@ -108,15 +108,18 @@ def check_reply(reply: wire.Reply) -> None:
 
 def is_forbidden(reply: wire.Reply) -> bool:
     """Whether our grant does not cover the object, in which case it was not attached either."""
-    return reply.status == wire.Status.ERROR and reply.value[0] == "not_allowed"
+    if reply.status != wire.Status.ERROR:
+        return False
+    code, _message, _details = reply.value
+    return bool(code == "not_allowed")
 
 
 def refused_handle(reply: wire.Reply) -> int:
     """The handle that was refused because the group has too many objects; 0 for any other reply."""
-    if reply.status != wire.Status.ERROR or reply.value[0] != "limit":
-        return 0
-    details = reply.value[2]
-    return details[0] if len(details) == 1 and type(details[0]) is int else 0
+    match reply.status, reply.value:
+        case wire.Status.ERROR, ("limit", _, (handle,)) if type(handle) is int:
+            return handle
+    return 0
 
 
 def is_valid(reply: wire.Reply) -> bool:

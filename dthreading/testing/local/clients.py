@@ -12,6 +12,7 @@ from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Re
 from dthreading._client.session.retry_policy import Deadline
 from dthreading._client.settings import config
 from dthreading.errors import GroupUnreachable
+from dthreading.testing.local.current_client import Entered
 from dthreading.testing.local.service import Group, LocalService
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
@@ -48,13 +49,12 @@ class LocalClient(BaseClient):
     def __enter__(self) -> Any:
         """The calling thread acts as this client, under another token: it has none of its former holds here."""
         former = thread_token()
-        self._group.speaking.local.entered.append((self, former))
+        self._group.speaking.local.entered.append(Entered(self, former))
         self._tokens[former] = rename(self._tokens.get(former, 0))
         return self
 
     def __exit__(self, *_: object) -> None:
-        _client, former = self._group.speaking.local.entered.pop()
-        rename(former)
+        rename(self._group.speaking.local.entered.pop().former_token)
 
     @property
     def session(self) -> int:

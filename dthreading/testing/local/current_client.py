@@ -6,14 +6,14 @@ from __future__ import annotations
 import os
 import threading
 from collections.abc import Callable
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from dthreading._client.calls import runtime
 
 if TYPE_CHECKING:
     from dthreading._client.session.calls import Target
 
-__all__ = ["CurrentClient", "known_as"]
+__all__ = ["CurrentClient", "Entered", "known_as"]
 
 
 def known_as() -> str:
@@ -22,11 +22,18 @@ def known_as() -> str:
     return str(getattr(present, "label", f"process {os.getpid()}"))
 
 
+class Entered(NamedTuple):
+    """A client that a thread has entered, and the thread's token from before."""
+
+    client: Any
+    former_token: int
+
+
 class _ClientStack(threading.local):
-    """For each thread, the clients that it has entered, each with the thread's token from before."""
+    """For each thread, the clients that it has entered."""
 
     def __init__(self) -> None:
-        self.entered: list[tuple[Any, int]] = []
+        self.entered: list[Entered] = []
 
 
 class CurrentClient:
@@ -41,7 +48,7 @@ class CurrentClient:
 
     def __getattr__(self, name: str) -> Any:
         entered = self.local.entered
-        return getattr(entered[-1][0] if entered else self.everybody[0], name)
+        return getattr(entered[-1].client if entered else self.everybody[0], name)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
         """Detaches from all clients, since a proxy's finalizer does not know whose it was."""

@@ -101,6 +101,19 @@ def test_tell_is_delayed_only_when_callers_read_the_socket() -> None:
     assert _tell_flags(link) == NO_HURRY
 
 
+def test_tell_is_not_delayed_while_another_answer_is_expected(
+    fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A process that exits with an answer unread loses what its kernel has held back."""
+    jobs = target("jobs")
+    client.call(jobs, "echo", (), READ)
+    fake.on_call = lambda call: call.operation == "unanswered"
+    unanswered = client.begin(jobs, "unanswered", (), READ)
+    monkeypatch.setattr("dthreading._client.calls.client._tell_flags", lambda _: pytest.fail("it may be delayed"))
+    assert client.tell(jobs, "done", (), CHANGE, client.session)
+    client.leave(unanswered)
+
+
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux lets a word wait")
 def test_delayed_frames_are_sent_when_no_call_follows(fake: Fake, client: Client) -> None:
     client.call(target("jobs"), "echo", (), READ)

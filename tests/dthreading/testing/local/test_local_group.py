@@ -11,9 +11,11 @@ import pytest
 
 import dthreading
 import dthreading.queue
+from dthreading._client.session.calls import ACQUIRE, READ
 from dthreading.errors import GroupUnreachable
 from dthreading.testing import local
 from dthreading.testing.local import clients, local_group, service
+from tests.call_helpers import target
 from tests.tracing import struck_at
 
 WAIT_S = 30
@@ -129,3 +131,26 @@ def test_client_can_release_what_another_client_acquired() -> None:
                 permits.release()
         with taker, pytest.raises(dthreading.LockLost):
             permits.release()
+
+
+def test_waiting_and_later_calls_raise_when_group_is_stopped() -> None:
+    with local.group() as group:
+        client, lock = group.client("waiter"), target()
+        group.own.call(lock, "acquire", (True, 1), ACQUIRE)
+        waiting = client.begin(lock, "acquire", (True, 2), ACQUIRE)
+        assert client.is_parked(waiting)
+    with pytest.raises(GroupUnreachable):
+        client.end(waiting)
+    with pytest.raises(GroupUnreachable, match="stopped"):
+        client.call(lock, "locked", (), READ)
+
+
+def test_call_does_not_overtake_first_call_or_undo_of_another_client() -> None:
+    with local.group() as group:
+        lock = target()
+        for _ in range(50):
+            client = group.client("taker")
+            call = client.begin(lock, "acquire", (True, 1), ACQUIRE)
+            assert group.own.call(lock, "locked", (), READ).value
+            client.leave(call)
+            assert not group.own.call(lock, "locked", (), READ).value
