@@ -9,7 +9,7 @@ from __future__ import annotations
 import atexit
 import os
 import sys
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from dthreading._client.calls.client import TIMEOUT_MAX, Client
 from dthreading._client.process.thread_ids import renumber, thread_token
@@ -59,11 +59,11 @@ def has_group() -> bool:
     return present is not None and present.session != 0
 
 
-class _Process(NamedTuple):
+class _Process:
     """The process's pid, and the token of the parent's thread that forked it."""
 
-    pid: int
-    forking_thread: int
+    def __init__(self, pid: int, forking_thread: int) -> None:
+        self.pid, self.forking_thread = pid, forking_thread
 
 
 _getpid: Final = os.getpid

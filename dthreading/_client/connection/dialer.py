@@ -7,7 +7,7 @@ dialed or in use. A dropped one that another thread still reads or writes is clo
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import TYPE_CHECKING, Final
 
 from dthreading._client.connection import deadlock_reports
 from dthreading._client.connection.link import LAST_WRITE_S, STUCK_S, Link
@@ -61,12 +61,11 @@ REJECTIONS: Final = LimitExceeded | NotAllowed | NotAuthenticated | WrongGroup
 """The errors of a replica that was reached, and will not serve this client."""
 
 
-class _BlockedWrite(NamedTuple):
+class _BlockedWrite:
     """A connection that another thread is writing to, its count of writes, and since when."""
 
-    link: Link
-    written: int
-    since: float
+    def __init__(self, link: Link, since: float) -> None:
+        self.link, self.written, self.since = link, link.written, since
 
 
 def _connect(endpoint: Endpoint, identity: Identity | None) -> Link:
@@ -227,7 +226,7 @@ class Dialer:
         now = clock()
         blocked = self._blocked_write
         if blocked is None or blocked.link is not link or blocked.written != link.written:
-            self._blocked_write = _BlockedWrite(link, link.written, now)
+            self._blocked_write = _BlockedWrite(link, now)
         elif now - blocked.since >= STUCK_S + link.slack_s:
             link.broken = link.broken or "a thread did not come back from a write"
 

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple, Protocol
 from dthreading._client.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
 from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
-__all__ = ["Answer", "CallPolicy", "CallSession", "CallSlot", "PendingCall", "Request", "Target", "turns"]
+__all__ = ["Answer", "CallPolicy", "CallSession", "CallSlot", "OneWay", "PendingCall", "Request", "Target", "turns"]
 
 _NONE: Final = -1
 _ERROR: Final = int(Status.ERROR)
@@ -130,6 +130,13 @@ class Request(NamedTuple):
     policy: CallPolicy
     others: tuple[Target, ...] = ()
     within: int = 0
+
+
+class OneWay(NamedTuple):
+    """A frame that gets no reply, and the number of the last keepalive before it."""
+
+    beat: int
+    frame: bytes
 
 
 class CallSession(Protocol):

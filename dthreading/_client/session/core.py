@@ -21,10 +21,10 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from typing import Final, NamedTuple
+from typing import Final
 
 from dthreading._client.session.call_slots import CallSlots
-from dthreading._client.session.calls import CallSlot, PendingCall, Target, turns
+from dthreading._client.session.calls import CallSlot, OneWay, PendingCall, Target, turns
 from dthreading._client.session.endings import TAKES
 from dthreading._client.session.lease import Lease, State
 from dthreading._client.session.message_checks import (
@@ -52,13 +52,6 @@ __all__ = ["ClientSession"]
 _OK: Final = int(wire.Status.OK)
 _PARKED: Final = int(wire.Status.PARKED)
 _ERROR: Final = int(wire.Status.ERROR)
-
-
-class _OneWay(NamedTuple):
-    """A frame that gets no reply, and the number of the last keepalive before it."""
-
-    beat: int
-    frame: bytes
 
 
 class ClientSession:
@@ -116,7 +109,7 @@ class ClientSession:
         self._handle_numbers = itertools.count(1)
         self._attaching: dict[Target, int] = {}
         """Attachments that no answer has confirmed yet, in the order of their handles."""
-        self._one_way: deque[_OneWay] = deque()
+        self._one_way: deque[OneWay] = deque()
         """See `_send_one_way`."""
         self._has_resent = False
         """Whether calls were resent on this connection, so that an answer may come twice."""
@@ -492,7 +485,7 @@ class ClientSession:
         for call_slot in self._call_slots.all():
             if call_slot not in ordered:
                 outbox.extend(resend_frames(self.id, call_slot))
-        self._one_way = deque(_OneWay(self._lease.beat, data) for _, data in self._one_way)
+        self._one_way = deque(OneWay(self._lease.beat, data) for _, data in self._one_way)
         outbox.extend([data for _, data in self._one_way])
         self._keepalive(now)
         waiting, self._waiting = self._waiting, deque()
@@ -562,5 +555,5 @@ class ClientSession:
         on it. An attachment then lasts as long as its session. An item counts as undelivered until its call slot is
         reused, and is delivered again if this client dies before that.
         """
-        self._one_way.append(_OneWay(self._lease.beat, frame(encode(message))))
+        self._one_way.append(OneWay(self._lease.beat, frame(encode(message))))
         self._send(message)

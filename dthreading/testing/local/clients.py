@@ -94,8 +94,8 @@ class LocalClient(BaseClient):
         for arguments in each:
             self.call(target, operation, arguments, manner)
 
-    def launch(self, request: Request, wake: Any, _former: object = None) -> PendingCall:
-        target, operation, arguments, policy, others, within = request
+    def launch(self, question: Request, wake: Any, _former: object = None) -> PendingCall:
+        target, operation, arguments, policy, others, within = question
         call = PendingCall(target, operation, arguments, policy, others, False, wake, within)
         call.unwaited = wake is None
         try:
@@ -108,9 +108,9 @@ class LocalClient(BaseClient):
     def may_wait(self) -> bool:
         return not self._group.is_here()
 
-    def call_in_turn(self, request: Request, _seconds: float) -> Answer:
+    def call_in_turn(self, question: Request, _seconds: float) -> Answer:
         """The same as `call`: this group is always reachable."""
-        target, operation, arguments, policy, others, within = request
+        target, operation, arguments, policy, others, within = question
         return self.call(target, operation, arguments, policy, others=others, within=within)
 
     def holds_are_valid(self, session: int) -> bool:

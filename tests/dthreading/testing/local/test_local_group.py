@@ -76,6 +76,7 @@ def test_finalizers_and_proxy_collection_are_safe_at_any_time() -> None:
                 items.put("made")
         finally:
             gc.set_threshold(*threshold)
+        group.catch_up()  # `collect` does nothing while the group's thread is collecting
         gc.collect()
 
     with local.group() as group:
