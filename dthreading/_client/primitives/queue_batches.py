@@ -16,11 +16,12 @@ from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.session.calls import GET, GET_NOWAIT, GIVE_BACK, PUT, PUT_NOWAIT, Answer
 from dthreading.errors import ItemUnreadable, from_wire, is_too_old
 from dthreading.wire.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE, cut, joined, sizes_of
+from dthreading.wire.codec import pack
 from dthreading.wire.values import decode_item
 from dthreading.wire.vouchers import is_item_ref
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Iterable, Iterator
 
     from dthreading._client.primitives.queue_tasks import Block
     from dthreading._client.proxies.proxy import Proxy
@@ -40,6 +41,9 @@ __all__ = [
 
 SINGLE_GETS_MAX: Final = 100
 """The most items that `get_many` takes from an old group, at one round trip each, during which a loop is blocked."""
+
+PRIORITY_WEIGHT: Final = 16
+"""A byte of a priority counts as so many bytes of a batch: it may be an element, which replicas check in Python."""
 
 _sessions_with_batches: Final[weakref.WeakKeyDictionary[object, int]] = weakref.WeakKeyDictionary()
 """By client, the latest session that got a batch."""
@@ -82,7 +86,10 @@ async def put_many(
     calls: Calls, bodies: list[bytes], priorities: list[Priority | None] | None, timer: Timer, progress: Progress
 ) -> None:
     """Puts the encoded items from `progress.put` on, in order, in as few commands as their sizes allow."""
-    ends = [0, *accumulate(map(len, bodies))]
+    weights: Iterable[int] = map(len, bodies)
+    if priorities:
+        weights = [size + PRIORITY_WEIGHT * len(pack(key)) for size, key in zip(weights, priorities, strict=True)]
+    ends = [0, *accumulate(weights)]
     most = BATCH_ITEMS_MAX
     while (first := progress.put) < len(bodies):
         end = min(bisect(ends, ends[first] + BATCH_BYTES_MAX) - 1, first + most)
