@@ -124,7 +124,7 @@ class Queue(Taking, standard_types.Queue[T]):
     all_tasks_done = _Absent("join() waits")
     queue = _Absent(_KEPT_BY_SERVERS + "." + _TO_EMPTY)
 
-    failed: Any = _FailedAttribute()
+    failed: Queue[T] = _FailedAttribute()  # type: ignore[assignment]
     """The items that have used up their `max_deliveries`: a `Queue` whose name is this one's with ".failed" added."""
     _proxy_failed: tuple[Target | None, Queue[T]] | None = None
     """That queue, and the target for which it was made."""

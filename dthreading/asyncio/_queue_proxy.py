@@ -218,8 +218,8 @@ class Queue(Shared):
             if count := min(n, _count(grant)):
                 n -= count
                 said = self._proxy_finish(grant, count)
-        if not record.session_of(token) and (task := _running_task()) in _takings:
-            _takings[task].pop(record, None)
+        if not record.session_of(token) and (task := _running_task()) is not None:
+            _takings.get(task, {}).pop(record, None)
         return said
 
     def _proxy_finish(self, grant: Grant, n: int) -> SentCall:

@@ -45,11 +45,11 @@ class _FailedAttribute:
             return self
         proxy = None if queue._proxy_methods is None else queue._proxy.failed
         if queue._proxy_failed is None or getattr(queue._proxy_failed, "_proxy", None) is not proxy:
-            queue._proxy_failed = failed = Queue(private=True)
+            queue._proxy_failed = Queue(private=True)
             if proxy is not None:
                 with loading():
                     from dthreading.asyncio import async_proxies
-                async_proxies.become(failed, proxy)
+                async_proxies.become(queue._proxy_failed, proxy)
         return queue._proxy_failed
 
 
@@ -69,7 +69,7 @@ class Queue(Shareable, asyncio.Queue[T]):
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Queue"
 
-    failed: Any = _FailedAttribute()
+    failed: Queue[T] = _FailedAttribute()  # type: ignore[assignment]
     """The items that have used up their `max_deliveries`: a `Queue` whose name is this one's with ".failed" added."""
     _proxy_failed: Queue[T] | None = None
 

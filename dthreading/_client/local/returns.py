@@ -26,7 +26,7 @@ class Returns:
 
     def take(self, entries: list[Any], *, are_last: bool) -> list[Taken]:
         """Returns the entries with their counts. `are_last`: any count that is left is of an item that `get` took."""
-        taken = [self._counts.pop(id(entry), None) or Taken(entry, 0) for entry in entries]
+        taken = [self._counts.pop(id(entry), Taken(entry, 0)) for entry in entries]
         if are_last:
             self._counts.clear()
         return taken

@@ -242,9 +242,9 @@ class Deliveries:
             self.takers[session] = _Taker()
             self.takers[session].count = count
             return
-        session, ticket, call_slot, thread, entry, unacknowledged, *is_block = row
+        session, ticket, call_slot, thread, (priority, serial, item), unacknowledged, *is_block = row
         taker = self.takers[session]
         if ticket not in taker.items:
             taker.add(ticket, Delivery(call_slot, thread, [], bool(is_block), not unacknowledged))
-        taker.items[ticket].entries.append((*entry, 0))
+        taker.items[ticket].entries.append((priority, serial, item, 0))
         self.in_blocks += bool(is_block)

@@ -25,7 +25,7 @@ from dthreading.wire.vouchers import ITEM_REF_BYTES, is_item_ref
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
 from replicas.objects.kinds.deliveries import COUNT, FORGET, KEEP, Deliveries, Delivery
 from replicas.objects.kinds.large_items import LargeItems
-from replicas.objects.kinds.stores import ROW, RUNS_SINCE, Entry, Fifo, Lifo, Sorted, Store
+from replicas.objects.kinds.stores import RUNS_SINCE, Entry, Fifo, Lifo, Sorted, Store
 from replicas.objects.usage import add_count
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
@@ -541,7 +541,7 @@ class SimpleQueue(Replicated):
         which, stored = (_RUN, self.store.dump_runs()) if has_runs else (_STORE, self.store.dump_rows())
         handed = self.deliveries.dump_rows()
         parts = [(_PART, row) for row in self.large_items.dump_rows()]
-        postponed = [(_POSTPONED, entry[ROW]) for entry in self.postponed.peek(len(self.postponed))]
+        postponed = zip(repeat(_POSTPONED), self.postponed.dump_rows())
         returns = zip(repeat(_RETURNS), list(self.returns.items()))
         return chain(((which, row) for row in stored), ((_DELIVERY, row) for row in handed), parts, postponed, returns)
 
@@ -555,8 +555,8 @@ class SimpleQueue(Replicated):
             serial, returns = value
             self.returns[serial] = returns
         elif which == _POSTPONED:
-            self.postponed.append((*value, 0))
-            self.add_bytes(0, len(_item(value)))
+            _, _, item, putter = self.postponed.load_row(value)
+            self.add_bytes(putter, len(item))
         elif which == _STORE:
             _, _, item, putter = self.store.load_row(value)
             self.add_bytes(putter, len(item))

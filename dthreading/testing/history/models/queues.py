@@ -153,7 +153,7 @@ class SimpleQueue(Model):
         """One put of a `put_many`. Only the one after those that it reports as put fails."""
         count, error = call.value if call.is_settled else (index + 1, None)
         for answer, following in self._put(state, call, call.arguments[0][index]):
-            if answer == (None if index < count else Error(error)):
+            if answer == (None if index < count else Error(str(error))):
                 yield call.value, following
 
     def do_put_nothing(self, state: QueueState, call: Call) -> Answers:
