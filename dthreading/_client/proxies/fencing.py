@@ -167,7 +167,7 @@ def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
     refused after a loss, since its item could not be passed on; once begun, it goes on in the next session.
 
     Raises:
-        LockLost: the call is a change or a `get`, and the caller has lost a lock or permit that it has not released yet.
+        LockLost: it is a change or a `get`, and the caller has lost a lock or permit that it has not released yet.
 
     """
     if policy.gives_back or not (policy.on_lost is CHANGES or policy.uses_up):
