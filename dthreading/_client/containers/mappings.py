@@ -225,7 +225,7 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
     def __ror__(self, other: object) -> dict[K, V]:
         return {**other, **self._proxy_run(self._proxy_copy())} if isinstance(other, Mapping) else NotImplemented
 
-    def __ior__(self, other: Any) -> Self:
+    def __ior__(self, other: Any) -> Self:  # type: ignore[misc]  # `|` gives a plain dict
         self._proxy_run(self._proxy_update(dict(other)))
         return self
 
