@@ -60,7 +60,7 @@ that reports ten thousand tasks in one loop has to slow down.
 """
 
 RECONNECT_S: Final = 0.01
-"""How often `tell` checks on a call that found the connection gone."""
+"""How often a caller checks on a call that waits for the service thread to connect."""
 
 BURST_S: Final = 0.0005
 """Calls launched within this time of each other are a burst, as when many tasks are woken at once."""
@@ -252,6 +252,8 @@ class Client(BaseClient):
                 self._sleep(call, -1)
             elif (left := deadline.left(call, self._clock(), self._service.stalls.connect_s)) > 0:
                 self._sleep(call, min(left, TIMEOUT_MAX))
+            elif not call.policy.parks and self._service.stalls.is_overdue(self._clock(), self.settings.lease):
+                self._sleep(call, RECONNECT_S)  # until the service thread has measured its stall
             else:
                 return self._outcome(call, deadline)
         return True

@@ -226,6 +226,7 @@ class Service:
         check_threads()
         thread = Thread(target=self._run, name="dthreading-client", daemon=True)
         self.starting.append(thread)
+        self.stalls.expected_at = self._clock()
         try:
             thread.start()
             self.started = thread.ident is not None  # else a test has patched `Thread.start` for now
@@ -235,6 +236,7 @@ class Service:
             self.threaded = False  # interpreter shutdown: no more threads can be started
         finally:
             if thread.ident is None:
+                self.stalls.expected_at = NEVER
                 self._not_starting(thread)
 
     def take_over(self) -> None:
@@ -427,6 +429,8 @@ class Service:
             return 0.0
         due = min(now + most_s, self.dialer.next_at(session), self._reporter.again_at, self.periodic_tasks_at)
         due = min(due, self.stalls.listen_until)
+        if link is not self.dialer.link:  # still connecting: a stall shows only after a poll that was due before
+            due = min(due, now + STALL_S / 2)
         if session is not None:
             due = min(due, session.next_at(now))
         if self.inner_turn is not None:

@@ -51,6 +51,10 @@ class Stalls:
         """How much longer than usual a read or write may take."""
         return IO_STALLS_MAX * self.longest_s
 
+    def is_overdue(self, now: float, most_s: float) -> bool:
+        """Whether the thread is in a stall right now. After `most_s` it counts as stuck instead."""
+        return STALL_S <= now - self.expected_at < most_s
+
     def stalled(self, now: float) -> float:
         """Notes that the thread runs only now, later than expected. Returns the delay."""
         delay = now - self.expected_at

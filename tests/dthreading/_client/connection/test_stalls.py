@@ -72,7 +72,8 @@ while caller.is_alive():
     keep_gil(300_000)
 """
     )
-    assert program.communicate(timeout=60)[0] == "(7,)\n"
+    output, errors = program.communicate(timeout=60)
+    assert output == "(7,)\n", errors
 
 
 @posix_only
