@@ -11,8 +11,6 @@ descendants hold. Where there are no abstract sockets, a fork moves the queues a
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
-from __future__ import annotations
-
 import contextlib
 import os
 import select
@@ -68,12 +66,12 @@ class _Lender:
             self._opened = stack.pop_all()
         weakref.finalize(self, self._listener.detach)  # at exit it stays open for as long as the thread may answer
 
-    def offer(self, queue: SharedOnDemand) -> None:
+    def offer(self, queue: "SharedOnDemand") -> None:
         if queue not in self.keys:
             self.keys[queue] = key = os.urandom(KEY_BYTES)
             self._queues[key] = queue
 
-    def keep(self, pipe: int, queues: list[SharedOnDemand]) -> None:
+    def keep(self, pipe: int, queues: list["SharedOnDemand"]) -> None:
         """Keeps the queues until the pipe has no writer, and answers from now on."""
         self._kept[pipe] = queues
         self._poller.register(pipe, select.EPOLLHUP)
@@ -108,7 +106,7 @@ class _Lender:
             connection.shutdown(socket.SHUT_WR)  # a process that was forked meanwhile has a copy of the descriptor
 
 
-def _share(queue: SharedOnDemand) -> dict[str, Any]:
+def _share(queue: "SharedOnDemand") -> dict[str, Any]:
     """Moves the queue, and returns the answer for the child."""
     try:
         local.share(queue)
@@ -143,7 +141,7 @@ class _Fork(threading.local):
 _fork: Final = _Fork()
 _lenders: Final[list[_Lender]] = []
 """This process's, once it has forked with a private queue."""
-_inherited: Final[weakref.WeakKeyDictionary[SharedOnDemand, _Offer]] = weakref.WeakKeyDictionary()
+_inherited: Final[weakref.WeakKeyDictionary["SharedOnDemand", _Offer]] = weakref.WeakKeyDictionary()
 """The queues that an ancestor has, and that this process has not used yet."""
 
 
