@@ -41,6 +41,12 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} cannot use its database: `dthreading status` says why"
+      - alert: DthreadingSnapshotsFail
+        expr: dthreading_worries{kind="snapshots_fail"} > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot save or load snapshots in its database: `dthreading status` says why"
       - alert: DthreadingDiskLost
         expr: dthreading_worries{kind="disk_lost"} > 0
         for: 30s

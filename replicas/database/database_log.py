@@ -18,7 +18,6 @@ from typing import Final
 
 import msgpack
 
-from dthreading.wire.group_ids import descends
 from replicas.database.requests import (
     Answer,
     Append,
@@ -34,6 +33,7 @@ from replicas.database.requests import (
     SnapshotTask,
     Take,
     Written,
+    are_related,
 )
 from replicas.paxos.consensus import Output, Role, Timing
 from replicas.paxos.log import link
@@ -71,7 +71,7 @@ class DatabaseLog:
         replica: an id that the database has given.
         address: where it listens.
         slot, chain, configuration, promised: of the snapshot that it starts from.
-        leap: returns the given settings with a fence floor far above any fence that was ever granted.
+        raise_fence_floor: returns the given settings with a fence floor far above any fence that was ever granted.
 
     """
 
@@ -208,9 +208,13 @@ class DatabaseLog:
     def compact(self, slot: int, chain: int) -> None:
         del chain
         self._own_snapshot = slot
-        if self.ready and slot > self._stored_snapshot and not self._task_running:
-            self._start_task(Save(self._term, Doubt.NONE))
+        self.save_snapshot()
         self._read_due |= bool(self._term)
+
+    def save_snapshot(self) -> None:
+        """Has the newest snapshot saved, if this replica leads and the database lacks it."""
+        if self.ready and self._own_snapshot > self._stored_snapshot and not self._task_running:
+            self._start_task(Save(self._term, Doubt.NONE))
 
     def installed(self, slot: int, configuration: Configuration, chain: int, promised: Ballot) -> None:
         assert not self.leads
@@ -351,7 +355,7 @@ class DatabaseLog:
 
     def _on_found(self, found: Found) -> None:
         ours = self.configuration.cluster
-        if not (found.group == ours or descends(found.group, ours) or descends(ours, found.group)):
+        if not are_related(found.group, ours):
             self.outcome = f"the database holds another group now, {found.group}, and not {ours}"
             return
         # Whether commits wait for a standby is noted with a term, so a change of that takes a new one.

@@ -10,7 +10,13 @@ from __future__ import annotations
 from enum import IntEnum
 from typing import NamedTuple, TypeAlias
 
+from dthreading.wire.group_ids import descends
 from replicas.paxos.values import Member
+
+
+def are_related(one: str, other: str) -> bool:
+    """Whether two ids name the same group, before or after its database was copied or restored."""
+    return one == other or descends(one, other) or descends(other, one)
 
 
 class Doubt(IntEnum):

@@ -37,6 +37,7 @@ class Kind(StrEnum):
     NO_LEADER = auto()
     MEMBER_SILENT = auto()
     DATABASE_AWAY = auto()
+    SNAPSHOTS_FAIL = auto()
     DISK_LOST = auto()
     TWO_GROUPS = auto()
     DIRECTORY_GONE = auto()
@@ -109,6 +110,12 @@ def _of_group(status: dict[str, Any]) -> Iterator[Problem]:
     elif status["leader"] is None and status["role"] != "newcomer":
         text = f"{address} hears no leader: {_why_leaderless(status)}"
         yield Problem(Kind.NO_LEADER, text, f"{address} hears a leader again")
+    if (error := status.get("database_snapshot_error")) and not status["database_trouble"]:
+        text = (
+            f"{address} has trouble with snapshots in the database {status['database']}. Check its password, its"
+            f" rights, and the database's free space and connections: {error}"
+        )
+        yield Problem(Kind.SNAPSHOTS_FAIL, text, f"the snapshots of {address} work again")
     group, replica = status.get("sought") or (status["cluster"], 0)
     if group != status["cluster"] and not descends(status["cluster"], group):
         text = (

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 import psycopg
 
 from replicas.daemon.database import saved_states
+from replicas.daemon.database.heartbeats import Heartbeats
 from replicas.daemon.database.postgres_link import PostgresLink
 from replicas.daemon.database.tables import SILENCE_S, Tables, reason
 from replicas.daemon.disk.snapshot_thread import restored
@@ -16,7 +17,7 @@ from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import HAND_OVER_POLL_S, HAND_OVER_S, Daemon, now_ms
 from replicas.database.database_log import DatabaseLog
-from replicas.database.requests import Answer, Append, Doubt, Found, Lost, Save, SnapshotTask
+from replicas.database.requests import Answer, Append, Doubt, Found, Lost, Save, SnapshotTask, are_related
 from replicas.replica.members.admission import Admission
 from replicas.storage import MemoryStorage
 
@@ -30,10 +31,13 @@ if TYPE_CHECKING:
 __all__ = ["DatabaseDaemon"]
 
 PATIENCE_ELECTIONS: Final = 5
-"""A request that has no answer after this many election timeouts is given up, with its connection."""
+"""A request is given up after this many election timeouts of silence, with its connection."""
 
 POLL_S: Final = 0.25
-"""How often that timeout is checked."""
+"""How often that timeout is checked, at the least."""
+
+SAVE_AGAIN_S: Final = 5.0
+"""The pause before a snapshot that could not be saved is tried again."""
 
 
 def _secret_names(credentials: Credentials) -> list[str]:
@@ -67,8 +71,11 @@ class DatabaseDaemon(Daemon):
         self._link = PostgresLink(
             self.loop, self.replica, lambda: tables.connect_log(self.replica, address), self._answered, self._give_up
         )
+        self._heartbeats = Heartbeats(tables, self.replica)
         self._appends = False
         self._last_error = ""
+        self._snapshot_error = ""  # why the last snapshot task failed
+        self._save_again_s: float | None = None  # when to repeat it, if it was to save one
         self._found: Found | None = None
         self._given_back = self._renewed = 0
         self._noted: tuple[int, str] | None = None  # the term and secret last recorded in the database
@@ -92,6 +99,7 @@ class DatabaseDaemon(Daemon):
         return {
             "database": self._tables.name,
             "database_trouble": self._last_error,
+            "database_snapshot_error": self._snapshot_error,
             "database_synchronous": self._found is not None and self._found.synchronous,
             "database_given_back": self._given_back,
             "database_renewed": self._renewed,
@@ -154,8 +162,12 @@ class DatabaseDaemon(Daemon):
             self.log.took.add(self.loop.time() - self._link.asked_s)
         elif type(answer) is Found:
             self._found = answer
+            if are_related(answer.group, self._tables.group):
+                self._tables.group = answer.group
             for member, version in answer.servers:
                 core.upgrading.knows(member.id, version)
+            if self._snapshot_error and not self._needs_snapshot_task(answer):
+                self._snapshot_error, self._save_again_s = "", None
         if self._last_error and (consensus.ready or consensus.follows):  # reads prove nothing: commits may still hang
             self._last_error = ""
         self._ask()
@@ -164,8 +176,13 @@ class DatabaseDaemon(Daemon):
     def _poll(self) -> None:
         if not self._halted:
             self._link.check_timeout(PATIENCE_ELECTIONS * self.options.election_ms / 1000)
+            heartbeat_s = self.options.timing.heartbeat_ms / 1000
+            is_uploading = self._link.is_uploading(heartbeat_s)
+            if is_uploading:
+                self._heartbeats.send()
             self._note_secret()
-            self.loop.call_later(POLL_S, self._poll)
+            self._save_again()
+            self.loop.call_later(min(heartbeat_s, POLL_S) if is_uploading else POLL_S, self._poll)
 
     def _note_secret(self) -> None:
         """Records the secret's name in the database when it changes, and in each term: a failover may have lost it."""
@@ -195,6 +212,18 @@ class DatabaseDaemon(Daemon):
 
     # --- snapshots
 
+    def _needs_snapshot_task(self, found: Found) -> bool:
+        """Whether this replica may still have a snapshot to load or to save."""
+        if self._database.follows:
+            return found.snapshot > self._database.chosen
+        assert self.storage.snapshot is not None
+        return not self._database.ready or found.snapshot < self.storage.snapshot.slot
+
+    def _save_again(self) -> None:
+        """Repeats a save that has failed: the next snapshot may be days away."""
+        if self._save_again_s is not None and self.loop.time() >= self._save_again_s and self.woken():
+            self._database.save_snapshot()
+
     def _run_task(self, task: SnapshotTask) -> tuple[SnapshotHeader | None, Machine | None] | Exception:
         """Saves or loads a snapshot. Runs on the snapshots' thread."""
         try:
@@ -207,11 +236,17 @@ class DatabaseDaemon(Daemon):
     def _task_done(
         self, task: SnapshotTask, done: tuple[SnapshotHeader | None, Machine | None] | Exception, gives_back: bool
     ) -> None:
+        former_error, self._snapshot_error, self._save_again_s = self._snapshot_error, "", None
         match done:
             case FatalError():
                 self._give_up(done)
             case Exception():
-                log.warning("a snapshot was not %s: %s", "saved" if type(task) is Save else "loaded", reason(done))
+                self._snapshot_error = (
+                    f"a snapshot was not {'saved' if type(task) is Save else 'loaded'}: {reason(done)}"
+                )
+                self._save_again_s = self.loop.time() + SAVE_AGAIN_S if type(task) is Save else None
+                if self._snapshot_error != former_error:
+                    log.warning("%s", self._snapshot_error)
             case (None, _):
                 pass
             case (header, None) if isinstance(task, Save) and task.doubt >= Doubt.LOSS:

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Final
 import psycopg
 from psycopg import pq
 
-from replicas.daemon.database.tables import Connection, reason
+from replicas.daemon.database.silence import Silence
+from replicas.daemon.database.tables import SETTINGS, UPLOAD_TIMEOUT, Connection, reason
 from replicas.daemon.process.exits import FatalError
 from replicas.database.requests import (
     Answer,
@@ -42,6 +43,16 @@ __all__ = ["PostgresLink"]
 
 CANCEL_S: Final = 1.0
 """How long it may take to cancel a request, before the next connection is made."""
+
+LARGE_BYTES: Final = 16 * 1024
+"""A smaller batch arrives within a heartbeat on any usable link."""
+
+HUGE_BYTES: Final = 2 * 1024 * 1024
+"""A larger batch may take longer than `idle_session_timeout`, which is raised for it at the cost of a round trip."""
+
+UNSEEN_BYTES_PER_S: Final = 1_000_000
+UNSEEN_S_MAX: Final = 10.0
+"""A tunnel or proxy accepts megabytes at once and passes them on unseen, so a batch adds to the silence allowed."""
 
 _GOOD: Final = frozenset({pq.ExecStatus.TUPLES_OK, pq.ExecStatus.COMMAND_OK})
 
@@ -79,6 +90,10 @@ class PostgresLink:
         self._question: DatabaseRequest | None = None
         self._result: PGresult | None = None
         self._error = ""  # why the request, or the next one, is lost
+        self._silence = Silence(-1, 0.0)
+        self._batch_bytes = 0  # the size of the request's batch
+        self._allows_huge = False  # whether the session has `UPLOAD_TIMEOUT`
+        self._sets_timeout = False  # whether the statement in progress changes that, ahead of the request
         self.asked_s = 0.0
         """When the last request was sent."""
 
@@ -93,15 +108,17 @@ class PostgresLink:
         else:
             threading.Thread(target=self._dial, name="dthreading-database", daemon=True).start()
 
+    def is_uploading(self, longer_than_s: float) -> bool:
+        """Whether a large batch has been on its way for that long."""
+        is_pending = self._connection is not None and self._question is not None
+        return is_pending and self._batch_bytes >= LARGE_BYTES and self._loop.time() > self.asked_s + longer_than_s
+
     def check_timeout(self, patience_s: float) -> None:
-        """Gives up a request that has had no answer for `patience_s`. Called periodically."""
-        if self._connection is not None and self._question is not None:
-            self._ready(select.EPOLLIN)  # read first: it may be this process that stalled
-        if (
-            self._connection is not None
-            and self._question is not None
-            and self._loop.time() > self.asked_s + patience_s
-        ):
+        """Gives up a request of which no byte has moved for `patience_s`. Called periodically."""
+        if self._connection is None or self._question is None:
+            return
+        patience_s += min(self._batch_bytes // UNSEEN_BYTES_PER_S, UNSEEN_S_MAX)
+        if self._silence.seconds(self._loop.time()) > patience_s:
             self._connection.fell_silent()
             self._break(f"it has not answered within {patience_s:g} s: is a standby down that commits wait for?")
 
@@ -130,7 +147,7 @@ class PostgresLink:
                 self._loop.call_soon_threadsafe(self._refused, error)
 
     def _connected(self, connection: Connection, location: Location) -> None:
-        self._connection, self._location = connection, location
+        self._connection, self._location, self._allows_huge = connection, location, False
         connection.add_notice_handler(self._warned)
         # libpq closes its descriptor when the connection breaks, before we can remove it from epoll.
         self._descriptor = os.dup(connection.fileno())
@@ -175,11 +192,20 @@ class PostgresLink:
                 name, values = b"take", (former, term, leader, int(doubt), *self._location)
             case _:
                 raise AssertionError(self._question)
+        values = (connection.group, *values)
         formats = [int(type(value) is bytes) for value in values]
         words = [value if isinstance(value, bytes) else str(value).encode() for value in values]
         self.asked_s = self._loop.time()
+        self._silence = Silence(self._descriptor, self.asked_s)
+        self._batch_bytes = len(self._question.batch.entries) if type(self._question) is Append else 0
+        self._sets_timeout = self._allows_huge != (self._batch_bytes >= HUGE_BYTES)
         try:
-            connection.pgconn.send_query_prepared(b"dthreading_" + name, words, formats, pq.Format.BINARY)
+            if self._sets_timeout:
+                self._allows_huge = not self._allows_huge
+                timeout = UPLOAD_TIMEOUT if self._allows_huge else SETTINGS["idle_session_timeout"]
+                connection.pgconn.send_query(f"SET idle_session_timeout = '{timeout}'".encode())
+            else:
+                connection.pgconn.send_query_prepared(b"dthreading_" + name, words, formats, pq.Format.BINARY)
             if connection.pgconn.flush():
                 self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN | select.EPOLLOUT)
         except psycopg.Error as error:
@@ -187,14 +213,20 @@ class PostgresLink:
 
     def _ready(self, events: int) -> None:
         assert self._connection is not None
+        self._silence.since_s = self._loop.time()
         try:
             result = self._receive(self._connection.pgconn, events)
             if result is None:
+                return
+            if self._sets_timeout:
+                self._send(self._connection)
                 return
             answer = self._found(result) if type(self._question) is Read else Written(result.command_tuples == 1)
         except psycopg.Error as error:
             self._break(reason(error))
             return
+        if type(answer) is Found:  # `DatabaseLog` writes nothing more if it is not its group
+            self._connection.group = answer.group
         self._question = None
         self._answered(answer)
 
@@ -211,8 +243,6 @@ class PostgresLink:
                 result, self._result = self._result, None
                 if self._error or result is None:
                     raise psycopg.OperationalError("it gave no answer")
-                if type(self._question) is Read and not (result.ntuples and result.get_value(0, 0) == bytes(4)):
-                    raise psycopg.OperationalError("the table dthreading_group is empty")
                 return result
             if result.status not in _GOOD:
                 self._error = self._error or " ".join(result.get_error_message().split()) or "it broke off"
@@ -220,6 +250,8 @@ class PostgresLink:
         return None
 
     def _found(self, result: PGresult) -> Found:
+        if not (result.ntuples and result.get_value(0, 0) == bytes(4)):
+            raise psycopg.OperationalError("the table dthreading_group is empty")
         kinds: tuple[list[tuple[list[int], bytes]], ...] = [], [], []
         for row in range(result.ntuples):
             kind, numbers, data = (bytes(result.get_value(row, column) or b"") for column in range(3))

@@ -30,7 +30,9 @@ __all__ = ["enter", "load", "raise_fence_floor", "restore", "save"]
 AGAIN_S: Final = 0.5
 """Between two tries of a server that starts while the database is away."""
 
-_PERMANENT: Final = re.compile(r"authentication failed|no password|pg_hba|does not exist|not found|invalid|permi[st]")
+_PERMANENT: Final = re.compile(
+    r"authentication failed|no password|pg_hba|does not exist|not found|invalid|permi[st]|unsupported startup"
+)
 """libpq's messages for connection errors that waiting will not cure. It has no codes for them."""
 
 T = TypeVar("T")
@@ -43,7 +45,7 @@ def enter(tables: Tables, storage: MemoryStorage, address: str, secret_names: li
         FatalError: the database is unusable. One that is only unreachable is waited for.
 
     """
-    if not _retrying(tables.make):
+    if not _retrying(lambda: tables.make(address)):
         settings = Limits(machine_version=MACHINE_VERSION).to_settings()
         configuration = Configuration(secrets.token_hex(8), 1, (), settings)
         machine = Machine(configuration)
@@ -54,7 +56,7 @@ def enter(tables: Tables, storage: MemoryStorage, address: str, secret_names: li
         log.warning(
             "whoever stands between here and %s can do all in the group: ask for sslmode=verify-full", tables.name
         )
-    _retrying(lambda: load(tables, storage))
+    tables.group = _retrying(lambda: load(tables, storage)).configuration.cluster
     if secret_names and _retrying(lambda: tables.claim_secret(secret_names[0])) not in secret_names:
         raise FatalError(
             ExitCode.REFUSED,

@@ -6,22 +6,28 @@
 from __future__ import annotations
 
 import contextlib
+import os
 import re
 import secrets
+import ssl
 import time
 from collections.abc import Callable, Generator, Iterator
+from pathlib import Path
 from typing import Any, Final
 
 import psycopg
+from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict
 
+from replicas.daemon.database.schemas import choose_schema
+from replicas.daemon.database.silence import Silence
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.settings.address import Address
-from replicas.database.requests import Doubt, Location
+from replicas.database.requests import Doubt, Location, are_related
 from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.storage import SnapshotHeader
 
-__all__ = ["SCHEMA", "Connection", "Tables", "reason"]
+__all__ = ["SCHEMA", "SETTINGS", "UPLOAD_TIMEOUT", "Connection", "Tables", "reason"]
 
 FORMAT: Final = 1
 """The version of the schema. A server leaves tables of an unknown version alone."""
@@ -92,6 +98,17 @@ SETTINGS: Final = {
 }
 """Set on each connection, overriding those of the role and the database."""
 
+UPLOAD_TIMEOUT: Final = "15min"
+"""The `idle_session_timeout` before a large statement: a session counts as idle until all of it has arrived."""
+
+CERTIFICATE_BUNDLES: Final = (
+    "/etc/ssl/certs/ca-certificates.crt",
+    "/etc/pki/tls/certs/ca-bundle.crt",
+    "/etc/ssl/ca-bundle.pem",
+    "/etc/ssl/cert.pem",
+)
+"""Where Debian, Red Hat, SUSE and Alpine keep the trusted authorities, for a Python that does not know the place."""
+
 _UNESCAPED_PASSWORD: Final = re.compile(r"postgres(ql)?://[^?]*[/@][^?]*@")
 """Matches a password with an unescaped / or @. libpq takes its parts for host, port or database, and shows them in
 errors.
@@ -102,11 +119,15 @@ _CONNECTED: Final = """
     WHERE application_name = s.process AND datid = (SELECT oid FROM pg_database WHERE datname = current_database())"""
 _SYNCHRONOUS: Final = "(current_setting('synchronous_standby_names') <> '')"
 
+# Every write names the group, since the tables may be replaced under a connection.
+_OURS: Final = "NOT EXISTS (SELECT FROM dthreading_group WHERE id <> %(group)s)"
+_TERM: Final = "id = $1::text AND term = $2::bigint"
+
 # The row is locked, and gets no new version: while a backup runs for hours no chain of versions grows. The lock is
 # written to the WAL, so its commit waits for the standby. A leader whose commits wait no longer has to take a new term.
-_IN_TERM: Final = f"FROM dthreading_group WHERE term = $1::bigint AND synchronous = {_SYNCHRONOUS}"
-_BEHIND: Final = "(slot = $2::bigint - 1 OR EXISTS (SELECT FROM dthreading_log WHERE last = $2::bigint - 1))"
-_INSERT: Final = "INSERT INTO dthreading_log SELECT $3::bigint, $2::bigint, $4::bigint, $5::bytea"
+_IN_TERM: Final = f"FROM dthreading_group WHERE {_TERM} AND synchronous = {_SYNCHRONOUS}"
+_BEHIND: Final = "(slot = $3::bigint - 1 OR EXISTS (SELECT FROM dthreading_log WHERE last = $3::bigint - 1))"
+_INSERT: Final = "INSERT INTO dthreading_log SELECT $4::bigint, $3::bigint, $5::bigint, $6::bytea"
 
 BUSY_S: Final = 3
 """For this long a running statement of the leader counts as a sign of life. No longer, since a backend that waits for a
@@ -120,18 +141,18 @@ READ_BYTES: Final = 1024 * 1024
 STATEMENTS: Final = {
     "append": f"{_INSERT} {_IN_TERM} AND {_BEHIND} FOR SHARE",
     "begin": f"""
-        WITH begun AS (UPDATE dthreading_group SET doubt = 0 WHERE term = $1::bigint AND {_BEHIND} RETURNING 1)
+        WITH begun AS (UPDATE dthreading_group SET doubt = 0 WHERE {_TERM} AND {_BEHIND} RETURNING 1)
         {_INSERT} FROM begun""",
     "confirm": f"SELECT {_IN_TERM} FOR SHARE",
     "take": f"""
-        UPDATE dthreading_group SET term = $2::bigint, leader = $3::integer, doubt = greatest(doubt, $4::integer),
-            system = $5::text, timeline = $6::text, synchronous = {_SYNCHRONOUS}
-        WHERE term = $1::bigint""",
+        UPDATE dthreading_group SET term = $3::bigint, leader = $4::integer, doubt = greatest(doubt, $5::integer),
+            system = $6::text, timeline = $7::text, synchronous = {_SYNCHRONOUS}
+        WHERE {_TERM}""",
     # Three kinds of rows: the group's, then servers, then batches. Their columns are of the same types.
     "read": f"""
         SELECT 0, ARRAY[g.term, g.leader, g.doubt, g.synchronous::integer, {_SYNCHRONOUS}::integer,
                 g.slot, greatest(l.last, g.slot), CASE WHEN l.last > g.slot THEN l.chain ELSE g.chain END,
-                CASE WHEN g.leader = $2::integer THEN nextval('dthreading_beat')
+                CASE WHEN g.id = $1::text AND g.leader = $3::integer THEN nextval('dthreading_beat')
                     ELSE (SELECT last_value * is_called::integer FROM dthreading_beat) END,
                 (SELECT count(*) FROM dthreading_server s WHERE s.id = g.leader AND EXISTS (
                     {_CONNECTED} AND state = 'active' AND wait_event_type IS DISTINCT FROM 'Client'
@@ -144,27 +165,32 @@ STATEMENTS: Final = {
         UNION ALL
         SELECT 2, ARRAY[first, last, chain]::text, entries, last FROM (
             SELECT *, sum(octet_length(entries)) OVER (ORDER BY last) - octet_length(entries) AS before
-            FROM dthreading_log WHERE last > $1::bigint ORDER BY last LIMIT {READ_BATCHES}
+            FROM dthreading_log WHERE last > $2::bigint ORDER BY last LIMIT {READ_BATCHES}
         ) l WHERE before < {READ_BYTES}
         ORDER BY 1, place""",
 }
-"""The requests of `replicas.database.requests`: each is one statement, and so one transaction."""
+"""The requests of `replicas.database.requests`: each is one statement, and so one transaction. The first
+parameter is the id of the group.
+"""
 
 
 class Connection(psycopg.Connection[tuple[Any, ...]]):
     """A connection on which nothing blocks for ever: see `SILENCE_S`."""
 
     fell_silent: Callable[[], None]
+    group = ""
+    """The id of the group that was last seen on this connection. Writes are conditional on it."""
 
     def wait(self, gen: Generator[Any, Any, Any], *arguments: Any, **options: Any) -> Any:
         """All that blocks goes through here; `gen` is told several times a second whether the socket is ready."""
 
         def watched() -> Generator[Any, Any, Any]:
             try:
-                awaited, moved_s = next(gen), time.monotonic()
-                while (ready := (yield awaited)) or time.monotonic() < moved_s + SILENCE_S:
+                awaited, silence = next(gen), Silence(self.pgconn.socket, time.monotonic())
+                while (ready := (yield awaited)) or silence.seconds(time.monotonic()) < SILENCE_S:
                     awaited = gen.send(ready)
-                    moved_s = time.monotonic() if ready else moved_s
+                    if ready:
+                        silence.since_s = time.monotonic()
             except StopIteration as end:
                 return end.value
             raise TimeoutError
@@ -200,6 +226,15 @@ def _row(connection: Connection, statement: str, *values: object) -> tuple[Any, 
     return connection.execute(statement, values or None).fetchone() or ()
 
 
+def _use_system_certificates() -> None:
+    """Makes `sslrootcert=system` work with psycopg's wheels, whose OpenSSL looks in a folder of the build machine."""
+    paths = ssl.get_default_verify_paths()
+    bundle = paths.cafile or next((path for path in CERTIFICATE_BUNDLES if Path(path).is_file()), None)
+    for variable, path in (("SSL_CERT_FILE", bundle), ("SSL_CERT_DIR", paths.capath)):
+        if path:
+            os.environ.setdefault(variable, path)
+
+
 class Tables:
     """The tables of one group. Each method connects anew, and may raise `psycopg.Error`.
 
@@ -227,6 +262,12 @@ class Tables:
         """The name of the database that answered last, for messages."""
         self.is_exposed = False
         """Whether the database is remote and its certificate is not verified."""
+        self.group = ""
+        """The id of this server's group, once it is known. Tables that hold an unrelated group are refused."""
+        self._schema: str | None = None
+        self._unfinished = ""  # the name of a snapshot whose parts were not all written
+        self._gateways: set[tuple[str, int]] = set()  # the hosts that were found not to be poolers
+        _use_system_certificates()
 
     def _rotate_hosts(self) -> None:
         """Moves the first host to the end: one that accepts and then stays silent would otherwise be
@@ -237,30 +278,80 @@ class Tables:
         }
         self._parameters = self._parameters | {key: ",".join([*rest, first]) for key, (first, *rest) in lists.items()}
 
-    def _connect(self) -> Connection:
+    def _open(self) -> Connection:
         try:
             connection = Connection.connect(autocommit=True, prepare_threshold=None, **self._parameters)
         except UnicodeError as error:
             raise FatalError(ExitCode.REFUSED, f"--database names a host that cannot be looked up: {error}") from None
         connection.fell_silent = self._rotate_hosts
+        return connection
+
+    def connect(self) -> Connection:
+        """A new connection to the group's tables.
+
+        Raises:
+            FatalError: the database is unsuitable, or holds another group now.
+
+        """
+        connection = self._open()
         with _closing_on_error(connection):
             info = connection.info
-            self.name = f"{info.dbname} at {info.host}:{info.port}"
+            schema = "" if self._schema in {None, "public"} else f" (schema {self._schema})"
+            self.name = f"{info.dbname} at {info.host}:{info.port}{schema}"
             is_local = info.host.startswith(("/", "@")) or Address(info.hostaddr or info.host, 0).is_local
             self.is_exposed = not is_local and info.get_parameters().get("sslmode") != "verify-full"
             if info.server_version < OLDEST_POSTGRESQL * 10_000:
                 raise FatalError(ExitCode.REFUSED, f"{self.name} is older than PostgreSQL {OLDEST_POSTGRESQL}")
-            if _row(connection, "SELECT pg_backend_pid()") != (info.backend_pid,):
+            if self._is_pooled(connection):
                 message = f"{self.name} is a pooler, whose connections are not ours alone: name the database itself"
                 raise FatalError(ExitCode.REFUSED, message)
-            connection.execute("".join(f"SET {name} = '{value}';" for name, value in SETTINGS.items()))
+            settings = "".join(f"SET {name} = '{value}';" for name, value in SETTINGS.items())
+            if self._schema is not None:
+                settings += f"SET search_path = {sql.Identifier(self._schema).as_string(connection)}"
+            connection.execute(settings)
+            if self.group:
+                connection.group = self._checked_group(connection)
         return connection
+
+    def _is_pooled(self, connection: Connection) -> bool:
+        """Whether statements of several connections share backends. A gateway may only hide the backend's id."""
+        statement, host = "SELECT pg_backend_pid()", (connection.info.host, connection.info.port)
+        backend = _row(connection, statement)
+        if backend == (connection.info.backend_pid,):
+            return False
+        if _row(connection, statement) != backend:
+            return True
+        if host not in self._gateways:
+            # A pooler gives the idle backend to the other connection, or takes turns among several.
+            with self._open() as other:
+                first, second, again = (_row(each, statement) for each in (other, other, connection))
+            if first == backend or second != first or again != backend:
+                return True
+            self._gateways.add(host)
+        return False
+
+    def _checked_group(self, connection: Connection) -> str:
+        ours, found = self.group, "".join(_row(connection, "SELECT id FROM dthreading_group"))
+        if not found:
+            raise psycopg.OperationalError("the table dthreading_group is empty")
+        if not are_related(found, ours):
+            message = f"the database holds another group now, {found}, and not {ours}: start this replica again"
+            raise FatalError(ExitCode.FAILED, message)
+        return found
 
     # --- the beginning
 
-    def make(self) -> bool:
-        """Creates the tables if they are missing. Returns whether they hold a group."""
-        with self._connect() as connection:
+    def make(self, address: str = "") -> bool:
+        """Chooses the schema for good, and creates the tables if they are missing. Returns whether they hold a group.
+
+        Args:
+            address: where this server listens.
+
+        """
+        if self._schema is None:
+            with self.connect() as connection:
+                self._schema = choose_schema(connection, address)
+        with self.connect() as connection:
             missing = "SELECT WHERE to_regclass('dthreading_group') IS NULL"
             if connection.execute(missing).rowcount:
                 # The lock is the session's, so that the next transaction sees what its last owner has made.
@@ -274,28 +365,31 @@ class Tables:
 
     def found(self, header: SnapshotHeader, contents: bytes) -> bool:
         """Founds a group with this snapshot. False: there is one already."""
-        with self._connect() as connection:
-            name = _write_parts(connection, header, contents)
+        with self.connect() as connection:
+            connection.group = header.configuration.cluster
+            name = secrets.token_hex(8)
+            is_whole = _write_parts(connection, name, header, contents)
             group = header.configuration.cluster, header.promised.round, name, header.slot, header.chain
             statement = """
                 INSERT INTO dthreading_group (id, term, snapshot, slot, chain, system, timeline)
                 VALUES (%s, %s, %s, %s, %s, %s, %s) ON CONFLICT DO NOTHING"""
-            is_new = bool(connection.execute(statement, (*group, *_location_of(connection))).rowcount)
+            is_new = is_whole and bool(connection.execute(statement, (*group, *_location_of(connection))).rowcount)
             if not is_new:
                 connection.execute("DELETE FROM dthreading_snapshot WHERE name = %s", (name,))
             return is_new
 
     def claim_secret(self, name: str) -> str:
         """The name of the group's secret, which is this one if it has had none. See `Key.group`."""
-        with self._connect() as connection:
-            connection.execute("UPDATE dthreading_group SET secret = %s WHERE secret = ''", (name,))
+        with self.connect() as connection:
+            statement = "UPDATE dthreading_group SET secret = %s WHERE id = %s AND secret = ''"
+            connection.execute(statement, (name, connection.group))
             return "".join(_row(connection, "SELECT secret FROM dthreading_group"))
 
     def note_secret(self, term: int, name: str) -> None:
         """Records the leader's secret as the group's."""
-        with self._connect() as connection:
-            statement = "UPDATE dthreading_group SET secret = %s WHERE term = %s AND secret <> %s"
-            connection.execute(statement, (name, term, name))
+        with self.connect() as connection:
+            statement = "UPDATE dthreading_group SET secret = %s WHERE id = %s AND term = %s AND secret <> %s"
+            connection.execute(statement, (name, connection.group, term, name))
 
     def enter(self, address: str) -> int:
         """Registers this server under an id above all others. Disconnected servers are removed; they register again on
@@ -303,25 +397,30 @@ class Tables:
 
         Ids are at least the group's age in seconds, so they also exceed those that a restored backup has forgotten.
         """
-        statement = """
+        statement = f"""
             INSERT INTO dthreading_server SELECT greatest(max(id), (
                 SELECT floor(extract(epoch FROM now() - founded)) FROM dthreading_group
-            ), 0) + 1, %s, %s, %s, pg_backend_pid()
-            FROM dthreading_server ON CONFLICT DO NOTHING RETURNING id"""
-        with self._connect() as connection:
-            while not (row := _row(connection, statement, self._process, address, MACHINE_VERSION)):
-                pass  # another server has taken that id at the same moment
-            connection.execute(f"DELETE FROM dthreading_server s WHERE id < %s AND NOT EXISTS ({_CONNECTED})", row)
+            ), 0) + 1, %(process)s, %(address)s, {MACHINE_VERSION}, pg_backend_pid()
+            FROM dthreading_server HAVING {_OURS} ON CONFLICT DO NOTHING RETURNING id"""
+        with self.connect() as connection:
+            while not (row := _write(connection, statement, process=self._process, address=address).fetchone()):
+                # Another server has taken that id at the same moment, or the group has changed.
+                connection.group = self._checked_group(connection)
+            statement = f"DELETE FROM dthreading_server s WHERE id < %(id)s AND NOT EXISTS ({_CONNECTED}) AND {_OURS}"
+            _write(connection, statement, id=row[0])
             return int(row[0])
 
     def connect_log(self, replica: int, address: str) -> tuple[Connection, Location]:
         """The connection for `STATEMENTS`, by which the others see that this replica is there."""
-        statement = """
-            INSERT INTO dthreading_server AS s VALUES (%s, %s, %s, %s, pg_backend_pid())
+        statement = f"""
+            INSERT INTO dthreading_server AS s
+            SELECT %(id)s, %(process)s, %(address)s, {MACHINE_VERSION}, pg_backend_pid() WHERE {_OURS}
             ON CONFLICT (id) DO UPDATE SET backend = excluded.backend WHERE s.process = excluded.process"""
-        connection = self._connect()
+        connection = self.connect()
         with _closing_on_error(connection):
-            if not connection.execute(statement, (replica, self._process, address, MACHINE_VERSION)).rowcount:
+            if not _write(connection, statement, id=replica, process=self._process, address=address).rowcount:
+                if self._checked_group(connection) != connection.group:
+                    raise psycopg.OperationalError("its group has just taken a new id")
                 message = f"the database has forgotten replica {replica}, and has given its id to another one"
                 raise FatalError(ExitCode.FAILED, f"{message}: start this one again")
             connection.execute(
@@ -333,12 +432,17 @@ class Tables:
                 connection.execute(f"PREPARE dthreading_{name} AS {text}")
             return connection, _location_of(connection)
 
+    def beat(self, connection: Connection, replica: int) -> None:
+        """Gives a sign of life, if that replica leads."""
+        statement = "SELECT nextval('dthreading_beat') FROM dthreading_group WHERE id = %s AND leader = %s"
+        connection.execute(statement, (self.group, replica))
+
     # --- snapshots
 
     def load(self) -> tuple[bytes, bytes]:
         """The header and the contents of the group's snapshot."""
         statement = "SELECT contents FROM dthreading_snapshot JOIN dthreading_group ON name = snapshot ORDER BY part"
-        with self._connect() as connection:
+        with self.connect() as connection:
             parts = [part for (part,) in connection.execute(statement, binary=True)]
         return b"".join(parts[:1]), b"".join(parts[1:])
 
@@ -347,32 +451,47 @@ class Tables:
 
         No transaction stays open between two statements: a new leader would wait for a process that stands still.
         """
-        with self._connect() as connection:
+        with self.connect() as connection:
             before = _row(connection, "SELECT slot FROM dthreading_group")
-            name = _write_parts(connection, header, contents)
+            # Otherwise each failed attempt would take more space, of which there may be too little already.
+            connection.execute("DELETE FROM dthreading_snapshot WHERE name = %s", (self._unfinished,))
+            name = self._unfinished = secrets.token_hex(8)
+            is_whole = _write_parts(connection, name, header, contents)
+            self._unfinished = ""  # the next statement may take effect even if it seems to fail
             statement = """
                 UPDATE dthreading_group SET id = %s, snapshot = %s, slot = %s, chain = %s, doubt = least(doubt, %s)
-                WHERE term = %s AND leader = %s AND slot < %s"""
+                WHERE id = %s AND term = %s AND leader = %s AND slot < %s"""
             doubt = int(Doubt.NONE if renews else max(Doubt))
-            values = header.configuration.cluster, name, header.slot, header.chain, doubt, term, replica, header.slot
-            is_saved = bool(connection.execute(statement, values).rowcount)
+            values = header.configuration.cluster, name, header.slot, header.chain, doubt
+            conditions = connection.group, term, replica, header.slot
+            is_saved = is_whole and bool(connection.execute(statement, (*values, *conditions)).rowcount)
+            if is_saved:
+                connection.group = header.configuration.cluster
             statement = """
                 DELETE FROM dthreading_snapshot USING dthreading_group
-                WHERE name <> snapshot AND (name = %s OR term = %s AND leader = %s)"""
-            connection.execute(statement, (name, term, replica))
+                WHERE name <> snapshot AND (name = %s OR id = %s AND term = %s AND leader = %s)"""
+            connection.execute(statement, (name, connection.group, term, replica))
             if is_saved:
                 # Keep the log since the previous snapshot, so that followers that are slightly behind need no snapshot.
-                connection.execute("DELETE FROM dthreading_log WHERE last <= %s", before)
+                _write(connection, f"DELETE FROM dthreading_log WHERE last <= %(slot)s AND {_OURS}", slot=before[0])
             return is_saved
 
 
-def _write_parts(connection: Connection, header: SnapshotHeader, contents: bytes) -> str:
-    """Writes a snapshot under a new name, which has no effect until the group's row refers to it."""
-    name, view = secrets.token_hex(8), memoryview(contents)
+def _write(connection: Connection, statement: str, **values: object) -> psycopg.Cursor[tuple[Any, ...]]:
+    """Executes a statement that has the condition `_OURS`."""
+    return connection.execute(statement, {**values, "group": connection.group})
+
+
+def _write_parts(connection: Connection, name: str, header: SnapshotHeader, contents: bytes) -> bool:
+    """Writes a snapshot, which has no effect until the group's row names it. False: the tables hold another group."""
+    view = memoryview(contents)
     parts = [header.encode(), *(view[start : start + PART_BYTES] for start in range(0, len(view), PART_BYTES))]
+    connection.execute(f"SET idle_session_timeout = '{UPLOAD_TIMEOUT}'")
+    statement = f"INSERT INTO dthreading_snapshot SELECT %(name)s, %(number)s, %(part)b WHERE {_OURS}"
     for number, part in enumerate(parts):
-        connection.execute("INSERT INTO dthreading_snapshot VALUES (%s, %s, %b)", (name, number, part))
-    return name
+        if not _write(connection, statement, name=name, number=number, part=part).rowcount:
+            return False
+    return True
 
 
 @contextlib.contextmanager

@@ -1,0 +1,44 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Sends a leader's heartbeats over a second connection while a large batch occupies the first.
+
+Otherwise a follower would take over, be sent the same large call, and lose its term in the same way.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import threading
+from typing import Final
+
+import psycopg
+
+from replicas.daemon.database.tables import Tables
+from replicas.daemon.process.exits import FatalError
+
+__all__ = ["Heartbeats"]
+
+LINGER_S: Final = 20.0
+"""How long the connection is kept after the last heartbeat: less than the database's `idle_session_timeout`."""
+
+
+class Heartbeats:
+    """A thread that runs only while heartbeats are wanted. It sends none by itself, so a stalled leader is replaced."""
+
+    def __init__(self, tables: Tables, replica: int) -> None:
+        self._tables, self._replica = tables, replica
+        self._wanted = threading.Event()
+        self._thread: threading.Thread | None = None
+
+    def send(self) -> None:
+        """Sends one, without blocking."""
+        self._wanted.set()
+        if self._thread is None or not self._thread.is_alive():
+            self._thread = threading.Thread(target=self._run, name="dthreading-heartbeats", daemon=True)
+            self._thread.start()
+
+    def _run(self) -> None:
+        # The log's own connection reports what is wrong with the database.
+        with contextlib.suppress(psycopg.Error, FatalError), self._tables.connect() as connection:
+            while self._wanted.wait(LINGER_S):
+                self._wanted.clear()
+                self._tables.beat(connection, self._replica)
