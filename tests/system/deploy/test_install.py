@@ -57,6 +57,7 @@ def test_dry_run_install_and_uninstall(root: Path) -> None:
     assert not list(root.iterdir())
     said = typed(root, "install", "--cluster", THREE)
     assert said.startswith(planned)
+    assert f"\n    dthreading use {THREE} --secret-file " in said
     uid, gid = ids(root)
     assert rights(root / "var/lib/dthreading") == (uid, gid, 0o700)
     assert rights(root / "etc/dthreading/secret") == (0, gid, 0o640)

@@ -13,7 +13,7 @@ import pytest
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote import group_commands
 from replicas.installing.remote.group_commands import Group
-from replicas.installing.remote.remote_host import RemoteHost
+from replicas.installing.remote.remote_host import RemoteHost, Reply
 
 HOSTS = ["one", "two", "three"]
 
@@ -26,14 +26,14 @@ def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
     """At each look those hosts answer that name a leader, or none. The last look stays."""
     coming = list(looks)
 
-    def ask(*_: str) -> tuple[int, str]:
+    def ask(*_: str) -> Reply:
         leaders = coming.pop(0) if len(coming) > 1 else coming[0]
         alike = {"member": True, "cluster": "c", "epoch": 1, "servers": HOSTS, "ids": [1, 2, 3], "behind": 0}
         answers = [
             {**alike, "address": host, "replica": HOSTS.index(host) + 1, "leader": leader}
             for host, leader in leaders.items()
         ]
-        return 1, json.dumps({"replicas": answers, "worries": []})
+        return Reply(1, json.dumps({"replicas": answers, "worries": []}))
 
     sites = []
     for host in HOSTS:

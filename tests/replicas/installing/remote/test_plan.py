@@ -66,6 +66,8 @@ def test_address_port_is_optional(written: str, meant: str, tmp_path: Path) -> N
         (f"replicas = true\n{ONE}", "must be a whole number"),
         (f'{ONE}zoen = "a"', "unknown key 'zoen'"),
         (f'{ONE}data-dir = "/a"', "unknown key 'data-dir'"),
+        (f'database = "postgresql://db/locks"\n{ONE}', "dthreading-server install --database URL"),
+        (f'{ONE}database = "postgresql://db/locks"', "dthreading-server install --database URL"),
         (f'{ONE}zone = "a "', "blanks around it"),
         (f"{ONE}lease = 0", "out of range"),
         (f'{ONE}address = "0.0.0.0"', "no address at which others could find it"),

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import re
+import shlex
 import shutil
 import subprocess
 import sys
@@ -31,7 +32,7 @@ GET = "import dthreading.queue; print(dthreading.queue.Queue(name='items').get(t
 
 def follow(simulation: Simulation, said: str) -> None:
     """The user types the line that `up` ends with."""
-    simulation.environment |= dict(word.split("=") for word in said.rpartition("export ")[2].split())
+    simulation.type(*shlex.split(said.splitlines()[-1]))
 
 
 def members(simulation: Simulation) -> dict[str, int]:
@@ -57,7 +58,7 @@ def test_up_installs_group_and_reconfigures_it_while_serving(simulation: Simulat
     simulation.write(one="", two="", three="")
     follow(simulation, simulation.up())
     assert members(simulation) == {"one": 1, "two": 2, "three": 3}
-    secret = Path(simulation.environment["DTHREADING_SECRET_FILE"]).read_text().strip()
+    secret = (simulation.folder / ".config/dthreading/secret").read_text().strip()
     assert (simulation.home("one") / FOLDER / "secret").stat().st_mode & 0o777 == 0o600
 
     files = simulation.files()
@@ -141,6 +142,34 @@ def test_up_grows_group_across_zones_and_replaces_lost_members(simulation: Simul
     assert [*(simulation.home("c1") / FOLDER).glob("data-*/*")], "its data is put aside"
     assert "Nothing was changed." in simulation.up()
     assert simulation.type(sys.executable, "-c", GET) == "kept\n"
+
+
+def test_running_member_whose_folder_is_gone_is_replaced(simulation: Simulation) -> None:
+    simulation.add("one", "two", "three")
+    simulation.write(one="", two="", three="")
+    follow(simulation, simulation.up())
+    before = members(simulation)
+    shutil.rmtree(simulation.home("one") / FOLDER)
+    assert "one: runs without its data" in simulation.up("status", code=1)
+    assert "replace one" in simulation.up(code=1)
+    simulation.up("replace", "one")
+    assert members(simulation)["one"] != before["one"]
+
+
+def test_only_replica_whose_folder_is_gone_can_be_stopped(simulation: Simulation) -> None:
+    """The host also has a noisy login, and the user's ssh a command for interactive ones."""
+    simulation.add("one")
+    (simulation.home("one") / ".ssh").mkdir()
+    (simulation.home("one") / ".ssh/rc").write_text("printf 'no newline'; echo warning >&2")
+    with (simulation.folder / "ssh_config").open("a") as file:
+        file.write("RemoteCommand tmux attach\nRequestTTY force\n")
+    simulation.write(one="")
+    simulation.up()
+    assert json.loads(simulation.up("run", "status", "--json"))["replicas"]
+    shutil.rmtree(simulation.home("one") / FOLDER)
+    assert "dthreading backup FILE" in simulation.up(code=1)
+    assert "are stopped" in simulation.up("down")
+    simulation.up()
 
 
 def test_up_reports_all_host_problems_before_changing_anything(simulation: Simulation) -> None:
