@@ -6,9 +6,16 @@ from __future__ import annotations
 import shlex
 import subprocess
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
-__all__ = ["Runner", "Step", "StepFailed", "perform", "run_locally", "write"]
+__all__ = ["Runner", "Step", "StepFailed", "output_of", "perform", "run_locally", "write"]
+
+
+# `install` gets a regular file: not every implementation reads /dev/stdin, and not every login may open that.
+_WRITE: Final = (
+    'test -d "${2%/*}" || install -d "${2%/*}" || exit; (umask 077; tail -c +1 > "$2.new")'
+    ' && install -m "$1" "$2.new" "$2" && rm "$2.new"'
+)
 
 
 class Step(NamedTuple):
@@ -26,11 +33,11 @@ class Step(NamedTuple):
 
 def write(what: str, path: str, mode: str, text: bytes) -> Step:
     """The step that writes a file, and makes its parent folders."""
-    return Step(f"write {what}", ("install", "-D", "-m", mode, "/dev/stdin", path), text)
+    return Step(f"write {what}", ("sh", "-c", _WRITE, "sh", mode, path), text)
 
 
 Runner: TypeAlias = Callable[[Sequence[str], bytes], "subprocess.CompletedProcess[bytes]"]
-"""Runs a command on some host with the given standard input, and collects both outputs as `stdout`."""
+"""Runs a command on some host with the given standard input, and collects its two outputs separately."""
 
 
 class StepFailed(Exception):
@@ -39,7 +46,14 @@ class StepFailed(Exception):
 
 def run_locally(command: Sequence[str], stdin: bytes) -> subprocess.CompletedProcess[bytes]:
     """The `Runner` for this machine."""
-    return subprocess.run(command, input=stdin, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, check=False)  # noqa: S603
+    return subprocess.run(command, input=stdin, capture_output=True, check=False)  # noqa: S603
+
+
+def output_of(done: subprocess.CompletedProcess[bytes]) -> str:
+    """Both outputs of a command that has failed, for a message."""
+    return "\n".join(
+        filter(None, (text.decode(errors="replace").strip() for text in (done.stdout, done.stderr) if text))
+    )
 
 
 def perform(steps: Iterable[Step], runner: Runner) -> None:
@@ -55,5 +69,4 @@ def perform(steps: Iterable[Step], runner: Runner) -> None:
         except OSError as error:
             raise StepFailed(f"{step.command[0]} cannot be run: {error.strerror}") from None
         if done.returncode:
-            output = done.stdout.decode(errors="replace").strip()
-            raise StepFailed(f"`{shlex.join(step.command)}` has failed: {output}")
+            raise StepFailed(f"`{shlex.join(step.command)}` has failed: {output_of(done)}")

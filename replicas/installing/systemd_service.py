@@ -150,7 +150,7 @@ def install(service: Service, root: str = "") -> Iterator[Step]:
         yield write(f"the options ({', '.join(text.splitlines())})", root + CONFIG, "644", text.encode())
     data = _quoted(service.data)
     yield Step(
-        f"give that user {service.data}, closed to others, and let him read the secret",
+        f"give that user {service.data}, closed to others, and let it read the secret",
         ("systemd-tmpfiles", *within, "--create", "-"),
         f"d {data} 0700 {NAME} {NAME}\nZ {data} - {NAME} {NAME}\n"
         f"z {SETTINGS} 0755\nz {SECRET} 0640 root {NAME}\n".encode(),

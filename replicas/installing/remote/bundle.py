@@ -23,7 +23,7 @@ from typing import Final, NamedTuple
 from replicas import __version__
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote.survey import platform_tags
-from replicas.installing.steps import run_locally
+from replicas.installing.steps import output_of, run_locally
 
 __all__ = ["Bundle", "archive", "libraries_for", "version"]
 
@@ -156,6 +156,6 @@ def _fetched(bundle: Bundle, folder: Path) -> dict[str, Path]:
     if done.returncode:
         raise BadOptions(
             f"pip on this machine cannot fetch {', '.join(bundle.libraries)} for Python {bundle.python_version} on"
-            f" {bundle.machine}: {done.stdout.decode(errors='replace').strip()}"
+            f" {bundle.machine}: {output_of(done)}"
         )
     return dict(_files_below(folder, folder))

@@ -18,7 +18,7 @@ from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.placement import GROUP_SIZES
 from replicas.installing.remote import bundle
 from replicas.installing.remote.plan import Plan
-from replicas.installing.remote.remote_host import RemoteHost, json_in, say
+from replicas.installing.remote.remote_host import RemoteHost, Reply, json_in, say
 from replicas.installing.steps import StepFailed
 
 __all__ = ["Group"]
@@ -190,15 +190,16 @@ class Group:
             state = "runs" if host.facts.is_running else "is stopped"
             how = "by systemd" if host.facts.has_systemd else "without systemd"
             about = f"{state}, {how}: {host.facts.version} in {host.facts.folder}"
-            say(f"{host.name}: {about if host.facts.has_data else 'has no replica'}")
+            if not host.facts.has_data:
+                about = f"runs without its data in {host.facts.folder}" if host.facts.is_running else "has no replica"
+            say(f"{host.name}: {about}")
         self._report_errors(self._hosts)
         running = [host.address for host in self._running]
         if not running:
             _warn("No replica runs.")
             return 1
-        code, output = self._query_host.ask("status", "--servers", ",".join(self._view(running).members or running))
-        say(output)
-        return min(code, 1)
+        servers = ",".join(self._view(running).members or running)
+        return min(_show(self._query_host.ask("status", "--servers", servers)), 1)
 
     def logs(self, name: str) -> int:
         """Prints the end of the log of that host, or of all."""
@@ -213,9 +214,7 @@ class Group:
         if not self._running:
             self._report_errors(self._hosts)
             raise StepFailed("no replica runs")
-        code, output = self._query_host.ask(*words)
-        say(output)
-        return code
+        return _show(self._query_host.ask(*words))
 
     # --- stages of the commands
 
@@ -294,9 +293,9 @@ class Group:
         addresses = [host.address for host in new]
         self._until(addresses, lambda view: view.answers.keys() >= {*addresses}, needed=new)
         servers = ",".join([*members, *addresses])
-        code, output = self._query_host.ask("members", *words, *addresses, "--servers", servers)
-        if code:
-            raise StepFailed(output)
+        reply = self._query_host.ask("members", *words, *addresses, "--servers", servers)
+        if reply.code:
+            raise StepFailed(reply.text)
 
     def _reset_bootstrap(self, host: RemoteHost, members: list[str]) -> None:
         """Sets `join`: a member that loses its data must not form a group alone, or replace another again."""
@@ -314,8 +313,7 @@ class Group:
         if not any(host.is_changed for host in self._hosts):
             say("Nothing was changed.")
         servers = ",".join(members)
-        code, output = self._query_host.ask("status", "--servers", servers)
-        say(output)
+        code = _show(self._query_host.ask("status", "--servers", servers))
         self._report_errors(self._hosts)
         use = shlex.join(("dthreading", "use", servers, "--secret-file", str(self._plan.secret_file)))
         say(f"On each host that runs programs, with a copy of the secret:\n    {use}")
@@ -389,7 +387,7 @@ class Group:
     @property
     def _query_host(self) -> RemoteHost:
         """The host from which the group is asked."""
-        return max(self._reachable, key=lambda host: (host.facts.is_running, bool(host.facts.version)))
+        return max(self._reachable, key=lambda host: (bool(host.facts.version), host.facts.is_running))
 
     def _at(self, addresses: Iterable[str]) -> list[RemoteHost]:
         return [host for host in self._reachable if host.address in addresses]
@@ -409,9 +407,9 @@ class Group:
     def _view(self, addresses: Iterable[str]) -> View:
         if not self._running:
             return View({}, [])
-        _, output = self._query_host.ask("status", "--json", "--servers", ",".join(addresses))
-        if (found := json_in(output)) is None:
-            raise StepFailed(f"{self._query_host.name} cannot ask the group: {output}")
+        reply = self._query_host.ask("status", "--json", "--servers", ",".join(addresses))
+        if (found := json_in(reply.output)) is None:
+            raise StepFailed(f"{self._query_host.name} cannot ask the group: {reply.text}")
         return View({one["address"]: one for one in found["replicas"] if "error" not in one}, found["worries"])
 
     def _views(self, addresses: list[str], timeout_s: float) -> Iterator[View]:
@@ -457,6 +455,15 @@ class Group:
 def _in_parallel(do: Callable[[RemoteHost], T], hosts: list[RemoteHost]) -> list[T]:
     with ThreadPoolExecutor(len(hosts) or 1) as pool:
         return list(pool.map(do, hosts))
+
+
+def _show(reply: Reply) -> int:
+    """Prints each output of a remote command to the same stream here, and returns its exit code."""
+    if reply.output:
+        say(reply.output)
+    if reply.errors:
+        _warn(reply.errors)
+    return reply.code
 
 
 def _warn(text: str) -> None:

@@ -20,8 +20,8 @@ __all__ = ["HostEntry", "Plan", "read_plan"]
 
 GROUP_KEYS: Final = {"replicas": Kind.WHOLE, "secret_file": Kind.TEXT, "modules": Kind.LIST}
 HOST_KEYS: Final = dict.fromkeys(("ssh", "address", "python", "folder"), Kind.TEXT)
-RESERVED: Final = frozenset({"advertise", "cluster", "join", "replace", "memory", *PATHS})
-"""Options of a replica that `up` sets itself."""
+RESERVED: Final = frozenset({"advertise", "cluster", "join", "replace", "memory", "database", *PATHS})
+"""Options of a replica that `up` sets itself, or that contradict those."""
 REPLICA_KEYS: Final = {option.key: option.kind for option in OPTIONS if option.in_file and option.key not in RESERVED}
 
 
@@ -104,6 +104,11 @@ def _checked(table: dict[str, Any], known: dict[str, Kind], where: str) -> dict[
             raise BadOptions(f'{where} has a table in it: a name with dots takes quotes, as ["one.example.org"]')
         if isinstance(value, list) and any(isinstance(item, dict) for item in value):
             raise BadOptions(f"{where} has a list [[{written}]]: each host is a table of its own name, as [one]")
+        if key == "database":
+            raise BadOptions(
+                f"{where} has a database, but `up` sets up replicas with disks only: run"
+                " `dthreading-server install --database URL` on each host instead"
+            )
         if key not in known:
             if key in GROUP_KEYS | HOST_KEYS:
                 place = "above the first host" if key in GROUP_KEYS else "in the table of a host, as below [one]"

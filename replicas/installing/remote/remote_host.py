@@ -15,16 +15,18 @@ import sysconfig
 import time
 from collections.abc import Iterable, Iterator
 from pathlib import Path
-from typing import Any, Final
+from types import ModuleType
+from typing import Any, Final, NamedTuple
 
 from replicas.daemon.settings.address import Address
 from replicas.installing import systemd_service
-from replicas.installing.remote import bundle, survey
+from replicas.installing.remote import bundle, leftovers, survey
 from replicas.installing.remote.plan import HostEntry, Plan
+from replicas.installing.remote.ssh import LOGIN_FAILED
 from replicas.installing.steps import Runner, Step, StepFailed, perform, write
 from replicas.storage.identity_file import IDENTITY_NAME
 
-__all__ = ["RemoteHost", "json_in", "say"]
+__all__ = ["RemoteHost", "Reply", "json_in", "say"]
 
 SKEW_MAX_S: Final = 60.0
 """How wrong a host's clock may be. No lease depends on it, but the expiry of a grant or a certificate does."""
@@ -46,6 +48,19 @@ _UNPACK: Final = (
 )
 
 
+class Reply(NamedTuple):
+    """The result of a command on a host."""
+
+    code: int
+    output: str
+    errors: str = ""
+
+    @property
+    def text(self) -> str:
+        """Both outputs, for a message."""
+        return f"{self.output}\n{self.errors}".strip()
+
+
 def say(text: str) -> None:
     """Prints a line in one write, since several threads print at once."""
     sys.stdout.write(f"{text}\n")
@@ -53,7 +68,7 @@ def say(text: str) -> None:
 
 
 def json_in(output: str) -> Any:
-    """The JSON object in a host's output, between the banners of its shell and of ssh; None if there is none."""
+    """The JSON object in a command's output, to which a wrapper of Python may add; None if there is none."""
     found = re.search(r'^\{\s*"', output, re.MULTILINE)
     try:
         return found and json.JSONDecoder().raw_decode(output, found.start())[0]
@@ -72,6 +87,7 @@ class RemoteHost:
         """Why its state is unknown; "" if it is known."""
         self.is_changed = False
         self._entry, self._plan, self._runner = entry, plan, runner
+        self._is_left_over = False  # its replica runs, and neither systemd nor the file `pid` says so
         self._unit = f"dthreading-{Address.parse(entry.address).port}.service"
 
     # --- queries
@@ -79,14 +95,14 @@ class RemoteHost:
     def refresh(self) -> None:
         """Fetches its `facts`."""
         try:
-            self.facts = survey.Facts(**self._run_survey("facts", self._entry.folder, self._unit, IDENTITY_NAME))
+            facts = survey.Facts(**self._call(survey, "facts", self._entry.folder, self._unit, IDENTITY_NAME))
+            self._is_left_over = not facts.is_running and bool(self._call(leftovers, "find", facts.folder)["processes"])
         except StepFailed as error:
             self.error = str(error)
             return
-        is_elsewhere = self.facts.is_started and not self.facts.version
-        self.error = (
-            f"its unit {self._unit} runs from another `folder` than {self.facts.folder}" if is_elsewhere else ""
-        )
+        self.facts = facts._replace(is_running=True) if self._is_left_over else facts
+        elsewhere = f"its unit {self._unit} runs from another `folder` than {facts.folder}"
+        self.error = elsewhere if facts.is_elsewhere else ""
 
     def problems(self, peers: Iterable[str]) -> list[str]:
         """What keeps it from running a new replica, which has to reach those addresses."""
@@ -95,20 +111,25 @@ class RemoteHost:
         ports = [] if self.facts.is_running else [port[:2] for port in self._entry.ports]
         others = [Address.parse(peer)[:2] for peer in peers if peer != self.address]
         before = time.time()
-        found = self._run_survey("problems", self.facts.folder, ports, others)
+        found = self._call(survey, "problems", self.facts.folder, ports, others)
         skew_s = max(found["time"] - time.time(), before - found["time"])
         clock = [f"its clock is {skew_s:.0f} s off this machine's: set the wrong one"] if skew_s > SKEW_MAX_S else []
         return [*found["problems"], *clock]
 
-    def ask(self, *words: str) -> tuple[int, str]:
-        """Runs `dthreading` there; returns the exit code and the output."""
+    def ask(self, *words: str) -> Reply:
+        """Runs `dthreading` there."""
+        if "bin/dthreading" not in self.facts.files:
+            raise StepFailed(
+                f"{self.name}: its replica runs, but {self.facts.folder} is gone. Save its state with"
+                f" `dthreading backup FILE --servers {self.address}`; after `down`, `up` makes a new group"
+            )
         return self._run(f"{self.facts.folder}/bin/dthreading", *words)
 
     def log(self, lines: int) -> str:
         """The last lines of its replica's log."""
         if self.facts.has_systemd:
-            return self._run("journalctl", f"--user-unit={self._unit}", f"--lines={lines}", "--output=cat")[1]
-        return self._run("tail", "-n", str(lines), f"{self.facts.folder}/log")[1]
+            return self._run("journalctl", f"--user-unit={self._unit}", f"--lines={lines}", "--output=cat").text
+        return self._run("tail", "-n", str(lines), f"{self.facts.folder}/log").text
 
     def has(self, name: str, text: bytes) -> bool:
         """Whether that file of its folder has this text."""
@@ -164,7 +185,7 @@ class RemoteHost:
             self._perform(Step("start it, without systemd: it will not start with the host", self._background("start")))
             return
         if not self.facts.lingers:
-            self._perform(Step("let this user's services run while he is away", ("loginctl", "enable-linger")))
+            self._perform(Step("let this user's services run after logging out", ("loginctl", "enable-linger")))
         self._perform(
             Step("let it start with the host", ("systemctl", "--user", "enable", f"{self.facts.folder}/{self._unit}")),
             Step("start it", ("systemctl", "--user", "restart", "--no-block", self._unit)),
@@ -172,11 +193,17 @@ class RemoteHost:
 
     def stop(self) -> None:
         """Stops its replica, and waits until it has exited."""
+        if self._is_left_over:
+            say(f"{self.name}: stop it, though its folder is gone")
+            self.is_changed = True
+            if left := self._call(leftovers, "stop", self.facts.folder)["processes"]:
+                raise StepFailed(f"{self.name}: the process {left[0]} does not end")
+            self.refresh()
         if self.facts.is_started and self.facts.has_systemd:
-            self._perform(
-                Step("stop it", ("systemctl", "--user", "stop", self._unit)),
-                Step("let it not start with the host", ("systemctl", "--user", "disable", self._unit)),
-            )
+            steps = [Step("stop it", ("systemctl", "--user", "stop", self._unit))]
+            if self._unit in self.facts.files:  # systemd refuses to disable a unit whose file is gone
+                steps.append(Step("let it not start with the host", ("systemctl", "--user", "disable", self._unit)))
+            self._perform(*steps)
         elif self.facts.is_started:
             self._perform(Step("stop it", self._background("stop")))
 
@@ -235,20 +262,22 @@ class RemoteHost:
         if steps:
             self.refresh()
 
-    def _run(self, *command: str, stdin: bytes = b"") -> tuple[int, str]:
+    def _run(self, *command: str, stdin: bytes = b"") -> Reply:
         done = self._runner(command, stdin)
-        return done.returncode, done.stdout.decode(errors="replace").strip()
+        return Reply(done.returncode, *(text.decode(errors="replace").strip() for text in (done.stdout, done.stderr)))
 
-    def _run_survey(self, function: str, *arguments: object) -> Any:
+    def _call(self, module: ModuleType, function: str, *arguments: object) -> Any:
+        """Sends the module's source there, and returns the dict that this function of it returns."""
         call = f"import json; print(); print(json.dumps({function}(*{arguments!a})))"
         pythons = (self._entry.python,) if self._entry.python else PYTHONS
-        stdin = Path(survey.__file__).read_bytes() + call.encode()
-        code, output = self._run("sh", "-c", _RUN_PYTHON, "sh", *pythons, stdin=stdin)
-        if code == _NO_PYTHON:
+        stdin = Path(str(module.__file__)).read_bytes() + call.encode()
+        reply = self._run("sh", "-c", _RUN_PYTHON, "sh", *pythons, stdin=stdin)
+        if reply.code == _NO_PYTHON:
             raise StepFailed(
                 f"it has no {self._entry.python or 'Python'} of 3.11 or later: install one, or name `python`"
             )
-        if code or (found := json_in(output)) is None:
-            last = output.splitlines()[-1] if output else f"exit code {code}"
-            raise StepFailed(f"`ssh {shlex.join(self._entry.ssh)}` {'fails' if code == 255 else 'finds'}: {last}")
+        if reply.code or (found := json_in(reply.output)) is None:
+            last = reply.text.splitlines()[-1] if reply.text else f"exit code {reply.code}"
+            verb = "fails" if reply.code == LOGIN_FAILED else "finds"
+            raise StepFailed(f"`ssh {shlex.join(self._entry.ssh)}` {verb}: {last}")
         return found

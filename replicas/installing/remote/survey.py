@@ -60,6 +60,8 @@ class Facts(NamedTuple):
     is_started: bool
     """Whether there is something to stop, if only a unit that keeps restarting."""
     is_running: bool
+    is_elsewhere: bool
+    """Whether its unit belongs to a replica in another folder."""
 
 
 def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
@@ -95,6 +97,7 @@ def facts(folder: str, unit: str, identity: str) -> dict[str, Any]:
         lingers=bool(properties) and _properties("loginctl", "show-user", str(os.getuid())).get("Linger") == "yes",
         is_started=is_loaded or is_running,
         is_running=is_running,
+        is_elsewhere=is_loaded and "version" not in files and f"={home}/bin/" not in properties.get("ExecStart", ""),
     )._asdict()
 
 
