@@ -11,8 +11,11 @@ import sys
 import threading
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
+import dns.name
+import dns.resolver
 import pytest
 
 from dthreading._client.discovery import name_servers, resolve
@@ -209,6 +212,26 @@ def test_system_name_servers_are_tried_in_order(etc: Path, monkeypatch: pytest.M
         assert names() == ["192.0.2.8:7450"]
         with pytest.raises(GroupUnreachable, match=r"no address for the server other:7450: .*name server 127\.0\.0\.1"):
             names("other")
+
+
+def test_invalid_lines_of_resolv_conf_are_skipped(etc: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    lines = b"# caf\xe9\nnameserver\nnameserver dns.example.org\nsearch a..b example.org # ours\nnameserver 127.0.0.1\n"
+    (etc / "resolv.conf").write_bytes(lines)
+    with name_server(records("locks.example.org", "_dthreading._tcp 30 SRV 0 0 7 192.0.2.1.")) as address:
+        monkeypatch.setattr(name_servers, "PORT", int(address.rpartition(":")[2]))
+        assert names("locks") == ["192.0.2.1:7"]
+
+
+@pytest.mark.usefixtures("etc")
+def test_name_servers_come_from_registry_on_windows(monkeypatch: pytest.MonkeyPatch) -> None:
+    def read_registry(resolver: dns.resolver.Resolver) -> None:
+        resolver.nameservers, resolver.search = ["127.0.0.1"], [dns.name.from_text("example.org")]
+
+    monkeypatch.setattr(dns.resolver, "sys", SimpleNamespace(platform="win32"))
+    monkeypatch.setattr(dns.resolver.Resolver, "read_registry", read_registry)
+    with name_server(records("locks.example.org", "_dthreading._tcp 30 SRV 0 0 7 192.0.2.1.")) as address:
+        monkeypatch.setattr(name_servers, "PORT", int(address.rpartition(":")[2]))
+        assert names("locks") == ["192.0.2.1:7"]
 
 
 def test_failed_name_server_is_skipped_for_later_queries(
