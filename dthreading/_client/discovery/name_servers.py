@@ -1,22 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
 """DNS queries for the SRV records of a group's name, and for addresses. The only user of dnspython.
 
-The C library has no call for SRV records, so this follows the rules of resolv.conf(5) itself. dnspython's resolver
-gives up at the first name of the search list that fails, and waits for a dead server again with each query.
+The C library has no call for SRV records, so dnspython reads the system's configuration. Its resolver does not send the
+queries: it gives up at the first name of the search list that fails, and waits for a dead server again with each query.
 
 It may block for seconds, so no thread that others wait for calls it.
 """
 
 from __future__ import annotations
 
+import io
 import os
 import socket
 from typing import Any, Final, NamedTuple
 
 import dns.exception
 import dns.message
+import dns.name
 import dns.query
 import dns.rcode
+import dns.resolver
 
 from dthreading._system.text import family_of, is_numeric, rows_of
 
@@ -28,6 +31,9 @@ SERVICE: Final = "_dthreading._tcp"
 RESOLV_CONF: Final = "/etc/resolv.conf"
 
 PORT: Final = 53
+
+LOCAL_SERVER: Final = "127.0.0.1"
+"""The name server of a system that names none, as in the C library."""
 
 ATTEMPTS: Final = 2
 """How often a name server may fail to answer before it is skipped: a packet may get lost."""
@@ -60,7 +66,7 @@ class NameServers:
     """
 
     def __init__(self, chosen: tuple[tuple[str, int], ...]) -> None:
-        system, self._search, self._ndots = _resolv_conf()
+        system, self._search, self._ndots = _system_configuration()
         self._servers = list(chosen or system) * ATTEMPTS
         self._try_s = CHOSEN_TRY_S if chosen else SYSTEM_TRY_S
         self.trouble = ""
@@ -121,18 +127,33 @@ class NameServers:
         return reply
 
 
-def _resolv_conf() -> tuple[list[tuple[str, int]], list[str], int]:
-    """The system's name servers, search list and `ndots`."""
-    servers, search, ndots = [], [socket.gethostname().partition(".")[2]], 1
-    rows = [*rows_of(RESOLV_CONF), ["options", *os.environ.get("RES_OPTIONS", "").split()]]
-    for keyword, *values in rows:
-        if keyword == "nameserver" and values and is_numeric(values[0]):
-            servers.append((values[0], PORT))
-        elif keyword in {"search", "domain"}:
-            search = values
-        elif keyword == "options":
-            for option, _, number in (value.partition(":") for value in values):
-                if option == "ndots" and number.isdecimal():
-                    ndots = int(number)
-    search = os.environ.get("LOCALDOMAIN", " ".join(search)).split()
-    return servers or [("127.0.0.1", PORT)], [domain.strip(".") for domain in search if domain.strip(".")], ndots
+def _system_configuration() -> tuple[list[tuple[str, int]], list[str], int]:
+    """The system's name servers, search list and `ndots`: from the registry on Windows, else from resolv.conf."""
+    try:
+        resolver = dns.resolver.Resolver(_resolv_conf())  # type: ignore[arg-type,unused-ignore]
+    except (dns.exception.DNSException, OSError, ValueError, NotImplementedError):
+        return [(LOCAL_SERVER, PORT)], [], 1
+    servers = [(str(server), PORT) for server in resolver.nameservers or [LOCAL_SERVER]]
+    search = [domain.to_text().strip(".") for domain in resolver.search or [resolver.domain]]
+    return servers, [domain for domain in search if domain], 1 if resolver.ndots is None else resolver.ndots
+
+
+def _resolv_conf() -> io.StringIO:
+    """resolv.conf as the C library takes it. dnspython ignores its variables, and rejects a file with one bad line."""
+    rows = [row for row in rows_of(RESOLV_CONF) if row[0] != "nameserver" or is_numeric("".join(row[1:2]))]
+    if not any(row[0] == "nameserver" for row in rows):
+        rows.append(["nameserver", LOCAL_SERVER])
+    rows.append(["options", *os.environ.get("RES_OPTIONS", "").split()])
+    if "LOCALDOMAIN" in os.environ:
+        rows.append(["search", *(os.environ["LOCALDOMAIN"].split() or ["."])])
+    rows = [[word for word in row if _is_valid(word)] for row in rows]
+    return io.StringIO("\n".join(map(" ".join, rows)))
+
+
+def _is_valid(word: str) -> bool:
+    """Whether dnspython can parse it as a name, which also holds for keywords, options and addresses."""
+    try:
+        dns.name.from_text(word)
+    except (dns.exception.DNSException, UnicodeError):
+        return False
+    return True
