@@ -11,6 +11,18 @@ spec:
     - {name: dthreading, port: 7450}
     - {name: metrics, port: 9450}
 ---
+# For `dthreading status`, which must also reach the pods while the database is away and none of them is ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: locks-status
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app: locks}
+  ports:
+    - {name: dthreading, port: 7450}
+---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -16,6 +16,7 @@ import kubernetes_validate
 import pytest
 import yaml
 
+from dthreading.wire.auth.keys import load_keys
 from replicas.daemon.settings import options
 from replicas.installing.systemd_service import Service
 from tests.cluster import ROOT, Cluster
@@ -89,6 +90,25 @@ def test_unit_does_not_restart_on_fatal_exit_codes() -> None:
     codes = re.findall(r"^\| (\d) \| ", table, re.MULTILINE)
     needing = [code for code in codes if code not in {"0", "1", "2"}]
     assert service_of(UNIT)["RestartPreventExitStatus"].split() == needing
+
+
+def test_status_service_reaches_pods_that_are_not_ready() -> None:
+    *others, deployment = yaml.safe_load_all((ROOT / "deploy" / "deployment.yaml").read_text())
+    (service,) = [document for document in others if document["spec"].get("publishNotReadyAddresses")]
+    assert service["spec"]["selector"] == deployment["spec"]["template"]["metadata"]["labels"]
+    assert f"--servers {service['metadata']['name']}:7450" in (ROOT / "docs" / "postgres.md").read_text()
+
+
+def test_documented_pod_can_load_its_secret(tmp_path: Path) -> None:
+    (text,) = re.findall(r"```yaml\n(.*?)```", (ROOT / "docs" / "kubernetes.md").read_text(), re.DOTALL)
+    pod = yaml.safe_load(text)
+    kubernetes_validate.validate(pod, kubernetes_validate.latest_version(), strict=True)
+    (container,), (volume,) = pod["spec"]["containers"], pod["spec"]["volumes"]
+    (mount,), (item,) = container["volumeMounts"], volume["secret"]["items"]
+    assert {"name": "DTHREADING_SECRET_FILE", "value": f"{mount['mountPath']}/{item['path']}"} in container["env"]
+    (tmp_path / "secret").write_text("ab" * 32)
+    (tmp_path / "secret").chmod(volume["secret"]["defaultMode"])
+    assert load_keys(tmp_path / "secret").all
 
 
 def test_deployment_manifest_and_server_arguments_are_valid(tmp_path: Path) -> None:
