@@ -114,9 +114,9 @@ def test_example_file_runs_in_two_processes(
     (tmp_path / block["file"]).write_text(block["text"], encoding="utf-8")
     environment = {**servers, "DTHREADING_NAMESPACE": f"{label(page)} {block['file']}"}
     command = [sys.executable, block["file"]]
-    both = [subprocess.Popen(command, cwd=tmp_path, env=environment) for _ in range(2)]
-    assert [process.wait(RUN_S) for process in both] == [0, 0]
-    assert (tmp_path / "number.txt").read_text() == "100"
+    both = [subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE) for _ in range(2)]
+    assert [process.communicate(timeout=RUN_S)[0] for process in both] == [b"100 jobs done\n"] * 2
+    assert [process.returncode for process in both] == [0, 0]
 
 
 RECIPES = (ROOT / "docs" / "recipes.md").read_text(encoding="utf-8").split("\n## ")[1:]
@@ -379,10 +379,9 @@ def rewrite_map() -> None:
     path.write_text(text, encoding="utf-8")
 
 
-def test_readme_opens_with_install_usage_and_sharing_rule() -> None:
-    """What a newcomer must know stands before anything else: how to install, run and test it, and what is shared."""
+def test_readme_first_screen_has_commands_and_sharing_rule() -> None:
     screen = "\n".join((ROOT / "README.md").read_text(encoding="utf-8").splitlines()[:28])
-    for words in ("**Shared**", "**Not shared**: your variables", "pip install .", "make demo", "make test"):
+    for words in ("the same four objects", "variables are not shared", "docs/install.md", "make demo", "make test"):
         assert words in screen
     makefile = (ROOT / "Makefile").read_text(encoding="utf-8")
     for target in ("demo", "test"):
