@@ -78,7 +78,8 @@ PYTHON_PAGES = [
     page
     for page in PAGES
     # Those pages have whole programs, which come with the embedded group: other tests play them.
-    if label(page) not in {"ARCHITECTURE.md", "docs/objects.md", "docs/recipes.md"}
+    if label(page) not in {"ARCHITECTURE.md", "docs/objects.md", "docs/recipes.md", "docs/tutorial.md"}
+    and not page.name.startswith("howto-")
     and any(block["file"] is None for block in blocks(page, "python"))
 ]
 
