@@ -27,6 +27,7 @@ from dthreading._client.primitives import queue_warnings as _warnings
 from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.process.logger import logger
+from dthreading._client.proxies import resizing as _resizing
 from dthreading._client.proxies.local import Local
 from dthreading._client.proxies.permits_and_tasks import Taking
 from dthreading._client.proxies.proxy import Proxy
@@ -311,6 +312,20 @@ class Queue(Taking, standard_types.Queue[T]):
     @maxsize.setter
     def maxsize(self, value: float) -> None:
         self._proxy_call("set_maxsize", (as_maxsize(value),), CHANGE)
+
+    def resize(self, maxsize: float) -> None:
+        """Set `maxsize`. Programs that make the queue with the old or the new one are accepted afterwards.
+
+        Items stay, even if there are more than `maxsize`.
+
+        Raises:
+            TypeError: the group's replicas are too old for this.
+
+        """
+        if isinstance(self, Local):
+            self.maxsize = maxsize
+        else:
+            _resizing.resize(self, as_maxsize(maxsize))
 
     def qsize(self) -> int:
         """The number of items at this moment."""

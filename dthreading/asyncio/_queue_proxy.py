@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading._client.calls import event_loops
 from dthreading._client.primitives import queue_batches, queue_items, queue_tasks, queue_warnings
+from dthreading._client.primitives.arguments import as_maxsize
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.process.coroutines import coroutine_function
 from dthreading._client.process.thread_ids import Ticket
@@ -246,6 +247,9 @@ class Queue(Shared):
 
     def shutdown(self, immediate: bool = False) -> SentCall:
         return self._proxy_change("shutdown", bool(immediate))
+
+    def resize(self, maxsize: int) -> SentCall:
+        return self._proxy_resize(as_maxsize(maxsize))
 
     def qsize(self) -> int:
         return int(self._proxy_read("qsize"))

@@ -11,6 +11,7 @@ import sys
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client.naming import names
+from dthreading._client.primitives.arguments import as_maxsize
 from dthreading._client.process.coroutines import coroutine_function
 from dthreading._system.modules.lazy_import import loading
 from dthreading.asyncio._shareable import DONE, Moved, Sent, Shareable
@@ -196,6 +197,18 @@ class Queue(Shareable, asyncio.Queue[T]):
             raise ValueError("task_done() called too many times")
         for _ in range(n):
             asyncio.Queue.task_done(self)
+        return DONE
+
+    def resize(self, maxsize: int) -> Sent:
+        """Set `maxsize`, as `dthreading.queue.Queue.resize` does. The result can be awaited."""
+        self._maxsize = as_maxsize(maxsize)
+        _, options = self._proxy_arguments
+        self._proxy_arguments = (self._maxsize,), options
+        putters = self._putters  # type: ignore[attr-defined]
+        for _ in range(self._maxsize - self.qsize() if self._maxsize > 0 else len(putters)):
+            if not putters:
+                break
+            self._wakeup_next(putters)  # type: ignore[attr-defined]
         return DONE
 
     def shutdown(self, immediate: bool = False) -> Sent:

@@ -14,6 +14,7 @@ from dthreading import queue
 from dthreading._client.calls import event_loops
 from dthreading._client.proxies import fencing
 from dthreading._client.proxies.process_records import record_of
+from dthreading._client.proxies.resizing import explaining_old_group
 from dthreading._client.session import calls
 from dthreading._client.session.calls import Request
 from dthreading.asyncio.task_holds import Grants
@@ -85,6 +86,11 @@ class Shared:
 
     def _proxy_change(self, operation: str, *arguments: Any) -> SentCall:
         return event_loops.say(self._proxy_request(operation, calls.CHANGE, *arguments), self)
+
+    def _proxy_resize(self, limit: int) -> SentCall:
+        """Waits for the answer, since the group may be too old."""
+        with explaining_old_group():
+            return event_loops.say_now(self._proxy_request("resize", calls.CHANGE, limit))
 
     def _get_loop(self) -> NoReturn:
         """Called by asyncio's own code just before it waits: a call that began before the move must go to the group."""

@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading._client.calls import event_loops, runtime
 from dthreading._client.kinds import KINDS
+from dthreading._client.primitives.arguments import as_permits
 from dthreading._client.primitives.read_write_lock import without_last
 from dthreading._client.primitives.signals import CHANGE_IN_TURN
 from dthreading._client.process.coroutines import coroutine_function, require_loop
@@ -305,6 +306,9 @@ class Semaphore(Acquired):
             return event_loops.say(request, self)
         return event_loops.say_now(request)  # waits, since it may raise ValueError
 
+    def resize(self, value: int) -> SentCall:
+        return self._proxy_resize(as_permits(value))
+
     def locked(self) -> bool:
         return not self._proxy_read("value")
 
@@ -361,7 +365,7 @@ class Barrier(Shared):
 _NOT_PICKLED: Final = frozenset({
     *vars(asyncio.Lock()), *vars(asyncio.BoundedSemaphore()), *vars(asyncio.Barrier(1)), *vars(asyncio.Queue()),
     "_loop", "_proxy", "_proxy_conditions", "_proxy_loop", "_proxy_arguments", "_proxy_grants",
-    "_local_blocks", "_proxy_failed",
+    "_local_blocks", "_local_limit", "_local_excess", "_proxy_failed",
 })  # fmt: skip
 """The attributes that belong to this process. The others are a Condition's lock, and what a subclass has added."""
 

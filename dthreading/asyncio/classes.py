@@ -16,6 +16,7 @@ import weakref
 from typing import TYPE_CHECKING, Any, Literal, overload
 
 from dthreading._client.naming import names
+from dthreading._client.primitives.arguments import as_permits
 from dthreading._client.process.coroutines import require_loop
 from dthreading.asyncio._acquirable import Acquirable, lock_timeout, semaphore_timeout
 from dthreading.asyncio._queues import LifoQueue, PriorityQueue, Queue
@@ -230,6 +231,12 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Semaphore"
 
+    # While private:
+    _local_limit: int | None = None
+    """The value that `resize` has set."""
+    _local_excess = 0
+    """How many more permits are held than a lowered limit allows. So many releases free none."""
+
     def __init__(self, value: int = 1, *, name: str | None = None, private: bool = False) -> None:
         if self._proxy_init(self._proxy_choose_name(name, private), value):
             super().__init__(value)
@@ -248,13 +255,36 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
                 return True
         except Moved:
             pass
+        except asyncio.CancelledError:
+            if self._local_excess and self._proxy_methods is None:
+                self._local_add(0)  # asyncio has put back the permit of a waiter that was woken
+            raise
         await self._proxy_methods.acquire(self)
         return True
 
     def release(self) -> Sent:
         """Release a permit. Returns at once, and can be awaited."""
-        super().release()
+        if self._local_excess:
+            self._local_add(1)
+        else:
+            super().release()
         return DONE
+
+    def resize(self, value: int) -> Sent:
+        """Change the number of permits, as `dthreading.Semaphore.resize` does. The result can be awaited."""
+        (made_with,), _ = self._proxy_arguments
+        former = made_with if self._local_limit is None else self._local_limit
+        self._local_limit = limit = as_permits(value)
+        if isinstance(self, asyncio.BoundedSemaphore):
+            self._bound_value = limit
+        self._local_add(limit - former)
+        return DONE
+
+    def _local_add(self, n: int) -> None:
+        free = self._value - self._local_excess + n
+        self._value, self._local_excess = max(0, free), max(0, -free)
+        for _ in range(min(self._value, len(self._waiters or ()))):
+            self._wake_up_next()
 
 
 class BoundedSemaphore(Semaphore, asyncio.BoundedSemaphore):

@@ -21,6 +21,7 @@ from dthreading._client.calls.event_loops import running_loop
 from dthreading._client.naming.names import Name, private_name
 from dthreading._client.primitives import queue_items
 from dthreading._client.process.thread_ids import Ticket
+from dthreading._client.proxies import resizing
 from dthreading._client.session.calls import CHANGE, GET_NOWAIT, PUT_NOWAIT, READ, TRY_ACQUIRE
 from dthreading.asyncio import async_proxies
 from dthreading.asyncio.task_holds import NOBODY, Grant
@@ -116,18 +117,28 @@ def _fill(instance: Any, proxy: Any) -> Iterator[Grant]:
     if instance._proxy_kind == "Lock" and instance._locked:
         yield _take(proxy, "acquire")
     elif isinstance(instance, asyncio.Semaphore):
-        # asyncio counts a permit for each waiter that was woken and has not run yet. Those will ask the group.
-        woken = sum(waiter.done() and not waiter.cancelled() for waiter in _waiters(instance))
-        taken = proxy._proxy_target.arguments[0] - instance._value - woken
-        yield from (_take(proxy, "acquire") for _ in range(taken))
-        if taken < 0:
-            proxy.release(-taken)
+        yield from _fill_semaphore(instance, proxy)
     elif isinstance(instance, asyncio.Event) and instance.is_set():
         proxy.set()
     elif isinstance(instance, asyncio.Barrier) and instance.broken:
         proxy.abort()
     elif isinstance(instance, asyncio.Queue):
         yield from _fill_queue(instance, proxy)
+
+
+def _fill_semaphore(instance: Any, proxy: Any) -> Iterator[Grant]:
+    (made_with,) = proxy._proxy_target.arguments
+    limit = made_with if instance._local_limit is None else instance._local_limit
+    # asyncio counts a permit for each waiter that was woken and has not run yet. Those will ask the group.
+    woken = sum(waiter.done() and not waiter.cancelled() for waiter in _waiters(instance))
+    taken = limit - instance._value + instance._local_excess - woken
+    if (room := max(limit, taken)) != made_with:
+        resizing.resize(proxy, room)
+    yield from (_take(proxy, "acquire") for _ in range(taken))
+    if taken < 0:
+        proxy.release(-taken)
+    if room != limit:
+        resizing.resize(proxy, limit)
 
 
 def _fill_queue(instance: Any, proxy: Any) -> Iterator[Grant]:
@@ -139,8 +150,10 @@ def _fill_queue(instance: Any, proxy: Any) -> Iterator[Grant]:
         (False, queue_items.send(proxy, encode_item(item, proxy._serializer)), proxy._proxy_priority(item))
         for item in items
     ]
+    may_exceed = blocks is not None or 0 < instance.maxsize < len(packed)  # items have come back, or it was resized
+    if may_exceed:
+        proxy.maxsize = 0
     if blocks is not None:
-        proxy.maxsize = 0  # items that have come back may exceed it
         blocks.move(proxy)
     for _ in range(min(instance._unfinished_tasks - len(packed) - in_blocks, TASKS_MAX)):
         proxy._proxy_call("put", (False, b""), PUT_NOWAIT)
@@ -148,7 +161,7 @@ def _fill_queue(instance: Any, proxy: Any) -> Iterator[Grant]:
     if packed:
         proxy._proxy_exist(READ, None)
         runtime.client().call_each(proxy._proxy_target, "put", packed, PUT_NOWAIT)
-    if blocks is not None:
+    if may_exceed:
         proxy.maxsize = instance.maxsize
     if instance._local_is_shutdown:
         proxy._proxy_call("shutdown", (instance._local_discards,), CHANGE)

@@ -13,7 +13,7 @@ from dthreading._system.completion import add_completion
 from dthreading._system.spellings import expanded
 from dthreading.commands import docs, lock, settings
 from dthreading.commands.failures import Failed
-from dthreading.commands.manage import backup, delete, grant, members, objects, release, secret, up
+from dthreading.commands.manage import backup, delete, grant, members, objects, release, resize, secret, up
 from dthreading.commands.printing import print_error
 from dthreading.commands.show import locks, page, sessions, status, top, why
 from dthreading.errors import GroupUnreachable
@@ -109,6 +109,7 @@ def make_parser() -> argparse.ArgumentParser:
     page.add_parser(commands, connection_options)
     sessions.add_parser(commands, common)
     release.add_parser(commands, common)
+    resize.add_parser(commands, common)
     delete.add_parser(commands, common)
     backup.add_parser(commands, common)
     settings.add_parser(commands, common)

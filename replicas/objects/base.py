@@ -51,7 +51,7 @@ from typing import (
 )
 
 from dthreading.errors import is_code
-from dthreading.wire.messages import Lifetime
+from dthreading.wire.messages import Attach, Lifetime
 from replicas.objects.usage import NOWHERE, Usage
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
@@ -373,6 +373,16 @@ class Replicated:
     def admit(self, arguments: tuple[Any, ...]) -> bool:
         """Whether an Attach with these arguments matches this object. Raises Refused if the client may not use it."""
         return arguments == self.arguments
+
+    def differs_in_limit(self, arguments: tuple[Any, ...]) -> bool:  # noqa: ARG002 - for subclasses
+        """Whether these arguments differ from its own only in a limit that can change. Those of `dthreading resize`
+        leave the limit out.
+        """
+        return False
+
+    def admit_limit(self, wanted: Attach) -> bool:  # noqa: ARG002 - for subclasses
+        """Whether an Attach that `differs_in_limit` may use this object. It may put that limit in force."""
+        return True
 
     def created(self) -> None:
         """Called when a new object has its name and namespace. Raises Refused if it may not be made."""

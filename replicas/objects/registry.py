@@ -13,6 +13,7 @@ from typing import Final
 
 from dthreading.wire.limits import OP_BYTES_MAX
 from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.resizing import RESIZE_SINCE
 from replicas.objects import KINDS
 from replicas.objects.base import Refused, Replicated, Services
 from replicas.objects.usage import NOWHERE, Usage
@@ -79,12 +80,21 @@ class Registry:
         if found is None:
             found = self._make(wanted)
         elif found.kind != wanted.kind or not found.admit(wanted.arguments):
-            raise Refused("mismatch", _mismatch(found, wanted))
+            self._admit_other_limit(found, wanted)
         self._machine.touch(found)
         if wanted.lifetime < found.lifetime:
             self._extend_lifetime(found, wanted.lifetime)
         found.attached += 1
         return found
+
+    def _admit_other_limit(self, found: Replicated, wanted: Attach) -> None:
+        """Raises Refused, unless only the limit differs and the object accepts that."""
+        is_possible = self._machine.limits.machine_version >= RESIZE_SINCE and found.kind == wanted.kind
+        if not is_possible or not found.differs_in_limit(wanted.arguments):
+            raise Refused("mismatch", _mismatch(found, wanted))
+        if not found.admit_limit(wanted):
+            advice = "the new limit takes effect when no process uses the old one, or with `dthreading resize`"
+            raise Refused("mismatch", f"{_mismatch(found, wanted)}: {advice}")
 
     def _make(self, wanted: Attach) -> Replicated:
         limit = self._machine.limits.name_bytes_max

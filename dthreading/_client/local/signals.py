@@ -11,8 +11,10 @@ import threading as _threading
 from typing import TYPE_CHECKING, Any, ClassVar
 
 from dthreading._client.local.monitor import Monitor, Monitored, Moved, Sleeper, moved_to
-from dthreading._client.primitives.arguments import timeout_in_seconds
+from dthreading._client.local.permits import Permits
+from dthreading._client.primitives.arguments import as_permits, timeout_in_seconds
 from dthreading._client.primitives.signals import Barrier, BoundedSemaphore, Event, Semaphore
+from dthreading._client.proxies import resizing
 from dthreading._client.session.calls import WAIT_BARRIER, WAIT_EVENT
 from dthreading._system.os_calls import monotonic
 from dthreading.errors import GroupUnreachable
@@ -101,12 +103,10 @@ class LocalEvent(Event, Monitored, shared=Event):
 class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):  # type: ignore[misc]
     """A private Semaphore."""
 
-    _local_kind: ClassVar[Any] = _threading.Semaphore
+    _local_is_bounded: ClassVar[bool] = False
 
     def _local_begin(self, value: int) -> None:
-        local = _with_monitor(self._local_kind(value))
-        local._initial_value = value
-        self._local_open(local)
+        self._local_open(Permits(value, is_bounded=self._local_is_bounded))
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
         try:
@@ -123,25 +123,37 @@ class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):  # type: ignore[mi
             pass
         moved_to(self).release(n)
 
+    def resize(self, value: float) -> None:
+        try:
+            self._local.resize(as_permits(value))
+            return
+        except Moved:
+            pass
+        moved_to(self).resize(value)
+
     def _local_arguments(self) -> tuple[Any, ...]:
-        return (self._local._initial_value,)
+        return (self._local.made_with,)
 
     def _local_is_new(self) -> bool:
-        return bool(self._local._value == self._local._initial_value)
+        return not self._local.taken and self._local.limit == self._local.made_with
 
     def _local_fill(self) -> None:
         """Held permits are acquired in the group as well, so that they return when this process ends."""
         local = self._local
-        for _ in range(local._initial_value - local._value):
+        if (room := max(local.limit, local.taken)) != local.made_with:
+            resizing.resize(self, room)
+        for _ in range(local.taken):
             Semaphore.acquire(self, blocking=False)
             self._proxy_taken.disown()
-        if local._value > local._initial_value:
-            Semaphore.release(self, local._value - local._initial_value)
+        if local.taken < 0:
+            Semaphore.release(self, -local.taken)
+        if room != local.limit:
+            resizing.resize(self, local.limit)
 
     def _local_inherited(self, why: object) -> None:
         local = self._local
-        self._local = _with_monitor(self._local_kind(local._initial_value))
-        self._local._initial_value = local._initial_value
+        self._local = Permits(local.made_with, is_bounded=local.is_bounded)
+        self._local.resize(local.limit)
 
     if not TYPE_CHECKING:
 
@@ -156,11 +168,11 @@ class LocalSemaphore(Monitored, Semaphore, shared=Semaphore):  # type: ignore[mi
 class LocalBoundedSemaphore(LocalSemaphore, BoundedSemaphore, shared=BoundedSemaphore):  # type: ignore[misc]
     """A private BoundedSemaphore."""
 
-    _local_kind: ClassVar[Any] = _threading.BoundedSemaphore
+    _local_is_bounded: ClassVar[bool] = True
 
     @property
     def _initial_value(self) -> int:
-        return int(self._local._initial_value)
+        return int(self._local.limit)
 
 
 class MonitoredBarrier(_threading.Barrier):

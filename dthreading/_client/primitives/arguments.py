@@ -10,7 +10,15 @@ from collections.abc import Callable
 from threading import TIMEOUT_MAX
 from typing import Any, Final, TypeVar
 
-__all__ = ["FOR_EVER_S", "as_count", "as_maxsize", "misplaced_argument", "named_by_keyword", "timeout_in_seconds"]
+__all__ = [
+    "FOR_EVER_S",
+    "as_count",
+    "as_maxsize",
+    "as_permits",
+    "misplaced_argument",
+    "named_by_keyword",
+    "timeout_in_seconds",
+]
 
 FOR_EVER_S: Final = 10.0 * 365 * 24 * 3600
 """A longer timeout outlasts the process. It is treated as none, so that no timer overflows."""
@@ -51,6 +59,13 @@ def as_count(number: float) -> int:
         if not _is_finite(number) or number != math.floor(number):
             raise
         return math.floor(number)
+
+
+def as_permits(value: float) -> int:
+    """The new value of a semaphore, checked as its constructor checks it."""
+    if value < 0:
+        raise ValueError("semaphore value must be >= 0")
+    return as_count(value)
 
 
 def as_maxsize(maxsize: float) -> int:

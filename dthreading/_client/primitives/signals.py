@@ -9,10 +9,17 @@ from typing import TYPE_CHECKING, Any, ClassVar, Never
 
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.answers import BarrierState
-from dthreading._client.primitives.arguments import as_count, misplaced_argument, named_by_keyword, timeout_in_seconds
+from dthreading._client.primitives.arguments import (
+    as_count,
+    as_permits,
+    misplaced_argument,
+    named_by_keyword,
+    timeout_in_seconds,
+)
 from dthreading._client.primitives.kept_locks import Keepable, Kept, KeptSemaphore
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
 from dthreading._client.process.logger import logger
+from dthreading._client.proxies import resizing
 from dthreading._client.proxies.holds import Turn, generation, is_in_fork
 from dthreading._client.proxies.losses import check_valid
 from dthreading._client.proxies.permits_and_tasks import PARENTS, Taking
@@ -160,6 +167,18 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
                 else:
                     self._release_permits(count, taken_in)
                 parts.popleft()
+
+    def resize(self, value: float) -> None:
+        """Change the number of permits. Programs that make it with the old or the new value are accepted afterwards.
+
+        Holders keep their permits. If there are more of them than `value`, nobody acquires until enough have released.
+
+        Raises:
+            ValueError: `value` is negative.
+            TypeError: the group's replicas are too old for this.
+
+        """
+        resizing.resize(self, as_permits(value))
 
     def _release_permits(self, n: int, taken_in: int) -> None:
         """Releases permits that were acquired in that session; 0: not by this process."""

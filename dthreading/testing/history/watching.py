@@ -97,6 +97,11 @@ class Watched:
         if attribute in METHODS:
             method = getattr(self.watched, attribute)
             return lambda *given, **named: self._call(method, attribute, given, named)
+        if attribute == "resize":  # the name of its parameter differs by class
+            resize = self.watched.resize
+            return lambda *given, **named: self._record(
+                self._name, attribute, (*given, *named.values()), lambda: resize(*given, **named)
+            )
         if attribute in {"reader", "writer"}:
             return WatchedSide(self._watcher, getattr(self.watched, attribute), self._name)
         if attribute in READS:

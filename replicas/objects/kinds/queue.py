@@ -26,6 +26,7 @@ from replicas.objects.base import Blockers, Caller, Refused, Replicated, Service
 from replicas.objects.kinds.deliveries import COUNT, FORGET, KEEP, Deliveries, Delivery
 from replicas.objects.kinds.large_items import LargeItems
 from replicas.objects.kinds.stores import RUNS_SINCE, Entry, Fifo, Lifo, Sorted, Store
+from replicas.objects.resizable import Resizable
 from replicas.objects.usage import add_count
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
@@ -567,7 +568,7 @@ class SimpleQueue(Replicated):
         self._add_entries(self.deliveries.kept(), 1)
 
 
-class Queue(SimpleQueue):
+class Queue(SimpleQueue, Resizable):
     """`queue.Queue` as in 3.13, with the arguments (maxsize, redeliver) or (maxsize, redeliver, max_deliveries)."""
 
     kind = "Queue"
@@ -663,6 +664,12 @@ class Queue(SimpleQueue):
         self.maxsize = n
         self._admit_putters()
 
+    def _set_limit(self, limit: int) -> None:
+        self.maxsize = limit
+
+    def _serve_waiters(self) -> None:
+        self._admit_putters()
+
     # --- failed items
 
     def _remove_failed(self, entries: list[Entry]) -> list[Entry]:
@@ -738,6 +745,14 @@ class Queue(SimpleQueue):
 
     def is_initial(self) -> bool:
         return super().is_initial() and self.maxsize == self.arguments[0]
+
+    def dump(self) -> tuple[Any, ...]:
+        return (*super().dump(), self.resized) if self.resized else super().dump()
+
+    def load(self, state: tuple[Any, ...]) -> None:
+        if type(state[-1]) is tuple:
+            state, self.resized = state[:-1], state[-1]
+        super().load(state)
 
 
 class LifoQueue(Queue):

@@ -142,6 +142,10 @@ class UserObject(Replicated):
                 return self._admit_rate(arguments[1], at_once=arguments[3] == TAKES_OVER)
         return arguments[:2] == self.arguments
 
+    def differs_in_limit(self, arguments: tuple[Any, ...]) -> bool:
+        """Only for `dthreading resize`: `admit` compares the limits of programs."""
+        return arguments == self.arguments[:1] == (RATE_LIMITER,)
+
     @property
     def _is_resizable(self) -> bool:
         return self.arguments[0] == RATE_LIMITER and self.machine.limits.machine_version >= REVISED_SINCE

@@ -14,6 +14,7 @@ from typing import Final
 
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.messages import Attach, Call, Query, ToReplica
+from dthreading.wire.resizing import RESIZE_SINCE
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
@@ -75,6 +76,9 @@ class VersionUpgrade:
         elif type(message) is Attach and message.kind in KINDS:
             self._attaching[message.session, message.handle] = message.kind
             needed = KINDS[message.kind].version_needed(message.arguments)
+            found = machine.registry.find(message.namespace, message.name)
+            if found is not None and found.kind == message.kind and found.differs_in_limit(message.arguments):
+                needed = max(needed, RESIZE_SINCE)
         elif type(message) is Query and message.question == "objects.add":
             needed = HOSTS_SINCE
         if needed == CLASSES_SINCE:

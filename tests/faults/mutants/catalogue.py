@@ -40,6 +40,7 @@ SIMULATIONS: Final = {
     "containers": ("containers",),
     "deadlocks": ("deadlocks",),
     "database": ("database",),
+    "changed_limits": ("limits",),
     "keeping": ("keeping",),
     "endings": ("programs",),
     "transport": ("guests",),

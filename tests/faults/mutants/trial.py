@@ -140,6 +140,12 @@ def _keeping() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.KEEPING)
 
 
+def _limits() -> Callable[[int], Any]:
+    """Those in which the limits of semaphores and queues change."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.changed_limits")
+    return lambda seed: scenario.LimitsSimulation(scenario.plan_of(seed)).run()
+
+
 def _storage() -> Callable[[int], Any]:
     directory = importlib.import_module("tests.faults.sim.storage.simulation").Directory
     return lambda seed: directory(seed).run()
@@ -160,6 +166,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "containers": _containers,
     "deadlocks": _deadlocks,
     "keeping": _keeping,
+    "limits": _limits,
 }
 
 

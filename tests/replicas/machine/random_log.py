@@ -274,13 +274,15 @@ def _check_object(known: object) -> None:
             assert known.kept in {0, known.thread}
             assert known.owner is not None or not known.waiting
         case Semaphore():
-            assert known.available >= 0
-            assert not known.available or [waiter.operation.name for waiter in known.waiting] in ([], ["keep"])
-            assert known.is_counter or known.available + sum(known.taken.values()) == known.arguments[0]
-            assert (not known.available and len(known.taken) == 1) if known.kept else not known.undone
+            assert known.available >= 0 or known.resized
+            is_free = known.available > 0 and not known.kept
+            assert not is_free or [waiter.operation.name for waiter in known.waiting] in ([], ["keep"])
+            assert known.is_counter or known.available + sum(known.taken.values()) == known.limit
+            has_all = len(known.taken) == 1 and (not known.available or known.resized)
+            assert has_all if known.kept else not known.undone
             assert all(count > 0 for count in known.taken.values())
             if known.kind == "BoundedSemaphore":
-                assert known.available <= known.arguments[0]
+                assert known.available <= known.limit
         case Barrier():
             assert (known.runner is not None) == (known.phase == ACTING)
             assert known.phase == ACTING or not known.entrance

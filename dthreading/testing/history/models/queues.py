@@ -365,6 +365,8 @@ class Queue(SimpleQueue):
     def do_set_maxsize(self, state: QueueState, call: Call) -> Answers:
         yield None, state._replace(maxsize=call.argument(0, 0))
 
+    do_resize = do_set_maxsize
+
     def do_is_shutdown(self, state: QueueState, call: Call) -> Answers:
         yield state.is_shutdown, state
 

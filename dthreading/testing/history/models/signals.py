@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The models of Semaphore, BoundedSemaphore, Event and Barrier.
 
-Semaphore: acquire(blocking, timeout), release(n), value(). Event: set(), clear(), is_set(), wait(timeout). Barrier:
-wait(timeout), abort(), reset(), n_waiting(), broken(), parties().
+Semaphore: acquire(blocking, timeout), release(n), resize(n), value(). Event: set(), clear(), is_set(), wait(timeout).
+Barrier: wait(timeout), abort(), reset(), n_waiting(), broken(), parties().
 """
 
 from __future__ import annotations
@@ -26,6 +26,8 @@ class Permits(NamedTuple):
     """Sorted pairs of a session and its acquires minus its releases. Kept only if some session will end."""
     is_counter: bool
     """A session has released more than it acquired, so permits no longer return when sessions end."""
+    added: int = 0
+    """By how much `resize` has changed the limit."""
 
 
 class Semaphore(Model):
@@ -39,7 +41,7 @@ class Semaphore(Model):
         return Permits(self.value, (), is_counter=False)
 
     def do_acquire(self, state: Permits, call: Call) -> Answers:
-        if state.free:
+        if state.free > 0:
             yield True, self._taken(state._replace(free=state.free - 1), call.session, 1)
         elif may_fail(call):
             yield False, state
@@ -54,7 +56,11 @@ class Semaphore(Model):
                 yield None, self._taken(state._replace(free=state.free + n), session, -n)
 
     def do_value(self, state: Permits, call: Call) -> Answers:
-        yield state.free, state
+        yield max(0, state.free), state
+
+    def do_resize(self, state: Permits, call: Call) -> Answers:
+        added = call.argument(0, 0) - self.value
+        yield None, state._replace(free=state.free + added - state.added, added=added)
 
     def _is_invalid_release(self, state: Permits, n: int) -> bool:
         return n < 1
@@ -74,7 +80,7 @@ class Semaphore(Model):
         taken = dict(state.taken)
         returning = taken.pop(session, 0)
         yield state._replace(free=state.free + returning, taken=tuple(sorted(taken.items())))
-        if state.is_counter and state.free == self.value:
+        if state.is_counter and state.free == self.value and not state.added:
             # It is in its initial state, so the group may drop it and the next caller create it anew.
             yield self.initial()
 
@@ -88,7 +94,7 @@ class BoundedSemaphore(Semaphore):
     """`threading.BoundedSemaphore(value)`."""
 
     def _is_invalid_release(self, state: Permits, n: int) -> bool:
-        return n < 1 or state.free + n > self.value
+        return n < 1 or state.free + n > self.value + state.added
 
 
 class Event(Model):

@@ -72,12 +72,16 @@ class Model:
     followed: ClassVar[frozenset[str]] = frozenset()
     """Operations that stand, and whose answer's arrival matters all the same."""
 
+    has_limit: ClassVar[bool] = False
+
     def __init__(self, reference: Reference, key: tuple[str, str], arguments: tuple[Any, ...], lifetime: int) -> None:
         self.reference = reference
         self.key = key
         self.arguments = arguments
         self.lifetime = lifetime
         self.attached = 0
+        self.given: list[int] = []
+        """The limits that a semaphore or queue has had since it was made, beside its first."""
         self.gone = False
         """It was deleted, though somebody may be attached to it."""
         self.lines: list[list[Waiting]] = []
@@ -163,6 +167,34 @@ class Model:
     def admits(self, arguments: tuple[Any, ...]) -> bool:
         """Whether who says so means this object."""
         return arguments == self.arguments
+
+    def admits_limit(self, arguments: tuple[Any, ...], *, at_once: bool) -> bool:
+        """Whether a program may use it with another limit, which then takes effect unless `resize` has allowed it."""
+        if not self.has_limit or self.reference.machine_version < 4:
+            return False
+        if not arguments:
+            return True
+        if arguments[1:] != self.arguments[1:] or (self.attached and not at_once and arguments[0] not in self.given):
+            return False
+        if arguments[0] not in self.given:
+            self.reference.touched.add(self.key)
+            self.reference.seen.append("limit taken over")
+            self.taken_over(arguments[0])
+            self.arguments, self.given = arguments, [arguments[0]]
+            self.limit_changed(arguments[0])
+        return True
+
+    def do_resize(self, caller: Caller, limit: int) -> None:
+        """For those that have a limit."""
+        self.given = [*[other for other in self.given if other != limit][-15:], limit]
+        self.limit_changed(limit)
+
+    def taken_over(self, limit: int) -> None:
+        """A program is about to bring its own limit."""
+
+    def limit_changed(self, limit: int) -> None:
+        """Puts that limit in force."""
+        raise NotImplementedError
 
     def kept(self) -> bool:
         """Whether anybody waits here."""

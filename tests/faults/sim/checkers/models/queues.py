@@ -171,6 +171,10 @@ class SimpleQueue(Model):
         self.maxsize = n
         self._let_in()
 
+    def limit_changed(self, limit: int) -> None:
+        self.maxsize = limit
+        self._let_in()
+
     # --- in and out
 
     def _is_full(self) -> bool:
@@ -368,7 +372,7 @@ class Queue(SimpleQueue):
     """With a size, and tasks that are counted."""
 
     kind = "Queue"
-    counts = True
+    counts = has_limit = True
 
 
 class LifoQueue(Queue):

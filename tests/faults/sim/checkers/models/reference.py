@@ -56,6 +56,8 @@ class Session:
     epoch: int = 1
     call_slots: dict[int, CallSlot] = field(default_factory=dict)
     handles: dict[int, Model | str] = field(default_factory=dict)
+    refused: dict[int, wire.Attach] = field(default_factory=dict)
+    """The attachments that each call tries again."""
     handle_top: int = 0
     has: dict[Model, None] = field(default_factory=dict)
     waits: dict[int, Waiting] = field(default_factory=dict)
@@ -152,10 +154,16 @@ class Reference:
         if attach.namespace not in session.namespaces:
             session.namespaces[attach.namespace] = None
             self.members[attach.namespace] = self.slot
+        self._bind(session, attach)
+
+    def _bind(self, session: Session, attach: wire.Attach) -> None:
         try:
             found = self._wanted(attach)
         except Raises as error:
             session.handles[attach.handle] = error.code
+            is_primitive = all(isinstance(one, int | str) for one in attach.arguments)
+            if error.code == "mismatch" and self.machine_version >= 4 and is_primitive:
+                session.refused[attach.handle] = attach
             return
         found.lifetime = min(found.lifetime, attach.lifetime)
         found.attached += 1
@@ -170,12 +178,16 @@ class Reference:
             self.made += 1
             found = self.objects[key] = MODELS[attach.kind](self, key, attach.arguments, attach.lifetime)
             self.touched.add(key)
-        elif found.kind != attach.kind or not found.admits(attach.arguments):
+        elif found.kind != attach.kind or not (
+            found.admits(attach.arguments)
+            or found.admits_limit(attach.arguments, at_once=attach.lifetime == Lifetime.AUTOMATIC)
+        ):
             raise Raises("mismatch")
         return found
 
     def _detach(self, session: Session, detach: wire.Detach) -> None:
         session.handle_top = max(session.handle_top, detach.handle)
+        session.refused.pop(detach.handle, None)
         meant = session.handles.pop(detach.handle, None)
         if isinstance(meant, Model):
             meant.attached -= 1
@@ -276,6 +288,8 @@ class Reference:
         call_slot = self._next(call.session, session, call.call_slot, call.number)
         call_slot.operation = call.operation
         caller = Caller(call.session, call.call_slot, call.number, call.operation)
+        if (attach := session.refused.pop(call.handle, None)) is not None:
+            self._bind(session, attach)
         try:
             model = self.meant(call.session, call.handle)
             answer = model.call(caller, call.arguments)

@@ -15,9 +15,11 @@ class Semaphore(Keepable):
     reads = ("value",)
     undoable = frozenset({"acquire", "keep"})
     bounded: ClassVar[bool] = False
+    has_limit = True
 
     def made(self) -> None:
         self.free: int = self.arguments[0]
+        self.limit = self.free
         self.taken: dict[int, int] = {}
         self.counts_things = not self.free
         self.waiting = self.line()
@@ -30,11 +32,23 @@ class Semaphore(Keepable):
         return self.keeping is not None
 
     def do_keep(self, caller: Caller, token: int) -> Any:
-        if self.is_local or self.counts_things or not self.is_known_to(caller.session) or (self.free and self.waiting):
+        if self.is_local or not self._may_keep(caller.session) or (self.free and self.waiting):
             return False
         if self.free < self.arguments[0]:
             return self.park(caller, self.waiting, token)
         return self._keep(caller.session, token)
+
+    def _may_keep(self, session: int) -> bool:
+        return not self.counts_things and not self.given and self.is_known_to(session)
+
+    def taken_over(self, limit: int) -> None:
+        if self.initial():
+            self.counts_things = not limit
+
+    def limit_changed(self, limit: int) -> None:
+        self.free, self.limit = self.free + limit - self.limit, limit
+        if not self.is_local:
+            self._more(0)
 
     def _keep(self, session: int, token: int) -> int:
         while self.free:
@@ -57,7 +71,7 @@ class Semaphore(Keepable):
         self.replay(deferred)
 
     def do_acquire(self, caller: Caller, blocking: bool, thread: int = 0) -> Any:
-        if self.free:
+        if self.free > 0:
             self._take(caller.session)
             return True
         return self.park(caller, self.waiting, thread) if blocking else False
@@ -66,7 +80,7 @@ class Semaphore(Keepable):
         giver = taken_in or caller.session
         if giver != caller.session and not self.counts_things and self.taken.get(giver, 0) < n:
             raise Raises("lock_lost")
-        if self.bounded and self.free + n > self.arguments[0]:
+        if self.bounded and self.free + n > self.limit:
             raise Raises("value")
         self._given(giver, n)
         self._more(n)
@@ -93,10 +107,10 @@ class Semaphore(Keepable):
 
     def _more(self, n: int) -> None:
         self.free += n
-        while self.free and self.waiting:
+        while self.free > 0 and self.waiting:
             waiting = self.waiting[0]
             session, keeps = waiting.caller.session, waiting.caller.operation == "keep"
-            may_keep = len(self.waiting) == 1 and not self.counts_things and self.is_known_to(session)
+            may_keep = len(self.waiting) == 1 and self._may_keep(session)
             if keeps and may_keep and self.free < self.arguments[0]:
                 return
             waiting.leave()
@@ -116,7 +130,7 @@ class Semaphore(Keepable):
             self._take_back(caller.session)
 
     def _take_back(self, session: int) -> None:
-        if not (self.bounded and self.free == self.arguments[0]):
+        if not (self.bounded and self.free == self.limit):
             self._given(session, 1)
             self._more(1)
 
@@ -127,10 +141,10 @@ class Semaphore(Keepable):
             self._more(count)
 
     def initial(self) -> bool:
-        return self.free == self.arguments[0] and not self.taken
+        return self.free == self.limit == self.arguments[0] and not self.taken
 
     def view(self) -> tuple[Any, ...]:
-        return (self.free,)
+        return (max(0, self.free),)
 
 
 class BoundedSemaphore(Semaphore):
