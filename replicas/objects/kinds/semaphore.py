@@ -10,12 +10,13 @@ from typing import Any
 
 from replicas.objects.base import Blockers, Caller, Refused, Services, operation
 from replicas.objects.kinds.keepable import Keepable
+from replicas.objects.resizable import Resizable
 from replicas.objects.wait_queue import Waiter
 
 __all__ = ["BoundedSemaphore", "Semaphore"]
 
 
-class Semaphore(Keepable):
+class Semaphore(Keepable, Resizable):
     """`threading.Semaphore`.
 
     A session's permits (acquired minus released) return when it ends. But a semaphore may be a *counter* of things that
@@ -34,6 +35,7 @@ class Semaphore(Keepable):
         # Invariants: while permits are available nobody waits, but for one `keep`. taken holds live sessions with a
         # positive count only, and nobody when the semaphore is a counter. A keeper has taken all.
         self.available: int = arguments[0]
+        """Negative while more permits are held than a lowered limit allows."""
         self.taken: dict[int, int] = {}
         self.is_counter = not self.available  # it starts empty, so every permit is produced by a release
         self.undone = 0
@@ -42,7 +44,7 @@ class Semaphore(Keepable):
     @operation(undo=True, takes=True)
     def acquire(self, call: Caller, blocking: bool, thread: int = 0) -> Any:
         """Answers True; False when it may not wait."""
-        if self.available:
+        if self.available > 0:
             self._take(call.session, 1)
             return True
         return call.park(self.waiting, None, thread) if blocking else False
@@ -64,14 +66,35 @@ class Semaphore(Keepable):
     @operation(reads=True)
     def value(self, call: Caller) -> int:
         """How many permits are free."""
-        return self.available
+        return max(0, self.available)
+
+    @property
+    def limit(self) -> int:
+        """How many permits there are."""
+        limit: int = self.resized[-1] if self.resized else self.arguments[0]
+        return limit
+
+    def _set_limit(self, limit: int) -> None:
+        if limit < 0:
+            raise Refused("value", "semaphore value must be >= 0")
+        self.available += limit - self.limit
+
+    def _serve_waiters(self) -> None:
+        if not self.kept:  # else they are deferred calls, which run when it is given back
+            self._add(0)
+
+    def _take_over(self, arguments: tuple[Any, ...]) -> None:
+        if self.is_initial() and arguments[0] >= 0:
+            self.machine.touch(self)
+            self.is_counter = not arguments[0]
+        super()._take_over(arguments)
 
     def check_bound(self, n: int) -> None:
         """Raises Refused if releasing `n` would exceed the bound."""
 
     def _add(self, n: int) -> None:
         self.available += n
-        while self.available and (waiter := next(iter(self.waiting), None)) is not None:
+        while self.available > 0 and (waiter := next(iter(self.waiting), None)) is not None:
             if waiter.operation.name != "keep":
                 self._take(waiter.session, 1)
                 answer: int = True
@@ -122,12 +145,13 @@ class Semaphore(Keepable):
         """Waits until all permits are free, without blocking others, and answers the token. False if other sessions are
         attached, or if it is a counter, whose permits must outlive the keeper.
         """
-        if not token or not self._may_keep(call.session) or (self.available and self.waiting):
+        if not token or not self._may_keep(call.session) or (self.available > 0 and self.waiting):
             return False
         return call.park(self.waiting, None, token) if self.taken else self._begin_keeping(call.session, token)
 
     def _may_keep(self, session: int) -> bool:
-        return not self.is_counter and self.machine.is_alone(session, self)
+        """A keeper admits as many threads as its own argument says, which a changed limit may differ from."""
+        return not self.is_counter and not self.resized and self.machine.is_alone(session, self)
 
     def _begin_keeping(self, session: int, token: int) -> int:
         self._take(session, self.available)
@@ -178,18 +202,20 @@ class Semaphore(Keepable):
         return Blockers() if self.kept else Blockers(takers=self.taken, one_will_do=True)
 
     def is_initial(self) -> bool:
-        return self.available == self.arguments[0] and not self.taken
+        return self.available == self.limit == self.arguments[0] and not self.taken
 
     def summary(self) -> dict[str, Any]:
-        summary = {"value": self.available, "initial": self.arguments[0], "counter": self.is_counter}
+        summary = {"value": max(0, self.available), "initial": self.limit, "counter": self.is_counter}
         return summary | {"kept": True} if self.kept else summary
 
     def dump(self) -> tuple[Any, ...]:
-        return (self.available, self.is_counter, *((self.kept, self.undone) if self.kept else ()))
+        added = (self.kept, self.undone, *self.resized) if self.kept or self.resized else ()
+        return (self.available, self.is_counter, *added)
 
     def load(self, state: tuple[Any, ...]) -> None:
         self.available, self.is_counter = state[:2]
-        self.kept, self.undone = state[2:] or (0, 0)
+        self.kept, self.undone = state[2:4] or (0, 0)
+        self.resized = state[4:]
 
     def dump_rows(self) -> Iterable[Any]:
         return list(self.taken.items())
@@ -200,10 +226,10 @@ class Semaphore(Keepable):
 
 
 class BoundedSemaphore(Semaphore):
-    """`threading.BoundedSemaphore`: never more permits than it began with."""
+    """`threading.BoundedSemaphore`: never more free permits than its limit."""
 
     kind = "BoundedSemaphore"
 
     def check_bound(self, n: int) -> None:
-        if self.available + n > self.arguments[0]:
+        if self.available + n > self.limit:
             raise Refused("value", "Semaphore released too many times")
