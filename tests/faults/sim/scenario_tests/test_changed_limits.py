@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations of programs that change the limits of semaphores and queues."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.faults.sim.scenarios.changed_limits import LimitsSimulation, plan_of
+
+
+@pytest.mark.parametrize("seed", [1, 2])
+def test_changed_limits_agree_with_reference_model(seed: int) -> None:
+    simulation = LimitsSimulation(plan_of(seed))
+    simulation.run()
+    assert simulation.kernel.seen["limits: resized"]
+    assert simulation.kernel.seen["limits: a refused program was accepted"]
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", range(100, 116))
+def test_invariants_hold_for_further_seeds(seed: int) -> None:
+    LimitsSimulation(plan_of(seed)).run()

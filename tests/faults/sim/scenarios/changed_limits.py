@@ -1,0 +1,130 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Scenario in which programs with different limits come and go at the same semaphores and queues, and resize them.
+
+The reference model checks every answer: who is refused, whose limit is in force, and that holders and items stay.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import partial
+from typing import TYPE_CHECKING, Any, ClassVar, Final
+
+import dthreading
+from dthreading import queue
+from dthreading._client.naming.names import Name
+from dthreading.errors import ObjectMismatch
+from dthreading.wire.messages import Lifetime
+from tests.faults.sim.checkers.models.signals import Semaphore
+from tests.faults.sim.clients.processes import Process
+from tests.faults.sim.clients.programs import LOSSES, Program
+from tests.faults.sim.group.plan import Part, Plan
+from tests.faults.sim.scenarios import kept_locks, user_programs
+
+if TYPE_CHECKING:
+    from collections.abc import Mapping
+
+__all__ = ["LimitsSimulation", "plan_of"]
+
+FAULTS_US: Final = 8_000_000
+LIMITS: Final = (1, 2, 3, 4)
+
+
+def plan_of(seed: int) -> Plan:
+    """The simulation of a seed. Odd ones have no faults."""
+    plan = user_programs.plan_of(seed)
+    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < FAULTS_US and seed % 2 == 0)
+    return plan._replace(
+        trouble_us=FAULTS_US,
+        delay_us=(100, 3_000),
+        clients=tuple(Part(name, ("semaphores", "queues"), 0.1) for name in kept_locks.PARTS),
+        mishaps=strikes,
+        moments=tuple(strike.at_us for strike in strikes),
+        keeping=True,
+    )
+
+
+class Releases(Program):
+    """Each turn is one release of a program, with its own limit. It uses a named or an unnamed object for a while."""
+
+    def _make(self, rng: random.Random, name: str, limit: int) -> Any:
+        raise NotImplementedError
+
+    def _use(self, process: Process, rng: random.Random, limited: Any) -> None:
+        raise NotImplementedError
+
+    def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
+        for _ in range(2):
+            yield from super().threads(process, random.Random(rng.random()), think_s)
+
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, [])
+
+    def _turn(self, process: Process, rng: random.Random, proxies: list[Any]) -> None:
+        """`proxies` all stay: the collector would end them at other moments in each run."""
+        is_named, was_refused = rng.random() < 0.6, False
+        limited = self._make(rng, f"{type(self).__name__} {is_named}", rng.choice(LIMITS))
+        if not is_named:
+            limited._proxy_set_name(Name(limited.name, Lifetime.AUTOMATIC), limited._proxy_target.arguments)
+        limited._proxy_settle()  # that takes a lock of the interpreter, under which no thread may be stopped here
+        proxies.append(limited)
+        for _ in range(rng.choice((2, 8))):
+            try:
+                if rng.random() < 0.05:
+                    limited.resize(rng.choice((0, *LIMITS)))
+                    process.saw("limits: resized")
+                self._use(process, rng, limited)
+                if was_refused:
+                    process.saw("limits: a refused program was accepted")
+            except ObjectMismatch:
+                assert is_named, "the limit of an unnamed object did not change at once"
+                was_refused = True
+                process.sleep(0.05)
+            except LOSSES:
+                pass
+        if (kept := limited._proxy_taken.kept) is not None:
+            kept.close()
+        process.forget(limited._proxy_target)
+
+
+class Semaphores(Releases):
+    """Holds permits."""
+
+    def _make(self, rng: random.Random, name: str, limit: int) -> Any:
+        kind = dthreading.Semaphore if self.scene.kernel.seed % 4 < 2 else dthreading.BoundedSemaphore
+        return kind(limit, name=name)
+
+    def _use(self, process: Process, rng: random.Random, limited: Any) -> None:
+        if limited.acquire(timeout=0.1):
+            process.sleep(rng.choice((0.002, 0.1)))
+            limited.release()
+
+
+class Queues(Releases):
+    """Puts more than it gets, so that the queue is often full."""
+
+    def _make(self, rng: random.Random, name: str, limit: int) -> Any:
+        return queue.Queue(limit, name=name)
+
+    def _use(self, process: Process, rng: random.Random, limited: Any) -> None:
+        with suppress(queue.Empty, queue.Full):
+            if rng.random() < 0.6:
+                limited.put(1, timeout=0.1)
+            else:
+                limited.get_nowait()
+                limited.task_done()
+
+
+class LimitsSimulation(kept_locks.KeepingSimulation):
+    """See above."""
+
+    kinds: ClassVar[Mapping[str, type[Program]]] = {"semaphores": Semaphores, "queues": Queues}
+
+    def _all_is_well(self) -> bool:
+        """And every permit is free again, whatever the limit is by now."""
+        semaphores = [model for model in self.watch.reference.objects.values() if isinstance(model, Semaphore)]
+        assert not any(model.counts_things for model in semaphores), "one permit too many"
+        is_well = user_programs.ProgramsSimulation._all_is_well(self)
+        return is_well and all(model.free == model.limit for model in semaphores)

@@ -1,0 +1,163 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The limits of semaphores and queues on the replicas: programs that take over, `resize`, and refused handles."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from dthreading._system.modules.module_names import of_run
+from dthreading.errors import ObjectMismatch
+from dthreading.wire.messages import Attach, Lifetime
+from replicas.machine.core import Machine
+from replicas.objects.rate_limits import ACCEPTED_MAX
+from replicas.objects.resizable import is_unnamed
+from tests.replicas.machine.harness import Bench, Client, Handle
+
+SEMAPHORES = pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
+
+
+@pytest.fixture(autouse=True)
+def _version_4(bench: Bench) -> None:
+    bench.machine.limits = replace(bench.machine.limits, machine_version=4)
+
+
+def restart(bench: Bench) -> None:
+    snapshot = bench.machine.dump()
+    bench.machine = Machine.restore([snapshot])
+    assert bench.machine.dump() == snapshot
+
+
+def acquire_all(handle: Handle) -> int:
+    return sum(handle.acquire(False) for _ in range(20))
+
+
+@SEMAPHORES
+def test_refused_handle_takes_over_when_old_users_are_gone(bench: Bench, ann: Client, bob: Client, kind: str) -> None:
+    old, new = ann.attach(kind, "s", 2), bob.attach(kind, "s", 4)
+    assert old.acquire(False)
+    with pytest.raises(ObjectMismatch, match="when no process uses the old one"):
+        new.acquire(False)
+    restart(bench)
+    old.detach()
+    assert acquire_all(new) == 3
+    ann.close()
+    assert acquire_all(new) == 1
+    with pytest.raises(ObjectMismatch):
+        bench.open().attach(kind, "s", 2).value()
+
+
+def test_refused_handle_of_other_kind_tries_again(ann: Client, bob: Client) -> None:
+    ann.attach("Barrier", "b", 2)
+    new = bob.attach("Event", "b")
+    with pytest.raises(ObjectMismatch):
+        new.is_set()
+    ann.close()
+    assert new.is_set() is False
+
+
+@SEMAPHORES
+def test_unnamed_semaphore_changes_at_once(ann: Client, bob: Client, kind: str) -> None:
+    old = ann.attach(kind, "s", 1, lifetime=Lifetime.AUTOMATIC)
+    assert old.acquire(True)
+    waiting = old.parked("acquire", True)
+    new = bob.attach(kind, "s", 3, lifetime=Lifetime.AUTOMATIC)
+    assert waiting.outcome() is True
+    assert acquire_all(new) == 1
+
+
+def test_unnamed_semaphore_changes_while_it_is_kept(bench: Bench, ann: Client, bob: Client) -> None:
+    old = ann.attach("Semaphore", "s", 3, lifetime=Lifetime.AUTOMATIC)
+    assert old.keep(7) == 7
+    waiting = bob.attach("Semaphore", "s", 4, lifetime=Lifetime.AUTOMATIC).parked("acquire", True)
+    lowered = bob.attach("Semaphore", "s", 2, lifetime=Lifetime.AUTOMATIC)
+    restart(bench)
+    old.give_back(7, 2)
+    assert waiting.waits
+    old.release(1)
+    assert waiting.outcome() is True
+    assert lowered.value() == 0
+
+
+@SEMAPHORES
+def test_lowered_limit_admits_nobody_until_enough_have_released(bench: Bench, ann: Client, kind: str) -> None:
+    semaphore = ann.attach(kind, "s", 3)
+    assert acquire_all(semaphore) == 3
+    semaphore.resize(1)
+    restart(bench)
+    assert (semaphore.value(), acquire_all(semaphore)) == (0, 0)
+    waiting = semaphore.parked("acquire", True)
+    semaphore.release(2)
+    assert waiting.waits
+    semaphore.release(1)
+    assert waiting.outcome() is True
+
+
+def test_bound_follows_resize(ann: Client) -> None:
+    semaphore = ann.attach("BoundedSemaphore", "s", 3)
+    semaphore.resize(1)
+    with pytest.raises(ValueError, match="too many"):
+        semaphore.release(1)
+
+
+def test_resized_limit_outlasts_its_users_and_both_values_are_accepted(bench: Bench, ann: Client, bob: Client) -> None:
+    ann.attach("Semaphore", "s", 2).resize(5)
+    ann.close()
+    restart(bench)
+    assert [bob.attach("Semaphore", "s", value).value() for value in (2, 5, 2)] == [5, 5, 5]
+    with pytest.raises(ObjectMismatch):
+        bob.attach("Semaphore", "s", 3).value()
+
+
+def test_resized_semaphore_is_not_kept(ann: Client) -> None:
+    semaphore = ann.attach("Semaphore", "s", 3)
+    semaphore.resize(1)
+    assert semaphore.keep(7) is False
+
+
+def test_negative_value_changes_nothing(ann: Client) -> None:
+    semaphore = ann.attach("Semaphore", "s", 3, lifetime=Lifetime.AUTOMATIC)
+    with pytest.raises(ValueError, match=">= 0"):
+        semaphore.resize(-1)
+    with pytest.raises(ValueError, match=">= 0"):
+        ann.attach("Semaphore", "s", -1, lifetime=Lifetime.AUTOMATIC).value()
+    assert semaphore.value() == 3
+
+
+def test_accepted_limits_are_bounded(bench: Bench, ann: Client) -> None:
+    semaphore = ann.attach("Semaphore", "s", 1)
+    for value in range(2 * ACCEPTED_MAX):
+        semaphore.resize(value)
+    assert len(bench.object("s").resized) == ACCEPTED_MAX
+
+
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
+def test_queue_keeps_its_items_under_new_maxsize(bench: Bench, ann: Client, bob: Client, kind: str) -> None:
+    ann.attach(kind, "q", 1, False).put(False, b"a")
+    ann.close()
+    with pytest.raises(ObjectMismatch):
+        bob.attach(kind, "q", 2, True).qsize()
+    new = bob.attach(kind, "q", 2, False)
+    new.put(False, b"b")
+    waiting = new.parked("put", True, b"c")
+    new.resize(3)
+    assert not waiting.waits
+    restart(bench)
+    assert bob.attach(kind, "q", 3, False).state()[:2] == (3, 3)
+
+
+def test_limit_is_fixed_below_machine_version_4(bench: Bench, ann: Client, bob: Client) -> None:
+    bench.machine.limits = replace(bench.machine.limits, machine_version=3)
+    ann.attach("Semaphore", "s", 2, lifetime=Lifetime.AUTOMATIC)
+    new = bob.attach("Semaphore", "s", 4, lifetime=Lifetime.AUTOMATIC)
+    ann.close()
+    with pytest.raises(ObjectMismatch, match=r"not a Semaphore\(4\)$"):
+        new.value()
+
+
+def test_named_object_of_test_run_does_not_count_as_unnamed() -> None:
+    project = of_run("/shop", "17")
+    wanted = Attach(1, 1, project, "s", "Semaphore", (1,), Lifetime.AUTOMATIC, create=True)
+    assert not is_unnamed(wanted)
+    assert is_unnamed(wanted._replace(namespace=f"{project}: /shop/app.py"))
