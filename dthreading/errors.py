@@ -58,11 +58,11 @@ __all__ = [
 
 
 class DThreadingError(Exception):
-    """The root of the errors that only a distributed program can meet."""
+    """The base class of the errors that only a distributed program can meet."""
 
 
 class LockLost(DThreadingError, RuntimeError):
-    """What you held is no longer yours: your lease ended, and another client may hold it now."""
+    """A lock or permit is no longer held by this process, and another may hold it now. The message says why."""
 
 
 class OutcomeUnknown(DThreadingError, RuntimeError):
@@ -90,7 +90,11 @@ class TasksLost(DThreadingError, RuntimeError):
 
 
 class ItemUnreadable(DThreadingError, ValueError):
-    """`get()`: the item was taken, and this process cannot decode it. `payload` has its bytes; the cause says why."""
+    """An item was taken from a queue or container, and this process cannot decode it.
+
+    `payload` has its bytes, and `__cause__` says why. After `get_many()`, `items` has the batch's other items and
+    `payloads` the bytes of all.
+    """
 
     def __init__(self, message: str, payload: bytes = b"") -> None:
         super().__init__(message)
@@ -98,7 +102,7 @@ class ItemUnreadable(DThreadingError, ValueError):
 
 
 class ObjectGone(DThreadingError, RuntimeError):
-    """A private object whose creator's session, and every other one that used it, has ended."""
+    """The object was deleted, or it is private and every process that used it has ended."""
 
 
 class ObjectMismatch(DThreadingError, ValueError):
@@ -106,9 +110,7 @@ class ObjectMismatch(DThreadingError, ValueError):
 
 
 class ClassMismatch(DThreadingError, TypeError):
-    """The group has another version of a replicated class than this program, or none. `outdated`: a newer one, so it is
-    the program that has to change.
-    """
+    """The group lacks this version of a replicated class. `outdated` is true if it has a newer one."""
 
     def __init__(self, message: str, outdated: bool = False) -> None:
         super().__init__(message)
@@ -120,15 +122,15 @@ class AmbiguousName(DThreadingError, ValueError):
 
 
 class NotAuthenticated(DThreadingError, PermissionError):
-    """The two ends of a connection do not share a secret."""
+    """The client and the replica do not have the same secret."""
 
 
 class NotAllowed(DThreadingError, PermissionError):
-    """What this program was granted does not include it; the message names what is missing."""
+    """The program's grant does not permit this call. The message names the missing right."""
 
 
 class WrongGroup(DThreadingError, RuntimeError):
-    """Something that belongs to another group of replicas."""
+    """A pickled object, a server or stored data belongs to another group than the one that this process uses."""
 
 
 class LimitExceeded(DThreadingError, RuntimeError):
@@ -136,11 +138,11 @@ class LimitExceeded(DThreadingError, RuntimeError):
 
 
 class InternalError(DThreadingError, RuntimeError):
-    """An object broke on the replicas: our fault. It is quarantined; everything else goes on."""
+    """A bug in dthreading has broken this object on the replicas. Other objects are not affected."""
 
 
 class ProtocolError(DThreadingError, ValueError):
-    """These bytes are not our protocol."""
+    """The other end of a connection does not speak dthreading's protocol, or not this version of it."""
 
 
 if hasattr(_queue, "ShutDown"):

@@ -70,7 +70,7 @@ class _Absent:
 
 
 class _FailedAttribute:
-    """`queue.failed`. Unlike a property it lets an instance set its own `failed`, as existing subclasses may."""
+    """The queue of the items that have used up `max_deliveries`. A subclass may assign its own `failed`."""
 
     def __get__(self, proxy: Queue[T] | None, owner: type | None = None) -> Queue[T]:
         return self if proxy is None else proxy._proxy_get_failed()  # type: ignore[return-value]  # noqa: SLF001

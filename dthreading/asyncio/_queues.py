@@ -39,7 +39,7 @@ def _blocks() -> Any:
 
 
 class _FailedAttribute:
-    """`queue.failed`. Unlike a property it lets an instance set its own `failed`, as existing subclasses may."""
+    """The queue of the items that have used up `max_deliveries`. A subclass may assign its own `failed`."""
 
     def __get__(self, queue: Queue[T] | None, owner: type | None = None) -> Any:
         if queue is None:

@@ -39,13 +39,13 @@ RETURNS_TO_TAIL: Final = 3
 
 @replicated
 class Counter:
-    """A number that everybody adds to."""
+    """A number that any process can add to. It begins at `start`."""
 
     def __init__(self, start: int = 0) -> None:
         self._value = start
 
     def add(self, amount: int = 1) -> int:
-        """Returns the new value, which nobody else has got."""
+        """Adds `amount` atomically, and returns the new value."""
         self._value += amount
         return self._value
 
@@ -62,7 +62,7 @@ class Counter:
 
 @replicated
 class Stack:
-    """The last thing in is the first one out."""
+    """A last-in, first-out stack whose `pop` waits for an item."""
 
     def __init__(self) -> None:
         self._items: list[Any] = []
@@ -73,7 +73,7 @@ class Stack:
 
     @when(lambda self: self._items)
     def pop(self) -> Any:
-        """Takes the top one; waits while there is none."""
+        """Removes and returns the top item; waits while there is none."""
         return self._items.pop()
 
     @reads
@@ -83,7 +83,7 @@ class Stack:
 
 @replicated
 class Log:
-    """An append-only list of numbered entries. Each reader keeps its own position."""
+    """An append-only list of numbered entries, of which the last `keep` are kept. Each reader has its own position."""
 
     def __init__(self, keep: int = 10_000) -> None:
         self._keep = keep
@@ -143,7 +143,7 @@ class Members:
 
 @replicated
 class Election:
-    """One leader at a time, until it resigns or ends."""
+    """Elects one process as the leader. It leads until it resigns or ends."""
 
     def __init__(self) -> None:
         self._who = ""
@@ -152,8 +152,10 @@ class Election:
 
     @when(lambda self: not self._who)
     def lead(self, name: Item = None) -> int:
-        """Waits until this process leads. Returns its fence, which is greater than those of all former leaders: a
-        resource should refuse requests with a smaller fence than it has seen.
+        """Waits until this process leads, and returns its fence. `name` is what `leader` tells the others.
+
+        The fence is greater than those of all former leaders. A resource should refuse requests with a smaller fence
+        than it has seen.
         """
         self._who, self._name = caller(), name
         self._fence += 1
@@ -441,13 +443,13 @@ def _duration(seconds: float) -> float:
 
 @replicated
 class Bank:
-    """Accounts. Money is in one place at each moment, and none is lost."""
+    """Accounts with a balance each. A transfer is atomic, so money is never lost or counted twice."""
 
     def __init__(self) -> None:
         self._accounts: dict[str, int] = {}
 
     def deposit(self, account: str, amount: int) -> int:
-        """Returns the new balance."""
+        """Adds `amount` to the account, and returns the new balance."""
         if amount < 0:
             raise ValueError(f"{amount} is no amount")
         self._accounts[account] = self._accounts.get(account, 0) + amount
@@ -467,7 +469,7 @@ class Bank:
         return self._accounts[account]
 
     def transfer(self, source: str, target: str, amount: int) -> None:
-        """Both or nothing: where a method raises an error, it has changed nothing."""
+        """Moves `amount` from the account `source` to `target`. If that raises an error, neither has changed."""
         self.deposit(target, amount)
         self.withdraw(source, amount)
 

@@ -76,7 +76,7 @@ class _Synchronized(WithLock):
         return lock
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire its lock."""
+        """Acquire the lock that `get_lock` returns, with the arguments and the result of `Lock.acquire`."""
         return bool(self._proxy_get_lock().acquire(blocking, timeout))
 
     def release(self) -> None:

@@ -87,7 +87,7 @@ class Condition(Proxy, standard_types.Condition):
     # --- forwarded to the lock
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire the underlying lock."""
+        """Acquire the underlying lock, with the arguments and the result of `Lock.acquire`."""
         return self._lock.acquire(blocking, timeout)
 
     def release(self) -> None:

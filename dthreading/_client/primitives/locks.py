@@ -292,6 +292,16 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
     _proxy_kind: ClassVar = "Lock"
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Acquire the lock. Returns True if it was acquired, and False if others held it for too long.
+
+        Args:
+            blocking: if false, return at once instead of waiting.
+            timeout: the most seconds to wait for other holders; -1 for no limit.
+
+        Raises:
+            GroupUnreachable: the call does not wait, and no replica answered for one lease.
+
+        """
         if blocking is not True or timeout != -1:
             _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
         if not self._proxy_settled:
@@ -388,6 +398,7 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
     _proxy_kind: ClassVar = "RLock"
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
+        """Acquire the lock, or add a level of recursion if this thread holds it. The rest is as for `Lock.acquire`."""
         if blocking is not True or timeout != -1:
             _thread.RLock().acquire(blocking, timeout)
         if not self._proxy_settled:

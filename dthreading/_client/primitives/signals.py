@@ -85,7 +85,16 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
         self._proxy_init(name, as_count(value), private=private)
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-        """Acquire a permit. Returns False if none could be had at once, or in time."""
+        """Acquire a permit. Returns True if one was acquired, and False if none became free in time.
+
+        Args:
+            blocking: if false, return at once instead of waiting.
+            timeout: the most seconds to wait for other holders; None for no limit.
+
+        Raises:
+            GroupUnreachable: the call does not wait, and no replica answered for one lease.
+
+        """
         if not blocking and timeout is not None:
             raise ValueError("can't specify timeout for non-blocking acquire")
         seconds = timeout_in_seconds(timeout)
@@ -267,7 +276,7 @@ class Event(Proxy, standard_types.Event):
         self._proxy_call("clear", (), CHANGE)
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Wait until the flag is set. Returns False on timeout."""
+        """Wait until the flag is set, for at most `timeout` seconds. Returns False if the time has run out."""
         seconds = timeout_in_seconds(timeout)
         if seconds == 0:
             return self.is_set()

@@ -35,7 +35,7 @@ _PRIVATE: Final = Lifetime.PRIVATE
 
 
 class _NameAttribute:
-    """`proxy.name`. Unlike a property it lets an instance set its own `name`, as existing subclasses do."""
+    """The object's name in the group. A subclass may assign an attribute of its own under this name."""
 
     def __get__(self, proxy: Proxy | None, owner: type[Proxy]) -> Any:
         return self if proxy is None else proxy._proxy_get_name()

@@ -151,6 +151,7 @@ class Network:
 
     @property
     def names(self) -> list[str]:
+        """The names of its hosts."""
         return [host.name for host in self.hosts]
 
     def host(self, name: str, *addresses: str) -> Host:

@@ -112,7 +112,10 @@ class Later(Generic[T]):
 
 
 def then(method: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
-    """The same caller goes on waiting at that method, and gets what it returns."""
+    """Makes the current caller wait at another method: `return then(self.method, argument)`.
+
+    That method is called with these arguments once its guard is true, and the caller gets its result.
+    """
     later: Any = Later(method, arguments, named)
     return later  # type: ignore[no-any-return]
 
