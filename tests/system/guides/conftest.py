@@ -1,0 +1,17 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A reader for the page that a test module names as `PAGE`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+import pytest
+
+from tests.system.guides.reader import Reader
+from tests.system.programs import home_of_a_user
+
+
+@pytest.fixture
+def reader(request: pytest.FixtureRequest) -> Iterator[Reader]:
+    with home_of_a_user() as home, Reader(request.module.PAGE, home) as reader:
+        yield reader

@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Every step of docs/tutorial.md works as written, and prints what the page shows."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.system.guides.reader import Reader
+from tests.system.programs import until
+
+PAGE = "tutorial.md"
+pytestmark = pytest.mark.deep
+
+
+def column(table: str, heading: str) -> list[str]:
+    headings, *rows = (line.split() for line in table.splitlines())
+    return [row[headings.index(heading)] for row in rows]
+
+
+def test_tutorial_runs_from_start_to_end(reader: Reader) -> None:
+    for port in (7451, 7452, 7453):
+        reader.replace_port(port)
+
+    def roles() -> list[str]:
+        return column(reader.run("dthreading status 2>/dev/null", check=False), "ROLE")
+
+    status = reader.take_command("dthreading status")
+    until(lambda: sorted(roles()) == sorted(column(status.output, "ROLE")))
+    assert reader.run(status.line, check=False).splitlines()[0].split() == status.output.splitlines()[0].split()
+
+    leader = column(status.output, "ROLE").index("leader")
+    victim = roles().index("leader")
+    reader.replacements[f"kill -9 $replica{leader + 1}"] = f"kill -9 $replica{victim + 1}"
+    reader.follow(up_to="kill $(jobs")
+    assert roles()[victim] == "unreachable"
+
+    reader.follow()
+    assert not reader.errors()
