@@ -1,6 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Sphinx's configuration. The source folder is the repository, so that links work both in the site and in Markdown."""
 
+import re
+from typing import Any
+
 import dthreading
 
 project = "dthreading"
@@ -15,8 +18,24 @@ myst_heading_anchors = 4
 default_role = "literal"  # docstrings quote code with single backticks
 autodoc_member_order = "bysource"
 autodoc_typehints = "signature"
+autodoc_default_options = {"members": True, "inherited-members": True}
+autodoc_preserve_defaults = True
+python_maximum_signature_line_length = 100
+toc_object_entries_show_parents = "hide"
+add_module_names = False
 
 html_theme = "furo"
 html_title = f"dthreading {release}"
 html_show_copyright = False
 html_copy_source = False
+
+
+def _hide_misplaced(*arguments: Any) -> tuple[str | None, str | None]:
+    """Leaves `*misplaced` out of signatures. It exists only to refuse a name that is given by position."""
+    *_, signature, returns = arguments
+    return signature and re.sub(r"\*misplaced[^,]*", "*", signature), returns
+
+
+def setup(app: Any) -> None:
+    """Called by Sphinx."""
+    app.connect("autodoc-process-signature", _hide_misplaced)
