@@ -162,14 +162,19 @@ class Monitor(_threading.Condition):
     if not TYPE_CHECKING:
         __exit__ = Forwarded(operator.attrgetter("_exit_lock"))
 
-    def wait(self, timeout: float | None = None) -> bool:
-        """As `threading.Condition.wait`, but an interrupt or a timeout never swallows a notification."""
+    def wait(self, timeout: float | None = None, *, unless: Callable[[], bool] | None = None) -> bool:
+        """As `threading.Condition.wait`, but an interrupt or a timeout never swallows a notification.
+
+        `unless` is called once no notification can be missed any more. If it returns true, all waiters wake.
+        """
         self.check()
         begun = 0.0 if timeout is None else monotonic()
         waiter = _thread.allocate_lock()
         waiter.acquire()
         sleeper = self._sleepers[waiter] = Sleeper()
         self._waiters.append(waiter)  # type: ignore[attr-defined]
+        if unless is not None and unless():
+            self.notify_all()
         self.lock.release()
         notified = False
         try:

@@ -10,61 +10,91 @@ from itertools import takewhile
 
 from dthreading._client.local.monitor import Monitor, Monitored, Moved, moved_to
 from dthreading._client.primitives.read_write_lock import Level, ReadWriteLock, refuse_upgrade, without_last
+from dthreading._client.process.interpreter import holder_of
 from dthreading._client.process.thread_ids import token_of
 from dthreading._client.proxies import fencing
 from dthreading._client.proxies.local import share
 from dthreading._client.session.calls import TRY_ACQUIRE
+from dthreading._system.os_calls import monotonic
 
 __all__ = ["LocalReadWriteLock"]
 
 
 class MonitoredReadWriteLock:
-    """Follows the same rules as the replicated lock. Threads are identified by their idents."""
+    """Follows the same rules as the replicated lock. Threads are identified by their idents.
+
+    A signal handler or finalizer may call it in the middle of its thread's own call, so the mutex is reentrant. Other
+    threads run while the handler waits, and the interrupted call then has to look at the state again.
+    """
 
     def __init__(self) -> None:
-        self._cond = Monitor()
+        self._cond = Monitor(_thread.RLock())
         self.levels: dict[int, tuple[Level, ...]] = {}
-        self.line: dict[object, bool] = {}
-        """The waiting calls, in order, each with whether it wants to write."""
-        self._waiting: dict[int, object] = {}
-        """By thread, its innermost call in the line."""
+        self.line: dict[int, bool] = {}
+        """The waiting threads, in order, each with whether it wants to write."""
+        self._acquires = 0
+        """How many have begun. If it changes while a thread holds the mutex, a handler has interrupted that thread."""
 
     def acquire(self, writes: bool, seconds: float | None) -> bool:
         """Acquires one more level for the calling thread."""
-        me, call = _thread.get_ident(), object()
+        me = _thread.get_ident()
         with self._cond:
-            levels = self.levels.get(me, ())
-            refuse_upgrade(levels, writes)
-            outer = self._waiting.get(me)  # a signal handler's call must not wait behind the one that it interrupts
-            outer_writes = self.line.get(outer)
+            self._acquires += 1
+            outer_writes = self.line.get(me)  # a handler's call must not wait behind the one that it interrupts
             try:
-                self._waiting[me] = call
-                if outer is not None:
-                    self._leave_line(outer)
-                self.line[call] = writes
-                granted = bool(levels) or self._cond.wait_for(lambda: self._is_turn(call), seconds)
-                if granted:
-                    self.levels[me] = (*levels, Level(writes))
-                self._leave_line(call)
+                if outer_writes is not None:
+                    self._leave_line(me)
+                self.line[me] = writes
+                granted = self._take_turn(me, writes, seconds)
+                self._leave_line(me)
             except BaseException:
-                self._leave_line(call)
+                self._leave_line(me)
                 raise
             finally:
-                self._waiting.pop(me, None)
                 if outer_writes is not None:
-                    self._waiting[me], self.line[outer] = outer, outer_writes
+                    self.line[me] = outer_writes
                     self._cond.notify_all()
         return granted
 
-    def _is_turn(self, call: object) -> bool:
-        ahead = [self.line[other] for other in takewhile(lambda other: other is not call, self.line)]
-        if self.line[call]:
+    def _take_turn(self, me: int, writes: bool, seconds: float | None) -> bool:
+        """Waits in line, and records the new level. False: it timed out."""
+        until = None if seconds is None else monotonic() + seconds
+        while True:
+            acquires, levels = self._acquires, self.levels.get(me, ())
+            refuse_upgrade(levels, writes)
+            if levels or self._is_turn(me, writes):
+                levels = (*levels, Level(writes))
+                self._cond.check()
+                if acquires == self._acquires:  # no handler runs before the next line: see `interpreter`
+                    self.levels[me] = levels
+                    return True
+            elif until is not None and monotonic() >= until:
+                return False
+            else:
+                self._wait(None if until is None else until - monotonic(), acquires)
+
+    def _wait(self, seconds: float | None, acquires: int) -> None:
+        """Waits for a change. Meanwhile it also releases the mutex for the calls that this one has interrupted."""
+        mutex = self._cond.lock
+        interrupted = range(holder_of(mutex).depth - 1)
+        for _ in interrupted:
+            mutex.release()
+        try:
+            self._cond.wait(seconds, unless=lambda: acquires != self._acquires or self._cond.closed is not None)
+        finally:
+            for _ in interrupted:
+                mutex.acquire()
+
+    def _is_turn(self, me: int, writes: bool) -> bool:
+        line = self.line.copy()
+        ahead = [line[other] for other in takewhile(me.__ne__, line)]
+        if writes:
             return not ahead and not self.levels
         # A writer is alone, so any one holder tells whether there is one.
-        return not any(ahead) and not any(level.writes for level in next(iter(self.levels.values()), ()))
+        return not any(ahead) and not any(level.writes for level in next(iter(self.levels.copy().values()), ()))
 
-    def _leave_line(self, call: object) -> None:
-        self.line.pop(call, None)
+    def _leave_line(self, me: int) -> None:
+        self.line.pop(me, None)
         if self.line:
             self._cond.notify_all()
 
@@ -75,6 +105,7 @@ class MonitoredReadWriteLock:
             _, rest = without_last(self.levels.get(me, ()), writes)
             if self.line:
                 self._cond.notify_all()  # first, so that an interrupt after the change leaves nobody asleep
+            self._cond.check()  # a handler may have moved this level to the group
             if rest:
                 self.levels[me] = rest
             else:
