@@ -112,9 +112,10 @@ class Later(Generic[T]):
 
 
 def then(method: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
-    """Makes the current caller wait at another method: `return then(self.method, argument)`.
+    """Makes the current caller wait at another method.
 
-    That method is called with these arguments once its guard is true, and the caller gets its result.
+    Write `return then(self.method, argument)`. That method is called with these arguments once its guard is true, and
+    the caller gets its result.
     """
     later: Any = Later(method, arguments, named)
     return later  # type: ignore[no-any-return]

@@ -27,6 +27,7 @@ MANNERS: Final = {
     "`Event.clear`": calls.CHANGE,
     "`Barrier.reset`": calls.CHANGE,
     "`Barrier.abort`": calls.CHANGE,
+    "a write to a container": calls.CALL,
     "methods of your own classes": calls.CALL_GUARDED,
     "`Barrier.wait`": calls.WAIT_BARRIER,
     "also when the session ends during the barrier's action": calls.END_ACTION,
