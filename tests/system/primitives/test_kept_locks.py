@@ -29,6 +29,15 @@ KEEPING = """
         while lock.acquire() and not is_kept(lock):
             lock.release()
 
+    def keep_both(held, free):
+        "Returns with the first held and the second free. Two locks are kept only if both are in constant use."
+        while held.acquire():
+            with free:
+                pass
+            if is_kept(held) and is_kept(free):
+                return
+            held.release()
+
     def never_idle():
         from dthreading._client.calls import keep_protocol
         from dthreading._client.primitives import kept_locks
@@ -96,10 +105,8 @@ def test_other_process_sees_true_state_of_kept_lock(group: Group, start: Program
         keeping("""
         free, held = threading.Lock(name="free"), threading.RLock(name="held")
         told()
-        hold_kept(held)
+        keep_both(held, free)
         held.acquire()
-        hold_kept(free)
-        free.release()
         say("kept")
         told()
         assert held._recursion_count() == 2
@@ -213,9 +220,7 @@ def test_forked_child_does_not_inherit_kept_lock(start: Programs) -> None:
             "import dthreading as threading\n"
             + keeping("""
             early, held, free = [], threading.Lock(name="held"), threading.Lock(name="free")
-            hold_kept(held)
-            hold_kept(free)
-            free.release()
+            keep_both(held, free)
             reading, writing = os.pipe()
             if not os.fork():
                 assert early == [True] and not held.acquire(False)
@@ -455,6 +460,7 @@ def test_release_without_acquire_on_kept_semaphore_goes_to_group(start: Programs
             bounded.release(2)
         except ValueError:
             say(bounded._value)
+        bounded.release()
         hold_kept(counter)
         counter.release()
         counter.release()
