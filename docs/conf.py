@@ -16,6 +16,7 @@ exclude_patterns = ["README.md", ".*", "build", "dist", "tests"]
 extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon"]
 myst_heading_anchors = 4
 default_role = "literal"  # docstrings quote code with single backticks
+napoleon_numpy_docstring = False
 autodoc_member_order = "bysource"
 autodoc_typehints = "signature"
 autodoc_default_options = {"members": True, "inherited-members": True}
@@ -36,6 +37,13 @@ def _hide_misplaced(*arguments: Any) -> tuple[str | None, str | None]:
     return signature and re.sub(r"\*misplaced[^,]*", "*", signature), returns
 
 
+def _keep_first_line(_app: Any, what: str, _name: str, _member: Any, _options: Any, lines: list[str]) -> None:
+    """Keeps napoleon from taking the words before a colon for an attribute's type, by giving it an empty type."""
+    if what in {"attribute", "property"} and lines and lines[0]:
+        lines[0] = f": {lines[0]}"
+
+
 def setup(app: Any) -> None:
     """Called by Sphinx."""
     app.connect("autodoc-process-signature", _hide_misplaced)
+    app.connect("autodoc-process-docstring", _keep_first_line, priority=400)  # before napoleon

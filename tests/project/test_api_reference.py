@@ -63,7 +63,7 @@ def test_listed_objects_and_their_methods_have_docstrings() -> None:
     for value, options in listed():
         if not value.__doc__:
             missing.append(value.__qualname__)
-        if isinstance(value, type) and ":members:" not in options:
+        if isinstance(value, type) and ":no-members:" not in options:
             excluded = re.findall(r"\w+", options.partition(":exclude-members:")[2])
             for key in dir(value):
                 member = inspect.getattr_static(value, key)
