@@ -120,10 +120,10 @@ class Ownable(Keepable):
 
     @property
     def fence(self) -> int | None:
-        """The fencing token of the hold: this thread's, else the latest of this process; None where there is none.
+        """The fence of this thread's hold, or else of this process's latest one. None if the process holds none.
 
-        Strictly increasing per lock. Hand it to whatever the lock protects, and let that refuse smaller ones: no lease
-        gives mutual exclusion over something that does not check.
+        Each hold of a lock has a larger fence than all earlier ones. Send it with each write to the resource that the
+        lock protects, and let that refuse smaller fences. Otherwise a holder that was paused can still write late.
 
         Raises:
             LockLost: the lease has ended, and the hold with it.
