@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import builtins
+import sys
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
@@ -21,6 +22,22 @@ __all__ = ["Manager"]
 T = TypeVar("T")
 
 
+class ManagedDict(mappings.Dict[Any, Any]):
+    """A `Dict` whose `keys`, `values` and `items` return lists, as in `multiprocessing`."""
+
+    def keys(self) -> Any:
+        """A list of the keys."""
+        return mappings.KeyList(self, sys._getframe().f_back)  # noqa: SLF001 - the only way to see who calls
+
+    def values(self) -> Any:
+        """A list of the values."""
+        return [value for _, value in self._proxy_run(self._proxy_items())]
+
+    def items(self) -> Any:
+        """A list of the pairs."""
+        return list(self._proxy_run(self._proxy_items()))
+
+
 class Manager:
     """Makes shared objects as the manager of `multiprocessing` does.
 
@@ -31,8 +48,8 @@ class Manager:
     __module__ = "dthreading"
 
     def dict(self, content: Any = (), /, **more: Any) -> mappings.Dict[Any, Any]:
-        """A `Dict`, with the arguments of `dict`."""
-        return mappings.Dict(builtins.dict(content, **more), private=True)
+        """A `Dict`, with the arguments of `dict`. Its `keys`, `values` and `items` return lists."""
+        return ManagedDict(builtins.dict(content, **more), private=True)
 
     def list(self, content: Iterable[T] = (), /) -> sequences.List[T]:
         """A `List`, with the argument of `list`."""

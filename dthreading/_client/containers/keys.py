@@ -83,11 +83,14 @@ def _named_identity(key: Any) -> bytes:
         module = sys.modules.get(kind.__module__)
         defined_in = kind.__module__ if module is None else module_name(vars(module))
         return b"e" + _identity((defined_in, kind.__qualname__, key.value if isinstance(key, Flag) else key.name))
+    if kind is getattr(sys.modules.get("datetime"), "datetime", None):
+        offset, elapsed = key.utcoffset(), key.replace(tzinfo=None) - kind.min
+        return b"d" + _identity((offset is None, str(elapsed - offset if offset else elapsed)))
     for module_path, name in _TEXT_FORMS:
         if kind is getattr(sys.modules.get(module_path), name, None):
             return b"o" + _identity((module_path, str(key)))
     hash(key)  # an unhashable key raises what a dict would
     raise TypeError(
         f"a {kind.__qualname__} cannot be a key of a shared Dict. Use a string, a number, bytes, None, a member of an"
-        " Enum, a UUID, a date, a path, or a tuple of these"
+        " Enum, a UUID, a date, a datetime, a path, or a tuple of these"
     )

@@ -18,7 +18,7 @@ from dthreading._client.containers.steps import Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
 from dthreading.wire.values import decode_item
 
-__all__ = ["Dict", "DictBase", "Keyed", "Namespace", "NamespaceBase"]
+__all__ = ["Dict", "DictBase", "KeyList", "Keyed", "Namespace", "NamespaceBase"]
 
 K = TypeVar("K")
 V = TypeVar("V")
@@ -100,7 +100,7 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
 
     Values are sent as queue items are. A dict, list or set that is read from it writes its changes through, as in
     `jobs[key]["log"].append(line)`; any other object is a copy. Keys are strings, numbers, bytes, None, members of an
-    Enum, UUIDs, dates, paths, and tuples of these.
+    Enum, UUIDs, dates, datetimes, paths, and tuples of these.
 
     Args:
         content: the initial content, as for `dict`. It is used only if nothing was ever written under this name.
@@ -229,6 +229,10 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
         self._proxy_run(self._proxy_update(dict(other)))
         return self
 
+    def _getvalue(self) -> dict[K, V]:
+        """A plain copy, as from a proxy of `multiprocessing`."""
+        return self._proxy_run(self._proxy_copy())
+
     def __deepcopy__(self, memo: object) -> dict[K, V]:
         return self._proxy_run(self._proxy_copy())
 
@@ -252,6 +256,12 @@ class _Prefetch(_thread._local):
     rows: deque[tuple[Any, Row]] | None = None
     reader: tuple[int, _Site] | None = None
 
+    def begin(self, owner: Dict[Any, Any], site: _Site) -> Iterator[Any]:
+        """Reads all entries for the instruction at `site`, and returns their keys."""
+        rows = deque((decode_key(row.key), row) for row in owner._proxy_run(steps.snapshot()).rows)
+        self.rows, self.reader = rows, (id(owner), site)
+        return iter([key for key, _ in rows])
+
     def take(self, owner: object, key: object, frame: Any) -> Row | None:
         if self.rows and self.rows[0][0] is key and self.reader == (id(owner), _site_of(frame)):
             return self.rows.popleft()[1]
@@ -274,14 +284,34 @@ class _Keys(KeysView[Any]):
         owner, site = self._mapping, self._site
         if site is None or site != _site_of(sys._getframe().f_back):
             return iter(owner._proxy_run(owner._proxy_keys()))
-        rows = deque((decode_key(row.key), row) for row in owner._proxy_run(steps.snapshot()).rows)
-        _prefetch.rows, _prefetch.reader = rows, (id(owner), site)
-        return iter([key for key, _ in rows])
+        return _prefetch.begin(owner, site)
+
+    def __repr__(self) -> str:
+        return f"dict_keys({list(self)})"
+
+
+class KeyList(list[Any]):
+    """The keys as a list, from which `dict(d)` still gets one snapshot. `frame` is that of the caller of `keys`."""
+
+    def __init__(self, mapping: Dict[Any, Any], frame: Any) -> None:
+        super().__init__(mapping._proxy_run(mapping._proxy_keys()))
+        self._mapping, self._site = mapping, _site_of(frame)
+
+    def __iter__(self) -> Iterator[Any]:
+        if self._site is None or self._site != _site_of(sys._getframe().f_back):
+            return super().__iter__()
+        return _prefetch.begin(self._mapping, self._site)
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return list, (self[:],)
 
 
 class _Items(ItemsView[Any, Any]):
     __slots__ = ()
     _mapping: Dict[Any, Any]
+
+    def __repr__(self) -> str:
+        return f"dict_items({list(self)})"
 
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
         return self._mapping._proxy_run(self._mapping._proxy_items())
@@ -296,6 +326,9 @@ class _Values(ValuesView[Any]):
 
     def __contains__(self, wanted: object) -> bool:
         return wanted in iter(self)
+
+    def __repr__(self) -> str:
+        return f"dict_values({list(self)})"
 
 
 # --- attributes

@@ -102,6 +102,10 @@ class SharedSequence(Indexed):
         """The number of elements that equal `value`."""
         return self._proxy_run(self._proxy_copy()).count(value)
 
+    def _getvalue(self) -> list[Any]:
+        """A plain copy, as from a proxy of `multiprocessing`."""
+        return self._proxy_run(self._proxy_copy())
+
     def __deepcopy__(self, memo: object) -> list[Any]:
         return self._proxy_run(self._proxy_copy())
 

@@ -75,9 +75,9 @@ class _Synchronized(WithLock):
         lock: RLock = self._proxy_get_lock()
         return lock
 
-    def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire the lock that `get_lock` returns, with the arguments and the result of `Lock.acquire`."""
-        return bool(self._proxy_get_lock().acquire(blocking, timeout))
+    def acquire(self, *arguments: Any, **named: Any) -> bool:
+        """Acquire the lock that `get_lock` returns, with the arguments and the result of its own `acquire`."""
+        return bool(self._proxy_get_lock().acquire(*arguments, **named))
 
     def release(self) -> None:
         """Release its lock."""
