@@ -96,9 +96,10 @@ class Host:
         is_new = stored is not None and self._load(run, stored)
         instance = run.instance
         if instance is None:
-            steps = [(run.refusal[0], one[1], run.refusal[1]) for one in run.pending if one[0] == Tag.CALL]
+            step, value = run.refusal
+            steps = [(step, key, value) for tag, key, *_ in run.pending if tag == Tag.CALL]
             run.pending.clear()
-            error = run.refusal[1][1] if run.refusal[0] == Step.REFUSED else ""
+            _, error, *_ = value if step == Step.REFUSED else ("", "")
             return Done(run.number, steps, b"", (), self._clock.time_ms(), None, False, False, error)
         loaded = instance.image.loaded
         loaded.enter()
@@ -170,7 +171,7 @@ class Host:
             image.me._set_rate(*stored.rate)  # noqa: SLF001 - the underscore is for callers
         is_resized = bool(stored.rate and image.capture())
         instance = run.instance = Instance(image, self._clock, begins)
-        gone = {one[1] for one in run.pending if one[0] == Tag.GONE}
+        gone = {key for tag, key, *_ in run.pending if tag == Tag.GONE}
         instance.steps = [*past.steps]
         for key, payload in past.stored.waiting:
             if len(payload) == 2 and key not in gone:
@@ -200,7 +201,8 @@ class Host:
     def _upgraded(loaded: Loaded, version: int, stored: Stored) -> Image:
         """Makes the instance, or restores and upgrades it, and captures its state."""
         loaded.enter()
-        image, old = Image(loaded), stored.written_by[0]
+        old, old_digest = stored.written_by
+        image, is_edited = Image(loaded), old_digest != loaded.digest
         if not (stored.image or stored.rows):
             image.me = _construct(loaded, stored.made_of)
             image.capture(sys.maxsize)
@@ -208,15 +210,15 @@ class Host:
         doing = "its state does not fit the class any more:"
         try:
             if stored.image:
-                image.load(stored.image, stored.tables)
+                image.load(stored.image, stored.tables, is_edited=is_edited)
             else:
                 image.me = legacy_objects.restored(stored.rows, loaded)
             if old < version and hasattr(loaded.cls, "upgrade"):
                 doing = f"its state is of version {old}, and upgrade() raised"
                 image.me.upgrade(old)
-            elif stored.written_by[1] != loaded.digest:
+            elif is_edited:
                 _add_new_attributes(image.me, loaded, stored.made_of)
-            if stored.written_by[1] != loaded.digest:
+            if is_edited:
                 doing = "the default of a new field raised"
                 add_new_fields(image.me)
         except MemoryError:

@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import dataclasses
 import gc
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import contextmanager
 from functools import cache, partial
 from types import FunctionType, ModuleType
 from typing import Any, TypeAlias
@@ -13,7 +14,7 @@ from typing import Any, TypeAlias
 from dthreading.wire.classes.instance_parts import ATOMS, state_of
 from replicas.classes.tables import Table
 
-__all__ = ["add_new_fields"]
+__all__ = ["add_new_fields", "completing_keys"]
 
 Default: TypeAlias = Callable[[Any], Any]
 """Makes a field's default for a record."""
@@ -25,10 +26,7 @@ def add_new_fields(state: Any) -> None:
     seen, pending = {id(state): state}, [state]
     while pending:
         value = pending.pop()
-        if defaults := defaults_of(type(value)):
-            held = state_of(value)
-            for name in [name for name in defaults if name not in held]:
-                object.__setattr__(value, name, defaults[name](value))
+        _complete(value, defaults_of(type(value)))
         if isinstance(value, Table):
             value.tracker.touched |= dict.fromkeys(value.tracker.rows)  # so that changed entries are stored again
         for part in _parts(value):
@@ -39,6 +37,36 @@ def add_new_fields(state: Any) -> None:
             ):
                 seen[id(part)] = part
                 pending.append(part)
+
+
+@contextmanager
+def completing_keys(classes: Iterable[type]) -> Iterator[None]:
+    """While a state is loaded, completes the records of these classes before they are hashed. Otherwise those in sets
+    and those that are keys of dicts would raise, or be filed under a hash that changes afterwards.
+    """
+    defaults_of: Callable[[type], dict[str, Default]] = cache(lambda cls: dict(_defaults(cls)))
+    hashes: dict[Any, Any] = {cls: own for cls in classes if isinstance(own := vars(cls).get("__hash__"), FunctionType)}
+
+    def completing(own: Callable[[Any], int]) -> Callable[[Any], int]:
+        def hashed(record: Any) -> int:
+            _complete(record, defaults_of(type(record)))
+            return own(record)
+
+        return hashed
+
+    for cls, own in hashes.items():
+        type.__setattr__(cls, "__hash__", completing(own))
+    try:
+        yield
+    finally:
+        for cls, own in hashes.items():
+            type.__setattr__(cls, "__hash__", own)
+
+
+def _complete(record: Any, defaults: dict[str, Default]) -> None:
+    held = state_of(record) if defaults else {}
+    for name in [name for name in defaults if name not in held]:
+        object.__setattr__(record, name, defaults[name](record))
 
 
 def _parts(value: Any) -> list[Any]:
