@@ -171,6 +171,7 @@ class _Bundler:
             if isinstance(statement, ast.ClassDef) and not is_typed:
                 check_attributes(thing, statement, where.file)
                 self._computed.append((thing, statement, where.file))
+                self._take_settings(thing, statement, where)
             self._note_classes(thing, where.module, thing.__name__)
         check_stores(statement, where.names, where.own if isinstance(thing, type) else "")
         typed = [_Use(one, statement.lineno) for one in _in_annotations(statement) if is_typed and one in where.names]
@@ -192,6 +193,16 @@ class _Bundler:
             self.parts.append(part)
         if isinstance(thing, type):
             self._take_registered(thing, where)
+
+    def _take_settings(self, cls: type, statement: ast.ClassDef, where: _Where) -> None:
+        """Adds the class attributes that come from the environment as constants that nothing reads. So two programs
+        that differ in one have different digests, and the error names it.
+        """
+        settings = [] if self._released else assigned_names(*filter(_reads_environment, statement.body))
+        for name in [node.id for node in settings if node.id in vars(cls)]:
+            use, value = _Use(f"{cls.__name__}.{name}", statement.lineno), vars(cls)[name]
+            with contextlib.suppress(Refusal), self._transaction():
+                self._assign(where, use.name, value, self._constant(value, use, where))
 
     def _take_registered(self, cls: type, where: _Where) -> None:
         """Bundles all subclasses of a class that keeps a table of them."""
@@ -216,7 +227,8 @@ class _Bundler:
         """The class attributes that are computed, so that running the class body again might give other values."""
         data, names = Data(self.classes), {cls: name for name, cls in self.classes.items()}
         for cls, statement, file in self._computed:
-            fixed = {node.id for inner in statement.body if not _has_call(inner) for node in assigned_names(inner)}
+            literal = [inner for inner in statement.body if not _has_call(inner) and not _reads_environment(inner)]
+            fixed = {node.id for node in assigned_names(*literal)}
             fixed -= assigned_attributes(*set_up_of(cls.__name__, file))
             for name, value in vars(cls).items() if type(cls) in {type, ABCMeta} else ():
                 if name not in fixed and not name.startswith(("__", "_abc_", "_field")):
@@ -553,6 +565,11 @@ def _attributes(statement: ast.stmt) -> dict[str, list[str]]:
 def _in_annotations(statement: ast.stmt) -> list[str]:
     annotations = [ast.unparse(one.annotation) for one in ast.walk(statement) if isinstance(one, ast.AnnAssign)]
     return re.findall(r"(?<![\w.])\w+", " ".join(annotations))
+
+
+def _reads_environment(statement: ast.stmt) -> bool:
+    names = {getattr(node, "attr", None) or getattr(node, "id", None) for node in ast.walk(statement)}
+    return isinstance(statement, ast.Assign | ast.AnnAssign) and not names.isdisjoint({"environ", "getenv"})
 
 
 def _has_call(statement: ast.stmt) -> bool:
