@@ -20,8 +20,8 @@ from dthreading._client.process.coroutines import coroutine_function, require_lo
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import fencing
 from dthreading._client.session.calls import READ, Request
-from dthreading.errors import ClassMismatch, DThreadingError, ObjectMismatch, OutcomeUnknown
-from dthreading.objects.class_proxy import NO_CLASSES, Method, Shared
+from dthreading.errors import DThreadingError, ObjectMismatch, OutcomeUnknown
+from dthreading.objects.class_proxy import Method, Shared, lacks_class
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -82,7 +82,7 @@ class Caller:
         try:
             return await self._ask(method, arguments)
         except (TypeError, ObjectMismatch) as mismatch:
-            if not isinstance(mismatch, ClassMismatch | ObjectMismatch) and NO_CLASSES not in str(mismatch):
+            if not isinstance(mismatch, ObjectMismatch) and not lacks_class(mismatch):
                 raise
         await _in_thread(self._owner._proxy_exist, READ, None)
         return await self._ask(method, arguments)

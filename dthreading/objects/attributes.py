@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The public attributes of a replicated object, as callers see them.
 
-Reading one gives a copy, so `jobs.log.append(line)` would be lost. The containers in that copy raise instead.
+Reading one gives a copy, so `jobs.log.append(line)` would be lost. The containers in that copy raise instead. Any
+other object in it gives a warning if it is changed and dropped, as one from a shared `Dict` does.
 """
 
 from __future__ import annotations
@@ -9,14 +10,19 @@ from __future__ import annotations
 import dis
 from collections import Counter, OrderedDict, defaultdict, deque
 from collections.abc import Callable, Iterator
+from contextlib import suppress
+from functools import partial
 from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Any, Final, NoReturn
 
+from dthreading._client.containers import copies
 from dthreading.objects.source import MUTATORS
 from dthreading.wire.classes import arrays
+from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.classes.syntax_trees import inner_codes
+from dthreading.wire.values import decode_item, encode_item
 
-__all__ = ["Attribute", "ClassAttribute", "attribute_names", "has_computed_names", "read_only"]
+__all__ = ["Attribute", "ClassAttribute", "attribute_names", "has_computed_names", "note_call", "read_only", "watch"]
 
 _COMPUTING: Final = frozenset({"setattr", "__setattr__", "__dict__", "vars"})
 """Code that uses one of these may set attributes whose names are not in the source."""
@@ -64,6 +70,34 @@ def _codes(classes: list[type]) -> Iterator[CodeType]:
             yield function.__code__
             yield from inner_codes(function.__code__)
             function = getattr(function, "__wrapped__", None)
+
+
+# --- copies of other objects
+
+
+def watch(value: Any, attribute: str) -> None:
+    """Watches the last objects in the value of that attribute that `read_only` cannot protect."""
+    for one in deque(_objects_in(value, set()), copies.WATCHED_MAX):
+        with suppress(Exception):  # a missing warning must not fail the read
+            copies.remember(one, partial(decode_item, encode_item(one)), attribute, "change it in a method")
+
+
+def note_call(arguments: list[Any]) -> None:
+    """Warns of the copies that were changed and dropped. Those among the arguments are being stored."""
+    for one in _objects_in(arguments, set()):
+        copies.forget(one)
+    copies.check()
+
+
+def _objects_in(value: Any, seen: set[int]) -> Iterator[Any]:
+    """The mutable objects in a value, other than the standard containers."""
+    if value.__class__ is not tuple and value.__class__ not in _READ_ONLY:
+        if not is_immutable(value) and not arrays.is_numpy(value):
+            yield value
+    elif id(value) not in seen:
+        seen.add(id(value))
+        for one in value.values() if isinstance(value, dict) else value:
+            yield from _objects_in(one, seen)
 
 
 # --- read-only copies

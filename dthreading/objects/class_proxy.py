@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple
 
 from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of these objects
 from dthreading._client.calls import runtime
+from dthreading._client.containers import copies
 from dthreading._client.naming.names import PrivateNameWarning, name_for, name_given, private_name
 from dthreading._client.process.interpreter import CO_OPTIMIZED
 from dthreading._client.proxies.proxy import Proxy
@@ -25,7 +26,15 @@ from dthreading._client.settings import config
 from dthreading._system.modules.module_names import find_module
 from dthreading.errors import ClassMismatch, ObjectMismatch, is_too_old
 from dthreading.objects import items, registration
-from dthreading.objects.attributes import Attribute, ClassAttribute, attribute_names, has_computed_names, read_only
+from dthreading.objects.attributes import (
+    Attribute,
+    ClassAttribute,
+    attribute_names,
+    has_computed_names,
+    note_call,
+    read_only,
+    watch,
+)
 from dthreading.objects.bundler import PLAIN, ForwardReference, plain_class
 from dthreading.objects.class_info import ClassInfo
 from dthreading.objects.stubs import stub
@@ -38,10 +47,15 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from dthreading._client.session.calls import CallPolicy
 
-__all__ = ["Method", "Shared", "shared_class"]
+__all__ = ["Method", "Shared", "lacks_class", "shared_class"]
 
-NO_CLASSES: Final = "'Object' is no kind of object"
-"""The error of a group that does not support classes, such as one of version 0.1.0."""
+_NO_CLASSES: Final = "'Object' is no kind of object"
+"""The error of a group at machine version 1. Only this text tells it from the other TypeErrors of releases up to 0.2.0,
+since none of those has a version.
+"""
+
+_CLASSES_SINCE: Final = 2
+"""The machine version that added classes."""
 
 NO_ARGUMENTS: Final = Data({}).dumps([])
 
@@ -161,6 +175,8 @@ class Shared(Proxy):
 
     def _shared_arguments(self, method: Method, values: list[Any]) -> tuple[Any, ...]:
         """The arguments of the operation that calls `method`."""
+        if copies.watched:
+            note_call(values)
         if not values:
             return method.name, NO_ARGUMENTS
         known = self._shared_known
@@ -208,7 +224,7 @@ class Shared(Proxy):
             except ObjectMismatch as mismatch:
                 self._shared_on_other_arguments(pin.target, mismatch)
             except TypeError as mismatch:
-                if not isinstance(mismatch, ClassMismatch) and NO_CLASSES not in str(mismatch):
+                if not lacks_class(mismatch):
                     raise
                 has_defined = self._shared_on_other_class(pin.target, mismatch, has_defined=has_defined)
 
@@ -286,6 +302,11 @@ class Shared(Proxy):
     def __repr__(self) -> str:
         cls = type(self)
         return f"<{cls.__module__}.{cls.__qualname__} {self._proxy_place()}>"
+
+
+def lacks_class(error: Exception) -> bool:
+    """Whether the group has refused a call because it does not have this process's class."""
+    return isinstance(error, ClassMismatch) or (is_too_old(error, _CLASSES_SINCE) and _NO_CLASSES in str(error))
 
 
 def _substitute(parameter: inspect.Parameter, value: Any) -> Any:
@@ -398,7 +419,10 @@ def _attribute(name: str) -> Attribute:
     setter = Method(f"{ATTRIBUTE}{name}=", "call", CALL)
 
     def get(self: Any) -> Any:
-        return read_only(self._shared_call(getter, []))
+        value = self._shared_call(getter, [])
+        if isinstance(self, Shared):  # and not a stand-in whose calls are awaited
+            watch(value, f"{type(self).__name__}.{name}")
+        return read_only(value)
 
     get.__wrapped__ = lambda _: None  # type: ignore[attr-defined]  # as a stub has, by which `awaited` knows it
     return Attribute(get, lambda self, value: self._shared_call(setter, [value]), doc=f"`self.{name}` in the group.")

@@ -26,6 +26,8 @@ class _Copy(NamedTuple):
     original: Callable[[], object]
     """Decodes the object as it was read."""
     container: str
+    alternative: str = ""
+    """What the program can do instead of assigning it back."""
 
 
 watched: Final[dict[int, _Copy]] = {}
@@ -39,9 +41,9 @@ def _references(copy: _Copy) -> int:
 _UNREFERENCED: Final = _references(_Copy(object(), object, ""))
 
 
-def remember(value: object, original: Callable[[], object], container: str) -> None:
+def remember(value: object, original: Callable[[], object], container: str, alternative: str = "use change()") -> None:
     """Watches a copy that was read from `container`."""
-    watched[id(value)] = _Copy(value, original, container)
+    watched[id(value)] = _Copy(value, original, container, alternative)
     if len(watched) > WATCHED_MAX:
         with suppress(KeyError, RuntimeError, StopIteration):  # another thread was faster
             oldest = watched.pop(next(iter(watched)))
@@ -70,7 +72,7 @@ def _compare(copy: _Copy) -> None:
     if is_changed:
         warn(
             f"the {type(copy.value).__qualname__} that was read from {copy.container} was changed and never stored. It"
-            " is a copy: assign it back, or use change()"
+            f" is a copy: assign it back, or {copy.alternative}"
         )
 
 
