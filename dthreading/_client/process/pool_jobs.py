@@ -60,14 +60,18 @@ def is_pool_thread() -> bool:
     return frame is not None
 
 
-def note_grant(record: Any) -> None:
-    """Notes where the calling thread, a pool's, has acquired that object, unless only this thread can release it."""
+def note_grant(record: Any, skip: int = 0) -> bool:
+    """Notes where the calling thread, a pool's, has acquired that object. False: there is no need, since only this
+    thread can release it. `skip`: how many frames, from the caller's outwards, are known to be ours.
+    """
     if record.label.startswith(("RLock", "ReadWriteLock")):
-        return
-    frame = sys._getframe(1)
+        return False
+    frame = sys._getframe(1 + skip)
     while (caller := frame.f_back) is not None and _is_wrapper(frame, caller):
         frame = caller
-    _own.places[record] = _Place(id(frame), frame.f_code, frame.f_lasti)
+    place = id(frame), frame.f_code, frame.f_lasti
+    _own.places[record] = tuple.__new__(_Place, place)  # twice as fast as `_Place`, which counts for a kept lock
+    return True
 
 
 def _is_wrapper(frame: FrameType, caller: FrameType) -> bool:

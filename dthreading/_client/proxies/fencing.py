@@ -136,9 +136,8 @@ def note_kept(line: Line, thread: int) -> bool:
     if (line, thread) not in _own.lines:
         _own.lines[line, thread] = None
         _held_in_lines(thread)  # drops the closed ones
-    if _own.is_pool_thread:
-        pool_jobs.note_grant(line.record)
-    return not _own.is_pool_thread
+    # The frames to skip are this one, `_acquire_kept` and `acquire`. Looking at them would cost as much as the pair.
+    return not (_own.is_pool_thread and pool_jobs.note_grant(line.record, skip=3))
 
 
 def _held_in_lines(thread: int) -> Held | None:
