@@ -23,10 +23,10 @@ from tests.command_runner import run
 def busy() -> Iterator[Cluster]:
     """A group of three where one client holds a lock and another waits for it."""
     with Cluster(3) as cluster, cluster.client() as holder, cluster.client() as waiter:
-        holder.open(60_000, label="holder.py on here, pid 1")
+        holder.open(600_000, label="holder.py on here, pid 1")
         holder.call(holder.attach("Lock", "orders"), "acquire", True, 1)
         holder.call(holder.attach("Queue", "work", 0, False), "put", True, b"x", None)
-        waiter.open(60_000, label="waiter\x1b[31m.py")
+        waiter.open(600_000, label="waiter\x1b[31m.py")
         waiter.say(Call(waiter.session, 0, 1, waiter.attach("Lock", "orders"), "acquire", (True, 1), True))
         assert waiter.expect(Reply).status == Status.PARKED
         yield cluster
