@@ -178,3 +178,24 @@ def test_child_that_closed_its_descriptors_shares_queue(start: Programs) -> None
         DTHREADING_NAMING="auto",
     )
     program.ends(says=("by the child",))
+
+
+def test_child_gets_private_queue_while_parent_joins_it_at_exit(group: Group, start: Programs) -> None:
+    """`multiprocessing` joins its children in an exit handler, which runs after those that were registered later."""
+    program = start(
+        """
+        import multiprocessing.util
+        def work(jobs, is_exiting):
+            os.read(is_exiting, 1)
+            say(jobs.get_many(5))
+        def main():
+            jobs, (is_exiting, tell) = queue.Queue(), os.pipe()
+            jobs.put_many([1, 2, 3])
+            multiprocessing.util.Finalize(None, os.write, (tell, b"x"), exitpriority=0)
+            multiprocessing.get_context("fork").Process(target=work, args=(jobs, is_exiting)).start()
+        main()
+    """,
+        options=("-W", "ignore::DeprecationWarning"),
+        DTHREADING_NAMING="auto",
+    )
+    program.ends(says=("[1, 2, 3]",))
