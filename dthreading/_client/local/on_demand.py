@@ -47,6 +47,13 @@ class _Offer(NamedTuple):
     had_items: bool = False
 
 
+class _Listener(socket.socket):
+    """Stays open until the process ends: children may ask while an exit handler waits for them."""
+
+    def __del__(self) -> None:
+        """Omits the ResourceWarning."""
+
+
 class _Lender:
     """The parent's side: its socket, and the thread that answers there."""
 
@@ -58,13 +65,12 @@ class _Lender:
         """The queues of each fork, by the read end of its pipe."""
         self._is_serving = False
         with contextlib.ExitStack() as stack:
-            self._listener = stack.enter_context(socket.socket(socket.AF_UNIX))
+            self._listener = stack.enter_context(_Listener(socket.AF_UNIX))
             self._listener.bind(self.address)
             self._listener.listen(socket.SOMAXCONN)
             self._poller = stack.enter_context(select.epoll())
             self._poller.register(self._listener, select.EPOLLIN)
             self._opened = stack.pop_all()
-        weakref.finalize(self, self._listener.detach)  # at exit it stays open for as long as the thread may answer
 
     def offer(self, queue: "SharedOnDemand") -> None:
         if queue not in self.keys:

@@ -9,6 +9,7 @@ are taken in the group as well, since their `task_done` will go there.
 
 from __future__ import annotations
 
+import _thread
 import operator
 import queue
 from bisect import bisect, insort
@@ -17,25 +18,26 @@ from itertools import count, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 
 from dthreading._client.calls import runtime
+from dthreading._client.connection.unused_objects import is_collecting
 from dthreading._client.local.monitor import Monitor, Moved, moved_to
 from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.local.returns import Returns, Taken
 from dthreading._client.primitives import queue_batches, queue_items, queue_tasks
 from dthreading._client.primitives.arguments import as_maxsize
+from dthreading._client.primitives.queue_batches import Progress
+from dthreading._client.primitives.queue_items import Timer
 from dthreading._client.session.calls import CHANGE, PUT_NOWAIT
 from dthreading.errors import ShutDown
 from dthreading.wire.values import encode_item
 
 if TYPE_CHECKING:
-    from dthreading._client.primitives.queue_batches import Progress
-    from dthreading._client.primitives.queue_items import Timer
     from dthreading._client.primitives.queue_tasks import Block
 
 __all__ = ["FifoOrder", "LifoOrder", "MonitoredQueue", "SmallestFirst"]
 
 TAKEN_MAX: Final = 100
-"""The most unfinished tasks that move, at two calls each, if `task_done` was never called. Most programs never call it,
-so every item that ever passed counts as unfinished. `join` blocks for ever either way.
+"""The most gets whose tasks move, at two calls each, if `task_done` was never called. Most programs never call it, so
+every item that ever passed counts as unfinished. `join` blocks for ever either way.
 """
 
 BLOCK_MAX: Final = 1000
@@ -56,6 +58,8 @@ class FifoOrder(queue.Queue[Any]):
         self.is_shutdown = False
         self.has_done = False
         """`task_done` was called."""
+        self.largest_get = 1
+        """The most items that one call has taken outside a block."""
         self.discards = False
         """After an immediate shutdown, items that would come back are discarded."""
         self.blocks: dict[Block, list[Taken]] = {}
@@ -85,6 +89,8 @@ class FifoOrder(queue.Queue[Any]):
             entries = [self._take() for _ in range(min(most, self._qsize()))]
             if block is not None:
                 self.blocks[block] = self.returns.take(entries, are_last=not self._qsize())
+            else:
+                self.largest_get = max(self.largest_get, len(entries))
             self.not_full.notify(len(entries))
             self._close_if_drained()
             return list(map(self.item_of, entries))
@@ -293,6 +299,13 @@ class MonitoredQueue(SharedOnDemand):
         return moved_to(self)._proxy_get_many(most, timer, block)
 
     def _proxy_end_block(self, block: Block, *, is_done: bool, waits: bool) -> None:
+        if not (is_done or waits) and self._local.mutex.locked() and is_collecting():
+            # The collector is closing a generator, perhaps inside a call in which this very thread holds the mutex.
+            _thread.start_new_thread(self._local_end_block, (block, is_done, waits))
+        else:
+            self._local_end_block(block, is_done, waits)
+
+    def _local_end_block(self, block: Block, is_done: bool, waits: bool) -> None:
         try:
             self._local.end_block(block, is_done=is_done)
             block.forget()  # a move may have failed after it had taken the block's items
@@ -383,7 +396,7 @@ class MonitoredQueue(SharedOnDemand):
             for block, taken in local.blocks.items()
         }
         in_blocks = sum(map(len, blocks.values()))
-        is_full = 0 < local.maxsize <= len(items) + in_blocks
+        is_full = 0 < local.maxsize <= max(len(items) + in_blocks, local.largest_get - 1)
         if is_full:
             self._proxy_call("set_maxsize", (0,), CHANGE)
         for block, bodies in blocks.items():
@@ -391,10 +404,7 @@ class MonitoredQueue(SharedOnDemand):
                 self, block, bodies, [local.priority_of(entry) for entry, _ in local.blocks[block]]
             )
         taken = local.unfinished_tasks - len(items) - in_blocks
-        for _ in range(taken if local.has_done else min(taken, TAKEN_MAX)):
-            self._proxy_call("put", (False, encode_item(None), None, token), PUT_NOWAIT)
-            shared.get(self)
-            self._proxy_taken.disown()
+        self._local_take_tasks(taken if local.has_done else min(taken, TAKEN_MAX * local.largest_get))
         ordered = zip(items, local.priorities(), strict=True)
         each = [(False, queue_items.send(self, item), priority, token) for item, priority in ordered]
         runtime.client().call_each(self._proxy_target, "put", each, PUT_NOWAIT)
@@ -404,6 +414,21 @@ class MonitoredQueue(SharedOnDemand):
             self._proxy_call("set_maxsize", (local.maxsize,), CHANGE)
         if local.is_shutdown:
             shared.shutdown(self, local.discards)
+
+    def _local_take_tasks(self, n: int) -> None:
+        """Takes `n` tasks in the group, where the queue is empty. Uses batches only if the program does."""
+        calls = queue_items.Calls(self)
+        while n > 0:
+            left = min(n, self._local.largest_get)
+            n -= left
+            queue_items.run(queue_batches.put_many(calls, [encode_item(None)] * left, None, Timer(0), Progress()))
+            while left > 1:
+                bodies, session = queue_items.run(queue_batches.get_many(calls, left, Timer(0)))
+                self._proxy_taken.note(session, len(bodies))
+                left -= len(bodies)
+            if left:
+                self._proxy_taken.note(queue_items.run(queue_items.get(calls, Timer(0))).session, 1)
+            self._proxy_taken.disown()
 
     def _local_replace(self, closed: Any) -> bool:
         former, self._local = self._local, self._local_kind(self._local.maxsize)
