@@ -3,6 +3,8 @@
 
 from __future__ import annotations
 
+import pytest
+
 from tests.system.programs import Group, Programs
 
 
@@ -199,3 +201,71 @@ def test_child_gets_private_queue_while_parent_joins_it_at_exit(group: Group, st
         DTHREADING_NAMING="auto",
     )
     program.ends(says=("[1, 2, 3]",))
+
+
+ORPHAN = """
+        def outlive_parent(end=os._exit):
+            parent_lives, parents_end = os.pipe()
+            if os.fork():
+                end(0)
+            os.close(parents_end)
+            os.read(parent_lives, 1)
+"""
+
+
+def _run_orphans(start: Programs, main: str, *says: str) -> None:
+    program = start(ORPHAN + main, options=("-W", "ignore::DeprecationWarning"), DTHREADING_NAMING="auto")
+    program.ends(says=says)
+
+
+@pytest.mark.parametrize("end", ["os._exit", "sys.exit"])
+def test_daemon_keeps_the_items_of_private_queues(group: Group, start: Programs, end: str) -> None:
+    """One of the queues has an item that cannot be sent."""
+    main = f"""
+        def main():
+            kinds = queue.Queue, queue.LifoQueue, queue.PriorityQueue, queue.SimpleQueue
+            queues, unsendable = [kind() for kind in kinds], queue.Queue()
+            for jobs in queues:
+                jobs.put(2), jobs.put(1)
+            unsendable.put(lambda: "called")
+            unsendable.shutdown()
+            outlive_parent({end})
+            outlive_parent({end})
+            say([(jobs.get(), jobs.get(), jobs.qsize()) for jobs in queues], queues[0].unfinished_tasks)
+            say(unsendable.get()(), unsendable.is_shutdown)
+        main()
+    """
+    _run_orphans(start, main, "[(2, 1, 0), (1, 2, 0), (1, 2, 0), (2, 1, 0)] 2", "called True")
+
+
+def test_workers_of_a_daemon_share_one_copy_of_the_items(group: Group, start: Programs) -> None:
+    """The block that was open at the fork has ended with its process, so its item is back."""
+    main = """
+        def main():
+            jobs, (reader, writer), (holding, hold) = queue.Queue(), os.pipe(), os.pipe()
+            jobs.put_many(range(4))
+            with jobs.task():
+                outlive_parent()
+            for _ in range(4):
+                if not os.fork():
+                    os.close(hold)
+                    os.write(writer, bytes([jobs.get()]))
+                    os.read(holding, 1)
+                    os._exit(0)
+            say(sorted(os.read(reader, 1)[0] for _ in range(4)), jobs.qsize())
+        main()
+    """
+    _run_orphans(start, main, "[0, 1, 2, 3] 0")
+
+
+def test_daemon_keeps_the_items_that_its_parent_moved_before_it_ended(group: Group, start: Programs) -> None:
+    main = """
+        def main():
+            jobs = queue.Queue()
+            jobs.put_many([1, 2])
+            import copy
+            outlive_parent(lambda code: (copy.copy(jobs), sys.exit(code)))
+            say(jobs.get_many(5))
+        main()
+    """
+    _run_orphans(start, main, "[1, 2]")
