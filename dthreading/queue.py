@@ -551,9 +551,6 @@ class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQue
 
     _local_kind = SmallestFirst
 
-    def _local_entries(self, items: list[Any]) -> list[Any]:
-        return [(self._proxy_priority(item), item) for item in items]
-
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
         priority = self._proxy_priority(item)
         try:

@@ -5,6 +5,9 @@ A move makes a queue copy its items, so a process pool must not move the queues 
 listens on an abstract Unix socket. A child, or a later descendant, sends the queue's random key at its first use; the
 parent then moves the queue to the group and answers with its name.
 
+If the parent has ended, as a daemon's does, the first descendant that uses a queue moves its own copy, which has the
+items that were there at its fork. A byte of shared memory tells the others, so that the items are put only once.
+
 The parent keeps the queues alive for as long as a descendant may ask: each fork has a pipe, whose write end only the
 descendants hold. Where there are no abstract sockets, a fork moves the queues at once, like other objects.
 """
@@ -12,22 +15,27 @@ descendants hold. Where there are no abstract sockets, a fork moves the queues a
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
 import contextlib
+import enum
+import errno
+import mmap
 import os
 import select
 import socket
 import threading
+import time
 import weakref
+from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 import msgpack
 
-from dthreading._client.local.monitor import Monitored, Moved
+from dthreading._client.local.monitor import Monitored, Moved, attach
 from dthreading._client.naming.names import Name
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import local
 from dthreading._client.proxies.lifetimes import travelling
 from dthreading._system.platforms import IS_LINUX
-from dthreading.errors import GroupUnreachable
+from dthreading.errors import GroupUnreachable, ObjectGone
 from dthreading.wire.messages import Lifetime
 
 __all__ = ["SharedOnDemand", "after_fork_in_child", "after_fork_in_parent"]
@@ -39,12 +47,40 @@ REQUEST_S: Final = 5.0
 """How long the parent waits for the key of a process that has connected."""
 
 
+TURN_POLL_S: Final = 0.005
+"""How often a descendant checks whether another one has finished its first use of a queue."""
+
+COPY_SUFFIX: Final = "-copy"
+"""Ends the name of a queue that a descendant has moved. The parent may have left a half-filled one under its own."""
+
+
+class _State(enum.IntEnum):
+    """What has become of an offered queue."""
+
+    LOCAL = 0
+    MOVED = 1
+    """The parent has moved it. It may yet end with the parent's session."""
+    USED = 2
+    """A descendant uses what the parent has moved."""
+    COPIED = 3
+    """A descendant has moved its own copy."""
+
+
 class _Offer(NamedTuple):
     """Where, and by which key, a descendant asks for a queue."""
 
     address: bytes
     key: bytes
-    had_items: bool = False
+    states: mmap.mmap
+    """Memory that the parent shares with all its descendants."""
+    place: int
+
+    @property
+    def state(self) -> _State:
+        return _State(self.states[self.place])
+
+    def note(self, state: _State) -> None:
+        self.states[self.place] = state
 
 
 class _Listener(socket.socket):
@@ -59,7 +95,8 @@ class _Lender:
 
     def __init__(self) -> None:
         self.address = f"\0dthreading-{os.urandom(KEY_BYTES).hex()}".encode()
-        self.keys: weakref.WeakKeyDictionary[SharedOnDemand, bytes] = weakref.WeakKeyDictionary()
+        self.offers: weakref.WeakKeyDictionary[SharedOnDemand, _Offer] = weakref.WeakKeyDictionary()
+        self._states, self._states_used = mmap.mmap(-1, mmap.PAGESIZE), 0
         self._queues: weakref.WeakValueDictionary[bytes, SharedOnDemand] = weakref.WeakValueDictionary()
         self._kept: dict[int, list[SharedOnDemand]] = {}
         """The queues of each fork, by the read end of its pipe."""
@@ -73,9 +110,12 @@ class _Lender:
             self._opened = stack.pop_all()
 
     def offer(self, queue: "SharedOnDemand") -> None:
-        if queue not in self.keys:
-            self.keys[queue] = key = os.urandom(KEY_BYTES)
-            self._queues[key] = queue
+        if queue not in self.offers:
+            if self._states_used == len(self._states):
+                self._states, self._states_used = mmap.mmap(-1, mmap.PAGESIZE), 0
+            offer = _Offer(self.address, os.urandom(KEY_BYTES), self._states, self._states_used)
+            self._states_used += 1
+            self.offers[queue], self._queues[offer.key] = offer, queue
 
     def keep(self, pipe: int, queues: list["SharedOnDemand"]) -> None:
         """Keeps the queues until the pipe has no writer, and answers from now on."""
@@ -136,6 +176,32 @@ def _ask(offer: _Offer) -> dict[str, Any]:
     return {}
 
 
+_turns: Final[set[bytes]] = set()
+"""The parents for whose queues this process has the turn."""
+
+
+@contextlib.contextmanager
+def _turn(address: bytes) -> Iterator[None]:
+    """Excludes the other descendants of that parent, by binding an address. Reentrant; `local.sharing` is held."""
+    if address in _turns:
+        yield
+        return
+    with socket.socket(socket.AF_UNIX) as holder:
+        while True:
+            try:
+                holder.bind(address + b"-turn")
+                break
+            except OSError as error:
+                if error.errno != errno.EADDRINUSE:
+                    raise
+            time.sleep(TURN_POLL_S)
+        try:
+            _turns.add(address)
+            yield
+        finally:
+            _turns.discard(address)
+
+
 class _Fork(threading.local):
     """The fork that the calling thread is making."""
 
@@ -156,9 +222,13 @@ class SharedOnDemand(Monitored):
 
     __slots__ = ()
 
-    def _local_replace(self, closed: Any) -> bool:
-        """Drops the local state of a forked child. Calls raise `closed()` from now on. Returns whether it had items."""
+    def _local_replace(self, closed: Any) -> None:
+        """Gives a forked child's copy of the state new locks. Calls raise `closed()` from now on."""
         raise NotImplementedError
+
+    def _local_resume(self) -> None:
+        """Makes that copy the valid state, after the parent has ended."""
+        self._local_reopen()
 
     def _local_before_fork(self, reference: weakref.ref[Any], seed: str) -> bool:
         if self in _inherited:
@@ -178,11 +248,12 @@ class SharedOnDemand(Monitored):
         """Makes the child's first call ask the parent. If it cannot, it raises: an empty queue would hide that."""
         if self in _inherited:
             return
-        key = _lenders[0].keys.get(self) if _lenders and why is None else None
-        if key is None:
+        offer = _lenders[0].offers.get(self) if _lenders and why is None else None
+        if offer is None:
             self._local_replace(lambda: _stayed(why))
         else:
-            _inherited[self] = _Offer(_lenders[0].address, key, had_items=self._local_replace(Moved))
+            self._local_replace(Moved)
+            _inherited[self] = offer
 
     def _local_is_elsewhere(self) -> bool:
         return self in _inherited
@@ -191,6 +262,8 @@ class SharedOnDemand(Monitored):
         offer = _inherited.get(self)
         if offer is None:
             super()._local_move()
+            if _lenders and (offer := _lenders[0].offers.get(self)) is not None:
+                offer.note(_State.MOVED)
             return
         answer = _ask(offer)
         if "error" in answer:
@@ -199,12 +272,43 @@ class SharedOnDemand(Monitored):
             self._local_shared._proxy_set_name(self, Name(answer["name"], Lifetime.PRIVATE), tuple(answer["arguments"]))
             self._proxy_target.namespace, self._proxy_settled = answer["namespace"], True
             self._proxy_find_record()
-        elif offer.had_items:
-            logger.warning(
-                "%r begins empty: the items that it had at the fork ended with the parent", self._proxy_target
-            )
-        self.__class__ = self._local_shared
+        with _turn(offer.address):
+            if offer.state is _State.MOVED and self._local_is_in_group():
+                offer.note(_State.USED)
+            if offer.state is not _State.USED:
+                named = self._local_name()
+                self._local_rename(named._replace(text=named.text.removesuffix(COPY_SUFFIX) + COPY_SUFFIX))
+                self._local_make_target()
+                if offer.state is not _State.COPIED:
+                    offer.note(_State.COPIED)
+                    self._local_move_copy()
+                    return
+            self.__class__ = self._local_shared
+            del _inherited[self]
+
+    def _local_is_in_group(self) -> bool:
+        """Attaches to what the parent has moved. False: it has ended with the parent's session."""
+        if not self._proxy_settled:
+            self._local_shared._proxy_settle(self)
+        self._proxy_target.known = True  # so that it is not created again
+        try:
+            with contextlib.suppress(GroupUnreachable):  # the caller's own call waits for the group
+                attach(self)
+        except ObjectGone:
+            return False
+        return True
+
+    def _local_move_copy(self) -> None:
+        """Moves this process's copy. One that cannot be moved stays here, and works for this process's threads."""
         del _inherited[self]
+        self._local_resume()
+        if self._local_close(if_new=True):
+            self.__class__ = self._local_shared
+            return
+        try:
+            super()._local_move()
+        except (TypeError, GroupUnreachable) as error:
+            logger.warning("the parent process has ended, and its private queue stays with this one alone: %s", error)
 
 
 def _stayed(why: object) -> TypeError:

@@ -14,6 +14,7 @@ import operator
 import queue
 from bisect import bisect, insort
 from collections import deque
+from functools import partial
 from itertools import count, islice
 from typing import TYPE_CHECKING, Any, ClassVar, Final, TypeAlias
 
@@ -42,6 +43,8 @@ every item that ever passed counts as unfinished. `join` blocks for ever either 
 
 BLOCK_MAX: Final = 1000
 """The most items in one sorted run, which bounds the cost of an insertion."""
+
+_LOCKS: Final = ("mutex", "not_empty", "not_full", "all_tasks_done")
 
 _Entry: TypeAlias = tuple[Any, int, Any]
 """(priority, serial, item)."""
@@ -260,6 +263,7 @@ class MonitoredQueue(SharedOnDemand):
     _local_kind: ClassVar[type[FifoOrder]] = FifoOrder
     _serializer: Any
     _proxy_taken: Any
+    _proxy_priority: Any
 
     def _local_begin(self, maxsize: int, _: bool) -> None:
         self._local_open(self._local_kind(maxsize))
@@ -279,13 +283,11 @@ class MonitoredQueue(SharedOnDemand):
             timeout = moved.left(timeout)
         return moved_to(self).get(block, timeout)
 
-    def _local_entries(self, items: list[Any]) -> list[Any]:
-        """The items as the local queue takes them."""
-        return items
-
     def _proxy_put_many(self, items: list[Any], timer: Timer, progress: Progress) -> None:
+        is_sorted = isinstance(self._local, SmallestFirst)
+        entries = [(self._proxy_priority(item), item) for item in items] if is_sorted else items
         try:
-            self._local.put_many(self._local_entries(items), timer, progress)
+            self._local.put_many(entries, timer, progress)
             return
         except Moved:
             pass
@@ -299,11 +301,12 @@ class MonitoredQueue(SharedOnDemand):
         return moved_to(self)._proxy_get_many(most, timer, block)
 
     def _proxy_end_block(self, block: Block, *, is_done: bool, waits: bool) -> None:
+        end = partial(MonitoredQueue._local_end_block, self, block, is_done, waits)  # the class may change meanwhile
         if not (is_done or waits) and self._local.mutex.locked() and is_collecting():
             # The collector is closing a generator, perhaps inside a call in which this very thread holds the mutex.
-            _thread.start_new_thread(self._local_end_block, (block, is_done, waits))
+            _thread.start_new_thread(end, ())
         else:
-            self._local_end_block(block, is_done, waits)
+            end()
 
     def _local_end_block(self, block: Block, is_done: bool, waits: bool) -> None:
         try:
@@ -357,7 +360,7 @@ class MonitoredQueue(SharedOnDemand):
         return self._proxy_status()[0]
 
     def _proxy_peek(self, operation: str) -> Any:
-        if self._local_is_elsewhere():
+        if SharedOnDemand._local_is_elsewhere(self):  # the class may have changed just now
             return None
         return self._qsize() if operation == "qsize" else super()._proxy_peek(operation)
 
@@ -430,9 +433,17 @@ class MonitoredQueue(SharedOnDemand):
                 self._proxy_taken.note(queue_items.run(queue_items.get(calls, Timer(0))).session, 1)
             self._proxy_taken.disown()
 
-    def _local_replace(self, closed: Any) -> bool:
+    def _local_replace(self, closed: Any) -> None:
         former, self._local = self._local, self._local_kind(self._local.maxsize)
+        vars(self._local).update({name: value for name, value in vars(former).items() if name not in _LOCKS})
         for monitor in self._local_monitors():
             with monitor.lock:
                 monitor.close(closed)
-        return bool(former._qsize())
+
+    def _local_resume(self) -> None:
+        local = self._local
+        self._local_reopen()
+        for block in reversed(list(local.blocks)):  # they were the parent's
+            local.end_block(block, is_done=False)
+        if local.is_shutdown:
+            local.shutdown()

@@ -154,7 +154,7 @@ class LineQueue(SharedOnDemand):
         return size if line.closed is None else int(_retry_target(self, line).qsize())
 
     def _proxy_peek(self, operation: str) -> Any:
-        if self._local_is_elsewhere():
+        if SharedOnDemand._local_is_elsewhere(self):  # noqa: SLF001 - the class may have changed just now
             return None
         return self.qsize() if operation == "qsize" else super()._proxy_peek(operation)
 
@@ -186,10 +186,10 @@ class LineQueue(SharedOnDemand):
             each = [(False, queue_items.send(self, item), None, token) for item in items]
             runtime.client().call_each(self._proxy_target, "put", each, PUT_SIMPLE)
 
-    def _local_replace(self, closed: Any) -> bool:
+    def _local_replace(self, closed: Any) -> None:
         former, self._local = self._local, Line()
+        self._local.leaving.extend(former.items)
         self._local.close(closed)
-        return bool(former.items)
 
 
 # --- Calls that may be under way during a move. Functions, since the queue's class may have changed by then.

@@ -213,9 +213,9 @@ ORPHAN = """
 """
 
 
-def _run_orphans(start: Programs, main: str, *says: str) -> None:
+def _run_orphans(start: Programs, main: str, *says: str, complains: str = "") -> None:
     program = start(ORPHAN + main, options=("-W", "ignore::DeprecationWarning"), DTHREADING_NAMING="auto")
-    program.ends(says=says)
+    program.ends(says=says, complains=complains)
 
 
 @pytest.mark.parametrize("end", ["os._exit", "sys.exit"])
@@ -235,7 +235,8 @@ def test_daemon_keeps_the_items_of_private_queues(group: Group, start: Programs,
             say(unsendable.get()(), unsendable.is_shutdown)
         main()
     """
-    _run_orphans(start, main, "[(2, 1, 0), (1, 2, 0), (1, 2, 0), (2, 1, 0)] 2", "called True")
+    says = "[(2, 1, 0), (1, 2, 0), (1, 2, 0), (2, 1, 0)] 2", "called True"
+    _run_orphans(start, main, *says, complains="stays with this one alone")
 
 
 def test_workers_of_a_daemon_share_one_copy_of_the_items(group: Group, start: Programs) -> None:
