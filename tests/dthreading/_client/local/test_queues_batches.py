@@ -8,6 +8,7 @@ import pytest
 
 import dthreading.queue
 from dthreading._client.local.queues import TAKEN_MAX
+from dthreading.wire.limits import NESTING_MAX
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -40,3 +41,14 @@ def test_block_of_a_generator_that_is_collected_inside_a_call_returns_its_item()
         gc.collect()
     assert jobs.get() == "first"
     assert jobs.unfinished_tasks == 1
+
+
+@pytest.mark.parametrize("depth", range(NESTING_MAX - 2, NESTING_MAX + 2))
+def test_deeply_nested_priorities_can_be_put_after_a_move(late_group, depth):
+    nested = 0
+    for _ in range(depth - 1):
+        nested = (nested,)
+    jobs = copy.copy(dthreading.queue.PriorityQueue())
+    jobs.put((3, nested))
+    jobs.put_many([(2, nested), (1, nested)])
+    assert jobs.get_many(3) == [(1, nested), (2, nested), (3, nested)]
