@@ -39,6 +39,9 @@ _HUGE: Final = 2 ** (8 * INT_BYTES_MAX - 1)
 _TEXT_MAX: Final = 1024 * 1024
 """How much of a string or of bytes is compared: the priority of `(3, image)` has to fit one call."""
 
+_DEPTH_MAX: Final = NESTING_MAX - 2
+"""How many levels of an item are compared. A call's arguments and a batch's priorities take one level each."""
+
 _NAN: Final = "NaN has no place in an order, so it cannot be a priority"
 
 
@@ -52,7 +55,7 @@ def priority_of(item: object) -> Priority:
         ValueError: a part is NaN.
 
     """
-    prefix, whole = _prefix(item, NESTING_MAX)
+    prefix, whole = _prefix(item, _DEPTH_MAX)
     if prefix is None or (prefix == () and not whole):
         raise _unorderable(_first(item))
     return prefix
