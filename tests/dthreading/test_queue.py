@@ -414,7 +414,7 @@ def test_redeliver_default_from_environment(monkeypatch):
     monkeypatch.setenv("DTHREADING_REDELIVER", "1")
     assert queue.Queue()._proxy_target.arguments == (0, True)
     assert queue.Queue(redeliver=False)._proxy_target.arguments == (0, False)
-    monkeypatch.setenv("DTHREADING_REDELIVER", "yes")
+    monkeypatch.setenv("DTHREADING_REDELIVER", "perhaps")
     with pytest.raises(ValueError, match="DTHREADING_REDELIVER"):
         queue.Queue()
 
