@@ -31,6 +31,7 @@ KEEPING = """
 
     def keep_both(held, free):
         "Returns with the first held and the second free. Two locks are kept only if both are in constant use."
+        never_idle()
         while held.acquire():
             with free:
                 pass
@@ -41,7 +42,7 @@ KEEPING = """
     def never_idle():
         from dthreading._client.calls import keep_protocol
         from dthreading._client.primitives import kept_locks
-        keep_protocol.IDLE_S = kept_locks.IDLE_S = 3600
+        keep_protocol.IDLE_S = kept_locks.IDLE_S = kept_locks.GAP_S = 3600
 
     def until_in_line(lock, count):
         while is_kept(lock) and len(getattr(local_of(lock), "_line", ())) < count:
@@ -713,6 +714,7 @@ def test_lock_is_not_kept_while_another_is_held(start: Programs, make: str) -> N
 def test_nested_locks_in_constant_use_are_both_kept(start: Programs) -> None:
     program = start(
         keeping("""
+        never_idle()
         outer, inner = threading.Lock(name="outer"), threading.Lock(name="inner")
         def are_kept():
             with outer, inner:
