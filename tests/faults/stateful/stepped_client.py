@@ -216,6 +216,9 @@ class SteppedClient:
     def holds_are_valid(self, session: int) -> bool:
         return session == self._session.id != 0
 
+    def was_forced(self, fence: int) -> bool | None:
+        return self._session.was_forced(fence)
+
     def detach(self, target: Target, pin: object = None) -> None:
         self._session.detach(target)
 
