@@ -64,9 +64,7 @@ def drivers_project(main: str) -> str | None:
     while process is not None:
         arguments = script_arguments(process.words)
         if arguments is not None and not any(part in " ".join(arguments[:3]) for part in _WORKERS + _HELPERS):
-            # The driver may have left the folder in which a relative path has named its script.
-            folders = (f"/proc/{process.pid}/cwd", process.environment.get("PWD", "/"))
-            return next(filter(None, (_project_of_command(arguments, os.path.realpath(one)) for one in folders)), None)
+            return _project_of_command(arguments, os.path.realpath(f"/proc/{process.pid}/cwd"))
         process = find(process.parent)
     return None
 
