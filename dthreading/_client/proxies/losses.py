@@ -45,6 +45,6 @@ def _who_released(target: Target, fence: int) -> str:
     if was_forced:
         return f"an operator has taken the hold with fence {fence} with `dthreading release --force`"
     return (
-        f"another process has released the hold with fence {fence}, so nothing was released now. Processes"
-        " that release each other's holds in turn need a Semaphore(1), whose permits have no owner"
+        f"another process has released the hold with fence {fence}, so nothing was released now. For a hold"
+        " that one process takes and another ends, use dthreading.objects.ready.Claim"
     )

@@ -11,11 +11,14 @@ A waiting thread can be interrupted by Ctrl-C, either at once or just as it beco
 from __future__ import annotations
 
 import _thread
+import re
 import threading
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from typing import Any
+
+from dthreading.errors import LockLost
 
 
 class Unwind(BaseException):
@@ -44,9 +47,18 @@ class Worker:
             except Unwind:
                 self.outcome = ("unwound",)
             except BaseException as error:
-                self.outcome = ("raised", type(error).__name__, str(error))
+                self.outcome = ("raised", *as_standard(error))
             self.work = None
             self.baton.back.release()
+
+
+def as_standard(error: BaseException) -> tuple[str, str]:
+    """An error's class and message. Releasing a free Lock is a RuntimeError; if another process has released the
+    caller's hold, ours is the subclass LockLost, which says so and then gives the standard message.
+    """
+    if isinstance(error, LockLost) and re.search(r"another process .*\(release unlocked lock\)$", str(error)):
+        return "RuntimeError", "release unlocked lock"
+    return type(error).__name__, str(error)
 
 
 class _Current(threading.local):
