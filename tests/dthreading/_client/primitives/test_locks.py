@@ -175,7 +175,7 @@ def test_lock_used_as_two_way_signal_suggests_semaphore(group, lock, other):
     other.call(_target(lock), "release", (None,), RELEASE)
     fence = other.call(_target(lock), "acquire", (True, 1), ACQUIRE).value
     for _ in range(2):
-        with pytest.raises(LockLost, match=r"another process has released.*Semaphore\(1\)"):
+        with pytest.raises(LockLost, match=r"another process has released.*Claim"):
             lock.release()
     assert lock.locked()
     other.call(_target(lock), "release", (fence,), RELEASE)
