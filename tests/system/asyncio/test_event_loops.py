@@ -214,17 +214,17 @@ def test_uvloop_subprocess_does_not_share_private_objects(start: Programs, way: 
     """It runs the hooks of a fork. A fork under it shares as ever."""
     lines = f"""{HEAD}
         import uvloop
+        from dthreading._client.proxies.local import Local
 
         async def main():
-            waiting, item = queue.Queue(), ["item"]
-            waiting.put(item), waiting.put(item)
+            event = threading.Event()
             begun = asyncio.get_running_loop().subprocess_exec(asyncio.SubprocessProtocol, "true")
             transport, _ = await (begun if sys.argv[1] == "awaited" else asyncio.ensure_future(begun))
             transport.close()
-            say(waiting.get() is item)
+            say(isinstance(event, Local))
             if not os.fork():
                 os._exit(0)
-            say(waiting.get() is item)
+            say(isinstance(event, Local))
 
         uvloop.run(main())
     """

@@ -174,7 +174,7 @@ def test_other_service_at_server_address_gets_clear_error(start: Programs, web_s
         ("DTHREADING_LEASE", "soon"),
         ("DTHREADING_LEASE", "0.01"),
         ("DTHREADING_PATIENCE", "-1"),
-        ("DTHREADING_REDELIVER", "yes"),
+        ("DTHREADING_REDELIVER", "sometimes"),
     ],
 )
 def test_invalid_setting_error_names_variable(start: Programs, variable: str, value: str) -> None:
