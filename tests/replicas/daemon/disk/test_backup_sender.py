@@ -177,11 +177,11 @@ def test_clients_and_pickles_work_with_restored_group(three: Cluster, tmp_path: 
         lock.acquire()
         say(pickle.dumps(lock).hex())
         assert told() == "go"
-        queue.Queue(name="work").put("more")
         try:
             lock.release()
         except threading.LockLost:
             say("lost")
+        queue.Queue(name="work").put("more")
         with lock:
             say("again")
     """
