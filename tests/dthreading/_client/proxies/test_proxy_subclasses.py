@@ -17,7 +17,7 @@ from dthreading.testing import local
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
-FOR_SUBCLASSES = {"_get", "_init", "_put", "_qsize", "_value", "_local"}
+FOR_SUBCLASSES = {"_get", "_getvalue", "_init", "_put", "_qsize", "_value", "_local"}
 """The standard library's own, and a slot that only local objects read. No object of a subclass is local."""
 
 
