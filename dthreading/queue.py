@@ -347,7 +347,7 @@ class Queue(Taking, standard_types.Queue[T]):
         self._proxy_call("shutdown", (bool(immediate),), CHANGE)
 
     @property
-    def is_shutdown(self) -> bool:
+    def is_shutdown(self) -> bool:  # type: ignore[override, unused-ignore]  # writable in the stubs of 3.13
         """Whether it was shut down."""
         return bool(self._proxy_status()[3])
 

@@ -179,7 +179,7 @@ def test_checker_detects_command_chosen_under_later_leader() -> None:
     scene.agreement.ballot_in_force = HIGH
     for member in (1, 2):
         entry = scene.accept(member, LOW, 1, b"x")
-    with pytest.raises(AssertionError, match="chosen in the reign of"):
+    with pytest.raises(AssertionError, match="is chosen under"):
         scene.agreement.chosen(1, entry)
 
 
