@@ -6,6 +6,7 @@ A scene provides the object and its threads' functions. Each function asserts wh
 
 import copy
 import itertools
+import os
 import queue
 import threading
 import time
@@ -15,7 +16,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading._client.local import forking
+from dthreading._client.local import forking, on_demand
 from dthreading._client.local import monitor as local_monitor
 from dthreading._client.proxies import local
 from tests.dthreading.conftest import WAIT_S
@@ -154,7 +155,17 @@ SCENES = {
     "PriorityQueue": partial(pipeline, lambda: dthreading.queue.PriorityQueue(1)),
     "SimpleQueue": partial(pipeline, dthreading.queue.SimpleQueue),
 }
-WAYS = {"a copy": copy.copy, "a fork": lambda _: forking._before_fork()}
+
+
+def prepare_fork(_):
+    """Runs the hook that precedes a fork, and closes the pipe that it opens for the child."""
+    forking._before_fork()
+    pipe, on_demand._fork.pipe, on_demand._fork.queues = on_demand._fork.pipe, None, []
+    for end in pipe or ():
+        os.close(end)
+
+
+WAYS = {"a copy": copy.copy, "a fork": prepare_fork}
 
 
 @pytest.fixture(autouse=True)
