@@ -143,7 +143,7 @@ compat-on-%: $(READY)
 
 .venv-%/.ready: pyproject.toml
 	[ -x .venv-$*/bin/python ] || $(FOUND) -m venv .venv-$*
-	.venv-$*/bin/python -m pip install --quiet --disable-pip-version-check --editable . pytest pytest-timeout
+	.venv-$*/bin/python -m pip install --quiet --disable-pip-version-check --editable . ipython pytest pytest-timeout
 	@touch $@
 
 bench: $(READY)
