@@ -41,6 +41,9 @@ class Forwarding:
         self._number = 0
         self._quiet_since_ms = now_ms
         self._broken = False
+        self._skipped: tuple[bytes, ...] = ()
+        """The commands that were pending when a snapshot was installed, and may have been applied within it."""
+        self._skipped_ms = 0
 
     def add(self, body: bytes) -> None:
         """A client's command, just noted as pending."""
@@ -57,6 +60,13 @@ class Forwarding:
         self._number = 0
         self._quiet_since_ms = now_ms
         self._broken = False
+        self._skipped = ()
+
+    def state_replaced(self, now_ms: int) -> None:
+        """A snapshot was installed. A pending command that it covers is never seen to be applied, and a client's copy
+        of it is not forwarded, so `retry` must not wait for the whole stream to stall.
+        """
+        self._skipped, self._skipped_ms = tuple(self._clients.pending), now_ms
 
     def missed(self, stream: int) -> None:
         """The leader has seen a gap in this stream. It is left to `retry`, so that a link too slow for all that is
@@ -70,7 +80,10 @@ class Forwarding:
         return self._clients.applied(body)
 
     def retry(self, now_ms: int) -> None:
-        """Starts a new stream if this one has a gap, or has stalled with commands pending."""
+        """Starts a new stream if this one has a gap, has stalled, or has commands that a snapshot has skipped."""
+        if self._skipped and now_ms - self._skipped_ms >= RETRY_MS:
+            self._broken = self._broken or any(body in self._clients.pending for body in self._skipped)
+            self._skipped = ()
         if self._broken:
             self.begin(now_ms)
         elif not self._clients.pending or self.unsent:
