@@ -30,6 +30,9 @@ async def both(first, second, there):
             pass
 
 def hook(error):
+    for thread in plain.enumerate():
+        if thread.name == "dthreading-log":  # may not have written the warning yet
+            thread.join()
     say(error.exc_type.__name__, str(error.exc_value).splitlines()[0])
     os._exit(0)
 
