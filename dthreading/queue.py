@@ -28,14 +28,14 @@ from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import resizing as _resizing
+from dthreading._client.proxies.holding.permits_and_tasks import Taking
 from dthreading._client.proxies.local import Local
-from dthreading._client.proxies.permits_and_tasks import Taking
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, PUT_SIMPLE, READ, Target
 from dthreading._client.settings import config
 from dthreading._system import standard_types
 from dthreading.errors import DThreadingError, ShutDown
-from dthreading.wire.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
+from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item, priority_of
 

@@ -25,7 +25,7 @@ from dthreading._client.containers.steps import Step, Steps
 from dthreading._client.containers.variables import ArrayBase, ValueBase, WithLock
 from dthreading._client.process.coroutines import require_loop
 from dthreading._client.process.logger import logger
-from dthreading._client.proxies import fencing
+from dthreading._client.proxies.holding import fencing
 from dthreading._client.session.calls import READ, Request
 from dthreading.asyncio.classes import Lock
 from dthreading.errors import DThreadingError, OutcomeUnknown

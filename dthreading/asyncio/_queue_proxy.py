@@ -20,8 +20,8 @@ from dthreading._client.session import calls
 from dthreading.asyncio._shared import Shared, as_asyncio
 from dthreading.asyncio.task_holds import Grant, Grants, new_ticket, task_token
 from dthreading.errors import DThreadingError, from_wire, is_too_old
+from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.values import encode_item
-from dthreading.wire.vouchers import is_item_ref
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine

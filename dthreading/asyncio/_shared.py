@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NoReturn
 
 from dthreading import queue
 from dthreading._client.calls import event_loops
-from dthreading._client.proxies import fencing
+from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import record_of
 from dthreading._client.proxies.resizing import explaining_old_group
 from dthreading._client.session import calls

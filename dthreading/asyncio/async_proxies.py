@@ -24,7 +24,7 @@ from dthreading._client.primitives.arguments import as_permits
 from dthreading._client.primitives.read_write_lock import without_last
 from dthreading._client.primitives.signals import CHANGE_IN_TURN
 from dthreading._client.process.coroutines import coroutine_function, require_loop
-from dthreading._client.proxies.permits_and_tasks import PARENTS
+from dthreading._client.proxies.holding.permits_and_tasks import PARENTS
 from dthreading._client.session import calls
 from dthreading._client.session.calls import Request
 from dthreading.asyncio._acquirable import lock_timeout, semaphore_timeout

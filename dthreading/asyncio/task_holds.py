@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from dthreading._client.calls.event_loops import running_loop
 from dthreading._client.process.thread_ids import Ticket, thread_token
-from dthreading._client.proxies import fencing
+from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import Record, is_own, outliving
 
 __all__ = [

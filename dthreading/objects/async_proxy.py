@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, Generic, NamedTuple, Protocol, Typ
 from dthreading._client.calls import event_loops
 from dthreading._client.process.coroutines import coroutine_function, require_loop
 from dthreading._client.process.logger import logger
-from dthreading._client.proxies import fencing
+from dthreading._client.proxies.holding import fencing
 from dthreading._client.session.calls import READ, Request
 from dthreading.errors import DThreadingError, ObjectMismatch, OutcomeUnknown
 from dthreading.objects.class_proxy import Method, Shared, lacks_class

@@ -16,7 +16,7 @@ from types import CodeType, FunctionType, MemberDescriptorType
 from typing import Any, Final, NoReturn
 
 from dthreading._client.containers import copies
-from dthreading.objects.source import MUTATORS
+from dthreading.objects.bundling.source import MUTATORS
 from dthreading.wire.classes import arrays
 from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.classes.syntax_trees import inner_codes

@@ -8,7 +8,7 @@ from importlib import import_module
 from typing import Any
 
 from dthreading.errors import LimitExceeded
-from dthreading.objects.bundler import RELEASED, Packed, pack
+from dthreading.objects.bundling.bundler import RELEASED, Packed, pack
 from dthreading.wire.classes.data import Data, NumPy
 from dthreading.wire.classes.program import BEGINNING_BYTES_MAX
 

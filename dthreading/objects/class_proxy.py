@@ -35,7 +35,7 @@ from dthreading.objects.attributes import (
     read_only,
     watch,
 )
-from dthreading.objects.bundler import PLAIN, ForwardReference, plain_class
+from dthreading.objects.bundling.bundler import PLAIN, ForwardReference, plain_class
 from dthreading.objects.class_info import ClassInfo
 from dthreading.objects.stubs import stub
 from dthreading.wire.classes.data import OMITTED, Data, Iterated, NotPlain

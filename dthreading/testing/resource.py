@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from dthreading._client.process.thread_ids import thread_token
-from dthreading._client.proxies.holds import Holds
+from dthreading._client.proxies.holding.holds import Holds
 from dthreading._client.proxies.process_records import outliving
 from dthreading.testing.history.recorded import from_plain, to_plain
 from dthreading.testing.local import current_client

@@ -12,10 +12,10 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.wire.classes.data import WRITERS
 from replicas.classes.class_loader import Loaded
-from replicas.classes.host_messages import Key, Step, Stored, Tag
 from replicas.classes.images import Image
 from replicas.classes.instance import Instance
 from replicas.classes.library import Clock
+from replicas.classes.worker_messages import Key, Step, Stored, Tag
 
 __all__ = ["Past", "replay", "restored"]
 

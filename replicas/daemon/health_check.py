@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gathers a replica's status. Once a second it logs new and ended problems (`worry_log.py`), notes events for the page,
+"""Gathers a replica's status. Once a second it logs new and ended problems (`problem_log.py`), notes events for the page,
 feeds systemd's watchdog, and triggers the garbage collector.
 """
 

@@ -7,8 +7,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.messages import Attach
-from dthreading.wire.resizing import RESIZE_SINCE
 from replicas.objects.base import Refused
 
 __all__ = ["attach_to_retry", "stored_refusal"]

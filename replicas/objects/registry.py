@@ -11,9 +11,9 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final
 
+from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.limits import OP_BYTES_MAX
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.resizing import RESIZE_SINCE
 from replicas.objects import KINDS
 from replicas.objects.base import Refused, Replicated, Services
 from replicas.objects.usage import NOWHERE, Usage

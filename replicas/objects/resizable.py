@@ -9,8 +9,8 @@ from __future__ import annotations
 
 from typing import Any, Final
 
+from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.resizing import RESIZE_SINCE
 from replicas.objects.base import Caller, Replicated, operation
 from replicas.objects.rate_limits import ACCEPTED_MAX
 

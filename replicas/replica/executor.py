@@ -13,7 +13,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.wire.limits import COMMAND_BYTES_MAX
-from replicas.classes.host_messages import AT, LEFT, MAKING, Done, Failed, Key, Step, Tag
+from replicas.classes.worker_messages import AT, LEFT, MAKING, Done, Failed, Key, Step, Tag
 from replicas.machine.log_commands import codec
 from replicas.objects.base import Refused
 from replicas.objects.kinds.user_object import Ran, UserObject, is_at_guard, key_of

@@ -14,7 +14,7 @@ from dthreading._client.primitives import queue_batches, queue_items, queue_warn
 from dthreading._client.proxies.local import Local
 from dthreading.errors import ItemUnreadable, LockLost
 from dthreading.testing.history import History
-from dthreading.wire.batches import BATCH_ITEMS_MAX
+from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 from dthreading.wire.values import encode_item
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")

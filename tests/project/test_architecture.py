@@ -55,10 +55,10 @@ CLIENT_LAYERS = (
 ARROWS: dict[str, tuple[str, ...]] = {
     "replicas.paxos": ("replicas.paxos",),
     "replicas.classes": ("replicas.classes", *SHARED),
-    "replicas.objects": ("replicas.objects", "replicas.classes.host_messages", *SHARED),
+    "replicas.objects": ("replicas.objects", "replicas.classes.worker_messages", *SHARED),
     "replicas.machine": ("replicas.machine", "replicas.objects", "replicas.paxos.values", *SHARED),
     "replicas.replica": (
-        "replicas.replica", "replicas.machine", "replicas.objects", "replicas.classes.host_messages", "replicas.paxos",
+        "replicas.replica", "replicas.machine", "replicas.objects", "replicas.classes.worker_messages", "replicas.paxos",
         *SHARED,
     ),
     "replicas.database": ("replicas.database", "replicas.paxos", "dthreading.wire", "dthreading._system"),
@@ -67,7 +67,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "replicas.dns": ("replicas.dns", "dthreading.wire", "dthreading._system"),
     "replicas.daemon": (
         "=replicas", "replicas.daemon", "replicas.dns.view", "replicas.replica", "replicas.machine",
-        "replicas.objects.machine_limits", "replicas.classes.host_messages", "replicas.paxos", "replicas.storage",
+        "replicas.objects.machine_limits", "replicas.classes.worker_messages", "replicas.paxos", "replicas.storage",
         "replicas.database", *SHARED,
     ),
     "replicas": ("replicas", *SHARED),

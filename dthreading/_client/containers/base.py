@@ -12,7 +12,7 @@ from dthreading._client.containers import copies, nested, steps
 from dthreading._client.containers.steps import Row, Step, Steps
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import ItemUnreadable, is_too_old
-from dthreading.wire.containers import pack_strings
+from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import decode_item, encode_item

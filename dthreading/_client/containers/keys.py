@@ -11,7 +11,7 @@ from numbers import Integral, Number
 from typing import Any, Final
 
 from dthreading._system.modules.module_names import module_name
-from dthreading.wire.containers import SPELLED, identity_of, pack_strings, spelled, unpack_strings
+from dthreading.wire.kinds.containers import SPELLED, identity_of, pack_strings, spelled, unpack_strings
 from dthreading.wire.values import decode_item, encode_item
 
 __all__ = ["decode_key", "encode_key"]

@@ -24,7 +24,7 @@ from dthreading._client.containers import copies, steps
 from dthreading._client.containers.steps import Row, Steps
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import Target
-from dthreading.wire.containers import identity_of
+from dthreading.wire.kinds.containers import identity_of
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import decode_item, encode_item
 

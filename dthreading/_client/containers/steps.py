@@ -14,9 +14,9 @@ from dthreading._client.primitives.arguments import timeout_in_seconds
 from dthreading._client.session.calls import CALL, GIVE_BACK, READ, WAIT_EVENT, CallPolicy
 from dthreading._system.os_calls import monotonic
 from dthreading.errors import DThreadingError, LimitExceeded
-from dthreading.wire.containers import pack_strings, unpack_numbers, unpack_strings
+from dthreading.wire.kinds.containers import pack_strings, unpack_numbers, unpack_strings
+from dthreading.wire.kinds.item_refs import RANDOM_BYTES, item_ref_of
 from dthreading.wire.limits import ENTRIES_MAX, ITEM_BYTES_MAX, LARGE_ITEM_BYTES_MAX, PART_BYTES
-from dthreading.wire.vouchers import RANDOM_BYTES, item_ref_of
 
 T = TypeVar("T")
 

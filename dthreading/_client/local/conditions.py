@@ -30,7 +30,7 @@ from dthreading._client.primitives.locks import Lock, RLock
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
 from dthreading._client.process.interpreter import Forwarded, exhaust, run_uninterrupted
 from dthreading._client.process.thread_ids import token_of
-from dthreading._client.proxies.holds import Hold
+from dthreading._client.proxies.holding.holds import Hold
 from dthreading._client.proxies.local import Local, has_warning, share, sharing
 from dthreading._client.session.calls import READ, RESTORE, TRY_ACQUIRE, WAIT_CONDITION
 from dthreading._system.os_calls import monotonic

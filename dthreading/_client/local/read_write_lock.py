@@ -12,7 +12,7 @@ from dthreading._client.local.monitor import Monitor, Monitored, Moved, moved_to
 from dthreading._client.primitives.read_write_lock import Level, ReadWriteLock, refuse_upgrade, without_last
 from dthreading._client.process.interpreter import holder_of
 from dthreading._client.process.thread_ids import token_of
-from dthreading._client.proxies import fencing
+from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.local import share
 from dthreading._client.session.calls import TRY_ACQUIRE
 from dthreading._system.os_calls import monotonic

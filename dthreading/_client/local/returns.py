@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any, NamedTuple
 
-from dthreading.wire.deliveries import RETURNS_TO_TAIL
+from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
 
 __all__ = ["Returns", "Taken"]
 

@@ -15,7 +15,7 @@ from dthreading._client.primitives.decorators import holding
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
 from dthreading._client.primitives.with_statement import Within
 from dthreading._client.proxies import local
-from dthreading._client.proxies.holds import ConditionWait, Hold
+from dthreading._client.proxies.holding.holds import ConditionWait, Hold
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import RELEASE, WAIT_CONDITION
 from dthreading._system import standard_types

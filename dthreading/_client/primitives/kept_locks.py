@@ -25,8 +25,8 @@ from dthreading._client.calls.keep_protocol import IDLE_S, KeepProtocol
 from dthreading._client.primitives.with_statement import WithBlock
 from dthreading._client.process import outer_waits
 from dthreading._client.process.interpreter import Decisions
-from dthreading._client.proxies import fencing
-from dthreading._client.proxies.holds import Hold, Holds, Turn
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.proxies.holding.holds import Hold, Holds, Turn
 from dthreading._client.proxies.process_records import USES, KeepableRecord, Record, all_records, keeping, outliving
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.wire.messages import Lifetime
@@ -34,8 +34,8 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterator
 
+    from dthreading._client.proxies.holding.permits_and_tasks import Taken
     from dthreading._client.proxies.lifetimes import Pin
-    from dthreading._client.proxies.permits_and_tasks import Taken
     from dthreading._client.session.calls import Target
     from dthreading._client.session.core import ClientSession
 

@@ -19,8 +19,16 @@ from dthreading._client.primitives.arguments import FOR_EVER_S, misplaced_argume
 from dthreading._client.primitives.kept_locks import ANYBODY, Keepable, Kept, KeptLock
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
 from dthreading._client.process.logger import logger
-from dthreading._client.proxies.holds import ConditionWait, Hold, Holds, Turn, generation, is_in_fork, is_inherited
-from dthreading._client.proxies.losses import check_valid, refusal
+from dthreading._client.proxies.holding.holds import (
+    ConditionWait,
+    Hold,
+    Holds,
+    Turn,
+    generation,
+    is_in_fork,
+    is_inherited,
+)
+from dthreading._client.proxies.holding.losses import check_valid, refusal
 from dthreading._client.proxies.process_records import record_of
 from dthreading._client.proxies.proxy import local_class_of
 from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, RESTORE, TRY_ACQUIRE, TRY_REENTER

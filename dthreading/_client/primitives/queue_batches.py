@@ -15,10 +15,10 @@ from dthreading._client.primitives import queue_items
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.session.calls import GET, GET_NOWAIT, GIVE_BACK, PUT, PUT_NOWAIT, Answer
 from dthreading.errors import ItemUnreadable, from_wire, is_too_old
-from dthreading.wire.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE, cut, joined, sizes_of
 from dthreading.wire.codec import pack
+from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE, cut, joined, sizes_of
+from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.values import decode_item
-from dthreading.wire.vouchers import is_item_ref
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator

@@ -24,10 +24,10 @@ from dthreading._client.session.calls import CALL, GET, GET_NOWAIT, PUT, PUT_NOW
 from dthreading._client.session.endings import USES
 from dthreading._system.os_calls import monotonic
 from dthreading.errors import DThreadingError, ItemUnreadable, LimitExceeded, LockLost, OutcomeUnknown, is_too_old
-from dthreading.wire.batches import BATCHES_SINCE
+from dthreading.wire.kinds.batches import BATCHES_SINCE
+from dthreading.wire.kinds.item_refs import RANDOM_BYTES, is_item_ref, item_ref_of
 from dthreading.wire.limits import ITEM_BYTES_MAX, PART_BYTES
 from dthreading.wire.values import decode_item
-from dthreading.wire.vouchers import RANDOM_BYTES, is_item_ref, item_ref_of
 
 if TYPE_CHECKING:
     from collections.abc import Coroutine

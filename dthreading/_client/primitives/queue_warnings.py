@@ -14,7 +14,7 @@ from dthreading._client.process.thread_ids import places
 from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
-    from dthreading._client.proxies.permits_and_tasks import Taken
+    from dthreading._client.proxies.holding.permits_and_tasks import Taken
     from dthreading._client.session.calls import Target
 
 __all__ = ["caller_place", "check_task_done", "redelivers", "thread_gave_back", "thread_took", "warn_of_ended_taker"]

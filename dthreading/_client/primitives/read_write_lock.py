@@ -13,9 +13,9 @@ from dthreading._client.calls import runtime
 from dthreading._client.primitives.arguments import misplaced_argument, timeout_in_seconds
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX, WithBlock
 from dthreading._client.process.logger import logger
-from dthreading._client.proxies import fencing
-from dthreading._client.proxies.holds import is_in_fork
-from dthreading._client.proxies.losses import check_valid, refusal
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.proxies.holding.holds import is_in_fork
+from dthreading._client.proxies.holding.losses import check_valid, refusal
 from dthreading._client.proxies.process_records import Record, outliving, record_of
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Request

@@ -20,9 +20,9 @@ from dthreading._client.primitives.kept_locks import Keepable, Kept, KeptSemapho
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import resizing
-from dthreading._client.proxies.holds import Turn, generation, is_in_fork
-from dthreading._client.proxies.losses import check_valid
-from dthreading._client.proxies.permits_and_tasks import PARENTS, Taking
+from dthreading._client.proxies.holding.holds import Turn, generation, is_in_fork
+from dthreading._client.proxies.holding.losses import check_valid
+from dthreading._client.proxies.holding.permits_and_tasks import PARENTS, Taking
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import (
     ACQUIRE,

@@ -15,7 +15,8 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Self
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming import names
-from dthreading._client.proxies import exit_warning, fencing, former_projects, legacy_pickles, lifetimes, slow_keepers
+from dthreading._client.proxies import exit_warning, former_projects, legacy_pickles, lifetimes, slow_keepers
+from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.proxies.process_records import excludes
 from dthreading._client.session.calls import READ, Target

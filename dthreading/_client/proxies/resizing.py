@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 
 from dthreading._client.session.calls import CHANGE
 from dthreading.errors import is_too_old
-from dthreading.wire.resizing import RESIZE_SINCE
+from dthreading.wire.kinds.resizing import RESIZE_SINCE
 
 if TYPE_CHECKING:
     from collections.abc import Iterator

@@ -17,8 +17,8 @@ from dthreading.commands.printing import print_json, say
 from dthreading.commands.queries import settings_of
 from dthreading.errors import DThreadingError, NotAllowed, ObjectGone, ObjectMismatch
 from dthreading.wire.classes.program import RATE_LIMITER
+from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.resizing import RESIZE_SINCE
 
 __all__ = ["add_parser"]
 

@@ -24,7 +24,7 @@ from dthreading.testing.history.watched_containers import WRAPPERS, content_of
 if TYPE_CHECKING:
     from types import TracebackType
 
-    from dthreading._client.proxies.holds import Hold
+    from dthreading._client.proxies.holding.holds import Hold
     from dthreading.objects.class_proxy import Method
     from dthreading.testing.history.recorded import Call
     from dthreading.testing.history.recording import Recording

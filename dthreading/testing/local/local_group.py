@@ -26,7 +26,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.calls.life_cycle import new_wake
 from dthreading._client.proxies import process_records
 from dthreading._client.settings import config
-from dthreading.testing.local.class_host import Hosting
+from dthreading.testing.local.class_workers import Hosting
 from dthreading.testing.local.clients import CLUSTER, LocalClient
 from dthreading.testing.local.clocks import Clock
 from dthreading.testing.local.current_client import CurrentClient

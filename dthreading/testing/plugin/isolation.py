@@ -27,8 +27,8 @@ from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.primitives.read_write_lock import Levels
 from dthreading._client.primitives.signals import Event
 from dthreading._client.proxies import process_records
-from dthreading._client.proxies.holds import Holds
-from dthreading._client.proxies.permits_and_tasks import Taken
+from dthreading._client.proxies.holding.holds import Holds
+from dthreading._client.proxies.holding.permits_and_tasks import Taken
 from dthreading._client.proxies.proxy import Proxy, private
 from dthreading._client.session.calls import CHANGE, RELEASE, Target
 from dthreading._client.settings import config

@@ -14,7 +14,7 @@ from dthreading.wire.admin.problems import Kind, problems_of
 from replicas.daemon.disk.data_directory import disk_bytes
 from replicas.daemon.process.distribution import version
 from replicas.daemon.process.timing import Durations
-from replicas.machine.census import Census
+from replicas.machine.reports.census import Census
 from replicas.paxos.consensus import Role
 from replicas.replica.clients.quota_limits import Shares
 

@@ -17,7 +17,7 @@ from replicas.daemon.page.page_server import PageServer
 from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.sockets import listener
-from replicas.machine.trace_recorder import Recording
+from replicas.machine.reports.trace_recorder import Recording
 
 if TYPE_CHECKING:
     import asyncio

@@ -9,8 +9,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Any
 
+from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, PART_BYTES
-from dthreading.wire.vouchers import is_item_ref
 from replicas.objects.base import Refused
 
 __all__ = ["LargeItem", "LargeItems"]

@@ -18,10 +18,18 @@ from itertools import accumulate, chain, count, groupby, repeat, takewhile
 from operator import itemgetter
 from typing import Any, ClassVar, Final, NamedTuple, cast
 
-from dthreading.wire.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE, SIZE_BYTES, cut, joined, sizes_of
-from dthreading.wire.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX, RETURNS_TO_TAIL
+from dthreading.wire.kinds.batches import (
+    BATCH_BYTES_MAX,
+    BATCH_ITEMS_MAX,
+    BATCHES_SINCE,
+    SIZE_BYTES,
+    cut,
+    joined,
+    sizes_of,
+)
+from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX, RETURNS_TO_TAIL
+from dthreading.wire.kinds.item_refs import ITEM_REF_BYTES, is_item_ref
 from dthreading.wire.limits import NESTING_MAX
-from dthreading.wire.vouchers import ITEM_REF_BYTES, is_item_ref
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
 from replicas.objects.kinds.deliveries import COUNT, FORGET, KEEP, Deliveries, Delivery
 from replicas.objects.kinds.large_items import LargeItems

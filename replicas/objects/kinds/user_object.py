@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
-from replicas.classes.host_messages import LEFT, Change, Key, Step, Stored, Tag, unpack
+from replicas.classes.worker_messages import LEFT, Change, Key, Step, Stored, Tag, unpack
 from replicas.objects.base import PARKED, Caller, Refused, Replicated, Services, operation
 from replicas.objects.class_catalogue import Definition, other_constants
 from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE

@@ -3,7 +3,7 @@
 
 Twice a second each replica scans for stalled wait queues on objects that its own clients hold, and asks those clients
 what the holders wait for (`Probe`). It forwards their answers to the other members. So each has the whole wait-for
-graph (`machine/wait_graph.py`), finds the same deadlocks in it, and tells its own clients.
+graph (`machine/reports/wait_graph.py`), finds the same deadlocks in it, and tells its own clients.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX, PROBED_MAX
 from dthreading.wire.messages import Deadlocked, Probe, Waits
 from replicas.machine.core import Machine
-from replicas.machine.wait_graph import Graph, Node, blockers_of, parked
+from replicas.machine.reports.wait_graph import Graph, Node, blockers_of, parked
 from replicas.objects.base import Replicated
 from replicas.objects.wait_queue import Waiter, WaitQueue
 from replicas.paxos.consensus import Consensus

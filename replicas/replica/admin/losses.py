@@ -7,7 +7,7 @@ from collections import deque
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from replicas.machine.inspection import SHOWN_MAX
+from replicas.machine.reports.inspection import SHOWN_MAX
 from replicas.machine.sessions import Session
 from replicas.objects.base import Replicated
 

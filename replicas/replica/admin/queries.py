@@ -19,7 +19,7 @@ from replicas.replica.admin import operator_commands
 from replicas.replica.admin.ages import Ages
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.early_releases import EarlyReleases
-from replicas.replica.leases.leader_duties import LeaderTasks
+from replicas.replica.leases.leader_tasks import LeaderTasks
 from replicas.replica.members import class_requests
 from replicas.replica.members.membership import Membership
 from replicas.replica.output import ReplicaOutput

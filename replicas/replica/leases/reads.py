@@ -11,7 +11,7 @@ from replicas.machine.core import Machine
 from replicas.paxos.consensus import Consensus
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.executor import Executor
-from replicas.replica.leases.leader_duties import LeaderTasks, PendingKeepalive, Reading
+from replicas.replica.leases.leader_tasks import LeaderTasks, PendingKeepalive, Reading
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import ConfirmKeepalive, KeepaliveConfirmed
 

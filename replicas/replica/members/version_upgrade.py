@@ -12,9 +12,9 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
+from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.messages import Attach, Call, Query, ToReplica
-from dthreading.wire.resizing import RESIZE_SINCE
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS

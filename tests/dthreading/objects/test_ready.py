@@ -13,7 +13,7 @@ import pytest
 
 from dthreading.errors import ObjectMismatch
 from dthreading.objects import items, named, ready_released, reset, within
-from dthreading.objects.bundler import plain_class
+from dthreading.objects.bundling.bundler import plain_class
 from dthreading.objects.ready import Claim, Config, Counter, Election, JobManager, Log, Members, RateLimiter, Stack
 from dthreading.testing import local
 from dthreading.testing.local.local_group import LocalGroup

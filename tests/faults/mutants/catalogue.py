@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Loads the mutants from bugs/*.toml: each names a function of the product and how to break it.
+"""Loads the mutants from areas/*.toml: each names a function of the product and how to break it.
 
-Each file of bugs/ is an area, and each of its tables is a mutant, under the name that recorded.json uses:
+Each file of areas/ is an area, and each of its tables is a mutant, under the name that recorded.json uses:
 
     wrong      what goes wrong, in a sentence
     function   "replicas/paxos Leadership.chosen": the folder, and the function, with its class where that helps
@@ -26,7 +26,7 @@ from typing import Final
 from tests.faults.mutants.mutations import FAULTS, Function
 
 ROOT: Final = Path(__file__).resolve().parents[3]
-BUGS: Final = Path(__file__).resolve().parent / "bugs"
+AREAS: Final = Path(__file__).resolve().parent / "areas"
 
 SIMULATIONS: Final = {
     "paxos": ("consensus", "group"),
@@ -116,7 +116,7 @@ def _functions(scope: ast.Module | ast.ClassDef, owner: str, name: str) -> Itera
 def load() -> dict[str, Mutant]:
     """All bugs by name, area by area."""
     mutants: dict[str, Mutant] = {}
-    for path in sorted(BUGS.glob("*.toml")):
+    for path in sorted(AREAS.glob("*.toml")):
         for name, table in tomllib.loads(path.read_text(encoding="utf-8")).items():
             assert name not in mutants, f"two bugs are called {name!r}"
             (fault,) = [(key, table.pop(key)) for key in FAULTS if key in table]

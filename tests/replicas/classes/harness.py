@@ -10,8 +10,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any
 
-from dthreading.objects.bundler import pack
-from dthreading.testing.local.class_host import Hosting
+from dthreading.objects.bundling.bundler import pack
+from dthreading.testing.local.class_workers import Hosting
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import Data
 from dthreading.wire.classes.marks import parameters_of

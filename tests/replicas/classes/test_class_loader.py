@@ -16,7 +16,7 @@ import pytest
 
 from dthreading.errors import ClassMismatch
 from dthreading.objects import named
-from dthreading.objects.bundler import pack, plain_class
+from dthreading.objects.bundling.bundler import pack, plain_class
 from dthreading.objects.ready import Counter
 from dthreading.testing import local
 from tests.replicas.classes.harness import Led, Replica, module_of

@@ -9,8 +9,8 @@ from typing import Any
 import pytest
 
 from dthreading.errors import ClassMismatch
-from replicas.classes.host_messages import LEFT, Step
 from replicas.classes.instance import BATCH_STEPS
+from replicas.classes.worker_messages import LEFT, Step
 from replicas.machine import log_commands
 from tests.replicas.classes.harness import NOW_S, Led, module_of
 from tests.replicas.machine.harness import Handle

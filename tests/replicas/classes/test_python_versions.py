@@ -10,7 +10,7 @@ from pathlib import Path
 
 import msgpack
 
-from dthreading.objects.bundler import pack
+from dthreading.objects.bundling.bundler import pack
 from tests.replicas.classes.harness import module_of
 
 ROOT = Path(__file__).resolve().parents[3]
@@ -74,7 +74,7 @@ class Store{T}:
 """
 
 
-DIGEST = "import store; from dthreading.objects.bundler import pack; print(pack(store.Store).program.digest)"
+DIGEST = "import store; from dthreading.objects.bundling.bundler import pack; print(pack(store.Store).program.digest)"
 
 
 def find(version: str) -> str:

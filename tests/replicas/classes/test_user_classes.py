@@ -18,7 +18,7 @@ import pytest
 import dthreading as threading
 from dthreading._client.session.calls import CALL
 from dthreading.objects import named, reset, within
-from dthreading.objects.bundler import plain_class
+from dthreading.objects.bundling.bundler import plain_class
 from dthreading.objects.class_proxy import Method
 from dthreading.testing import local
 from tests.call_helpers import until

@@ -14,7 +14,7 @@ from dthreading.wire.limits import OBJECTS_LISTED_MAX, SESSION_TTL_MS_MAX, SESSI
 from dthreading.wire.messages import Answer, Ended, Reply, Status
 from replicas.machine import log_commands, prechecks
 from replicas.machine.core import Machine
-from replicas.machine.inspection import WAITERS_MAX
+from replicas.machine.reports.inspection import WAITERS_MAX
 from replicas.machine.snapshot import without_secrets
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_configuration

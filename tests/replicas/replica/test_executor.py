@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from dthreading._system.nonces import marked
-from dthreading.objects.bundler import pack
+from dthreading.objects.bundling.bundler import pack
 from dthreading.wire import messages as wire
 from dthreading.wire.classes.data import Data
-from replicas.classes.host import Host
-from replicas.classes.host_messages import MAKING, Failed
 from replicas.classes.library import Clock
+from replicas.classes.worker import Host
+from replicas.classes.worker_messages import MAKING, Failed
 from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE, MACHINE_VERSION
 from replicas.paxos.messages import Accepted
 from replicas.replica.executor import IDLE_MS

@@ -14,7 +14,7 @@ from typing import NamedTuple
 import pytest
 
 from dthreading._client.containers.keys import decode_key, encode_key
-from dthreading.wire.containers import identity_of
+from dthreading.wire.kinds.containers import identity_of
 
 Color = enum.Enum("Color", "RED GREEN")
 Shade = enum.Enum("Shade", "RED")

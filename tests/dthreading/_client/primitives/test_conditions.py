@@ -8,7 +8,7 @@ import pytest
 
 import dthreading
 from dthreading._client.primitives import conditions, locks
-from dthreading._client.proxies import holds
+from dthreading._client.proxies.holding import holds
 from dthreading.errors import AmbiguousName, LockLost
 from dthreading.wire.messages import Lifetime
 from tests.tracing import interrupted_at

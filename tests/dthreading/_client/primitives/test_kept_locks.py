@@ -13,8 +13,8 @@ from dthreading._client.calls.client import Client
 from dthreading._client.primitives import kept_locks as module
 from dthreading._client.primitives.kept_locks import KeptLock
 from dthreading._client.process.thread_ids import thread_token
-from dthreading._client.proxies import fencing
-from dthreading._client.proxies.holds import Hold, Holds, Turn
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.proxies.holding.holds import Hold, Holds, Turn
 from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.session.calls import Target
 from dthreading._client.session.core import ClientSession

@@ -20,7 +20,8 @@ import pytest
 import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.primitives import locks, with_statement
-from dthreading._client.proxies import holds, lifetimes, process_records, proxy
+from dthreading._client.proxies import lifetimes, process_records, proxy
+from dthreading._client.proxies.holding import holds
 from dthreading._client.session.calls import ACQUIRE, CHANGE, RELEASE, Target
 from dthreading.errors import LockLost, WrongGroup
 from tests.tracing import interrupted_at, struck_at
@@ -290,7 +291,7 @@ def test_enter_interrupted_at_any_line_leaves_lock_free(kind):
     names = (
         "dthreading._client.primitives.locks",
         "dthreading._client.primitives.with_statement",
-        "dthreading._client.proxies.holds",
+        "dthreading._client.proxies.holding.holds",
     )
     files = {sys.modules[name].__file__ for name in names}
     step = 0

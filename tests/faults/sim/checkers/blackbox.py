@@ -17,8 +17,8 @@ from dthreading.testing.history.linearizability import Verdict, beginning, searc
 from dthreading.testing.history.models import MODELS
 from dthreading.testing.history.recorded import Call, Outcome
 from dthreading.testing.history.report import describe
-from dthreading.wire.batches import cut, sizes_of
-from dthreading.wire.deliveries import FAILED_SUFFIX
+from dthreading.wire.kinds.batches import cut, sizes_of
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime, Status
 from tests.faults.sim.core.kernel import Kernel
 

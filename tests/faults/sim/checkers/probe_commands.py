@@ -12,7 +12,7 @@ from collections.abc import Callable
 from typing import Any
 
 from dthreading.wire import messages as wire
-from dthreading.wire.containers import pack_strings
+from dthreading.wire.kinds.containers import pack_strings
 from replicas.machine import log_commands
 from replicas.paxos.values import Ballot
 from tests.faults.sim.checkers.models.base import Model

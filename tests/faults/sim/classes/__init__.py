@@ -5,7 +5,7 @@ from __future__ import annotations
 
 from typing import Any, Final, NamedTuple
 
-from dthreading.objects.bundler import pack
+from dthreading.objects.bundling.bundler import pack
 from dthreading.wire.classes.data import Data
 from tests.faults.sim.classes import version1, version2
 

@@ -7,9 +7,9 @@ import random
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
-from replicas.classes.host import Host
-from replicas.classes.host_messages import MAKING, Done, Failed, Key, pack, unpack
 from replicas.classes.library import Clock
+from replicas.classes.worker import Host
+from replicas.classes.worker_messages import MAKING, Done, Failed, Key, pack, unpack
 from tests.faults.sim.classes import DATA
 
 if TYPE_CHECKING:

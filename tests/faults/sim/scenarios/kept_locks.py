@@ -19,7 +19,8 @@ from unittest import mock
 import dthreading
 from dthreading._client.calls import keep_protocol
 from dthreading._client.primitives import kept_locks, locks, signals
-from dthreading._client.proxies import holds, process_records
+from dthreading._client.proxies import process_records
+from dthreading._client.proxies.holding import holds
 from dthreading.errors import GroupUnreachable, LockLost, OutcomeUnknown
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.faults.mutants.import_hook import MUTANT_MARK

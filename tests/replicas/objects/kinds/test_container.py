@@ -9,9 +9,9 @@ import pytest
 
 from dthreading.errors import LimitExceeded, OutcomeUnknown
 from dthreading.wire.codec import pack_state
-from dthreading.wire.containers import pack_strings, unpack_strings
+from dthreading.wire.kinds.containers import pack_strings, unpack_strings
+from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import KEY_BYTES_MAX, PART_BYTES
-from dthreading.wire.vouchers import item_ref_of
 from replicas.machine.core import Machine
 from replicas.objects.kinds import container
 from replicas.objects.machine_limits import Limits

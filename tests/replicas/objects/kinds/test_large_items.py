@@ -10,8 +10,8 @@ from queue import Empty, Full
 import pytest
 
 from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
+from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import PART_BYTES
-from dthreading.wire.vouchers import item_ref_of
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import Bench, Handle

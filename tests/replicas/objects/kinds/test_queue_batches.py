@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from dthreading.errors import LimitExceeded
-from dthreading.wire.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, cut, joined, sizes_of
-from dthreading.wire.vouchers import item_ref_of
+from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, cut, joined, sizes_of
+from dthreading.wire.kinds.item_refs import item_ref_of
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import Handle
 from tests.replicas.machine.random_log import check

@@ -12,7 +12,7 @@ from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from dthreading.wire.admin.problems import Kind, problems_of
 from dthreading.wire.auth.rights import Rights
-from replicas.machine import wait_graph
+from replicas.machine.reports import wait_graph
 from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.replica.admin import deadlock_detector
 from replicas.replica.peer_messages import Blocked

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from dthreading.wire import messages as wire
 from replicas.replica.leases.deadlines import Leases
-from replicas.replica.leases.leader_duties import ENDED_AT_ONCE, LeaderTasks, PendingKeepalive
+from replicas.replica.leases.leader_tasks import ENDED_AT_ONCE, LeaderTasks, PendingKeepalive
 from tests.histories import histories
 from tests.replicas.replica.harness import TTL_MS, Group
 

@@ -8,7 +8,7 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from replicas.replica.leases.last_heard import LastHeard
-from replicas.replica.leases.leader_duties import PendingKeepalive
+from replicas.replica.leases.leader_tasks import PendingKeepalive
 from tests.replicas.replica.harness import TTL_MS, Group
 
 

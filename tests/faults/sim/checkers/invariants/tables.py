@@ -14,7 +14,7 @@ from replicas.paxos.consensus import Role
 
 if TYPE_CHECKING:
     from replicas.replica.core import Replica
-    from replicas.replica.leases.leader_duties import LeaderTasks
+    from replicas.replica.leases.leader_tasks import LeaderTasks
 
 __all__ = ["Tables"]
 

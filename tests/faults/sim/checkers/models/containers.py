@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Any
 
-from dthreading.wire.containers import identity_of, pack_numbers, pack_strings, unpack_strings
+from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_strings
 from dthreading.wire.limits import ENTRIES_MAX
 from tests.faults.sim.checkers.models.base import Caller, Model
 

@@ -7,7 +7,7 @@ import math
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
-from dthreading.wire.batches import cut, joined, sizes_of
+from dthreading.wire.kinds.batches import cut, joined, sizes_of
 from tests.faults.sim.checkers.models.base import Caller, Model, Raises, Waiting
 
 

@@ -18,9 +18,9 @@ from unittest import mock
 from dthreading.wire.classes import marks
 from dthreading.wire.messages import Status
 from replicas.classes.class_loader import Loaded
-from replicas.classes.host_messages import AT, LEFT, Step
 from replicas.classes.images import Image
 from replicas.classes.library import Clock
+from replicas.classes.worker_messages import AT, LEFT, Step
 from replicas.machine import log_commands
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
 from tests.faults.sim.classes import DATA, SIGHT, VERSIONS, Version

@@ -17,7 +17,7 @@ from collections import deque
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.thread_ids import thread_token
-from dthreading._client.proxies import fencing
+from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving, record_of
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import LockLost

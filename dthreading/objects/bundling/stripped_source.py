@@ -12,7 +12,7 @@ from collections.abc import Container, Iterator
 from types import ModuleType
 from typing import Any, Final
 
-from dthreading.objects.source import assigned_names, changed_by
+from dthreading.objects.bundling.source import assigned_names, changed_by
 
 __all__ = ["SHARED", "annotated", "is_on_every_host", "is_own", "locals_of", "strip"]
 

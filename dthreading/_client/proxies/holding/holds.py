@@ -15,7 +15,7 @@ from collections.abc import Iterator
 from types import CodeType, FrameType
 from typing import Final, NamedTuple
 
-from dthreading._client.proxies import fencing
+from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving
 
 __all__ = ["ConditionWait", "Hold", "Holds", "Turn", "generation", "is_in_fork", "is_inherited"]

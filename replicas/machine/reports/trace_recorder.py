@@ -6,7 +6,7 @@ from __future__ import annotations
 from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
-from replicas.machine.inspection import holder_of, waiter_of
+from replicas.machine.reports.inspection import holder_of, waiter_of
 from replicas.objects.wait_queue import Waiter
 
 if TYPE_CHECKING:

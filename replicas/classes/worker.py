@@ -12,12 +12,12 @@ from typing import Any, Final
 from dthreading.wire.classes.instance_parts import state_of
 from replicas.classes import legacy_objects
 from replicas.classes.class_loader import Loaded
-from replicas.classes.host_messages import MAKING, Change, Done, Failed, Key, Step, Stored, Tag, pack
 from replicas.classes.images import Image, Refusal
 from replicas.classes.initial_state import INITIAL_BYTES_MAX, initial_image
 from replicas.classes.instance import Corrupted, Instance
 from replicas.classes.library import Clock
 from replicas.classes.new_fields import add_new_fields
+from replicas.classes.worker_messages import MAKING, Change, Done, Failed, Key, Step, Stored, Tag, pack
 
 __all__ = ["Host"]
 

@@ -9,7 +9,7 @@ import pytest
 
 import dthreading
 from dthreading import queue
-from dthreading._client.proxies import fencing
+from dthreading._client.proxies.holding import fencing
 from dthreading.errors import LockLost, OutcomeUnknown
 from dthreading.objects import named
 from dthreading.objects.ready import Config

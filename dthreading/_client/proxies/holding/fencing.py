@@ -16,7 +16,7 @@ from typing import Final, NamedTuple, Protocol
 from dthreading._client.calls import runtime
 from dthreading._client.process import pool_jobs
 from dthreading._client.process.thread_ids import thread_token
-from dthreading._client.proxies.losses import ending_of
+from dthreading._client.proxies.holding.losses import ending_of
 from dthreading._client.session.calls import CallPolicy, Target
 from dthreading._client.session.endings import CHANGES
 from dthreading.errors import LockLost

@@ -53,8 +53,8 @@ class Hosting:
         if message is None:
             del self._hosts[number]
         elif message[0] is None:
-            from replicas.classes.host import Host  # noqa: PLC0415 - as above
             from replicas.classes.library import Clock  # noqa: PLC0415
+            from replicas.classes.worker import Host  # noqa: PLC0415 - as above
 
             self._hosts[number] = Host(Clock(self._clock), lambda *_: None)
         else:

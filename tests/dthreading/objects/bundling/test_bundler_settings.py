@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading.objects.bundler import pack
+from dthreading.objects.bundling.bundler import pack
 from dthreading.objects.class_info import ClassInfo
 from tests.replicas.classes.harness import module_of
 

@@ -10,8 +10,8 @@ import sys
 from types import FrameType
 from typing import Final, TypeAlias
 
-from dthreading.objects.source import changed_by, is_changed, parse
-from dthreading.objects.stripped_source import locals_of
+from dthreading.objects.bundling.source import changed_by, is_changed, parse
+from dthreading.objects.bundling.stripped_source import locals_of
 
 __all__ = ["WHILE_DEFINED", "filling_statements", "is_registry", "is_running_before"]
 

@@ -14,9 +14,9 @@ from contextlib import contextmanager
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from dthreading.objects.filled_tables import WHILE_DEFINED, is_registry
-from dthreading.objects.source import assigned_attributes, closed_over, is_changed
-from dthreading.objects.stripped_source import is_own
+from dthreading.objects.bundling.filled_tables import WHILE_DEFINED, is_registry
+from dthreading.objects.bundling.source import assigned_attributes, closed_over, is_changed
+from dthreading.objects.bundling.stripped_source import is_own
 from dthreading.wire.classes.data import made_of
 from dthreading.wire.classes.marks import is_public, parameters_of, signature_of
 from dthreading.wire.classes.syntax_trees import Refusal

@@ -27,8 +27,8 @@ from typing import Any, Final, NamedTuple, NewType, TypeVar, Union, get_args, ge
 
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._system.modules.module_names import module_name
-from dthreading.objects.filled_tables import filling_statements, is_registry, is_running_before
-from dthreading.objects.source import (
+from dthreading.objects.bundling.filled_tables import filling_statements, is_registry, is_running_before
+from dthreading.objects.bundling.source import (
     assigned_attributes,
     assigned_names,
     binding_of,
@@ -42,8 +42,8 @@ from dthreading.objects.source import (
     registered_with,
     set_up_of,
 )
-from dthreading.objects.stripped_source import SHARED, annotated, is_on_every_host, is_own, strip
-from dthreading.objects.validation import MUTABLE, check_attributes, check_methods, check_stores
+from dthreading.objects.bundling.stripped_source import SHARED, annotated, is_on_every_host, is_own, strip
+from dthreading.objects.bundling.validation import MUTABLE, check_attributes, check_methods, check_stores
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import MARK_MEMBER, Data, NotPlain, is_record
 from dthreading.wire.classes.program import READY, Origin, Part, Program

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from replicas.classes.host_messages import BOARD, MAKING, READ_BYTES, Done, Failed, frame, frames
+from replicas.classes.worker_messages import BOARD, MAKING, READ_BYTES, Done, Failed, frame, frames
 from replicas.daemon.process.log_output import LogLimiter, log
 from replicas.daemon.process.memory_files import memory_file
 
@@ -37,7 +37,7 @@ LINES_PER_POLL_MAX: Final = 500
 
 MAIN: Final = (
     "import sys; _, commands, results, board, count, *paths = sys.argv; sys.path[:0] = paths[: int(count)];"
-    " from replicas.classes.host_process import main; del sys.path[: int(count)];"
+    " from replicas.classes.worker_process import main; del sys.path[: int(count)];"
     " main(int(commands), int(results), int(board), paths[int(count) :])"
 )
 

@@ -3,7 +3,7 @@
 
 from __future__ import annotations
 
-from replicas.machine.census import SLICE, Census
+from replicas.machine.reports.census import SLICE, Census
 from tests.replicas.machine.harness import Bench, Client
 
 
