@@ -271,8 +271,8 @@ class Queue(Taking, standard_types.Queue[T]):
         """
         if n != 1 and not (n := _batches.as_count(n, "n", 0)):
             return
-        if not self._proxy_settled:
-            self._proxy_settle()
+        if not self._proxy_resolved:
+            self._proxy_resolve()
         target, taken, token = self._proxy_target, self._proxy_taken, runtime.thread_token()
         own, here = taken.counts()
         if not own:
@@ -441,8 +441,8 @@ class Queue(Taking, standard_types.Queue[T]):
         block.end(self, is_done=is_done, waits=waits)
 
     def _proxy_get_failed(self) -> Queue[T]:
-        if not isinstance(self, Local) and not self._proxy_settled:
-            self._proxy_settle()
+        if not isinstance(self, Local) and not self._proxy_resolved:
+            self._proxy_resolve()
         origin = None if isinstance(self, Local) else self._proxy_target
         if self._proxy_failed is None or self._proxy_failed[0] is not origin:  # tests give a proxy new targets
             self._proxy_failed = origin, Queue(private=True) if origin is None else _failed_of(origin, self._serializer)
@@ -479,7 +479,7 @@ def _failed_of(origin: Target, serializer: Serializer | None) -> Queue[Any]:
     name = origin.name + FAILED_SUFFIX
     failed: Queue[Any] = Queue._proxy_with_name(Name(name, Lifetime(origin.lifetime)), FAILED_ARGUMENTS)
     failed._proxy_target.namespace = origin.namespace
-    failed._proxy_settled = True
+    failed._proxy_resolved = True
     failed._proxy_revived({"_serializer": serializer})
     # ruff: enable[SLF001]
     return failed

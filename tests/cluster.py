@@ -108,7 +108,7 @@ class Cluster(Group):
         self.until(led)
         return self.leader()
 
-    def newcomer(self, joins: str = "", *options: str) -> Node:
+    def add_learner(self, joins: str = "", *options: str) -> Node:
         """Another replica, not started: it will ask those of `joins` (all that run now) to let it in."""
         node: Node = self._add(joins or self._running())
         node.options = options

@@ -21,7 +21,7 @@ def run(pytester: pytest.Pytester, text: str, *options: str, status: int | None 
     return result.stdout.str()
 
 
-def need_machines() -> None:
+def require_machines() -> None:
     """Skips where this system has none."""
     try:
         Network().close()

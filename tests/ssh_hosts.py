@@ -21,7 +21,7 @@ from pathlib import Path
 import pytest
 
 from dthreading.testing.machines import Network
-from tests.pytest_runs import need_machines
+from tests.pytest_runs import require_machines
 
 ROOT = Path(__file__).resolve().parents[1]
 UNPACKED = ROOT / "build" / "sshd"
@@ -148,15 +148,15 @@ def configure_sshd(home: Path, settings: str) -> None:
     (home.parent / "sshd_config").write_text(settings)
 
 
-def need_sshd() -> None:
+def require_sshd() -> None:
     if SSHD is None or shutil.which("ssh") is None or os.geteuid() != 0:
         pytest.skip("it takes root, ssh and sshd (.ci/run fetches those)")
-    need_machines()
+    require_machines()
 
 
 @contextlib.contextmanager
 def new_simulation() -> Iterator[Simulation]:
-    need_sshd()
+    require_sshd()
     # Not in /tmp, which may be in memory: `up` would refuse that.
     with tempfile.TemporaryDirectory(dir="/var/tmp") as folder, Network() as network:
         simulation = Simulation(network, Path(folder))

@@ -73,7 +73,7 @@ def interrupted_at(step: int, function: Callable[[], Any], files: Collection[str
     return ""
 
 
-def struck_at(step: int, function: Callable[[], Any], files: Collection[str | None]) -> str:
+def signalled_at(step: int, function: Callable[[], Any], files: Collection[str | None]) -> str:
     """The same, but not at a `try`, nor where a `with` begins or ends: no signal is looked at there, and a tracer comes
     between a block and what it guards.
     """
@@ -113,7 +113,7 @@ def steps(action: Callable[[], Any]) -> int:
     return count
 
 
-def times_dearer(prepare: Callable[[int], Callable[[], Any]], few: int, many: int) -> float:
+def step_ratio(prepare: Callable[[int], Callable[[], Any]], few: int, many: int) -> float:
     """How many times the steps of what it prepares among `few` are taken by what it prepares among `many`.
 
     One is run before any is counted: what a process does once, like compiling the check of a message when the first

@@ -146,7 +146,7 @@ class Parts:
     def call(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Any:
         """One call and its answer."""
         call = self.begin(target, operation, arguments, policy)
-        assert call.settled
+        assert call.completed
         value = call.value
         began = time.thread_time()
         self._news.clear()

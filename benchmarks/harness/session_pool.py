@@ -186,7 +186,7 @@ class Crowd:
 
     def _pass_on(self, call: PendingCall) -> None:
         assert isinstance(call, Call)
-        assert call.settled
+        assert call.completed
         assert call.session is not None
         if call.session.state is State.CLOSED:
             return

@@ -70,7 +70,7 @@ def run(options: Options) -> Section:
 
 def _comes(cluster: Cluster) -> list[Any]:
     """One newcomer, from its start until it votes."""
-    node = cluster.newcomer()
+    node = cluster.add_learner()
     began = time.monotonic()
     node.start(wait=False)
     cluster.until(lambda: node.ask("status"))

@@ -85,7 +85,7 @@ class _Steps:
         self._forget(leader)
 
     def _learner(self) -> Node:
-        node = self._cluster.newcomer()
+        node = self._cluster.add_learner()
         node.start(wait=False)
         self._cluster.until(lambda: node.ask("status"))
         return node

@@ -85,7 +85,7 @@ class Instant:
             wake = threading.Lock()
             wake.acquire()
             call = self._client.launch(self._nothing, wake)
-            while not call.settled:
+            while not call.completed:
                 wake.acquire(timeout=0.01)
             self._client.collect(call)
         if loop in event_loops._inboxes:

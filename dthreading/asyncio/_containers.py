@@ -51,8 +51,8 @@ class _Awaited(Container):
     def _proxy_request(self, step: Step) -> Request:
         if copies.watched:
             copies.check()
-        if not self._proxy_settled:
-            self._proxy_settle()
+        if not self._proxy_resolved:
+            self._proxy_resolve()
         target, (operation, arguments, policy, _) = self._proxy_target, step
         if policy.parks:
             arguments = (*arguments[:-1], 0)  # its thread does not wait

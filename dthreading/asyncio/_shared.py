@@ -62,8 +62,8 @@ class Shared:
 
     @property
     def _shared_target(self) -> Target:
-        if not self._proxy._proxy_settled:
-            self._proxy._proxy_settle()
+        if not self._proxy._proxy_resolved:
+            self._proxy._proxy_resolve()
         target: Target = self._proxy._proxy_target
         return target
 

@@ -22,7 +22,7 @@ from dthreading._client.calls import event_loops, runtime
 from dthreading._client.kinds import KINDS
 from dthreading._client.primitives.arguments import as_permits
 from dthreading._client.primitives.read_write_lock import without_last
-from dthreading._client.primitives.signals import CHANGE_IN_TURN
+from dthreading._client.primitives.signals import CHANGE_IN_ORDER
 from dthreading._client.process.coroutines import coroutine_function, require_loop
 from dthreading._client.proxies.holding.permits_and_tasks import PARENTS
 from dthreading._client.session import calls
@@ -158,8 +158,8 @@ class Side(Acquired):
 
     @property
     def _proxy_record(self) -> HoldRecord:
-        if not self._proxy._proxy_settled:
-            self._proxy._proxy_settle()
+        if not self._proxy._proxy_resolved:
+            self._proxy._proxy_resolve()
         return _LevelsByTask(self._proxy._proxy_holds)
 
     async def _proxy_acquire(self, task: int, ticket: Ticket, waits: bool) -> bool:
@@ -342,10 +342,10 @@ class Barrier(Shared):
         return int(answer.value[0])
 
     async def reset(self) -> None:
-        await event_loops.say(self._proxy_request("reset", CHANGE_IN_TURN), self)
+        await event_loops.say(self._proxy_request("reset", CHANGE_IN_ORDER), self)
 
     async def abort(self) -> None:
-        await event_loops.say(self._proxy_request("abort", CHANGE_IN_TURN), self)
+        await event_loops.say(self._proxy_request("abort", CHANGE_IN_ORDER), self)
 
     @property
     def parties(self) -> int:

@@ -64,8 +64,8 @@ class Caller:
 
     async def _call(self, method: Method, arguments: tuple[Any, ...]) -> Any:
         owner = self._owner
-        if not owner._proxy_settled:
-            owner._proxy_settle()
+        if not owner._proxy_resolved:
+            owner._proxy_resolve()
         key = require_loop(), id(owner)
         if key in _first_calls or not owner._proxy_target.known:
             async with _first_calls.setdefault(key, asyncio.Lock()):

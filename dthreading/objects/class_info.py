@@ -29,7 +29,7 @@ class ClassInfo:
 
     @cached_property
     def packed(self) -> Packed:
-        """The program that a host loads. Not cached while it raises because names are still undefined."""
+        """The program that a worker loads. Not cached while it raises because names are still undefined."""
         return pack(self.cls)
 
     @cached_property

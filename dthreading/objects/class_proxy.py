@@ -60,7 +60,7 @@ _CLASSES_SINCE: Final = 2
 NO_ARGUMENTS: Final = Data({}).dumps([])
 
 _NEW_TAGS: Final = tuple(map(Data({}).dumps, ("ndarray", "array", "pattern", "omitted")))
-"""The tags of encoded arguments that a host of version 0.2.0 cannot read."""
+"""The tags of encoded arguments that a worker of version 0.2.0 cannot read."""
 
 _GIVING_BACK: Final = frozenset({"Claim.release", "Election.resign", "JobManager.finish", "Members.leave"})
 """The ready-made methods that only give something back, so that a lost lock does not refuse them."""
@@ -121,10 +121,10 @@ class Shared(Proxy):
         else:
             self._proxy_set_name(private_name(cls.__name__) if private else name_for(self, cls.__name__), described)
 
-    def _proxy_settle(self) -> None:
+    def _proxy_resolve(self) -> None:
         if not self._proxy_target.arguments:
             self._proxy_target.arguments = self._shared_known.described(*self._shared_given)
-        super()._proxy_settle()
+        super()._proxy_resolve()
 
     def _proxy_exist(self, policy: CallPolicy, seconds: float | None) -> None:
         self._shared_ask(*self._proxy_probe, policy, seconds)  # it may have to register the class

@@ -367,7 +367,7 @@ class RateLimiter:
         return self._calls, self._seconds
 
     def _set_rate(self, calls: int, seconds: float) -> None:
-        """The host calls this too, with the limit that the replicas have."""
+        """The worker calls this too, with the limit that the replicas have."""
         if seconds != self._seconds:
             self._ends = deque(end - self._seconds + seconds for end in self._ends)
         self._calls, self._seconds = calls, seconds

@@ -261,7 +261,7 @@ class Query(NamedTuple):
     """An operator's query (role ADMIN): "status", "locks", ... Answered from one replica's state, without a quorum."""
 
     number: int
-    question: str
+    name: str
     arguments: tuple[Any, ...]
 
 

@@ -54,7 +54,7 @@ class Loaded:
         data: what `Program.encode` gave.
         clock: the time that its code sees.
         dates: see `stand_ins`.
-        is_alone: whether the host has this process to itself, so that its modules may go into `sys.modules`.
+        is_alone: whether the worker has this process to itself, so that its modules may go into `sys.modules`.
 
     """
 

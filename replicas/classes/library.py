@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replacements for a few standard modules, so that a class's state means the same in the next host: one clock for all
+"""Replacements for a few standard modules, so that a class's state means the same in the next worker: one clock for all
 purposes, a stable hash of strings, and counters that can be pickled.
 
 Stored data names this module, so it cannot be renamed.

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A host without its I/O: takes the leader's messages, and runs their calls in batches, one object at a time."""
+"""A worker without its I/O: takes the leader's messages, and runs their calls in batches, one object at a time."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from replicas.classes.library import Clock
 from replicas.classes.new_fields import add_new_fields
 from replicas.classes.worker_messages import MAKING, Change, Done, Failed, Key, Step, Stored, Tag, pack
 
-__all__ = ["Host"]
+__all__ = ["Worker"]
 
 PROGRAMS_KEPT: Final = 64
 """The most programs that stay loaded for later objects."""
 
 
 class _Run:
-    """One object in this host, starting from its state in the log."""
+    """One object in this worker, starting from its state in the log."""
 
     def __init__(self, number: int, stored: Stored) -> None:
         self.number, self.name = number, stored.name
@@ -41,13 +41,13 @@ class _Run:
         self.pending += [(Tag.CALL, key, *payload, False) for key, payload in stored.waiting if len(payload) == 3]
 
 
-class Host:
-    """Runs the objects that a leader has given to one host process.
+class Worker:
+    """Runs the objects that a leader has given to one worker process.
 
     Args:
         clock: the time that classes see.
         begins: called before any user code runs, with the run, the key and the object's name.
-        is_alone: whether the host has its own process, and uses the machine's clock.
+        is_alone: whether the worker has its own process, and uses the machine's clock.
 
     """
 
@@ -130,7 +130,7 @@ class Host:
         results = instance.steps, change, instance.seen, self._clock.time_ms(), instance.due_ms, asks_again
         instance.has_changed = False
         instance.steps, instance.seen = [], []
-        return Done(run.number, *results, bool(instance.methods.left), instance.trouble)
+        return Done(run.number, *results, bool(instance.methods.left), instance.last_error)
 
     def _is_as_made(self, run: _Run, image: Image) -> bool:
         """Whether the state is that of a new object."""

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The messages between a leader and its hosts, some of which go into the log.
+"""The messages between a leader and its workers, some of which go into the log.
 
-A leader sends `(tag, run, now_ms, about)`. A run is one object in one host, from its `LOAD` to its `DROP`.
+A leader sends `(tag, run, now_ms, about)`. A run is one object in one worker, from its `LOAD` to its `DROP`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ LEFT: Final = (0, 2)
 """Followed by a session, the key of a `@left` method."""
 
 BOARD: Final = struct.Struct("=5Q")
-"""What a host is running, in memory that it shares with its replica: a serial, the run, the key. After a crash this
+"""What a worker is running, in memory that it shares with its replica: a serial, the run, the key. After a crash this
 tells the replica which call was at fault.
 """
 
@@ -111,7 +111,7 @@ class Change(NamedTuple):
 
 
 class Done(NamedTuple):
-    """A host has run some of what it was given for one object."""
+    """A worker has run some of what it was given for one object."""
 
     run: int
     steps: Any
@@ -126,12 +126,12 @@ class Done(NamedTuple):
     """Whether a caller waits at a guard that may become true without a change, by the time for instance."""
     listens: bool
     """Whether the class has a `@left` method."""
-    trouble: str
+    last_error: str
     """The last error that had no caller to report it to."""
 
 
 class Failed(NamedTuple):
-    """A host has become unusable."""
+    """A worker has become unusable."""
 
     run: int
     """The run that was at fault; 0: none."""

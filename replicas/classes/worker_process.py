@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The main loop of a host process: frames in two pipes, the running call in shared memory, and log lines."""
+"""The main loop of a worker process: frames in two pipes, the running call in shared memory, and log lines."""
 
 from __future__ import annotations
 
@@ -18,13 +18,13 @@ from itertools import count
 from typing import Final
 
 from replicas.classes.library import Clock
-from replicas.classes.worker import Host
+from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import BOARD, MAKING, READ_BYTES, Key, frame, frames
 
 __all__ = ["main"]
 
 MEMORY_SHARE: Final = 4
-"""A host may take a quarter of the machine's memory, since its replica holds another copy of all state."""
+"""A worker may take a quarter of the machine's memory, since its replica holds another copy of all state."""
 
 _PR_SET_PDEATHSIG: Final = 1
 
@@ -61,19 +61,19 @@ def main(in_fd: int, out_fd: int, board_fd: int, path: list[str]) -> None:
         BOARD.pack_into(board, 0, next(serials), run, *key)
 
     clock = Clock(time.time, slack_s=0.002)
-    time.monotonic = clock.time  # a time stored on `self` must mean the same in the next host
-    host, buffer, pid = Host(clock, begins, is_alone=True), bytearray(), os.getpid()
+    time.monotonic = clock.time  # a time stored on `self` must mean the same in the next worker
+    worker, buffer, pid = Worker(clock, begins, is_alone=True), bytearray(), os.getpid()
     while os.getpid() == pid:  # a method may fork
         begins(0, MAKING, "")
-        if not host.due or poller.poll(0):
+        if not worker.due or poller.poll(0):
             data = os.read(in_fd, READ_BYTES)
             if not data:
                 break
             buffer += data
             for message in frames(buffer):
-                host.step(message)
-        if host.due:
-            answers.write(frame(host.take()))
+                worker.step(message)
+        if worker.due:
+            answers.write(frame(worker.take()))
             answers.flush()
     os._exit(0)  # without waiting for threads that a method has started
 

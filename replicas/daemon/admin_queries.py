@@ -39,37 +39,37 @@ class AdminQueries:
             ProtocolError: the query is invalid.
 
         """
-        daemon, clients, core, question = self._daemon, self._daemon.clients, self._daemon.core, query.question
+        daemon, clients, core, name = self._daemon, self._daemon.clients, self._daemon.core, query.name
 
         def answer(value: dict[str, Any]) -> None:
             clients.send(connection, Answer(query.number, value))
 
-        if question == "status":
+        if name == "status":
             answer(self._health.status())
         elif core is None:
-            if not question.startswith(("members.", "objects.")):
+            if not name.startswith(("members.", "objects.")):
                 raise ProtocolError("this replica is in no group yet")
             answer({"done": False, "say": f"{daemon.options.address} is in no group yet", "elsewhere": True})
         elif problem := validate_address(query):
             answer({"done": False, "refused": True, "say": problem})
-        elif question in {"page", "overview", "trace"}:
+        elif name in {"page", "overview", "trace"}:
             self._page.asked(connection, query, core)
-        elif question.startswith("backup."):
+        elif name.startswith("backup."):
             self._backups.asked(connection, query, core, clients.rights(connection))
             daemon.woken()  # the core may have a snapshot to write now
-        elif question == "where":
+        elif name == "where":
             session = query.arguments[0] if query.arguments else None
             program = core.clients.connection(session) if type(session) is int else None
             clients.stack_requests.ask(connection, query, program)
         else:
-            if question in {"release", "end"} or (question == "delete" and len(query.arguments) > 2):
+            if name in {"release", "end"} or (name == "delete" and len(query.arguments) > 2):
                 # A use of force. Its last argument names the operator; add what they authenticated with.
                 *others, by = query.arguments or ("",)
                 query = query._replace(arguments=(*others, f"{by}, with {clients.rights(connection).whose}"))
             try:
                 daemon.on_client_message(connection, query, body)
             except TypeError:
-                raise ProtocolError(f"{question!r} was asked with arguments that it does not take") from None
+                raise ProtocolError(f"{name!r} was asked with arguments that it does not take") from None
 
     def gone(self, connection: int) -> None:
         """Drops the backup or trace of a connection that has closed."""
@@ -79,7 +79,7 @@ class AdminQueries:
 
 def validate_address(query: Query) -> str:
     """What is wrong with the address in the query; "" if it is valid, or there is none."""
-    at = ADDRESS_AT.get(query.question, len(query.arguments))
+    at = ADDRESS_AT.get(query.name, len(query.arguments))
     text = query.arguments[at] if at < len(query.arguments) else None
     if isinstance(text, str):
         try:

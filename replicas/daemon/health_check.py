@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Gathers a replica's status. Once a second it logs new and ended problems (`problem_log.py`), notes events for the page,
-feeds systemd's watchdog, and triggers the garbage collector.
+"""Gathers a replica's status. Once a second it logs new and ended problems (`problem_log.py`), notes events for the
+page, feeds systemd's watchdog, and triggers the garbage collector.
 """
 
 from __future__ import annotations

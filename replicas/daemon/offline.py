@@ -98,7 +98,7 @@ def _check(path: Path) -> None:
     if broken:
         _say(f"quarantined objects: {', '.join(broken)}")
     if found.mark is not None:
-        raise FatalError(ExitCode.DIVERGED, f"{path} must not be used any more: {found.mark.sentence}")
+        raise FatalError(ExitCode.DIVERGED, f"{path} must not be used any more: {found.mark.message}")
     _say("no damage was found")
 
 
@@ -115,7 +115,7 @@ def _recover_unsafe(path: Path, new: Path, address: str, *, confirmed: bool) -> 
     _say(f"{path} is that of replica {found.replica} of the group {cluster}")
     _say(f"its other members: {', '.join(others) or 'none'}")
     if found.mark is not None:
-        _say(f"DO NOT TRUST IT if there is any other survivor: {found.mark.sentence}")
+        _say(f"DO NOT TRUST IT if there is any other survivor: {found.mark.message}")
     _say(f"kept: everything up to slot {durable.chosen}, which is known to be decided")
     if machine.applied > durable.chosen:
         _say(

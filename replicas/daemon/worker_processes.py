@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     from replicas.daemon.process.loop import Loop
     from replicas.replica.core import Replica
 
-__all__ = ["METHOD_S_MAX", "Hosts"]
+__all__ = ["METHOD_S_MAX", "Workers"]
 
 METHOD_S_MAX: Final = 8
 """How long a method may take: less than a lease, which is how long the caller of a read waits. Constructing an object,
@@ -29,7 +29,7 @@ which imports its packages, may take eight times as long.
 """
 
 POLL_S: Final = 0.5
-"""How often a host is checked. Time is counted in polls, so that suspending the machine kills no host."""
+"""How often a worker is checked. Time is counted in polls, so that suspending the machine kills no worker."""
 
 LINES_PER_POLL_MAX: Final = 500
 """The most lines that are logged of what methods print."""
@@ -42,8 +42,8 @@ MAIN: Final = (
 )
 
 
-class Hosts:
-    """The host processes of one replica.
+class Workers:
+    """The worker processes of one replica.
 
     Args:
         core: returns the replica, ready to be stepped; None once the daemon has halted.
@@ -56,7 +56,7 @@ class Hosts:
         self._limiter = LogLimiter()
 
     def tell(self, messages: list[tuple[int, tuple[Any, ...] | None]]) -> None:
-        """Carries out the `Executor`'s requests: to start a host, send it a message, or kill it."""
+        """Carries out the `Executor`'s requests: to start a worker, send it a message, or kill it."""
         for number, message in messages:
             if message is not None and message[0] is None:
                 self._start(number, message[1])
@@ -75,20 +75,20 @@ class Hosts:
         def on_message(message: Done | Failed) -> None:
             if isinstance(message, Failed):
                 self._limiter.warn(
-                    self._loop.time(), f"a host of users' classes is given up: what it ran {message.why}"
+                    self._loop.time(), f"a worker of users' classes is given up: what it ran {message.why}"
                 )
             if core := self._core():
-                core.on_host_message(number, message)
+                core.on_worker_message(number, message)
 
         def on_slow(*about: Any) -> None:
             if core := self._core():
-                core.host_is_slow(number, *about)
+                core.worker_is_slow(number, *about)
 
         try:
             self._processes[number] = _Process(self._loop, environment, on_message, on_slow)
         except OSError as error:
             self._loop.call_soon(
-                on_message, Failed(0, MAKING, "internal", f"has no host: none can be started ({error})")
+                on_message, Failed(0, MAKING, "internal", f"has no worker: none can be started ({error})")
             )
 
 
@@ -101,7 +101,7 @@ def _pipe(reader: contextlib.ExitStack, writer: contextlib.ExitStack) -> tuple[i
 
 
 class _Process:
-    """One host. It has a pipe for each direction, since a socket's reader is also woken when the other end reads."""
+    """One worker. It has a pipe for each direction, since a socket's reader is also woken when the other end reads."""
 
     def __init__(
         self,
@@ -120,8 +120,8 @@ class _Process:
         own = [one for one in sys.path if one and (python == sys.executable or not one.startswith(sys.base_prefix))]
         variables = {name: one for name, one in os.environ.items() if not name.startswith(("DTHREADING_", "NOTIFY_"))}
         with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
-            commands, self._to_host = _pipe(theirs, ours)
-            self._from_host, results = _pipe(ours, theirs)
+            commands, self._to_worker = _pipe(theirs, ours)
+            self._from_worker, results = _pipe(ours, theirs)
             theirs.callback(os.close, board := memory_file())
             os.ftruncate(board, BOARD.size)
             self._board = ours.enter_context(mmap.mmap(board, BOARD.size))
@@ -137,9 +137,9 @@ class _Process:
             assert self._process.stdout is not None
             self._output = ours.enter_context(self._process.stdout).fileno()
             self._files = ours.pop_all()
-        for descriptor in self._to_host, self._from_host, self._output:
+        for descriptor in self._to_worker, self._from_worker, self._output:
             os.set_blocking(descriptor, False)
-        loop.sockets.watch(self._from_host, select.EPOLLIN, self._receive)
+        loop.sockets.watch(self._from_worker, select.EPOLLIN, self._receive)
         loop.add_reader(self._output, self._log_output)
         self._timer = loop.call_later(POLL_S, self._poll)
 
@@ -148,20 +148,20 @@ class _Process:
         if self._is_killed or not self.unsent:
             return
         try:
-            del self.unsent[: os.write(self._to_host, self.unsent)]
+            del self.unsent[: os.write(self._to_worker, self.unsent)]
         except BlockingIOError:
             pass
         except OSError:  # it has exited, as the next read will show
             self.unsent.clear()
         if self.unsent:
-            self._loop.add_writer(self._to_host, self.send)
+            self._loop.add_writer(self._to_worker, self.send)
         elif self._awaits_room:
-            self._loop.remove_writer(self._to_host)
+            self._loop.remove_writer(self._to_worker)
         self._awaits_room = bool(self.unsent)
 
     def _receive(self, _: int) -> None:
         try:
-            data = os.read(self._from_host, READ_BYTES)
+            data = os.read(self._from_worker, READ_BYTES)
             self._received += data
             messages = [Done(*one) if len(one) == len(Done._fields) else Failed(*one) for one in frames(self._received)]
         except BlockingIOError:
@@ -214,13 +214,15 @@ class _Process:
         how = f"by {signal.Signals(-code).name}" if -code in signal.valid_signals() else f"with the status {code}"
         if serial:
             self._on_message(
-                Failed(run, tuple(key), "runtime" if run else "", f"has ended its host {how}, and changed nothing")
+                Failed(run, tuple(key), "runtime" if run else "", f"has ended its worker {how}, and changed nothing")
             )
         else:
-            self._on_message(Failed(0, MAKING, "internal", f"has no host: that has ended {how}; see the leader's log"))
+            self._on_message(
+                Failed(0, MAKING, "internal", f"has no worker: that has ended {how}; see the leader's log")
+            )
 
     def kill(self) -> None:
-        """Kills the host and its process group."""
+        """Kills the worker and its process group."""
         if self._is_killed:
             return
         self._is_killed = True
@@ -229,8 +231,8 @@ class _Process:
             os.killpg(self._process.pid, signal.SIGKILL)
         self._log_output()
         self._loop.remove_reader(self._output)
-        self._loop.remove_writer(self._to_host)
-        self._loop.sockets.forget(self._from_host)
+        self._loop.remove_writer(self._to_worker)
+        self._loop.sockets.forget(self._from_worker)
         self._files.close()
         try:
             self._process.wait(0.05)

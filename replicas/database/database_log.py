@@ -64,7 +64,7 @@ AWAITED_ELECTIONS: Final = 10
 
 
 class DatabaseLog:
-    """One replica's part. The daemon drives it like `Paxos`, and after each turn handles `question` and
+    """One replica's part. The daemon drives it like `Paxos`, and after each turn handles `request` and
     `snapshot_task`.
 
     Args:
@@ -103,7 +103,7 @@ class DatabaseLog:
         self.guides: tuple[int, ...] = ()
         self.idle_until_ms = 0
 
-        self.question: DatabaseRequest | None = None
+        self.request: DatabaseRequest | None = None
         """The next request. The daemon takes it, sends it, and passes the answer to `heard`."""
         self.snapshot_task: SnapshotTask | None = None
         """The next one. The daemon takes it, carries it out, and calls `finished`."""
@@ -268,7 +268,7 @@ class DatabaseLog:
             request = Read(self.chosen)
         elif request is None and self.leads:
             request = self._write()
-        self._asked = self.question = request
+        self._asked = self.request = request
         self._asked_ms = self._now_ms
 
     def _write(self) -> DatabaseRequest | None:

@@ -22,7 +22,7 @@ class Effects:
     """
 
     news: Sequence[tuple[Replicated, int, Any]] = _NOTHING
-    """Messages for the hosts of users' objects: (object, tag, payload)."""
+    """Messages for the workers of users' objects: (object, tag, payload)."""
     ran: tuple[Ran, bool] | None = None
     """A `Ran` entry, and whether it took effect."""
 

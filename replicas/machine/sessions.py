@@ -48,7 +48,7 @@ class CallSlot:
             return False
         return self.subject is not None or reply.status != Status.OK or reply.value is None or reply.value is False
 
-    def settle(self, reply: Reply, subject: Replicated | None = None, operation: Operation | None = None) -> None:
+    def complete(self, reply: Reply, subject: Replicated | None = None, operation: Operation | None = None) -> None:
         """Records the answer to the current call."""
         self.waiter = None
         self.reply = reply

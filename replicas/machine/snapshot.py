@@ -355,7 +355,9 @@ class _Loader:
                 call_slot = session.call_slots[number] = CallSlot(last)
                 owner = self._objects.get(subject)
                 if reply is not None:
-                    call_slot.settle(Reply(number, last, *reply), owner, owner.operations[operation] if owner else None)
+                    call_slot.complete(
+                        Reply(number, last, *reply), owner, owner.operations[operation] if owner else None
+                    )
             case _Record.WAIT, [number, last, owner_number, operation, thread, payload]:
                 owner = self._objects[owner_number]
                 waiter = Waiter(owner, owner.operations[operation], session.id, number, last, thread, payload)

@@ -163,8 +163,8 @@ class Services(Protocol):
     def is_alone(self, session: int, other: Replicated) -> bool:
         """Whether all attachments of `other` are that session's, and nothing has pinned it."""
 
-    def notify_host(self, obj: Replicated, tag: int, about: Any) -> None:
-        """Passes a message about a user's object to the leader, for its host."""
+    def notify_worker(self, obj: Replicated, tag: int, about: Any) -> None:
+        """Passes a message about a user's object to the leader, for its worker."""
 
 
 @dataclass(frozen=True, slots=True)

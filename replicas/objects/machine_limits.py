@@ -10,7 +10,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import limits
 from dthreading.wire.codec import pack, unpack
 
-__all__ = ["CLASSES_SINCE", "HOSTS_SINCE", "MACHINE_VERSION", "VERSION_IN_ERRORS_SINCE", "Limits"]
+__all__ = ["CLASSES_SINCE", "MACHINE_VERSION", "VERSION_IN_ERRORS_SINCE", "WORKERS_SINCE", "Limits"]
 
 MACHINE_VERSION: Final = 4
 """The highest version that this code can apply. Behaviour that differs between versions checks
@@ -20,8 +20,8 @@ MACHINE_VERSION: Final = 4
 CLASSES_SINCE: Final = 2
 """The version that added users' classes."""
 
-HOSTS_SINCE: Final = 3
-"""From this version on their methods run once, in the leader's host."""
+WORKERS_SINCE: Final = 3
+"""From this version on their methods run once, in the leader's worker."""
 
 VERSION_IN_ERRORS_SINCE: Final = 4
 """From this version on, a refusal with TypeError carries the group's version."""

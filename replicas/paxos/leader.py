@@ -107,8 +107,8 @@ class Leadership:
         window, room = self._window, WINDOW_BYTES - ENTRY_OVERHEAD_BYTES - len(value)
         if len(window) < WINDOW_ENTRIES and self._window_bytes <= room:
             return True
-        settled = min(self._log.chosen, self._acceptor.durable)
-        while window and self.last - len(window) < settled:
+        chosen_and_durable = min(self._log.chosen, self._acceptor.durable)
+        while window and self.last - len(window) < chosen_and_durable:
             self._window_bytes -= window.popleft()
         return not window or (len(window) < WINDOW_ENTRIES and self._window_bytes <= room)
 

@@ -18,7 +18,7 @@ _MARK: Final = b"\x81"
 
 
 class CorruptionMark(NamedTuple):
-    sentence: str
+    message: str
     """What was found, for people."""
     formation: bytes
     """The identity's previous value."""

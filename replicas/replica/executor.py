@@ -1,9 +1,10 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The leader's side of users' classes: sends calls to host processes, and proposes their results.
+"""The leader's side of users' classes: sends calls to worker processes, and proposes their results.
 
-A call goes to a host on arrival, and into the log together with its outcome: one entry for all that a host has run in
-one batch. A host continues from its own last state, ahead of the log. When an entry is rejected, or something else has
-changed the object, the host reloads it from the applied state. Nothing here is needed for safety: see `UserObject`.
+A call goes to a worker on arrival, and into the log together with its outcome: one entry for all that a worker has run
+in one batch. A worker continues from its own last state, ahead of the log. When an entry is rejected, or something else
+has changed the object, the worker reloads it from the applied state. Nothing here is needed for safety: see
+`UserObject`.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ from replicas.classes.worker_messages import AT, LEFT, MAKING, Done, Failed, Key
 from replicas.machine.log_commands import codec
 from replicas.objects.base import Refused
 from replicas.objects.kinds.user_object import Ran, UserObject, is_at_guard, key_of
-from replicas.objects.machine_limits import HOSTS_SINCE
+from replicas.objects.machine_limits import WORKERS_SINCE
 from replicas.replica.timers import Timers
 
 if TYPE_CHECKING:
@@ -36,17 +37,17 @@ AGAIN_MS: Final = 1_000
 """How often a guard that may read the clock is evaluated again."""
 
 REST_MS: Final = 60_000
-"""After code that no client called has killed a host, it is not retried for so long."""
+"""After code that no client called has killed a worker, it is not retried for so long."""
 
 IDLE_MS: Final = 600_000
-"""An object that nobody has called for so long leaves its host, which exits with its last object."""
+"""An object that nobody has called for so long leaves its worker, which exits with its last object."""
 
-HOSTS_MAX: Final = 8
-"""A slow object keeps its host for itself while there are fewer. Each takes 15 MB, and what its classes import."""
+WORKERS_MAX: Final = 8
+"""A slow object keeps its worker for itself while there are fewer. Each takes 15 MB, and what its classes import."""
 
 
 class _Call(NamedTuple):
-    """A call that is meant for a host and not applied yet."""
+    """A call that is meant for a worker and not applied yet."""
 
     body: bytes
     arguments: tuple[Any, ...]
@@ -54,7 +55,7 @@ class _Call(NamedTuple):
     """The `Reading`, if it is a confirmed read."""
 
 
-class _Host:
+class _Worker:
     """One process."""
 
     def __init__(self, number: int, environment: tuple[str, ...]) -> None:
@@ -68,7 +69,7 @@ class _Run:
 
     def __init__(self, known: UserObject) -> None:
         self.known = known
-        self.host: _Host | None = None
+        self.worker: _Worker | None = None
         self.number = 0
         self.state: tuple[int, ...] = ()
         """The name of the last state that was proposed."""
@@ -76,7 +77,7 @@ class _Run:
         self.in_flight: dict[tuple[int, ...], list[tuple[Key, Any]]] = {}
         """Unapplied entries by name, each with the results of reads in its state."""
         self.poison: dict[Key, tuple[Any, ...]] = {}
-        """Calls that have killed a host, and why: the leader refuses them itself."""
+        """Calls that have killed a worker, and why: the leader refuses them itself."""
         self.due_ms = known.due_ms
         self.asks_ms: int | None = None
         self.rests_until_ms = 0
@@ -90,7 +91,7 @@ class Executor:
 
     Args:
         propose: puts a command into the log.
-        tell: sends a message to the host of that number; `(None, environment)` starts it, None stops it.
+        tell: sends a message to the worker of that number; `(None, environment)` starts it, None stops it.
         answer: gives a read its answer. None: it has to go through the log.
 
     """
@@ -108,14 +109,14 @@ class Executor:
         self._logged_ahead_ms = 0  # the most that a time in the log was ahead of that clock
         self.alarms = Timers()
         self._idle = Timers()
-        """When to check whether an object still needs its host. These cause no wake-up."""
+        """When to check whether an object still needs its worker. These cause no wake-up."""
         self._machine: Machine | None = None
         self._ballot = (0, 0)
         self._numbers = count(1)
         self._runs: dict[int, _Run] = {}
-        self._hosts: dict[int, _Host] = {}
-        self._open: dict[tuple[str, ...], _Host] = {}
-        """By environment, the host that takes more objects."""
+        self._workers: dict[int, _Worker] = {}
+        self._open: dict[tuple[str, ...], _Worker] = {}
+        """By environment, the worker that takes more objects."""
 
     def set_clock(self, monotonic_ms: int, wall_ms: int, logged_ms: int) -> None:
         """`now_ms` never goes back, whether the wall clock is set back or an earlier leader's was ahead."""
@@ -127,7 +128,7 @@ class Executor:
 
     def start_leading(self, machine: Machine) -> None:
         """Its replica leads, and has applied all earlier entries."""
-        if self._machine is not None or machine.limits.machine_version < HOSTS_SINCE:
+        if self._machine is not None or machine.limits.machine_version < WORKERS_SINCE:
             return
         self._machine, self._ballot = machine, machine.ballot_in_force
         for known in machine.registry.numbers.values():
@@ -135,18 +136,18 @@ class Executor:
                 self._schedule(self._run_of(known))
 
     def stop_leading(self) -> list[Any]:
-        """Stops all hosts. Returns the unanswered reads; calls stay pending at their clients' replicas."""
+        """Stops all workers. Returns the unanswered reads; calls stay pending at their clients' replicas."""
         readings = [one.reading for run in self._runs.values() for one in run.calls.values() if one.reading]
-        for number in self._hosts:
+        for number in self._workers:
             self._tell(number, None)
-        self._machine, self._runs, self._hosts, self._open = None, {}, {}, {}
+        self._machine, self._runs, self._workers, self._open = None, {}, {}, {}
         self.alarms, self._idle = Timers(), Timers()
         return readings
 
     # --- input
 
     def takes(self, body: bytes, call: Call, reading: Any = None) -> bool:
-        """Whether the call is left to a host. If not, it is to be proposed as it is."""
+        """Whether the call is left to a worker. If not, it is to be proposed as it is."""
         session = self._machine.sessions.get(call.session) if self._machine is not None else None
         known = session.handles.get(call.handle) if session is not None else None
         if (
@@ -165,7 +166,7 @@ class Executor:
         if key in run.calls:
             return reading is None  # a read was repeated on another connection
         run.calls[key] = _Call(body, call.arguments, reading)
-        if run.host is None:
+        if run.worker is None:
             self._schedule(run)
         else:
             self._ask(run, key, call.arguments, is_read=reading is not None)
@@ -192,7 +193,7 @@ class Executor:
             runs[number] = self._runs[number]
             self._on_ran(runs[number], *effects.ran)
         for run in runs.values():
-            if run.host is None:
+            if run.worker is None:
                 self._schedule(run)
 
     @property
@@ -204,7 +205,7 @@ class Executor:
         """Wakes the objects that are due, and unloads idle ones."""
         for number in self.alarms.take(self.now_ms):
             run = self._runs[number]
-            if run.host is not None:
+            if run.worker is not None:
                 self._wake(run)
             self._schedule(run)
         for number in self._idle.take(self.now_ms):
@@ -217,14 +218,14 @@ class Executor:
                 self._stop(run)
                 self._schedule(run)
 
-    def on_host_message(self, number: int, message: Done | Failed) -> None:
-        """A host has run something, or has failed."""
-        host = self._hosts.get(number)
-        if host is None:
+    def on_worker_message(self, number: int, message: Done | Failed) -> None:
+        """A worker has run something, or has failed."""
+        worker = self._workers.get(number)
+        if worker is None:
             return
         if isinstance(message, Failed):
-            self._failed(host, message)
-        elif (run := host.runs.get(message.run)) is not None:
+            self._failed(worker, message)
+        elif (run := worker.runs.get(message.run)) is not None:
             run.slow, run.due_ms = None, message.due_ms
             run.asks_ms = self.now_ms + AGAIN_MS if message.asks_again else None
             if message.steps or message.change:
@@ -235,25 +236,25 @@ class Executor:
                 self._show(run, message.seen)
             self._schedule(run)
 
-    def host_is_slow(self, number: int, slow: int, key: Key, for_ms: int) -> None:
-        """A call of that run takes long: the host's other objects move to another host."""
-        host = self._hosts.get(number)
-        if host is None or slow not in host.runs:
+    def worker_is_slow(self, number: int, slow: int, key: Key, for_ms: int) -> None:
+        """A call of that run takes long: the worker's other objects move to another worker."""
+        worker = self._workers.get(number)
+        if worker is None or slow not in worker.runs:
             return
-        host.runs[slow].slow = key, self.now_ms - for_ms
-        if key != MAKING and len(self._hosts) < HOSTS_MAX and self._open.get(host.environment) is host:
-            del self._open[host.environment]
-            for run in [run for run in host.runs.values() if run.number != slow]:
+        worker.runs[slow].slow = key, self.now_ms - for_ms
+        if key != MAKING and len(self._workers) < WORKERS_MAX and self._open.get(worker.environment) is worker:
+            del self._open[worker.environment]
+            for run in [run for run in worker.runs.values() if run.number != slow]:
                 self._stop(run)
                 self._schedule(run)
 
     def slow(self) -> Iterator[tuple[UserObject, str, float]]:
         """For queries: the objects with a slow call, its method, and its seconds so far."""
-        for run in [run for host in self._hosts.values() for run in host.runs.values() if run.slow is not None]:
+        for run in [run for worker in self._workers.values() for run in worker.runs.values() if run.slow is not None]:
             assert run.slow is not None
             yield run.known, _title(run, run.slow[0]), (self.now_ms - run.slow[1]) / 1000
 
-    # --- towards the host
+    # --- towards the worker
 
     def _run_of(self, known: UserObject) -> _Run:
         run = self._runs.get(known.number)
@@ -262,8 +263,8 @@ class Executor:
         return run
 
     def _ask(self, run: _Run, key: Key, arguments: tuple[Any, ...], *, is_read: bool = False) -> None:
-        """Sends a call to the host, after any timer that is due."""
-        if run.host is not None:
+        """Sends a call to the worker, after any timer that is due."""
+        if run.worker is not None:
             run.used_ms = self.now_ms
             if run.due_ms is not None and self._is_due(run):
                 self._wake(run)
@@ -271,9 +272,9 @@ class Executor:
             self._send(run, Tag.CALL, key, arguments[0], arguments[1], waits, is_read)
 
     def _send(self, run: _Run, word: int, *about: Any) -> None:
-        """To its host, if it has one. The next host gets all that matters when it loads the object."""
-        if run.host is not None:
-            self._tell(run.host.number, (word, run.number, self.now_ms, about))
+        """To its worker, if it has one. The next worker gets all that matters when it loads the object."""
+        if run.worker is not None:
+            self._tell(run.worker.number, (word, run.number, self.now_ms, about))
 
     def _is_due(self, run: _Run) -> bool:
         return run.due_ms is not None and max(run.due_ms, run.rests_until_ms) <= self.now_ms
@@ -281,20 +282,20 @@ class Executor:
     def _wake(self, run: _Run) -> None:
         is_due = self._is_due(run)
         if is_due or (run.asks_ms is not None and run.asks_ms <= self.now_ms):
-            run.due_ms, run.asks_ms = None if is_due else run.due_ms, None  # until the host reports new times
+            run.due_ms, run.asks_ms = None if is_due else run.due_ms, None  # until the worker reports new times
             self._send(run, Tag.RING, is_due)
 
     def _schedule(self, run: _Run) -> None:
-        """Loads the object into a host if there is something to do, and sets its alarm."""
+        """Loads the object into a worker if there is something to do, and sets its alarm."""
         known = run.known
-        if run.host is None and not run.in_flight:
+        if run.worker is None and not run.in_flight:
             by_itself = bool(known.missed or known.journal)
             run.due_ms = None if known.fault is not None else known.due_ms
             is_time = self._is_due(run) or (by_itself and run.rests_until_ms <= self.now_ms)
             if run.calls or (known.fault is None and (known.waiting or run.poison or is_time)):
                 self._load(run)
         times = [] if run.due_ms is None else [max(run.due_ms, run.rests_until_ms)]
-        if run.host is not None:
+        if run.worker is not None:
             times += [run.asks_ms] if run.asks_ms is not None else []
         elif run.in_flight:
             times = []
@@ -305,7 +306,7 @@ class Executor:
         self.alarms.set(known.number, min(times) if times else None)
 
     def _load(self, run: _Run) -> None:
-        """Loads the object into a host, from the applied state."""
+        """Loads the object into a worker, from the applied state."""
         known = run.known
         run.state = known.state
         try:
@@ -320,11 +321,11 @@ class Executor:
             return
         if self._refuse(run):
             return
-        host = run.host = self._host_for(definition.environment)
+        worker = run.worker = self._worker_for(definition.environment)
         run.number, run.used_ms = next(self._numbers), self.now_ms
-        host.runs[run.number] = run
+        worker.runs[run.number] = run
         self._idle.set(known.number, self.now_ms + IDLE_MS)
-        self._send(run, Tag.LOAD, *known.for_host())
+        self._send(run, Tag.LOAD, *known.for_worker())
         for session in known.missed:
             self._send(run, Tag.LEFT, session)
         self._wake(run)
@@ -332,43 +333,45 @@ class Executor:
             if known.waiting.find(*key) is None:
                 self._ask(run, key, one.arguments, is_read=one.reading is not None)
 
-    def _host_for(self, environment: tuple[str, ...]) -> _Host:
-        host = self._open.get(environment)
-        if host is None:
-            host = self._open[environment] = _Host(next(self._numbers), environment)
-            self._hosts[host.number] = host
-            self._tell(host.number, (None, environment))
-        return host
+    def _worker_for(self, environment: tuple[str, ...]) -> _Worker:
+        worker = self._open.get(environment)
+        if worker is None:
+            worker = self._open[environment] = _Worker(next(self._numbers), environment)
+            self._workers[worker.number] = worker
+            self._tell(worker.number, (None, environment))
+        return worker
 
     def _stop(self, run: _Run) -> None:
-        """Unloads the object from its host."""
-        host = run.host
-        if host is None:
+        """Unloads the object from its worker."""
+        worker = run.worker
+        if worker is None:
             return
         self._send(run, Tag.DROP)
-        del host.runs[run.number]
+        del worker.runs[run.number]
         self._detach(run)
-        if not host.runs and (self._open.get(host.environment) is not host or self.now_ms >= run.used_ms + IDLE_MS):
-            self._end(host)
+        if not worker.runs and (
+            self._open.get(worker.environment) is not worker or self.now_ms >= run.used_ms + IDLE_MS
+        ):
+            self._end(worker)
 
     def _detach(self, run: _Run) -> None:
-        run.host = run.asks_ms = run.slow = None
+        run.worker = run.asks_ms = run.slow = None
         self._idle.set(run.known.number, None)
 
-    def _end(self, host: _Host) -> None:
-        del self._hosts[host.number]
-        if self._open.get(host.environment) is host:
-            del self._open[host.environment]
-        self._tell(host.number, None)
+    def _end(self, worker: _Worker) -> None:
+        del self._workers[worker.number]
+        if self._open.get(worker.environment) is worker:
+            del self._open[worker.environment]
+        self._tell(worker.number, None)
 
-    def _failed(self, host: _Host, failure: Failed) -> None:
-        """Refuses the call that caused it, and moves all else to another host. If a host cannot start, refuses all."""
-        self._end(host)
-        for run in host.runs.values():
+    def _failed(self, worker: _Worker, failure: Failed) -> None:
+        """Refuses the call that caused it, and moves all else to another worker. If none can start, refuses all."""
+        self._end(worker)
+        for run in worker.runs.values():
             self._detach(run)
             if failure.run == run.number or (not failure.run and failure.code):
                 self._blame(run, failure.key, failure.code, failure.why)
-        for run in host.runs.values():
+        for run in worker.runs.values():
             self._schedule(run)
 
     def _blame(self, run: _Run, key: Key, code: str, why: str) -> None:
@@ -382,10 +385,10 @@ class Executor:
     # --- towards the log
 
     def _refuse(self, run: _Run) -> bool:
-        """Proposes the refusal of calls that no host may see. Returns whether there were any."""
+        """Proposes the refusal of calls that no worker may see. Returns whether there were any."""
         known, poison, run.poison = run.known, run.poison, {}
         steps: list[tuple[int, Key, Any]] = []
-        error = known.trouble
+        error = known.last_error
         for key, why in poison.items():
             if key in {MAKING, AT} or (key[:2] == LEFT and key[2] in known.missed):
                 steps.append((Step.UNCALLED, key, None))
@@ -400,7 +403,7 @@ class Executor:
     def _log(self, run: _Run, done: Done) -> None:
         bodies = {key: run.calls[key].body for _, key, _ in done.steps if key in run.calls}
         entries: dict[tuple[int, ...], bytes] = {}
-        number, after, rest = run.known.number, run.state, (done.now_ms, done.due_ms, done.listens, done.trouble)
+        number, after, rest = run.known.number, run.state, (done.now_ms, done.due_ms, done.listens, done.last_error)
         for start in range(0, len(done.change) or 1, PART_BYTES):
             name, is_whole = (*self._ballot, next(self._numbers)), start + PART_BYTES >= len(done.change)
             calls, steps = (tuple(bodies.values()), tuple(done.steps)) if is_whole else ((), ())

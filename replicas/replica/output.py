@@ -86,8 +86,8 @@ class ReplicaOutput:
     """By session, the pid of a local process to watch, or 0 to stop watching. When one exits, the shell calls
     `Replica.process_ended`.
     """
-    to_hosts: list[tuple[int, tuple[Any, ...] | None]]
-    """(host, message), before anything is written: see `Executor`."""
+    to_workers: list[tuple[int, tuple[Any, ...] | None]]
+    """(worker, message), before anything is written: see `Executor`."""
     notices: list[str]
     """Lines to be logged for operators."""
     outcome: str
@@ -106,14 +106,14 @@ class ReplicaOutput:
         self.snapshot = []
         self.links = None
         self.processes = {}
-        self.to_hosts = []
+        self.to_workers = []
         self.notices = []
         self.outcome = ""
 
     @property
     def is_plain(self) -> bool:
         """Whether there is nothing but messages and records, as in nearly every turn."""
-        if self.to_hosts or self.disconnect or self.snapshot or self.processes or self.notices or self.faults:
+        if self.to_workers or self.disconnect or self.snapshot or self.processes or self.notices or self.faults:
             return False
         return self.links is None and not self.outcome
 

@@ -95,7 +95,7 @@ class MemberQuery(NamedTuple):
     """Any replica -> leader: an operator's query about the members. `number` is the asker's."""
 
     number: int
-    question: str
+    name: str
     arguments: tuple[Any, ...]
 
 

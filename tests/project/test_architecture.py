@@ -58,8 +58,8 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "replicas.objects": ("replicas.objects", "replicas.classes.worker_messages", *SHARED),
     "replicas.machine": ("replicas.machine", "replicas.objects", "replicas.paxos.values", *SHARED),
     "replicas.replica": (
-        "replicas.replica", "replicas.machine", "replicas.objects", "replicas.classes.worker_messages", "replicas.paxos",
-        *SHARED,
+        "replicas.replica", "replicas.machine", "replicas.objects", "replicas.classes.worker_messages",
+        "replicas.paxos", *SHARED,
     ),
     "replicas.database": ("replicas.database", "replicas.paxos", "dthreading.wire", "dthreading._system"),
     "replicas.storage": ("replicas.storage", "replicas.paxos", *SHARED),

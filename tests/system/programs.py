@@ -267,7 +267,7 @@ class Group:
 
 
 @contextlib.contextmanager
-def home_of_a_user() -> Iterator[Path]:
+def temporary_home() -> Iterator[Path]:
     """A home of its own, with a path short enough for a socket; the embedded group that was started in it is ended."""
     folder = Path(tempfile.mkdtemp(prefix="dth-", dir="/tmp"))
     try:
@@ -285,7 +285,7 @@ def end_embedded(home: Path) -> None:
         until(lambda pid=pid: state_of(pid) in {"", "Z"})
 
 
-def without_a_group(home: Path, **more: str) -> dict[str, str]:
+def unconfigured_environment(home: Path, **more: str) -> dict[str, str]:
     """The environment of a user who has configured nothing."""
     ours = ("DTHREADING_", "XDG_", "PYTHON")
     outside = {name: value for name, value in os.environ.items() if not name.startswith(ours)}

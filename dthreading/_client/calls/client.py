@@ -21,7 +21,15 @@ from dthreading._client.calls.life_cycle import CLOSED, BaseClient, new_wake
 from dthreading._client.connection import long_waits, reader
 from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
 from dthreading._client.connection.service import Service
-from dthreading._client.session.calls import GIVE_BACK, Answer, CallPolicy, PendingCall, Request, Target, turns
+from dthreading._client.session.calls import (
+    GIVE_BACK,
+    Answer,
+    CallPolicy,
+    PendingCall,
+    Request,
+    Target,
+    sequence_numbers,
+)
 from dthreading._client.session.core import ClientSession
 from dthreading._client.session.endings import OnLost
 from dthreading._client.session.lease import State
@@ -203,16 +211,16 @@ class Client(BaseClient):
         while client._service.turning or client._service.starting:
             if client._inner is None:
                 client._inner = Client(self.settings, threaded=False)
-                client._service.inner_turn = client._inner.take_turn
+                client._service.run_inner = client._inner.run_once
             client = client._inner
         return client
 
-    def take_turn(self) -> None:
+    def run_once(self) -> None:
         """Takes one turn for an inner client, to keep its session alive."""
         if not self._service.turning:
-            self._service.turn(0.0)
+            self._service.run_once(0.0)
         if self._inner is not None:
-            self._inner.take_turn()
+            self._inner.run_once()
 
     # --- submitting and waiting
 
@@ -247,7 +255,7 @@ class Client(BaseClient):
             service.wake()
 
     def _wait(self, call: PendingCall, deadline: Deadline | None) -> bool:
-        while not call.settled:
+        while not call.completed:
             if deadline is None:
                 self._sleep(call, -1)
             elif (left := deadline.left(call, self._clock(), self._service.stalls.connect_s)) > 0:
@@ -278,10 +286,10 @@ class Client(BaseClient):
         return False
 
     def _sleep_until(self, call: PendingCall, until: float) -> bool:
-        """Returns whether `call` was settled by then."""
-        while not call.settled and (left := until - self._clock()) > 0:
+        """Returns whether `call` was completed by then."""
+        while not call.completed and (left := until - self._clock()) > 0:
             self._sleep(call, min(left, TIMEOUT_MAX))
-        return call.settled
+        return call.completed
 
     def _sleep(self, call: PendingCall, most_s: float) -> None:
         """Waits for news of `call`, for `most_s` seconds at most (-1: no limit)."""
@@ -304,7 +312,7 @@ class Client(BaseClient):
         return Deadline(self.settings.lease, 0.0, self._clock())
 
     def _unreachable(self, what: str) -> GroupUnreachable:
-        error = self._service.dialer.trouble
+        error = self._service.dialer.last_error
         if error is not None and not isinstance(error, GroupUnreachable):
             what = f"{what} ({type(error).__name__})"
         reason = f": {error}" if error is not None else ""
@@ -328,7 +336,7 @@ class Client(BaseClient):
             self._submit(call, NO_SIGNAL if session.expects_answers() else _tell_flags(link), may_block=False)
             link.flush_last()
             # Not with the kernel yet: it would end with the process, or be overtaken on the next connection.
-            while not call.settled and (call.noted or link.broken is not None or link.unsent):
+            while not call.completed and (call.noted or link.broken is not None or link.unsent):
                 self.sleep_on(new_wake(), RECONNECT_S)
         except BaseException:
             self._cancel(call, None, waits=False)
@@ -336,10 +344,10 @@ class Client(BaseClient):
         return True
 
     def is_parked(self, call: PendingCall) -> bool:
-        """Waits for the first reply to `call`. True: it is parked; False: it is settled."""
-        while call.parked_at is None and not call.settled:
+        """Waits for the first reply to `call`. True: it is parked; False: it is completed."""
+        while call.parked_at is None and not call.completed:
             self._sleep(call, -1)
-        return not call.settled
+        return not call.completed
 
     def call_each(self, target: Target, operation: str, each: Iterable[tuple[Any, ...]], policy: CallPolicy) -> None:
         """Makes one call for each tuple of arguments, in order and pipelined. If one fails, later ones may still have
@@ -378,7 +386,7 @@ class Client(BaseClient):
 
         Args:
             request: the request.
-            wake: stands in for a thread's lock. The service thread releases it when the call is settled.
+            wake: stands in for a thread's lock. The service thread releases it when the call is completed.
             former: the previous attempt, whose session has ended.
             is_awaited: False if the calling thread will wait for it, and may read the answer itself.
 
@@ -387,7 +395,7 @@ class Client(BaseClient):
             raise GroupUnreachable(CLOSED)
         target, operation, arguments, policy, others, within = request
         call = PendingCall(target, operation, arguments, policy, others, False, wake, within)
-        call.turn = next(turns)
+        call.sequence = next(sequence_numbers)
         now = self._clock()
         if not policy.parks:
             call.due = now + self.settings.lease if former is None else former.due
@@ -444,7 +452,7 @@ class Client(BaseClient):
         why = f"the group has not answered within {seconds:g} s, and an event loop is not held up for longer"
         if call.sent and call.policy.on_lost.during is not OnLost.RETRY:
             raise OutcomeUnknown(f"{call} may have happened, once, or not at all: {why}")
-        error = self._service.dialer.trouble
+        error = self._service.dialer.last_error
         raise GroupUnreachable(f"{call}: {why}" + (f": {error}" if error is not None else ""))
 
     # --- fork and exit ---

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Calls from coroutines: how they are awaited, and what happens to one that is cancelled.
 
-The service thread settles them like a thread's calls. Instead of a thread's lock it releases an `AsyncCall`, which
+The service thread completes them like a thread's calls. Instead of a thread's lock it releases an `AsyncCall`, which
 resolves a future in its event loop. A loop is woken once for all answers that arrive together. It never reads
 the socket itself: that would save a lone task a quarter of its time, but be a second way to read.
 
@@ -59,17 +59,17 @@ class AsyncCall:
     """One call of a coroutine, retried in a new session if its policy allows.
 
     Args:
-        question: the request.
+        request: the request.
         unheard: gets an answer that arrives after the caller has left. Without it, such a call is undone.
 
     """
 
     __slots__ = ("_calls", "_client", "_process", "_request", "_sleeper", "_then", "_unheard", "ignored")
 
-    def __init__(self, question: Request, unheard: Callable[[Answer], object] | None = None) -> None:
+    def __init__(self, request: Request, unheard: Callable[[Answer], object] | None = None) -> None:
         self._client = runtime.client()
         self._process = os.getpid()
-        self._request = question
+        self._request = request
         self._unheard = unheard
         self._sleeper: _Sleeper | None = None
         self._then: Callable[[Answer | Exception], object] | None = None
@@ -100,9 +100,9 @@ class AsyncCall:
             return None
         (call,) = self._calls
         self._client.withdraw(call)
-        while not call.settled:
+        while not call.completed:
             self._sleeper = sleeper = _Sleeper(self.leave)
-            if not call.settled:  # else the wake-up may have been missed
+            if not call.completed:  # else the wake-up may have been missed
                 try:
                     await sleeper.future
                 except asyncio.CancelledError as cancelled:
@@ -129,7 +129,7 @@ class AsyncCall:
         self._then = then
         call = self._client.launch(self._request, self, former)
         self._calls.append(call)
-        if call.settled:  # the wake-up may have been missed
+        if call.completed:  # the wake-up may have been missed
             self.release()
 
     def _hand_on(self, outcome: Answer | Exception) -> None:
@@ -144,14 +144,14 @@ class AsyncCall:
         return self._process == os.getpid()
 
     def release(self) -> None:
-        """Called when the call is settled. After `run` or `leave` it may also be called earlier."""
+        """Called when the call is completed. After `run` or `leave` it may also be called earlier."""
         then, sleeper = self._then, self._sleeper
         if then is None:
             if sleeper is not None:
                 sleeper.wake()
             return
         for call in self._calls[:]:
-            if call.settled:
+            if call.completed:
                 try:
                     self._calls.remove(call)
                 except ValueError:  # another thread has ended it
@@ -212,8 +212,8 @@ class SentCall:
 
     __slots__ = ("_failure", "_is_reported", "_keeps", "_request", "_sleepers", "answer")
 
-    def __init__(self, question: Request, keeps: object) -> None:
-        self._request = question
+    def __init__(self, request: Request, keeps: object) -> None:
+        self._request = request
         self._keeps = keeps
         self._sleepers: list[_Sleeper] = []
         self._failure: Exception | None = None

@@ -151,7 +151,7 @@ class KeepProtocol:
 
     def locked(self) -> bool:
         """With `release`, stands in for the lock that a caller sleeps on: see `Service.wake_callers`."""
-        return self._call.settled and not (self._call.finished or self._call.abandoned)
+        return self._call.completed and not (self._call.finished or self._call.abandoned)
 
     def release(self) -> None:
         """The group has answered."""

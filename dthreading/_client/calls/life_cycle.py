@@ -2,7 +2,7 @@
 """The life cycle of a call, which every way of calling follows, in the real client and in the one for tests.
 
 1. `_submit` hands the call to the session.
-2. `_wait` blocks until it is settled, and withdraws it at its deadline. A coroutine awaits a wake-up instead.
+2. `_wait` blocks until it is completed, and withdraws it at its deadline. A coroutine awaits a wake-up instead.
 3. `collect` turns its outcome into an answer, an exception, or another attempt.
 4. `_cancel` undoes it if any of these steps is interrupted, by KeyboardInterrupt above all.
 
@@ -17,7 +17,15 @@ import functools
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
 from dthreading._client.process import outer_waits
-from dthreading._client.session.calls import Answer, CallPolicy, CallSession, PendingCall, Request, Target, turns
+from dthreading._client.session.calls import (
+    Answer,
+    CallPolicy,
+    CallSession,
+    PendingCall,
+    Request,
+    Target,
+    sequence_numbers,
+)
 from dthreading._client.session.retry_policy import Deadline, NextStep, lost_error, when_lost
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, from_wire
 from dthreading.wire.messages import Status
@@ -129,10 +137,10 @@ class BaseClient:
                 self._submit(call)
                 if begun is not None:
                     begun()
-                is_settled = self._wait(call, deadline)
+                is_completed = self._wait(call, deadline)
                 if give_way is not None and not outer_waits.leave(give_way):
                     service.abandon(call)  # it may have been sent only after it gave way
-                elif not is_settled:
+                elif not is_completed:
                     return _TIMED_OUT
                 elif (answer := self.collect(call, deadline)) is not None:
                     return answer  # inside the try: see test_client_interrupts.py
@@ -159,7 +167,7 @@ class BaseClient:
         if self.closed:
             raise GroupUnreachable(CLOSED)
         call = PendingCall(target, operation, arguments, policy, others, tell=True, wake=new_wake())
-        call.turn = next(turns)
+        call.sequence = next(sequence_numbers)
         try:
             self._submit(call)
             return call  # inside the try: see test_client_pipelining.py
@@ -193,7 +201,7 @@ class BaseClient:
         raise GroupUnreachable(f"{call}: its session has ended")
 
     def withdraw(self, call: PendingCall) -> None:
-        """Ends the call's wait. It is settled by the final answer."""
+        """Ends the call's wait. It is completed by the final answer."""
         self._service.withdraw(call)
 
     def leave(self, call: PendingCall) -> None:
@@ -208,7 +216,7 @@ class BaseClient:
         raise NotImplementedError
 
     def _wait(self, call: PendingCall, deadline: Deadline | None) -> bool:
-        """Waits until `call` is settled, and withdraws it at the deadline. False: it was abandoned without a final
+        """Waits until `call` is completed, and withdraws it at the deadline. False: it was abandoned without a final
         answer, as its policy allows.
         """
         raise NotImplementedError
@@ -216,7 +224,7 @@ class BaseClient:
     def collect(
         self, call: PendingCall, deadline: Deadline | None = None, kept: Callable[[Answer], object] | None = None
     ) -> Answer | None:
-        """Returns the answer to a settled call, or raises its error, and frees its call slot.
+        """Returns the answer to a completed call, or raises its error, and frees its call slot.
 
         Args:
             call: the call.
@@ -252,7 +260,7 @@ class BaseClient:
             if not call.has_failed or call.error is AGAIN:  # it may have been sent after it gave way
                 self._service.abandon(call)
             return
-        while not call.settled:
+        while not call.completed:
             try:
                 self._service.withdraw(call)
                 self._wait(call, None)

@@ -65,7 +65,7 @@ def _waits(
 
         calls += [(call, frames, True) for call, frames in endless_calls(task, timed)]
     for call, frames, is_own in calls:
-        if call.session is session and call.call_slot is not None and not call.settled and not call.abandoned:
+        if call.session is session and call.call_slot is not None and not call.completed and not call.abandoned:
             raises = config.current().on_deadlock == "raise" and _may_raise(call, frames)
             may_signal = is_own and not thread_ids.is_entering(frames)
             places = with_name(thread_ids.places(frames), thread_ids.name_of(thread))

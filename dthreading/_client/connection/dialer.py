@@ -103,7 +103,7 @@ class Dialer:
         """The latest connection whose replica would not see this process die, so that no lock is kept on it."""
         self.link: Link | None = None
         """The connection on which the session is accepted."""
-        self.trouble: DThreadingError | None = None
+        self.last_error: DThreadingError | None = None
         """Why there is none, as far as is known."""
         self.cluster = ""
         """The id of the group, once a replica has reported it."""
@@ -240,8 +240,8 @@ class Dialer:
         self.link = self._dialing = self._blocked_write = None
         if session is not None:
             session.disconnected()
-        if failed and not isinstance(self.trouble, REJECTIONS):
-            self.trouble = GroupUnreachable(why)
+        if failed and not isinstance(self.last_error, REJECTIONS):
+            self.last_error = GroupUnreachable(why)
         if not link.close():
             self._unclosed.append((now + CLOSE_ANYWAY_S, link))
         if was_used:
@@ -374,7 +374,7 @@ class Dialer:
     def _accepted(self, link: Link, session: ClientSession, now: float) -> None:
         """The group has accepted the session: the link that was being dialed is now the one in use."""
         self._finder.succeeded()
-        self.trouble = None
+        self.last_error = None
         self._logged.clear()
         self._sessions.add(session.id)
         self._dialing = None
@@ -414,7 +414,7 @@ class Dialer:
 
     def _note_error(self, session: ClientSession | None, error: DThreadingError) -> None:
         """Records the error. If retrying is pointless, fails the calls that wait for a session to open."""
-        self.trouble = error
+        self.last_error = error
         if isinstance(error, REJECTIONS | ProtocolError):
             hopeless = self._route.refused(self._finder.name, by_group=not self._may_be_another_program(error))
             if hopeless and session is not None:

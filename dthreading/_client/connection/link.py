@@ -341,7 +341,7 @@ class ReadRole:
     first.
     """
 
-    __slots__ = ("awaited", "idle", "is_mine", "lock", "ours", "reader", "turns")
+    __slots__ = ("acquisitions", "awaited", "idle", "is_mine", "lock", "ours", "reader")
 
     def __init__(self) -> None:
         self.lock = threading.RLock()
@@ -357,7 +357,7 @@ class ReadRole:
         """A coroutine has made a call since the last answer. Coroutines never read for themselves."""
         self.reader: PendingCall | None = None
         """The call whose caller has it."""
-        self.turns = 0
+        self.acquisitions = 0
         """Counts how often callers have taken it, so that the service thread can detect progress."""
         self.idle: deque[select.poll] = deque()
         """Spare poll objects for callers. One is removed while in use, since a call may be nested in another's poll."""

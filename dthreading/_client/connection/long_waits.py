@@ -87,7 +87,7 @@ def _is_logging() -> bool:
 def _is_first(call: PendingCall) -> bool:
     """Registers `call` as logged, unless a wait for the same object is already, or too many others are."""
     for place, former in list(_logged.items()):
-        if former.settled or former.abandoned:
+        if former.completed or former.abandoned:
             _logged.pop(place, None)
     place = (call.target.namespace, call.target.name)
     if len(_logged) >= LOGGED_MAX or _logged.setdefault(place, call) is not call:
@@ -109,7 +109,7 @@ def _log_holders(call: PendingCall, settings: Settings) -> None:
     else:
         place = (target.namespace, target.name)
         who = next((_holders(known, call) for known in objects if (known["namespace"], known["name"]) == place), "")
-    if who and not call.settled and not call.abandoned:
+    if who and not call.completed and not call.abandoned:
         logger.info("%r, which a thread here has waited for for more than %g s, is held by %s", target, LONG_S, who)
 
 

@@ -61,7 +61,7 @@ CROWD_S_MAX: Final = 1.0
 def read_own(
     link: Link, call: PendingCall, clock: Callable[[], float], wake: Callable[[], None], most_s: float
 ) -> bool:
-    """Reads until `call` is settled or parked, for `READ_S` at most in total.
+    """Reads until `call` is completed or parked, for `READ_S` at most in total.
 
     Args:
         link: the connection in use.
@@ -79,7 +79,7 @@ def read_own(
         return False
     if role.is_mine():
         release_outer_role(link, wake)
-    if not call.sent:  # only the service thread can settle it, and it signals through the lock
+    if not call.sent:  # only the service thread can complete it, and it signals through the lock
         return False
     now = clock()
     until = call.read_until
@@ -97,13 +97,13 @@ def read_own(
         return False
     try:
         role.reader = call
-        role.turns += 1
+        role.acquisitions += 1
         _read(link, call, clock, wake, until, left)
     finally:
         _leave(link, call)
     session = call.session
     assert session is not None
-    if link.broken is not None or not call.settled or (session.lent() > 1 and session.in_flight()):
+    if link.broken is not None or not call.completed or (session.lent() > 1 and session.in_flight()):
         wake()
     return True
 
@@ -126,7 +126,7 @@ def _read(
     # handled.)
     if link.inbox or link.catching_up:
         call.read_until = -1.0
-    while not call.settled and call.parked_at is parked_at and link.broken is None:
+    while not call.completed and call.parked_at is parked_at and link.broken is None:
         if left <= 0 or call.read_until <= 0:
             return
         if poll.poll(left * 1000):
@@ -137,7 +137,7 @@ def _read(
             call.taking = False
             if link.inbox or link.is_corrupt:
                 wake()
-            if call.settled:
+            if call.completed:
                 role.idle.append(poll)
                 return
         left = until - clock()
@@ -211,7 +211,7 @@ class Reader:
         self._answered_at = -NEVER
         self._crowded_until = -NEVER
         self._crowd_s = CROWD_S
-        self._turns = 0
+        self._acquisitions = 0
         self._since = -NEVER
         """When callers were last seen to make progress."""
 
@@ -221,8 +221,8 @@ class Reader:
         if role.ours:
             return True
         waiting = 0 if session is None else session.in_flight()
-        if role.turns != self._turns:
-            self._turns, self._since = role.turns, now
+        if role.acquisitions != self._acquisitions:
+            self._acquisitions, self._since = role.acquisitions, now
         if (waiting or now < self._crowded_until or now - self._since >= LINGER_S) and role.take():
             link.send_delayed()  # a caller may have left data for a next call that never came
             if waiting > 1:
@@ -260,4 +260,4 @@ class Reader:
         if session.in_flight():
             role.take()  # a caller came in between and saw us reading; if this fails, another caller reads
         else:
-            self._turns, self._since = role.turns, now
+            self._acquisitions, self._since = role.acquisitions, now

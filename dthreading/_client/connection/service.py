@@ -45,7 +45,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Service"]
 
-INNER_TURNS_PER_LEASE: Final = 8
+INNER_ITERATIONS_PER_LEASE: Final = 8
 """How often per lease to take a turn of an inner client: three times for each of its keepalives."""
 
 STOP_S: Final = 2.0
@@ -124,8 +124,8 @@ class Service:
         self.starting: list[threading.Thread] = []
         """Threads that have not reached `_run` yet. The garbage collector may already run finalizers in them."""
         self.turning = False
-        """Whether that thread is inside `turn`, which is not reentrant."""
-        self.inner_turn: Callable[[], None] | None = None
+        """Whether that thread is inside `run_once`, which is not reentrant."""
+        self.run_inner: Callable[[], None] | None = None
         """Called once a turn if an inner client shares this thread: see `Client._inner_client`."""
         self.ended = _thread.allocate_lock()
         """Released when the thread exits."""
@@ -264,7 +264,7 @@ class Service:
             return
         former, self.ident = self.ident, _thread.get_ident()
         try:
-            self.turn(min(most_s, left) if most_s >= 0 else left)
+            self.run_once(min(most_s, left) if most_s >= 0 else left)
         finally:
             self.ident = former
             self._serving.release()
@@ -287,17 +287,17 @@ class Service:
         try:
             with logger.in_background():
                 while not self.stopped:
-                    self._turn_safely()
+                    self._run_once_safely()
         finally:
             self.ident = 0
             self.ended.release()
 
-    def _turn_safely(self) -> None:
+    def _run_once_safely(self) -> None:
         """No error may end the thread: nothing else would serve the callers."""
         try:
-            self.turn()
-            if self.inner_turn is not None:
-                self.inner_turn()
+            self.run_once()
+            if self.run_inner is not None:
+                self.run_inner()
         except BaseException as error:  # noqa: BLE001 - sys.exit() in a finalizer, too
             self._errors.recover(error, self.session)
             self.stalls.expected_at = NEVER  # its pause is no stall
@@ -305,11 +305,11 @@ class Service:
 
     # --- one turn ---
 
-    def turn(self, most_s: float = NEVER) -> None:
+    def run_once(self, most_s: float = NEVER) -> None:
         """Does all that is due, then sleeps until input or the next deadline, `most_s` at most, and handles input."""
         self.turning = True
         try:
-            self._turn(most_s)
+            self._run_once(most_s)
         finally:
             self.turning = False
 
@@ -328,7 +328,7 @@ class Service:
         if (link := self.dialer.current) is not None:
             link.slack_s = self.stalls.io_s
 
-    def _turn(self, most_s: float) -> None:
+    def _run_once(self, most_s: float) -> None:
         now = self._now()
         self._waker.begin()
         session = self.do_due_work(now)
@@ -362,7 +362,7 @@ class Service:
                 self._run_periodic_tasks(now)
             if not session.in_doubt(now) and (session.over or not self.stalls.is_excused):
                 self._reporter.report(session)
-            self._reporter.report_silence(session, now, self.dialer.trouble)
+            self._reporter.report_silence(session, now, self.dialer.last_error)
         self.dialer.tick(session, now)
         self._flush(session)
         return session
@@ -433,8 +433,8 @@ class Service:
             due = min(due, now + STALL_S / 2)
         if session is not None:
             due = min(due, session.next_at(now))
-        if self.inner_turn is not None:
-            due = min(due, now + self._settings.lease / INNER_TURNS_PER_LEASE)
+        if self.run_inner is not None:
+            due = min(due, now + self._settings.lease / INNER_ITERATIONS_PER_LEASE)
         return due
 
     def _flush(self, session: ClientSession | None) -> None:
@@ -499,9 +499,9 @@ class Service:
         session = call.session or self.session
         if session is not None:
             session.withdraw(call, call.policy.expired)
-        elif not call.settled:
+        elif not call.completed:
             # Interrupted before it was submitted.
-            call.abandoned = call.settled = True
+            call.abandoned = call.completed = True
             self._news.append(call)
 
     def _abandon(self, call: PendingCall) -> None:
@@ -522,7 +522,7 @@ class Service:
             return
         self._request(self._reader.note_contention, self._clock())  # makes the service thread read now
         until = self._clock() + self._settings.lease
-        while not all(call.settled for call in calls) and self._clock() < until:
+        while not all(call.completed for call in calls) and self._clock() < until:
             self._sleep(CONFIRM_S)
 
     def stop(self) -> None:
@@ -532,7 +532,7 @@ class Service:
         self.closing = True
         if not self.threaded:
             self._request(self._close, None)
-            self.turn(0.0)
+            self.run_once(0.0)
             self.dialer.close()
         elif not self._claim.acquire(blocking=False):  # else no thread runs, and none will now
             self._request(self._close, None)
@@ -548,7 +548,7 @@ class Service:
         sent.acquire()
         self._request(self._say_goodbye, sent)
         if not self.threaded:
-            self.turn(0.0)
+            self.run_once(0.0)
             return
         sent.acquire(True, most_s)
         until = self._clock() + most_s
@@ -562,7 +562,7 @@ class Service:
         self.dialer.close(forked=True)
         session = self.session
         for call in session.pending if session is not None else ():
-            call.error, call.settled = error, True
+            call.error, call.completed = error, True
             if not call.unwaited and call.wake.locked():
                 call.wake.release()
 

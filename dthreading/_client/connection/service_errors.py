@@ -28,7 +28,7 @@ PAUSE_S_MIN: Final = 0.05
 PAUSE_S_MAX: Final = 0.5
 """The pause after a failed turn doubles from the one to the other, which bounds how late the client recovers."""
 
-SETTLED_S: Final = 10.0
+RECOVERED_S: Final = 10.0
 """After this long without an error, the pause is reset and errors are logged again."""
 
 
@@ -54,7 +54,7 @@ class ServiceErrors:
     def recover(self, error: BaseException, session: ClientSession | None) -> None:
         """Handles an error that has ended a turn. Returns when the next turn is due, and never raises."""
         now = self._clock()
-        if now - self._last_at > SETTLED_S:
+        if now - self._last_at > RECOVERED_S:
             self._pause_s = PAUSE_S_MIN
             self._logged.clear()
         self._last_at = now
@@ -64,8 +64,8 @@ class ServiceErrors:
         why = str(error) if isinstance(error, DThreadingError) else f"{type(error).__name__} in the client: {error}"
         with contextlib.suppress(BaseException):
             self._dialer.drop(session, now, why)
-        if self._dialer.trouble is None:
-            self._dialer.trouble = GroupUnreachable(why)
+        if self._dialer.last_error is None:
+            self._dialer.last_error = GroupUnreachable(why)
         self._never.acquire(True, self._pause_s)
         self._pause_s = min(2 * self._pause_s, PAUSE_S_MAX)
 

@@ -32,12 +32,12 @@ PRIVATE_INITIAL_BYTES_MAX: Final = 4096
 
 
 def holds(predicate: Callable[[Any], object], value: object) -> bool:
-    """The predicate's verdict. A coroutine is refused, since it would always be true."""
-    verdict = predicate(value)
-    if isinstance(verdict, CoroutineType):
-        verdict.close()
+    """The predicate's result. A coroutine is refused, since it would always be true."""
+    result = predicate(value)
+    if isinstance(result, CoroutineType):
+        result.close()
         raise TypeError("the predicate of wait_for() must be a plain function, not a coroutine function")
-    return bool(verdict)
+    return bool(result)
 
 
 class Container(Proxy):

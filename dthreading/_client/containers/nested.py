@@ -206,7 +206,7 @@ class _Change:
         self._node = node
         self._call = operator.methodcaller(name, *arguments, **named)
         self._needs_same_list = node._node_base is list and _depends_on_order(name, arguments)
-        self._twins: dict[Any, Any] = {}
+        self._counterparts: dict[Any, Any] = {}
         """The parts of the decoded value that the node's children stand for, by their key or index before the call."""
         self.part: Any = None
         self.result: Any = None
@@ -223,7 +223,7 @@ class _Change:
         is_current = node._node_epoch == source.epoch
         if self._needs_same_list and not is_current and encode_item(node.copy()) != encode_item(part):
             raise source.refusal("the list has changed since")
-        self._twins = {
+        self._counterparts = {
             step: part[step]
             for step in node._node_children
             if is_current or (type(part) is dict and type(node[step]) is _NODE_OF.get(type(part.get(step))))
@@ -234,9 +234,9 @@ class _Change:
     def show(self) -> None:
         """Fills the node. Its children stay what they are, since the program may hold them."""
         node, position = self._node, self._node._node_position
-        former_step = {id(twin): step for step, twin in self._twins.items()}
-        former_step |= {id(node[step]): step for step in self._twins}  # as in `job["log"] = job["log"]`
-        staying = {step: (node[step], node._node_children[step]) for step in self._twins}
+        former_step = {id(counterpart): step for step, counterpart in self._counterparts.items()}
+        former_step |= {id(node[step]): step for step in self._counterparts}  # as in `job["log"] = job["log"]`
+        staying = {step: (node[step], node._node_children[step]) for step in self._counterparts}
         for child in node._node_children.values():
             child.is_removed = True
         kept = {

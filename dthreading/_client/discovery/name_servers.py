@@ -69,7 +69,7 @@ class NameServers:
         system, self._search, self._ndots = _system_configuration()
         self._servers = list(chosen or system) * ATTEMPTS
         self._try_s = CHOSEN_TRY_S if chosen else SYSTEM_TRY_S
-        self.trouble = ""
+        self.last_error = ""
         """Why the last failed query failed."""
 
     def services(self, domain: str) -> list[Service]:
@@ -97,32 +97,32 @@ class NameServers:
     def _ask(self, name: str, kind: str) -> Any:
         """The records from the first name server that gives a definite answer; None if there are none."""
         try:
-            question = dns.message.make_query(name, kind)
+            query = dns.message.make_query(name, kind)
         except (dns.exception.DNSException, UnicodeError):  # too long, say, which the system's lookup reports too
             return None
         for host, port in list(self._servers):
             try:
-                reply = self._exchange(question, host, port)
+                reply = self._exchange(query, host, port)
                 if reply.rcode() in {dns.rcode.NOERROR, dns.rcode.NXDOMAIN}:
                     return reply.resolve_chaining().answer
                 why = dns.rcode.to_text(reply.rcode())
             except (OSError, EOFError, dns.exception.DNSException) as error:
                 self._servers.remove((host, port))
                 why = getattr(error, "strerror", None) or str(error)
-            self.trouble = f"asking the name server {host} for {name} failed: {why}"
+            self.last_error = f"asking the name server {host} for {name} failed: {why}"
         return None
 
-    def _exchange(self, question: dns.message.Message, host: str, port: int) -> Any:
+    def _exchange(self, query: dns.message.Message, host: str, port: int) -> Any:
         with socket.socket(family_of(host) or socket.AF_INET, socket.SOCK_DGRAM) as udp:
             udp.settimeout(self._try_s)
             # Connected, so that a closed port fails at once. getaddrinfo parses a scope such as `%eth0`.
             udp.connect(socket.getaddrinfo(host, port, type=socket.SOCK_DGRAM)[0][4])
-            udp.send(question.to_wire())
+            udp.send(query.to_wire())
             try:
                 reply = dns.message.from_wire(udp.recv(65535), raise_on_truncation=True)
             except dns.message.Truncated:
-                return dns.query.tcp(question, host, self._try_s, port)
-        if not question.is_response(reply):
+                return dns.query.tcp(query, host, self._try_s, port)
+        if not query.is_response(reply):
             raise dns.query.BadResponse
         return reply
 

@@ -116,7 +116,7 @@ def _of_group(domain: str) -> list[Endpoint]:
         try:
             return _of_host(domain, DEFAULT_PORT, asked if config.current().nameservers else None)
         except GroupUnreachable as error:
-            raise GroupUnreachable(f"{error}; and {asked.trouble or 'the name has no SRV records'}") from None
+            raise GroupUnreachable(f"{error}; and {asked.last_error or 'the name has no SRV records'}") from None
     found: list[Endpoint] = []
     failure = GroupUnreachable(f"the SRV record of {domain} says that no group is there")
     for host, port, lives_s in services:

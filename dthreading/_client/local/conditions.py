@@ -125,8 +125,8 @@ class LocalCondition(Condition, Local, shared=Condition):
 
     # --- it moves with its lock
 
-    def _proxy_settle(self) -> None:
-        Local._proxy_settle(self)
+    def _proxy_resolve(self) -> None:
+        Local._proxy_resolve(self)
 
     def _local_move(self) -> None:
         share(self._lock)
@@ -192,7 +192,7 @@ def _own_lock(condition: LocalCondition) -> Any:
     """Makes the condition's own RLock, named after the place where the condition was made."""
     lock: Any = RLock.__new__(RLock)
     lock.__class__ = GROUPED[RLock]
-    lock._proxy_settled = False
+    lock._proxy_resolved = False
     lock._local_site = condition._local_site
     if condition._local_site is None:
         lock._proxy_named = condition._proxy_named.of_lock()

@@ -51,7 +51,7 @@ def _before_fork() -> None:
     unused = [
         proxy
         for proxy in alive
-        if not proxy._proxy_target.known and proxy._proxy_kind not in _LOCKS and _is_settled(proxy)
+        if not proxy._proxy_target.known and proxy._proxy_kind not in _LOCKS and _try_resolve(proxy)
     ]
     if not unused:
         return
@@ -86,7 +86,7 @@ def _starts_a_command() -> bool:
 def _register_classes(unused: list[Proxy]) -> None:
     """Creates unused objects of users' classes one by one, since the group may not have their classes yet."""
     try:
-        for proxy in filter(_is_settled, unused):
+        for proxy in filter(_try_resolve, unused):
             proxy._proxy_exist(WAIT_EVENT, local.share_timeout_s())
     except Exception as error:  # noqa: BLE001 - the error comes again when they are used
         logger.debug("before a fork: %s", error)
@@ -152,11 +152,11 @@ def _alive() -> list[Proxy]:
     ]
 
 
-def _is_settled(proxy: Proxy) -> bool:
+def _try_resolve(proxy: Proxy) -> bool:
     named = proxy._proxy_named
     try:
-        if not proxy._proxy_settled:
-            proxy._proxy_settle()
+        if not proxy._proxy_resolved:
+            proxy._proxy_resolve()
     except Exception:  # noqa: BLE001 - strict naming: the error comes again when the object is used
         proxy._proxy_named = named
         return False

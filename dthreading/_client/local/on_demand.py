@@ -270,7 +270,7 @@ class SharedOnDemand(Monitored):
             raise GroupUnreachable(answer["error"]) if answer["is_unreachable"] else _stayed(answer["error"])
         if answer:
             self._local_shared._proxy_set_name(self, Name(answer["name"], Lifetime.PRIVATE), tuple(answer["arguments"]))
-            self._proxy_target.namespace, self._proxy_settled = answer["namespace"], True
+            self._proxy_target.namespace, self._proxy_resolved = answer["namespace"], True
             self._proxy_find_record()
         with _turn(offer.address):
             if offer.state is _State.MOVED and self._local_is_in_group():
@@ -288,8 +288,8 @@ class SharedOnDemand(Monitored):
 
     def _local_is_in_group(self) -> bool:
         """Attaches to what the parent has moved. False: it has ended with the parent's session."""
-        if not self._proxy_settled:
-            self._local_shared._proxy_settle(self)
+        if not self._proxy_resolved:
+            self._local_shared._proxy_resolve(self)
         self._proxy_target.known = True  # so that it is not created again
         try:
             with contextlib.suppress(GroupUnreachable):  # the caller's own call waits for the group

@@ -70,7 +70,7 @@ class Name(NamedTuple):
         attribute = f"{self.attribute}.lock" if self.attribute else ""
         return self._replace(text=f"{self.text}.lock", warning=None, attribute=attribute)
 
-    def settle(self, settings: Settings) -> tuple[str, str, int]:
+    def resolve(self, settings: Settings) -> tuple[str, str, int]:
         """The namespace and name under which the group knows the object, and its lifetime."""
         lifetime = int(self.lifetime)
         if not settings.by_project:

@@ -70,15 +70,15 @@ class Condition(Proxy, standard_types.Condition):
             lock = RLock._proxy_with_name(named)
         elif isinstance(lock, local.Local):
             local.share(lock, named)
-        elif not lock._proxy_settled and lock._proxy_target.lifetime == Lifetime.PRIVATE:
+        elif not lock._proxy_resolved and lock._proxy_target.lifetime == Lifetime.PRIVATE:
             lock._proxy_set_name(named, ())
         self._lock: Lock | RLock = lock
 
-    def _proxy_settle(self) -> None:
-        if not self._lock._proxy_settled:
-            self._lock._proxy_settle()
+    def _proxy_resolve(self) -> None:
+        if not self._lock._proxy_resolved:
+            self._lock._proxy_resolve()
         self._proxy_relocated()
-        super()._proxy_settle()
+        super()._proxy_resolve()
 
     def _proxy_relocated(self) -> None:
         lock = self._lock._proxy_target
@@ -234,8 +234,8 @@ class Condition(Proxy, standard_types.Condition):
 
     def _require_held(self, message: str) -> tuple[int, Hold | None]:
         """The calling thread and its hold. For a Lock any thread's hold will do, as in the standard library."""
-        if not self._proxy_settled:
-            self._proxy_settle()
+        if not self._proxy_resolved:
+            self._proxy_resolve()
         thread = runtime.thread_token()
         if isinstance(self._lock, RLock):
             hold = self._lock._proxy_holds.of(thread)

@@ -26,7 +26,7 @@ from dthreading._client.primitives.with_statement import WithBlock
 from dthreading._client.process import outer_waits
 from dthreading._client.process.interpreter import Decisions
 from dthreading._client.proxies.holding import fencing
-from dthreading._client.proxies.holding.holds import Hold, Holds, Turn
+from dthreading._client.proxies.holding.holds import Hold, Holds, Waiter
 from dthreading._client.proxies.process_records import USES, KeepableRecord, Record, all_records, keeping, outliving
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.wire.messages import Lifetime
@@ -62,7 +62,7 @@ HOLDERS_MAX: Final = 200
 NOTED_MAX: Final = 1000
 """The most threads that a line remembers. A server may start a new thread for each use."""
 
-_OPENING: Final = Turn(ANYBODY, _thread.allocate_lock(), 0)
+_OPENING: Final = Waiter(ANYBODY, _thread.allocate_lock(), 0)
 """Stands first in line until the group answers. Threads that already wait in the group go first; new ones wait here."""
 
 _getpid: Final = os.getpid
@@ -90,7 +90,7 @@ class Kept(KeepProtocol):
         """The outcome of closing, which exactly one thread decides."""
         self._check_holds_at = 0.0
         self.noted: set[int] = set()
-        """The threads whose turns `fencing` need not be told of."""
+        """The threads whose waiters `fencing` need not be told of."""
 
     @classmethod
     def consider(cls, record: KeepableRecord, pin: Pin) -> None:
@@ -111,8 +111,8 @@ class Kept(KeepProtocol):
 
     # --- what locks and semaphores differ in
 
-    def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
-        """The turns of this line that hold the object, the argument for `give_back`, and the holds to record."""
+    def _holds_in(self, line: list[Waiter]) -> tuple[list[Waiter], int, Iterator[Any]]:
+        """The waiters of this line that hold the object, the argument for `give_back`, and the holds to record."""
         raise NotImplementedError
 
     def _forget(self) -> None:
@@ -138,18 +138,18 @@ class Kept(KeepProtocol):
         """The keeper's attachment, if the line is open and `target` is not attached itself."""
         return None if self.is_closed or target in self._session.handles else self._pin
 
-    def _holders(self) -> list[Turn]:
-        """The turns that hold the object. Valid only if the line is found open after this call."""
+    def _holders(self) -> list[Waiter]:
+        """The waiters that hold the object. Valid only if the line is found open after this call."""
         front = self._line[: self._places]
         return [] if front and front[0] is _OPENING else front
 
-    def holder(self, thread: int) -> Turn | None:
-        """The turn by which that thread holds the lock or a permit; of an RLock, the innermost one."""
-        for turn in self._line[: self._places]:  # `_holders`, inlined for benchmarks/latency/kept_locks.py
-            if turn is _OPENING:
+    def holder(self, thread: int) -> Waiter | None:
+        """The waiter by which that thread holds the lock or a permit; of an RLock, the innermost one."""
+        for waiter in self._line[: self._places]:  # `_holders`, inlined for benchmarks/latency/kept_locks.py
+            if waiter is _OPENING:
                 break
-            if not thread or thread == turn.thread:
-                return None if self.is_closed else turn
+            if not thread or thread == waiter.thread:
+                return None if self.is_closed else waiter
         return None
 
     def is_open(self) -> bool:
@@ -158,37 +158,37 @@ class Kept(KeepProtocol):
             self._renew()
         return not self.is_closed
 
-    def enter(self, turn: Turn, blocking: bool, timeout: float) -> bool | None:
+    def enter(self, waiter: Waiter, blocking: bool, timeout: float) -> bool | None:
         """Joins the line. As `acquire`, or None if the thread has to `wait_for_turn`."""
         line = self._line
-        if (not blocking or timeout == 0) and not turn.outer and self._is_full():
+        if (not blocking or timeout == 0) and not waiter.outer and self._is_full():
             return False
         if self.clock() >= self._trusted_until or _getpid() != self._pid or _get_ident() == self._service.ident:
             self._renew()
-        if turn.outer:
-            line.insert(0, turn)
+        if waiter.outer:
+            line.insert(0, waiter)
         else:
-            line.append(turn)
-        if (turn in line[:1] or turn in self._holders()) and not self.is_closed:  # the first test is only faster
+            line.append(waiter)
+        if (waiter in line[:1] or waiter in self._holders()) and not self.is_closed:  # the first test is only faster
             return True
         return None
 
-    def wait_for_turn(self, turn: Turn, blocking: bool, timeout: float) -> bool:
-        """Returns True if the turn holds. False: the line has closed, and it is this thread's turn to ask the group. It
-        calls `remove_turn` once it has asked, so that the waiters keep their order.
+    def wait_for_turn(self, waiter: Waiter, blocking: bool, timeout: float) -> bool:
+        """Returns True if the waiter holds. False: the line has closed, and it is this thread's turn to ask the group.
+        It calls `remove_waiter` once it has asked, so that the waiters keep their order.
         """
         seconds = 0.0 if not blocking else IDLE_S if timeout < 0 else min(timeout, IDLE_S)
         if not self.fence:
             seconds = min(max(seconds, OPENING_S), self._opening_s)
-        if self._wait(turn, seconds) and self.is_open():
+        if self._wait(waiter, seconds) and self.is_open():
             return True
-        if self.hands_over(turn):
-            if turn.outer or self.is_valid():
+        if self.hands_over(waiter):
+            if waiter.outer or self.is_valid():
                 return True
             self._forget()
-        elif turn not in list(self._line):
+        elif waiter not in list(self._line):
             return True  # it held the Lock, and another thread has already released it
-        self._wait(turn, IDLE_S)
+        self._wait(waiter, IDLE_S)
         return False
 
     def is_valid(self) -> bool:
@@ -198,33 +198,33 @@ class Kept(KeepProtocol):
     def _is_full(self) -> bool:
         return len(self._holders()) == self._places and not self.is_closed
 
-    def _wait(self, turn: Turn, seconds: float) -> bool:
-        """Sleeps until the turn holds or, in a closed line, is first. False: it timed out, or the line has closed."""
-        line, wake, was_closed = self._line, turn.wake, self.is_closed
+    def _wait(self, waiter: Waiter, seconds: float) -> bool:
+        """Sleeps until the waiter holds or, in a closed line, is first. False: it timed out, or the line has closed."""
+        line, wake, was_closed = self._line, waiter.wake, self.is_closed
         until = self.clock() + seconds
         wake.acquire(False)
         # Search a copy: without the GIL, a search of the line itself could miss an entry that moves up.
-        while turn not in (line[:1] if was_closed else self._holders()) and turn in list(line):
+        while waiter not in (line[:1] if was_closed else self._holders()) and waiter in list(line):
             left = until - self.clock()
             if left <= 0 or self.is_closed is not was_closed:
                 return False
             self._client.sleep_on(wake, left)
         return True
 
-    def leave(self, turn: Turn) -> bool:
-        """As `release`, for a turn from `holder`. False: the hold has passed to the group, and is released there."""
+    def leave(self, waiter: Waiter) -> bool:
+        """As `release`, for a waiter from `holder`. False: the hold has passed to the group, and is released there."""
         if self.clock() >= self._trusted_until:
             self._renew()
-        has_left = self.remove_turn(turn)
+        has_left = self.remove_waiter(waiter)
         if has_left and not self.is_closed:
             return True
-        return not self.hands_over(turn) and has_left
+        return not self.hands_over(waiter) and has_left
 
-    def remove_turn(self, turn: Turn) -> bool:
-        """Removes the turn from the line and wakes the next. False: another thread has removed it."""
+    def remove_waiter(self, waiter: Waiter) -> bool:
+        """Removes the waiter from the line and wakes the next. False: another thread has removed it."""
         line = self._line
         try:
-            line.remove(turn)
+            line.remove(waiter)
         except ValueError:
             return False
         if line:
@@ -235,29 +235,29 @@ class Kept(KeepProtocol):
         """Wakes all holders, since a thread that leaves cannot know how many others have just left."""
         for _, wake, _ in self._line[: self._places]:
             if wake.locked():  # otherwise its thread is awake, and checks the line before it sleeps
-                try:  # noqa: SIM105 - `suppress` would add a tenth to the cost of a turn
+                try:  # noqa: SIM105 - `suppress` would add a tenth to the cost of an acquire and release
                     wake.release()
                 except RuntimeError:
                     pass
 
     # --- the end
 
-    def hands_over(self, turn: Turn) -> bool:
-        """Closes the line, and returns whether that turn has become a hold in the group."""
+    def hands_over(self, waiter: Waiter) -> bool:
+        """Closes the line, and returns whether that waiter has become a hold in the group."""
         self.close()
-        return turn in self._outcome["holder"][0]
+        return waiter in self._outcome["holder"][0]
 
     def close(self) -> None:
         self.is_closed = True
         keeping.pop(self, None)
-        turns, held, unrecorded = self._outcome.decide("holder", self._holds_in(list(self._line)))
+        waiters, held, unrecorded = self._outcome.decide("holder", self._holds_in(list(self._line)))
         self._give_back(held)
         self.record.note_once(unrecorded)  # after `give_back`, which a holder's release must not overtake
-        for turn in turns:
+        for waiter in waiters:
             with contextlib.suppress(ValueError):
-                self._line.remove(turn)
+                self._line.remove(waiter)
             with contextlib.suppress(RuntimeError):
-                turn.wake.release()
+                waiter.wake.release()
         self._wake_front()
 
     # --- the service thread, which alone sets `record.kept`
@@ -275,7 +275,7 @@ class Kept(KeepProtocol):
         return True
 
     def _open(self) -> None:
-        self.remove_turn(_OPENING)
+        self.remove_waiter(_OPENING)
 
     def _end(self, *, idle: bool) -> None:
         record = self.record
@@ -296,7 +296,7 @@ class KeptLock(Kept):
     record: Holds
     _opening_s = IDLE_S
 
-    def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
+    def _holds_in(self, line: list[Waiter]) -> tuple[list[Waiter], int, Iterator[Any]]:
         thread, _, inner = line[0] if line else _OPENING
         holds = [(thread, Hold(self.fence, self.session_id, 1, inner=inner))] if thread else []
         return line[: inner + 1], thread, iter(holds)
@@ -315,10 +315,10 @@ class KeptSemaphore(Kept):
     record: Taken
     _opening_s = OPENING_S
 
-    def _holds_in(self, line: list[Turn]) -> tuple[list[Turn], int, Iterator[Any]]:
-        turns = line[: 1 if _OPENING in line else self._places]
-        permits = [(thread, self.session_id) for thread, _, _ in turns if thread]
-        return turns, len(permits), iter(permits)
+    def _holds_in(self, line: list[Waiter]) -> tuple[list[Waiter], int, Iterator[Any]]:
+        waiters = line[: 1 if _OPENING in line else self._places]
+        permits = [(thread, self.session_id) for thread, _, _ in waiters if thread]
+        return waiters, len(permits), iter(permits)
 
     def _forget(self) -> None:
         self.record.forget(self.session_id)
@@ -337,8 +337,8 @@ class Keepable(WithBlock, Proxy):
         """Asks the group. `timeout`: as a Lock's. `begun`: as for `Client.call`."""
         raise NotImplementedError
 
-    def _undo_turn(self, kept: Kept, turn: Turn) -> None:
-        """Releases a turn that was handed over to the group while its acquire was interrupted."""
+    def _undo_waiter(self, kept: Kept, waiter: Waiter) -> None:
+        """Releases a waiter that was handed over to the group while its acquire was interrupted."""
         raise NotImplementedError
 
     def _for_log(self) -> object:
@@ -359,15 +359,15 @@ class Keepable(WithBlock, Proxy):
         """Acquires through the line. `outer`: how many levels of the RLock this thread holds already."""
         if self._proxy_target is not kept.target and not self._join_keeping(kept):
             return self._ask_to_acquire(blocking, timeout)
-        turn = _new_tuple(Turn, (thread, _thread.allocate_lock(), outer))
+        waiter = _new_tuple(Waiter, (thread, _thread.allocate_lock(), outer))
         since = kept.clock() if timeout > 0 else 0.0
         give_way = None
         try:
-            granted = kept.enter(turn, blocking, timeout)
+            granted = kept.enter(waiter, blocking, timeout)
             if granted is None:
-                give_way = functools.partial(self._give_up_turn, kept, [turn])
+                give_way = functools.partial(self._give_up_waiter, kept, [waiter])
                 outer_waits.enter(give_way)
-                is_held = kept.wait_for_turn(turn, blocking, timeout)
+                is_held = kept.wait_for_turn(waiter, blocking, timeout)
                 granted = True if outer_waits.leave(give_way) and is_held else None
             if granted is not None:
                 if granted and thread not in kept.noted and fencing.note_kept(kept, thread):
@@ -376,40 +376,40 @@ class Keepable(WithBlock, Proxy):
                     kept.noted.add(thread)
                 return granted
             if outer:
-                kept.remove_turn(turn)
+                kept.remove_waiter(waiter)
                 return self.acquire(blocking, timeout)
             if timeout > 0:
                 timeout = max(timeout - (kept.clock() - since), 1e-6)  # 0 would be a call of another policy
-            return self._ask_to_acquire(blocking, timeout, functools.partial(kept.remove_turn, turn))
+            return self._ask_to_acquire(blocking, timeout, functools.partial(kept.remove_waiter, waiter))
         except BaseException:
             if give_way is None:
-                self._give_up_turn(kept, [turn])
+                self._give_up_waiter(kept, [waiter])
             else:
                 outer_waits.leave(give_way)
                 give_way()
             raise
 
-    def _give_up_turn(self, kept: Kept, pending: list[Turn]) -> None:
-        """Undoes the acquire whose turn is in `pending`, only once: a signal handler may make it give way, and then
+    def _give_up_waiter(self, kept: Kept, pending: list[Waiter]) -> None:
+        """Undoes the acquire whose waiter is in `pending`, only once: a signal handler may make it give way, and then
         raise.
         """
         while pending:
-            turn = pending.pop()
-            is_held = kept.hands_over(turn)
-            kept.remove_turn(turn)
+            waiter = pending.pop()
+            is_held = kept.hands_over(waiter)
+            kept.remove_waiter(waiter)
             with contextlib.suppress(RuntimeError):
-                turn.wake.release()
+                waiter.wake.release()
             if is_held:
-                self._undo_turn(kept, turn)
+                self._undo_waiter(kept, waiter)
 
     def _release_kept(self, kept: Kept, thread: int) -> bool:
         """Releases through the line. False: the thread holds nothing there."""
-        turn = kept.holder(thread)
-        if turn is None or (self._proxy_target is not kept.target and not self._join_keeping(kept)):
+        waiter = kept.holder(thread)
+        if waiter is None or (self._proxy_target is not kept.target and not self._join_keeping(kept)):
             return False
         try:
-            return kept.leave(turn)
+            return kept.leave(waiter)
         except BaseException:
-            if kept.hands_over(turn):
+            if kept.hands_over(waiter):
                 self._release_quietly()
             raise

@@ -23,7 +23,7 @@ from dthreading._client.proxies.holding.holds import (
     ConditionWait,
     Hold,
     Holds,
-    Turn,
+    Waiter,
     generation,
     is_in_fork,
     is_inherited,
@@ -93,7 +93,7 @@ class Ownable(Keepable):
             self._proxy_init(name)
             return
         self.__class__ = local  # which has the same layout
-        self._proxy_settled = False
+        self._proxy_resolved = False
         self._local_site = site
         self._local_begin()
 
@@ -120,7 +120,7 @@ class Ownable(Keepable):
 
     def locked(self) -> bool:
         """Whether anybody holds it, in any process. A round trip to the group, unless this process keeps it."""
-        if self._proxy_settled and (kept := self._proxy_holds.kept) is not None and kept.fence:
+        if self._proxy_resolved and (kept := self._proxy_holds.kept) is not None and kept.fence:
             is_held = kept.holder(ANYBODY) is not None
             if kept.is_open():
                 return is_held
@@ -137,8 +137,8 @@ class Ownable(Keepable):
             LockLost: the lease has ended, and the hold with it.
 
         """
-        if not self._proxy_settled:
-            self._proxy_settle()  # this process may hold it through another proxy
+        if not self._proxy_resolved:
+            self._proxy_resolve()  # this process may hold it through another proxy
         holds = self._proxy_holds
         holds.reset_use_count()  # only the group has new fences
         hold = holds.of_anybody(runtime.thread_token())
@@ -152,8 +152,8 @@ class Ownable(Keepable):
     def _check_valid(self, hold: Hold) -> None:
         check_valid(self._proxy_target, hold.session, hold.fence)
 
-    def _undo_turn(self, kept: Kept, turn: Turn) -> None:
-        if (hold := self._proxy_holds.of(turn.thread)) is not None and hold.fence == kept.fence:
+    def _undo_waiter(self, kept: Kept, waiter: Waiter) -> None:
+        if (hold := self._proxy_holds.of(waiter.thread)) is not None and hold.fence == kept.fence:
             self._release_quietly()
 
     def _ask_to_acquire(
@@ -205,7 +205,7 @@ class Ownable(Keepable):
 
     def _holds_kept(self) -> bool:
         """Whether this process keeps it, and this thread holds it."""
-        kept = self._proxy_holds.kept if self._proxy_settled else None
+        kept = self._proxy_holds.kept if self._proxy_resolved else None
         return kept is not None and kept.holder(runtime.thread_token()) is not None and kept.is_open()
 
     def _is_left_to_parent(self) -> bool:
@@ -215,7 +215,7 @@ class Ownable(Keepable):
         parent's hold, so it raises LockLost; except in a fork hook, since a lock that is acquired around a fork is
         released in both processes.
         """
-        if self._proxy_settled and self._proxy_holds.forker_held:
+        if self._proxy_resolved and self._proxy_holds.forker_held:
             if is_in_fork():
                 return True
             raise LockLost(
@@ -276,7 +276,7 @@ class Ownable(Keepable):
         if is_inherited(self._proxy_generation):
             if self._proxy_target.lifetime == Lifetime.PRIVATE:
                 self._proxy_set_name(names.private_name("forked"), ())
-        elif self._proxy_settled and self._proxy_holds.of_anybody(runtime.thread_token()) is not None:
+        elif self._proxy_resolved and self._proxy_holds.of_anybody(runtime.thread_token()) is not None:
             self._release_quietly(self._free_lock)
             self._proxy_holds.forget_all()
 
@@ -312,8 +312,8 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
         """
         if blocking is not True or timeout != -1:
             _thread.allocate_lock().acquire(blocking, timeout)  # raises what the running version raises
-        if not self._proxy_settled:
-            self._proxy_settle()  # the process may keep it through another proxy
+        if not self._proxy_resolved:
+            self._proxy_resolve()  # the process may keep it through another proxy
         holds = self._proxy_holds
         if (kept := holds.kept) is not None and not holds.has_thread(thread := runtime.thread_token()):
             return self._acquire_kept(kept, thread, 0, blocking, timeout)
@@ -329,7 +329,7 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
 
         """
         hold = None
-        if self._proxy_settled:
+        if self._proxy_resolved:
             thread, holds = runtime.thread_token(), self._proxy_holds
             if (kept := holds.kept) is not None and not holds.has_thread(thread) and self._release_kept(kept, ANYBODY):
                 return
@@ -371,7 +371,7 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
     def _exit_interrupted(self, before: Hold | None) -> None:  # noqa: ARG002 - used by RLock
         # Any hold on record belongs to this `with`.
         thread = runtime.thread_token()
-        hold = self._proxy_holds.of(thread) if self._proxy_settled else None
+        hold = self._proxy_holds.of(thread) if self._proxy_resolved else None
         if hold is not None:
             self._finish_release(thread, hold)
 
@@ -409,12 +409,12 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
         """Acquire the lock, or add a level of recursion if this thread holds it. The rest is as for `Lock.acquire`."""
         if blocking is not True or timeout != -1:
             _thread.RLock().acquire(blocking, timeout)
-        if not self._proxy_settled:
-            self._proxy_settle()  # this thread may hold it through another proxy
+        if not self._proxy_resolved:
+            self._proxy_resolve()  # this thread may hold it through another proxy
         holds = self._proxy_holds
         if (kept := holds.kept) is not None and not holds.has_thread(thread := runtime.thread_token()):
-            if (turn := kept.holder(thread)) is not None:
-                return self._acquire_kept(kept, thread, turn.outer + 1, blocking, timeout)
+            if (waiter := kept.holder(thread)) is not None:
+                return self._acquire_kept(kept, thread, waiter.outer + 1, blocking, timeout)
             if not kept.is_closed:
                 return self._acquire_kept(kept, thread, 0, blocking, timeout)
         hold = self._own_hold()
@@ -441,8 +441,8 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
                 that forked this one.
 
         """
-        if not self._proxy_settled:
-            self._proxy_settle()  # as in `acquire`
+        if not self._proxy_resolved:
+            self._proxy_resolve()  # as in `acquire`
         kept = self._proxy_holds.kept
         if kept is not None and self._release_kept(kept, runtime.thread_token()):
             return
@@ -474,10 +474,10 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
             self._finish_release(thread, hold)
             raise
 
-    def _before_exit(self) -> Hold | Turn | None:
-        return self._own_turn() or self._own_hold()
+    def _before_exit(self) -> Hold | Waiter | None:
+        return self._own_waiter() or self._own_hold()
 
-    def _exit_interrupted(self, before: Hold | Turn | None) -> None:
+    def _exit_interrupted(self, before: Hold | Waiter | None) -> None:
         # By now the hold on record may be that of an outer `with`.
         hold = self._own_hold()
         if hold is None:
@@ -505,12 +505,12 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
         else:
             self._proxy_holds.forget(hold)
 
-    def _own_turn(self) -> Turn | None:
-        kept = self._proxy_holds.kept if self._proxy_settled else None
+    def _own_waiter(self) -> Waiter | None:
+        kept = self._proxy_holds.kept if self._proxy_resolved else None
         return None if kept is None else kept.holder(runtime.thread_token())
 
     def _own_hold(self) -> Hold | None:
-        return self._proxy_holds.of(runtime.thread_token()) if self._proxy_settled else None
+        return self._proxy_holds.of(runtime.thread_token()) if self._proxy_resolved else None
 
     def _hold_from(self, answer: Answer) -> Hold:
         fence, depth = answer.value

@@ -272,8 +272,8 @@ class ReadWriteLock(Proxy):
     # --- the same for a thread and for a task, each identified by its token
 
     def _levels_of(self, thread: int) -> tuple[Level, ...]:
-        if not self._proxy_settled:
-            self._proxy_settle()
+        if not self._proxy_resolved:
+            self._proxy_resolve()
         return self._proxy_holds.by_thread.get(thread, ())
 
     def _begin_acquire(self, thread: int, writes: bool, *, waits: bool) -> Request | None:

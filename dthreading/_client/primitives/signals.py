@@ -20,7 +20,7 @@ from dthreading._client.primitives.kept_locks import Keepable, Kept, KeptSemapho
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import resizing
-from dthreading._client.proxies.holding.holds import Turn, generation, is_in_fork
+from dthreading._client.proxies.holding.holds import Waiter, generation, is_in_fork
 from dthreading._client.proxies.holding.losses import check_valid
 from dthreading._client.proxies.holding.permits_and_tasks import PARENTS, Taking
 from dthreading._client.proxies.proxy import Proxy
@@ -55,7 +55,7 @@ _LEFT_TO_PARENT = (
     "{}: this process was forked, and left the permit to its parent. To signal to another process, use a Semaphore(0)"
 )
 
-CHANGE_IN_TURN = CallPolicy(parks=True, on_lost=CHANGES)
+CHANGE_IN_ORDER = CallPolicy(parks=True, on_lost=CHANGES)
 """The policy of Barrier.abort and reset, which wait for a running action to end."""
 
 
@@ -100,8 +100,8 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
         seconds = timeout_in_seconds(timeout)
         waits = bool(blocking) and seconds != 0
         limit = -1 if seconds is None else seconds
-        if not self._proxy_settled:
-            self._proxy_settle()  # the process may keep it through another proxy
+        if not self._proxy_resolved:
+            self._proxy_resolve()  # the process may keep it through another proxy
         if (kept := self._proxy_taken.kept) is not None:
             if not self._proxy_taken.has_own() and not kept.is_crowded():
                 self._acquired_in = generation()
@@ -127,7 +127,7 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
                 self._release_quietly(lambda: Semaphore.release(self))
             raise
 
-    def _undo_turn(self, kept: Kept, turn: Turn) -> None:  # noqa: ARG002 - used by locks
+    def _undo_waiter(self, kept: Kept, waiter: Waiter) -> None:  # noqa: ARG002 - used by locks
         if kept.is_valid():
             self._release_quietly(lambda: Semaphore.release(self))
 
@@ -135,7 +135,7 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
         if self._acquired_in not in {None, generation()}:
             # A forked child has reached the end of its parent's `with`. The parent still uses that permit.
             raise LockLost(_LEFT_TO_PARENT.format(self._proxy_target))
-        if not self._proxy_settled or self._proxy_target.lifetime == _PRIVATE:
+        if not self._proxy_resolved or self._proxy_target.lifetime == _PRIVATE:
             return ()
         kept = self._proxy_taken.kept
         return self._proxy_taken.release_count, kept, kept and kept.holder(runtime.thread_token())
@@ -143,8 +143,8 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
     def _exit_interrupted(self, before: tuple[Any, ...] | None) -> None:
         # Permits are anonymous, so one whose release may have been sent must not be released again.
         if before:
-            release_count, kept, turn = before
-            is_held = release_count == self._proxy_taken.release_count and (turn is None or kept.hands_over(turn))
+            release_count, kept, waiter = before
+            is_held = release_count == self._proxy_taken.release_count and (waiter is None or kept.hands_over(waiter))
         else:
             is_held = before is None
         if is_held:
@@ -162,8 +162,8 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
         """
         if n < 1:
             raise ValueError("n must be one or more")
-        if not self._proxy_settled:
-            self._proxy_settle()  # as in `acquire`
+        if not self._proxy_resolved:
+            self._proxy_resolve()  # as in `acquire`
         if (kept := self._proxy_taken.kept) is not None and kept.fence:
             if n == 1 and self._release_kept(kept, runtime.thread_token()):
                 return
@@ -368,11 +368,11 @@ class Barrier(Proxy, standard_types.Barrier):
 
     def reset(self) -> None:
         """Return to the initial state. Current waiters get BrokenBarrierError."""
-        self._proxy_call("reset", (), CHANGE_IN_TURN)
+        self._proxy_call("reset", (), CHANGE_IN_ORDER)
 
     def abort(self) -> None:
         """Break the barrier: current and future waiters get BrokenBarrierError until it is reset."""
-        self._proxy_call("abort", (), CHANGE_IN_TURN)
+        self._proxy_call("abort", (), CHANGE_IN_ORDER)
 
     @property
     def parties(self) -> int:

@@ -57,7 +57,7 @@ moving: Final[dict[int, Proxy]] = {}
 _COUNTERPARTS: Final = (
     "_proxy_target",
     "_proxy_pin",
-    "_proxy_settled",
+    "_proxy_resolved",
     "_proxy_holds",
     "_proxy_taken",
     "_proxy_generation",
@@ -144,7 +144,7 @@ class Local(Proxy, metaclass=LocalClass):
         for name in _COUNTERPARTS:
             with contextlib.suppress(AttributeError):
                 delattr(self, name)
-        self._proxy_settled = False
+        self._proxy_resolved = False
 
     def _local_make_target(self) -> None:
         """Gives the object the name and target that it will have when it is shared."""
@@ -158,11 +158,11 @@ class Local(Proxy, metaclass=LocalClass):
                     self._local_make_target()
         return self._proxy_target.name
 
-    def _proxy_settle(self) -> None:
+    def _proxy_resolve(self) -> None:
         """Shares the object, because a method of the shared class was called on it, as by `map(Queue.get, queues)`."""
         share(self)
-        if not self._proxy_settled:
-            self._proxy_settle()
+        if not self._proxy_resolved:
+            self._proxy_resolve()
 
     # --- the moment in which it is shared
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The base class of all primitives and queues: a proxy, which knows its object's name and calls the group.
 
-A proxy *settles* (resolves its namespace and name) at its first use, not when it is made. `configure()` may follow the
+A proxy *resolves* its namespace and name at its first use, not when it is made. `configure()` may follow the
 import of the module that makes it, and a `Condition` may still give a name to an unnamed lock.
 """
 
@@ -63,7 +63,7 @@ class Proxy:
         "_local_site",
         "_proxy_named",
         "_proxy_pin",
-        "_proxy_settled",
+        "_proxy_resolved",
         "_proxy_target",
     )
 
@@ -83,7 +83,7 @@ class Proxy:
 
     _proxy_target: Target
     _proxy_named: names.Name
-    _proxy_settled: bool
+    _proxy_resolved: bool
     _proxy_pin: Pin
 
     if TYPE_CHECKING:
@@ -110,7 +110,7 @@ class Proxy:
             self._proxy_named = named
         assert local is not None
         self.__class__ = local
-        self._proxy_settled = False
+        self._proxy_resolved = False
         self._local_site = site
         self._local_begin(*arguments)
 
@@ -119,7 +119,7 @@ class Proxy:
         raise NotImplementedError
 
     def _proxy_set_name(self, named: names.Name, arguments: tuple[Any, ...]) -> None:
-        self._proxy_settled = False
+        self._proxy_resolved = False
         self._proxy_named = named
         lifetime = named.lifetime
         self._proxy_target = target = Target("", named.text, self._proxy_kind, arguments, lifetime)
@@ -129,15 +129,15 @@ class Proxy:
         elif named.attribute and self._proxy_kind.endswith("Queue"):
             exit_warning.note_unnamed_queue()
 
-    def _proxy_settle(self) -> None:
+    def _proxy_resolve(self) -> None:
         """Called at the first use. Two threads may run it at once; both do the same."""
         self._proxy_warn()
         target = self._proxy_target
-        target.namespace, target.name, target.lifetime = self._proxy_named.settle(config.bind())
+        target.namespace, target.name, target.lifetime = self._proxy_named.resolve(config.bind())
         if target.namespace.startswith("/"):
             target.namespace = former_projects.namespace_of(target)
         self._proxy_find_record()
-        self._proxy_settled = True  # last: other threads rely on it, and so does this one after an interrupt
+        self._proxy_resolved = True  # last: other threads rely on it, and so does this one after an interrupt
 
     def _proxy_warn(self) -> None:
         """Issues the pending PrivateNameWarning, once."""
@@ -165,8 +165,8 @@ class Proxy:
         begun: Callable[[], object] | None = None,
     ) -> Answer:
         """As `Client.call`. A change is made in the session of the caller's holds, if it has any."""
-        if not self._proxy_settled:
-            self._proxy_settle()
+        if not self._proxy_resolved:
+            self._proxy_resolve()
         target = self._proxy_target
         if not within and self._proxy_is_fenced:
             within = fencing.session_for(target, operation, policy)
@@ -225,7 +225,7 @@ class Proxy:
         """Restores `_proxy_state` on a proxy whose `__init__` has not run."""
         if state:
             self.__dict__.update(state)
-        if self._proxy_settled:
+        if self._proxy_resolved:
             self._proxy_find_record()
 
     def _proxy_relocated(self) -> None:
@@ -276,7 +276,7 @@ def _revive(cls: type[Proxy], group: tuple[str, Any], described: Any, state: dic
             f"{kind} {name!r} belongs to the group {cluster} ({', '.join(servers) or 'embedded'}), and this process is"
             f" bound to the group {here}"
         )
-    proxy._proxy_settled = True
+    proxy._proxy_resolved = True
     if servers == legacy_pickles.SERVERS:
         target.namespace = legacy_pickles.namespace_of(namespace, name, kind, lifetime)
         if target.namespace == namespace:

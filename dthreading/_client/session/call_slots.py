@@ -85,7 +85,7 @@ class CallSlots:
         count = 0
         for call_slot in self.all() if self.lent() else ():
             call = call_slot.call
-            if call_slot.undo is not None or (call is not None and not call.settled):
+            if call_slot.undo is not None or (call is not None and not call.completed):
                 count += 1
                 if count == 2:
                     break
@@ -105,8 +105,10 @@ class CallSlots:
 
     def in_resend_order(self) -> list[CallSlot]:
         """The call slots whose caller is not blocked, and may since have made a later call on another one: undos first,
-        then the others in the order of `PendingCall.turn`.
+        then the others in the order of `PendingCall.sequence`.
         """
         undone = [call_slot for call_slot in self.all() if call_slot.undo is not None]
-        turns = {call_slot: call.turn for call_slot in self.all() if (call := call_slot.pending) and call.turn}
-        return undone + sorted(turns, key=turns.__getitem__)
+        sequences = {
+            call_slot: call.sequence for call_slot in self.all() if (call := call_slot.pending) and call.sequence
+        }
+        return undone + sorted(sequences, key=sequences.__getitem__)

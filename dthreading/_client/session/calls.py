@@ -10,14 +10,24 @@ from typing import Any, Final, NamedTuple, Protocol
 from dthreading._client.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
 from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
-__all__ = ["Answer", "CallPolicy", "CallSession", "CallSlot", "OneWay", "PendingCall", "Request", "Target", "turns"]
+__all__ = [
+    "Answer",
+    "CallPolicy",
+    "CallSession",
+    "CallSlot",
+    "OneWay",
+    "PendingCall",
+    "Request",
+    "Target",
+    "sequence_numbers",
+]
 
 _NONE: Final = -1
 _ERROR: Final = int(Status.ERROR)
 _PARKED: Final = int(Status.PARKED)
 
-turns: Final = count(1)
-"""The source of `PendingCall.turn`."""
+sequence_numbers: Final = count(1)
+"""The source of `PendingCall.sequence`."""
 
 
 class CallPolicy(NamedTuple):
@@ -169,10 +179,10 @@ class PendingCall:
     sent       `sent`                              parked, withdrawn, answered, failed, abandoned
     parked     `sent`, `parked_at`                 withdrawn, answered, failed, abandoned
     withdrawn  `sent`, `withdrawn`                 answered, expired, failed, abandoned
-    answered   `settled`, `status`                 finished, abandoned; failed if its item's session has ended
-    expired    `settled`, `status`, `expired`      finished, if it was sent
-    failed     `settled`, and `lost` or `error`    none
-    finished   `settled`, `status`, `finished`     abandoned, if the caller is interrupted before it returns
+    answered   `completed`, `status`                 finished, abandoned; failed if its item's session has ended
+    expired    `completed`, `status`, `expired`      finished, if it was sent
+    failed     `completed`, and `lost` or `error`    none
+    finished   `completed`, `status`, `finished`     abandoned, if the caller is interrupted before it returns
     abandoned  `abandoned`                         none; its call slot is free once the undo is confirmed
 
     After an early answer the call stays answered, and its `unconfirmed` copy goes on from sent. `wake`, `reading`,
@@ -180,10 +190,40 @@ class PendingCall:
     """
 
     __slots__ = (
-        "abandoned", "arguments", "call_slot", "due", "error", "expired", "finished", "frame", "is_copy",
-        "is_deadlocked", "is_long", "lost", "noted", "number", "operation", "others", "parked_at", "policy",
-        "read_until", "reading", "sent", "session", "settled", "status", "taking", "target", "tell", "turn",
-        "unconfirmed", "unwaited", "value", "wake", "withdrawn", "within",
+        "abandoned",
+        "arguments",
+        "call_slot",
+        "completed",
+        "due",
+        "error",
+        "expired",
+        "finished",
+        "frame",
+        "is_copy",
+        "is_deadlocked",
+        "is_long",
+        "lost",
+        "noted",
+        "number",
+        "operation",
+        "others",
+        "parked_at",
+        "policy",
+        "read_until",
+        "reading",
+        "sent",
+        "sequence",
+        "session",
+        "status",
+        "taking",
+        "target",
+        "tell",
+        "unconfirmed",
+        "unwaited",
+        "value",
+        "wake",
+        "withdrawn",
+        "within",
     )  # fmt: skip
 
     def __init__(
@@ -219,8 +259,8 @@ class PendingCall:
         self.abandoned = False
         """Its caller has stopped waiting."""
         self.unwaited = False
-        """No caller waits for it: the thread that settles it frees its call slot."""
-        self.turn = 0
+        """No caller waits for it: the thread that completes it frees its call slot."""
+        self.sequence = 0
         """If not 0, its caller may make further calls before it is chosen. Such calls are resent in this order."""
         self.unconfirmed: PendingCall | None = None
         """After an early answer, the copy of this call that keeps the call slot until the log has answered too."""
@@ -234,7 +274,7 @@ class PendingCall:
         self.finished = False
         """Its caller has the answer, and the call slot is free."""
         self.parked_at: float | None = None
-        self.settled = False
+        self.completed = False
         """Set last, after the outcome: `status` and `value`, or `lost`, or `error`."""
         self.status = _NONE
         self.value: Any = None
@@ -255,33 +295,33 @@ class PendingCall:
     @property
     def has_failed(self) -> bool:
         """Whether it has ended with an error, and has left nothing to undo."""
-        return self.settled and (self.lost or self.error is not None or (self.status == _ERROR and self.finished))
+        return self.completed and (self.lost or self.error is not None or (self.status == _ERROR and self.finished))
 
     def record(self, status: int, value: Any, now: float) -> None:
         """Records the status and value of a reply."""
         if status != _ERROR:
             self.target.known = True
-        elif self.withdrawn and value == WITHDRAWN:  # the withdrawal has overtaken it, as while a host runs a method
+        elif self.withdrawn and value == WITHDRAWN:  # the withdrawal has overtaken it, as while a worker runs a method
             self.expire(self.policy.expired)
             return
         if status != _PARKED:
             self.status = status
             self.value = value
-            self.settled = True
+            self.completed = True
         elif self.parked_at is None:
             self.parked_at = now
 
     def expire(self, code: str) -> None:
-        """Settles a call that was withdrawn before the group applied it: with the error `code`, or else with False."""
+        """Completes a call that was withdrawn before the group applied it: with the error `code`, or else False."""
         self.expired = True
         self.status, self.value = (Status.ERROR, (code, "", ())) if code else (Status.OK, False)
-        self.settled = True
+        self.completed = True
 
     def copy(self) -> "PendingCall":
         """An unwaited copy of this call, on the same call slot."""
         copy = PendingCall(self.target, self.operation, self.arguments, self.policy, self.others)
         copy.session, copy.call_slot, copy.number = self.session, self.call_slot, self.number
-        copy.frame, copy.turn = self.frame, self.turn
+        copy.frame, copy.sequence = self.frame, self.sequence
         copy.sent = copy.unwaited = copy.is_copy = True
         return copy
 
@@ -313,4 +353,4 @@ class CallSlot:
         call = self.call
         if call is not None and call.unconfirmed is not None:
             call = call.unconfirmed
-        return None if call is None or call.settled else call
+        return None if call is None or call.completed else call

@@ -24,7 +24,7 @@ from collections import deque
 from typing import Final
 
 from dthreading._client.session.call_slots import CallSlots
-from dthreading._client.session.calls import CallSlot, OneWay, PendingCall, Target, turns
+from dthreading._client.session.calls import CallSlot, OneWay, PendingCall, Target, sequence_numbers
 from dthreading._client.session.endings import TAKES
 from dthreading._client.session.lease import Lease, State
 from dthreading._client.session.message_checks import (
@@ -61,7 +61,7 @@ class ClientSession:
         namespace: the namespace of the program's names.
         label: identifies this client to operators.
         ttl_ms: the requested lease.
-        news: collects the calls whose callers are to be woken, settled or parked. The one who wakes them clears it.
+        news: collects the calls whose callers are to be woken, completed or parked. The one who wakes them clears it.
         former: the client's previous session, which is over. The group ends it before it opens this one.
         doubt_s: how long a process that was suspended past its lease waits to learn whether its session was given a
         grace period.
@@ -81,7 +81,7 @@ class ClientSession:
         self.id = 0
         self.state = State.NEW
         self.over = False
-        """Invariant: never reset. Once set, nothing is begun or sent, and all pending calls are settled as lost."""
+        """Invariant: never reset. Once set, nothing is begun or sent, and all pending calls are completed as lost."""
         self.why_over = ""
         self.cut_short = False
         """Whether it ended with a pending call that cannot simply be retried."""
@@ -130,8 +130,8 @@ class ClientSession:
                 return False
             arguments = tuple([self.handles[value] if type(value) is Target else value for value in arguments])
         early = call.policy.early and not call.unwaited
-        if (early or call.unwaited) and not call.turn:
-            call.turn = next(turns)
+        if (early or call.unwaited) and not call.sequence:
+            call.sequence = next(sequence_numbers)
         call_slot = self._call_slots.borrow()
         number = call_slot.number + 1
         try:
@@ -145,8 +145,8 @@ class ClientSession:
         if call.unwaited:
             self._call_slots.unwaited[call] = True
         call.call_slot, call_slot.call = call_slot, call
-        # Published: from here on the serving thread may resend it or settle it as lost. If the session ended first, it
-        # was never sent and never will be.
+        # Published: from here on the serving thread may resend it or complete it as lost. If the session ended first,
+        # it was never sent and never will be.
         if self.over and not call.sent:
             return False
         ready = self._ready
@@ -176,7 +176,7 @@ class ClientSession:
             return False
         self._record_reply(addressee, reply, now)
         if addressee is not call:
-            self._settle(addressee)
+            self._complete(addressee)
         return True
 
     def _record_reply(self, call: PendingCall, reply: wire.Reply, now: float) -> None:
@@ -185,7 +185,7 @@ class ClientSession:
             call.record(status, value, now)
             return
         copy = call.copy()
-        if not call.settled and call.unconfirmed is None:  # else the serving thread has handled it meanwhile
+        if not call.completed and call.unconfirmed is None:  # else the serving thread has handled it meanwhile
             self._call_slots.unwaited[copy], call.unconfirmed = True, copy  # one statement, for Ctrl-C
             call.record(_OK, value[0], now)
 
@@ -250,12 +250,12 @@ class ClientSession:
 
     def submit(self, call: PendingCall) -> None:
         """Begins a call that `begin` could not: attaches its objects first, or keeps it until the session is open."""
-        if call.abandoned or call.settled:
+        if call.abandoned or call.completed:
             return
         if call.due and self._ready is None:
             self._with_due_time.append(call)
         if self.over or (call.within and call.within != self.id):
-            self._settle(call, lost=True)
+            self._complete(call, lost=True)
         elif not self.id:
             self._waiting.append(call)
         else:
@@ -265,15 +265,15 @@ class ClientSession:
                 begun = self.begin(call)
             except Exception as error:  # noqa: BLE001 - raised in the caller's thread
                 call.error = error
-                self._settle(call)
+                self._complete(call)
             else:
                 assert begun, "attached, and in a session that is not over"
 
     def withdraw(self, call: PendingCall, code: str = "") -> None:
         """Withdraws a call that has timed out; its caller waits for the final answer. A call that was never sent is
-        settled here, with the error `code`, or with False if that is "".
+        completed here, with the error `code`, or with False if that is "".
         """
-        if call.settled or call.withdrawn:
+        if call.completed or call.withdrawn:
             return
         call.withdrawn = True
         call_slot = call.call_slot
@@ -282,7 +282,7 @@ class ClientSession:
             return
         self.abandon(call)
         call.expire(code)
-        self._settle(call)
+        self._complete(call)
 
     def abandon(self, call: PendingCall) -> None:
         """Undoes a call whose caller has stopped waiting. Its call slot is not lent out until the undo is confirmed: a
@@ -290,7 +290,7 @@ class ClientSession:
         """
         call.abandoned = True
         if call.unconfirmed is not None:
-            call.settled = True  # it takes effect anyway
+            call.completed = True  # it takes effect anyway
             return
         # Idempotent: a caller that is interrupted during its cleanup abandons its call again.
         call_slot, call.call_slot = call.call_slot, None
@@ -312,14 +312,14 @@ class ClientSession:
         """Undoes the call, and makes its caller raise `error`."""
         self.abandon(call)
         call.error = error
-        self._settle(call)
+        self._complete(call)
 
     def refuse(self, error: Exception) -> None:
         """The group rejects this client: fails the calls that wait for the session to open."""
         waiting, self._waiting = self._waiting, deque()
         for call in waiting:
             call.error = error
-            self._settle(call)
+            self._complete(call)
 
     def detach(self, target: Target) -> None:
         """Releases the handle of a target whose last proxy is gone."""
@@ -345,9 +345,9 @@ class ClientSession:
         call_slot.call = None
         self._send(wire.Withdraw(self.id, call_slot.index, call.number, True))
 
-    def _settle(self, call: PendingCall, *, lost: bool = False) -> None:
+    def _complete(self, call: PendingCall, *, lost: bool = False) -> None:
         call.lost = lost
-        call.settled = True
+        call.completed = True
         if not call.unwaited:
             self.news.append(call)
         elif self._call_slots.unwaited.pop(call, False):
@@ -462,12 +462,12 @@ class ClientSession:
 
     @property
     def pending(self) -> list[PendingCall]:
-        """The calls that wait for an answer, in the order of `turn`."""
+        """The calls that wait for an answer, in the order of `sequence`."""
         calls = [
             *self._waiting,
             *(call for call_slot in self._call_slots.all() if (call := call_slot.pending) is not None),
         ]
-        return sorted(calls, key=lambda call: call.turn)
+        return sorted(calls, key=lambda call: call.sequence)
 
     def _on_accepted(self, now: float) -> None:
         """The group has accepted the session on this connection: resends all that may have been lost with the last."""
@@ -516,8 +516,8 @@ class ClientSession:
                 del self.handles[call.target]  # the next call attaches it again, when there may be room
         was_parked = call.parked_at is not None
         self._record_reply(call, reply, now)
-        if call.settled:
-            self._settle(call)
+        if call.completed:
+            self._complete(call)
         elif call.tell and not was_parked:
             self.news.append(call)
 
@@ -541,7 +541,7 @@ class ClientSession:
         self.why_over = why
         self.disconnected()
         for call in self.pending:
-            self._settle(call, lost=True)
+            self._complete(call, lost=True)
         self._waiting.clear()
 
     def _send(self, message: wire.ToReplica) -> None:

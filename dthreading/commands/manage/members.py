@@ -119,7 +119,7 @@ def _list(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
 
 
 def _add(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
-    learners = [group.newcomer(address) for address in dict.fromkeys(arguments.addresses)]
+    learners = [group.learner(address) for address in dict.fromkeys(arguments.addresses)]
     # Request all before waiting for any, so that they can join together.
     for learner in learners:
         group.ask("add", *learner, once=True)
@@ -132,7 +132,7 @@ def _remove(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
 
 
 def _replace(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
-    return group.ask("replace", group.member(arguments.member), *group.newcomer(arguments.address))
+    return group.ask("replace", group.member(arguments.member), *group.learner(arguments.address))
 
 
 def _transfer(arguments: argparse.Namespace, group: _Group) -> dict[str, Any]:
@@ -213,7 +213,7 @@ class _Group:
             same = [address for address in listed if address.rpartition(":")[0] == typed]
         return same[0] if len(same) == 1 else typed
 
-    def newcomer(self, address: str) -> tuple[str, bytes]:
+    def learner(self, address: str) -> tuple[str, bytes]:
         """The address and incarnation of a replica that is to become a member, from its own status.
 
         Raises:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Bundles a live class into the program that a host loads: its source, that of the user's functions and classes which
+"""Bundles a live class into the program that a worker loads: its source, that of the user's functions and classes which
 it uses, their constants, and imports of everything else. The rest of the user's code is not sent.
 """
 
@@ -42,7 +42,7 @@ from dthreading.objects.bundling.source import (
     registered_with,
     set_up_of,
 )
-from dthreading.objects.bundling.stripped_source import SHARED, annotated, is_on_every_host, is_own, strip
+from dthreading.objects.bundling.stripped_source import SHARED, annotated, is_in_every_worker, is_own, strip
 from dthreading.objects.bundling.validation import MUTABLE, check_attributes, check_methods, check_stores
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import MARK_MEMBER, Data, NotPlain, is_record
@@ -78,14 +78,14 @@ class Packed(NamedTuple):
 
     program: Program
     classes: dict[str, type]
-    """The classes whose instances may travel, by the names that a host has for them."""
+    """The classes whose instances may travel, by the names that a worker has for them."""
     origin: Origin
     packages: frozenset[str]
     """What it imports outside the standard library; and NumPy, if its annotations name that."""
 
     @property
     def needs_packages(self) -> bool:
-        """Whether a host needs more than the standard library."""
+        """Whether a worker needs more than the standard library."""
         return bool(self.packages)
 
 
@@ -133,13 +133,13 @@ class _Bundler:
         self._computed: list[tuple[type, ast.ClassDef, str]] = []
         self._set_up: list[Part] = []
         self._tables: list[tuple[str, str, int]] = []
-        """Module, name and size of the containers that a host fills again."""
+        """Module, name and size of the containers that a worker fills again."""
         self._places: list[tuple[str, int]] = []
         """File and line of each bundled definition; the first is the replicated class's."""
         self.packages: set[str] = set()
 
     def take(self, thing: Any) -> str:
-        """Bundles a class or function with all that it uses. Returns the name that it has in a host."""
+        """Bundles a class or function with all that it uses. Returns the name that it has in a worker."""
         known = self._taken.get(id(thing))
         if known is not None:
             return ".".join(known)
@@ -285,7 +285,7 @@ class _Bundler:
             return
         if name in where.closed:
             self._closed.add((where.module, name))
-        if (where.module, name) in self._closed and known != value:  # a host has one namespace per module
+        if (where.module, name) in self._closed and known != value:  # a worker has one namespace per module
             why = f"{where.own} uses {name}, which means something else in another text: pass it as an argument"
             raise _NoValue(why, use.line)
         if self._is_filled(value, name, where):
@@ -327,10 +327,10 @@ class _Bundler:
         self._tables.append((where.module, name, len(table)))
 
     def check_tables(self) -> None:
-        """Adds statements that raise unless the containers which a host fills again have their size here."""
+        """Adds statements that raise unless the containers which a worker fills again have their size here."""
         for module, name, size in self._tables:
             why = f"{name} is also filled outside of its file: put only named functions and plain data into it"
-            check = ast.parse(f"if len({name}) != {size}: raise NameError({why!r})")  # which the host tries again
+            check = ast.parse(f"if len({name}) != {size}: raise NameError({why!r})")  # which the worker tries again
             self.parts.append(Part(module, plain(check.body[0])))
 
     def _by_value(self, value: Any, use: _Use, where: _Where) -> None:
@@ -393,7 +393,7 @@ class _Bundler:
 
     def _take_set_up(self, value: Any, made: ast.stmt, where: _Where) -> None:
         """Bundles the statements that modify the value before the class is defined. Logging set-up is
-        left to the host.
+        left to the worker.
         """
         file, line = self._places[0]
         defined_in = type(value).__module__
@@ -430,7 +430,7 @@ class _Bundler:
                 self._add(where, f"${inner}", module, ast.Import([ast.alias(inner, f"${inner}")]))
 
     def _imports(self, module: str) -> None:
-        if not is_on_every_host(module):
+        if not is_in_every_worker(module):
             self.packages.add(module.partition(".")[0])
 
     def _assign(self, where: _Where, name: str, value: object, expression: ast.expr) -> None:
@@ -585,12 +585,12 @@ def _is_hidden(made: Any, name: str, where: _Where) -> bool:
 def _is_typed(cls: type, names: dict[str, Any]) -> bool:
     """Whether a third-party package took part in making the class, and may have read its annotations."""
     modules = {one.__module__ for one in (*cls.__mro__, *type(cls).__mro__)} - {cls.__module__, names.get("__name__")}
-    foreign = [one for one in modules if not is_on_every_host(one)]
+    foreign = [one for one in modules if not is_in_every_worker(one)]
     return hasattr(cls, "__attrs_attrs__") or not all(is_own(sys.modules.get(one), names) for one in foreign)
 
 
 def _origin_of(value: Any, use: _Use, where: _Where) -> tuple[str, str] | None:
-    """The module from which a host imports a function or class, and its name there. None: its source is bundled."""
+    """The module from which a worker imports a function or class, and its name there. None: its source is bundled."""
     name = getattr(value, "__name__", None)
     if not callable(value) or not isinstance(name, str):
         return None

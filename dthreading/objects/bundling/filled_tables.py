@@ -16,7 +16,7 @@ from dthreading.objects.bundling.stripped_source import locals_of
 __all__ = ["WHILE_DEFINED", "filling_statements", "is_registry", "is_running_before"]
 
 WHILE_DEFINED: Final = frozenset({"__init_subclass__", "__set_name__"})
-"""Hooks that run while classes are defined, and so do the same in every host."""
+"""Hooks that run while classes are defined, and so do the same in every worker."""
 
 _Function: TypeAlias = ast.FunctionDef | ast.AsyncFunctionDef
 

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from dthreading.objects.bundling.source import assigned_names, changed_by
 
-__all__ = ["SHARED", "annotated", "is_on_every_host", "is_own", "locals_of", "strip"]
+__all__ = ["SHARED", "annotated", "is_in_every_worker", "is_own", "locals_of", "strip"]
 
 SHARED: Final = frozenset({list, dict, set})
 """The mutable types that a module may use for constants."""
@@ -77,15 +77,15 @@ def locals_of(statement: ast.AST) -> frozenset[str]:
     return frozenset(arguments | {node.id for node in assigned_names(statement)})
 
 
-def is_on_every_host(module: str) -> bool:
-    """Whether every host has this module: it is part of Python or of dthreading."""
+def is_in_every_worker(module: str) -> bool:
+    """Whether every worker has this module: it is part of Python or of dthreading."""
     package = module.partition(".")[0]
     return package in sys.stdlib_module_names or package == "dthreading"
 
 
 def is_own(module: Any, names: dict[str, Any]) -> bool:
     """Whether a module is the user's: neither Python's nor installed, unless the class is installed with it."""
-    if not isinstance(module, ModuleType) or is_on_every_host(module.__name__):
+    if not isinstance(module, ModuleType) or is_in_every_worker(module.__name__):
         return False
     is_installed = "-packages" in (getattr(module, "__file__", None) or "-packages")
     return not is_installed or module.__name__.partition(".")[0] == str(names.get("__name__")).partition(".")[0]

@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
 """Refuses valid Python that a replicated class cannot use: state that the group would not keep, methods that callers
-could not call, and waits that would never end. What the source does not show, the host detects at run time.
+could not call, and waits that would never end. What the source does not show, the worker detects at run time.
 """
 
 from __future__ import annotations

@@ -7,11 +7,11 @@ from collections import deque
 from collections.abc import Callable
 from typing import Any
 
-__all__ = ["Hosting"]
+__all__ = ["LocalWorkers"]
 
 
-class Hosting:
-    """A leader's executor and its hosts, without processes.
+class LocalWorkers:
+    """A leader's executor and its workers, without processes.
 
     Args:
         machine: the group's state.
@@ -25,8 +25,8 @@ class Hosting:
 
         self._clock, self._apply = clock, apply
         self._proposed: deque[bytes] = deque()
-        self._hosts: dict[int, Any] = {}
-        self._executor = Executor(self._proposed.append, self._send_to_host, lambda *_: None)
+        self._workers: dict[int, Any] = {}
+        self._executor = Executor(self._proposed.append, self._send_to_worker, lambda *_: None)
         self._executor.start_leading(machine)
 
     @property
@@ -40,22 +40,22 @@ class Hosting:
         self._executor.applied(effects)
 
     def run_until_idle(self) -> None:
-        """Runs hosts and applies their proposals until nothing is left to do."""
+        """Runs workers and applies their proposals until nothing is left to do."""
         self._executor.now_ms = int(self._clock() * 1000)
         self._executor.tick()
-        while self._proposed or (busy := [number for number, host in self._hosts.items() if host.due]):
+        while self._proposed or (busy := [number for number, worker in self._workers.items() if worker.due]):
             if self._proposed:
                 self._apply(self._proposed.popleft())
             else:
-                self._executor.on_host_message(busy[0], self._hosts[busy[0]].take())
+                self._executor.on_worker_message(busy[0], self._workers[busy[0]].take())
 
-    def _send_to_host(self, number: int, message: tuple[Any, ...] | None) -> None:
+    def _send_to_worker(self, number: int, message: tuple[Any, ...] | None) -> None:
         if message is None:
-            del self._hosts[number]
+            del self._workers[number]
         elif message[0] is None:
             from replicas.classes.library import Clock  # noqa: PLC0415
-            from replicas.classes.worker import Host  # noqa: PLC0415 - as above
+            from replicas.classes.worker import Worker  # noqa: PLC0415 - as above
 
-            self._hosts[number] = Host(Clock(self._clock), lambda *_: None)
+            self._workers[number] = Worker(Clock(self._clock), lambda *_: None)
         else:
-            self._hosts[number].step(message)
+            self._workers[number].step(message)

@@ -88,7 +88,7 @@ class LocalClient(BaseClient):
 
     def is_parked(self, call: PendingCall) -> bool:
         self._group.catch_up()
-        return not call.settled
+        return not call.completed
 
     def call_each(self, target: Target, operation: str, each: Iterable[tuple[Any, ...]], manner: CallPolicy) -> None:
         for arguments in each:
@@ -173,11 +173,11 @@ class LocalClient(BaseClient):
     def _wait(self, call: PendingCall, deadline: Deadline | None) -> bool:
         if deadline is not None:
             self._group.clock.wait(call.wake, deadline.last)
-            if not call.settled:
+            if not call.completed:
                 self.withdraw(call)
-        while not call.settled:  # the clock releases `wake` too
+        while not call.completed:  # the clock releases `wake` too
             if self._group.stopping:
-                call.error, call.settled = self._unreachable(str(call)), True
+                call.error, call.completed = self._unreachable(str(call)), True
             else:
                 call.wake.acquire()
         return True

@@ -26,7 +26,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.calls.life_cycle import new_wake
 from dthreading._client.proxies import process_records
 from dthreading._client.settings import config
-from dthreading.testing.local.class_workers import Hosting
+from dthreading.testing.local.class_workers import LocalWorkers
 from dthreading.testing.local.clients import CLUSTER, LocalClient
 from dthreading.testing.local.clocks import Clock
 from dthreading.testing.local.current_client import CurrentClient
@@ -59,7 +59,7 @@ class LocalGroup:
         self._kinds = EntryKind
         self._ballot = Ballot(1, 1)
         self._clients: dict[int, LocalClient] = {}
-        self._hosting = Hosting(self.machine, self.clock.time, self._apply)
+        self._workers = LocalWorkers(self.machine, self.clock.time, self._apply)
         self._opened: dict[bytes, int] = {}
         # A SimpleQueue, since finalizers put into it in the middle of any call, and only that kind is reentrant.
         self._work: queue.SimpleQueue[Callable[[], object] | None] = queue.SimpleQueue()
@@ -130,9 +130,9 @@ class LocalGroup:
             self._requests.popleft()
 
     def _apply_and_run_methods(self, command: bytes, kind: int | None = None) -> None:
-        self._hosting.run_until_idle()
+        self._workers.run_until_idle()
         self._apply(command, kind)
-        self._hosting.run_until_idle()
+        self._workers.run_until_idle()
 
     def catch_up(self) -> None:
         """Returns when everything submitted so far has been applied."""
@@ -161,7 +161,7 @@ class LocalGroup:
     def _run(self) -> None:
         while True:
             try:
-                work = self._work.get(timeout=self._hosting.pause_s)
+                work = self._work.get(timeout=self._workers.pause_s)
             except queue.Empty:
                 work = functools.partial(self._apply_and_run_methods, b"", self._kinds.NOOP)
             if work is None:
@@ -172,7 +172,7 @@ class LocalGroup:
         kind = self._kinds.COMMAND if kind is None else kind
         effects = self.machine.apply(self._entry(self.machine.applied + 1, self._ballot, kind, command))
         self.faults += effects.faults
-        self._hosting.applied(effects)
+        self._workers.applied(effects)
         for session, nonce in effects.opened:
             self._opened[nonce] = session
         for session, message in effects.replies:

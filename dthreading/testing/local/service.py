@@ -133,7 +133,7 @@ class LocalService:
     # --- the group's thread
 
     def step(self, message: wire.Message) -> None:
-        """Passes a message to the session, and wakes the callers that it has settled."""
+        """Passes a message to the session, and wakes the callers that it has completed."""
         self._session.step(message, NOW)
         self._wake_callers()
 

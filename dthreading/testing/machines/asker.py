@@ -18,8 +18,8 @@ from dthreading.testing.groups import ask_each
 def main() -> None:
     """Serves requests until the end of input."""
     for line in sys.stdin:
-        servers, question, about, timeout_s = json.loads(line)
-        answers: list[Any] = ask_each(config.current(), servers, question, tuple(about), timeout_s)
+        servers, query_name, about, timeout_s = json.loads(line)
+        answers: list[Any] = ask_each(config.current(), servers, query_name, tuple(about), timeout_s)
         print(json.dumps(answers, default=bytes.hex), flush=True)
 
 

@@ -95,14 +95,14 @@ class MachineGroup(Group):
         self.network.heal()
         super().heal()
 
-    def _ask_each(self, servers: list[str], question: str, about: tuple[object, ...], timeout_s: float) -> list[Any]:
+    def _ask_each(self, servers: list[str], query_name: str, about: tuple[object, ...], timeout_s: float) -> list[Any]:
         """Asks from a machine of the network, which this process is not part of."""
         if self._asker is None:
             command = sys.executable, "-m", "dthreading.testing.machines.asker"
             environment = {**self.terms.environment, **self.environment()}
             operator = self.network.host("operator")
             self._asker = operator.start(*command, cwd=self.directory, env=environment, **TEXT_PIPES)
-        write_json(self._asker, [servers, question, about, timeout_s])
+        write_json(self._asker, [servers, query_name, about, timeout_s])
         answers: list[Any] = json.loads(read_line(self._asker))
         return answers
 

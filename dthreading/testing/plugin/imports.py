@@ -53,8 +53,8 @@ class Imports:
     def repeat(self) -> None:
         """Repeats the calls, in the namespace that the proxies point to now."""
         for proxy, *call in self._calls:
-            if not proxy._proxy_settled:
-                proxy._proxy_settle()
+            if not proxy._proxy_resolved:
+                proxy._proxy_resolve()
             ask: Any = getattr(
                 proxy, "_shared_ask", proxy._proxy_call
             )  # an object of a user's class may have to add that first

@@ -40,7 +40,7 @@ from dthreading.testing.plugin.wait_timeouts import Waits
 
 __all__ = ["Isolation"]
 
-SETTLED_S: Final = 1.0
+CLEAN_UP_S: Final = 1.0
 """What is still held after this long counts as a leftover: some replicas learn of a release a moment later."""
 
 OURS: Final = frozenset({"dthreading", "contextlib"})
@@ -101,7 +101,7 @@ class Isolation:
         self._last_leftovers: set[Leftover] = set()
         """The leftovers of the last test."""
         self._closed_clients: weakref.WeakSet[Client] = weakref.WeakSet()
-        self._originals = Proxy._proxy_settle, Client.call
+        self._originals = Proxy._proxy_resolve, Client.call
         self._excepthook: Any = None
         self._patch()
 
@@ -148,12 +148,12 @@ class Isolation:
                 self.ignore_present_leftovers()
         self.calls = 0
 
-    def settle(self, proxy: Proxy, namespace: str) -> None:
+    def resolve(self, proxy: Proxy, namespace: str) -> None:
         """Binds that proxy to another namespace, for the rest of this test."""
         here = config.bind()
         config._bound = here._replace(namespace=namespace)
         try:
-            proxy._proxy_settle()
+            proxy._proxy_resolve()
         finally:
             config._bound = here
 
@@ -163,10 +163,10 @@ class Isolation:
         config.unbind()
         for reference in [*self._used.values(), *private.values()]:  # also private ones that have been shared
             proxy = reference()
-            if proxy is not None and getattr(proxy, "_proxy_settled", False) and proxy._proxy_target.create:
+            if proxy is not None and getattr(proxy, "_proxy_resolved", False) and proxy._proxy_target.create:
                 named = proxy._proxy_named
                 arguments = proxy._proxy_target.arguments
-                proxy._proxy_settled = False
+                proxy._proxy_resolved = False
                 proxy._proxy_point_to(Target("", named.text, proxy._proxy_kind, arguments, int(named.lifetime)))
         self._used.clear()
         self._lines.clear()
@@ -178,7 +178,7 @@ class Isolation:
     def end(self) -> None:
         """Removes the patches, and restores the environment."""
         self.leave()
-        Proxy._proxy_settle, Client.call = self._originals  # type: ignore[method-assign]
+        Proxy._proxy_resolve, Client.call = self._originals  # type: ignore[method-assign]
         for name in _variables():
             del os.environ[name]
         os.environ.update(self._original_variables)
@@ -201,7 +201,7 @@ class Isolation:
 
         Each is reported once. Nothing is reported if no replica answers.
         """
-        deadline = time.monotonic() + SETTLED_S
+        deadline = time.monotonic() + CLEAN_UP_S
         while (left := self._find_leftovers()) and time.monotonic() < deadline:
             time.sleep(0.02)
         self._reported.update(left)
@@ -214,7 +214,7 @@ class Isolation:
         own = {left for left in self._last_leftovers if left.session == client.session}
         settings = config.current()
         for session in {left.session for left in self._last_leftovers - own}:
-            ask_each(settings, settings.servers, "end", (session, "the end of a test"), SETTLED_S)
+            ask_each(settings, settings.servers, "end", (session, "the end of a test"), CLEAN_UP_S)
         known = {thing for thing, (_, target) in self._lines.items() if target.kind in HELD}
         held = {left for left in own if left.what == "holds" and left.thing in known}
         for left in held:
@@ -240,7 +240,7 @@ class Isolation:
         settings = config.current()
         if link is not None:  # that replica has answered our calls, so it knows them all; others may be behind
             settings = settings._replace(servers=(link.name, *settings.servers))
-        answers = ask_each(settings, settings.servers, "sessions", (), SETTLED_S)
+        answers = ask_each(settings, settings.servers, "sessions", (), CLEAN_UP_S)
         rows = next((answer for answer in answers if answer is not None), ())
         left: dict[Leftover, str] = {}
         for row in rows:
@@ -273,11 +273,11 @@ class Isolation:
     # --- tracking
 
     def _patch(self) -> None:
-        settle, call = self._originals
+        resolve, call = self._originals
 
-        @functools.wraps(settle)
-        def settled(proxy: Proxy) -> None:
-            settle(proxy)
+        @functools.wraps(resolve)
+        def resolving(proxy: Proxy) -> None:
+            resolve(proxy)
             self.calls += 1
             self._used[id(proxy)] = weakref.ref(proxy)
 
@@ -311,7 +311,7 @@ class Isolation:
                 self._imports.note(proxy, operation, arguments, policy)
             return answer
 
-        Proxy._proxy_settle, Client.call = settled, called  # type: ignore[method-assign, assignment]
+        Proxy._proxy_resolve, Client.call = resolving, called  # type: ignore[method-assign, assignment]
 
 
 def _variables() -> dict[str, str]:

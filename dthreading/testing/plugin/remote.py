@@ -49,7 +49,7 @@ class GroupServer:
         self.passage = 0
         """A loopback port of this host, which workers on other machines reach through this server."""
         self._group = group
-        self._turn = threading.Condition()
+        self._released = threading.Condition()
         self._test = ""
         self._users = 0
         self._ended: dict[str, str] = {}
@@ -114,7 +114,7 @@ class GroupServer:
     def _kill_or_stop(self, method: str, replicas: list[Replica | str], worker: str) -> Any:
         """Kills or stops replicas. Refuses if several workers, running the same line, would together end a majority."""
         chosen = {self._group.find(replica).name for replica in replicas or self._group.replicas}
-        with self._turn:
+        with self._released:
             alive = {replica.name for replica in self._group.replicas if replica.alive}
             others = sorted(name for name, by in self._ended.items() if by != worker and name not in alive)
             if others and 2 * len(alive - chosen) <= len(self._group.replicas):
@@ -131,8 +131,8 @@ class GroupServer:
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
         """As `Group.in_hand`, after waiting until no other test has the group."""
-        with self._turn:
-            self._turn.wait_for(lambda: not self._users or self._test == test)
+        with self._released:
+            self._released.wait_for(lambda: not self._users or self._test == test)
             if not self._users:
                 self._group.put_back()
                 self._ended.clear()
@@ -141,9 +141,9 @@ class GroupServer:
         try:
             yield
         finally:
-            with self._turn:
+            with self._released:
                 self._users -= 1
-                self._turn.notify_all()  # first, so that they also wake if the restore fails
+                self._released.notify_all()  # first, so that they also wake if the restore fails
                 if not self._users:
                     self._group.put_back()
 

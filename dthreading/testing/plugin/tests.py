@@ -253,7 +253,7 @@ class Tests:
     def worker_lock(self) -> dthreading.Lock:
         """A lock that all workers of the run share, whichever test they are in."""
         lock = dthreading.Lock(name="worker_lock")
-        self._isolation.settle(lock, self._given["run"])
+        self._isolation.resolve(lock, self._given["run"])
         return lock
 
     def worker_barrier(self) -> dthreading.Barrier:
@@ -265,7 +265,7 @@ class Tests:
                 pytrace=False,
             )
         barrier = dthreading.Barrier(self._workers, timeout=BARRIER_S, name=BARRIER)
-        self._isolation.settle(barrier, self._own_namespace)  # also where tests share a namespace: one may break it
+        self._isolation.resolve(barrier, self._own_namespace)  # also where tests share a namespace: one may break it
         return barrier
 
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Users' classes as they travel: what clients and the hosts beside a leader both know of them.
+"""Users' classes as they travel: what clients and the workers beside a leader both know of them.
 
 `syntax_trees` serializes a class's syntax tree, and `program` bundles it with all that it needs. `marks` has the
 decorators. `data` serializes arguments, answers and errors; `pickled` does so for answers that are not plain data.

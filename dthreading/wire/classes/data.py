@@ -46,8 +46,8 @@ __all__ = [
 ]
 
 MARK_MEMBER: Final = "it"
-"""In a host, a module's sentinel (`MISSING = object()`) is the only member of an enum, so it keeps its identity on the
-wire.
+"""In a worker, a module's sentinel (`MISSING = object()`) is the only member of an enum, so it keeps its identity on
+the wire.
 """
 
 NESTING_MAX: Final = 40
@@ -94,7 +94,7 @@ class NumPy(Enum):
 
     REFUSED = auto()
     ARRAYS = auto()
-    """Scalars become Python's own, so that a host needs NumPy only for arrays."""
+    """Scalars become Python's own, so that a worker needs NumPy only for arrays."""
     ALL = auto()
 
 
@@ -206,7 +206,7 @@ _READERS: Final[dict[str, Reader]] = {
 
 
 class Data:
-    """The encoder and decoder of one side, caller or host.
+    """The encoder and decoder of one side, caller or worker.
 
     Args:
         classes: the classes and sentinels (`MISSING = object()`) that are bundled with the replicated class, by the
@@ -274,7 +274,7 @@ class Data:
 
     def tagged(self, value: Any, exactly: bool) -> tuple[Any, ...]:
         """The tag and parts of a value that msgpack cannot represent."""
-        cls = value.__class__  # a host's `Table` reports the class that it replaces
+        cls = value.__class__  # a worker's `Table` reports the class that it replaces
         if exactly and (cls is defaultdict or type(getattr(value, "tzinfo", None)).__name__ == "ZoneInfo"):
             raise NotPlain
         if (writer := WRITERS.get(cls)) is not None:

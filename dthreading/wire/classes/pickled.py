@@ -2,7 +2,7 @@
 """Pickles that refer to a replicated class's own classes and functions by name, which each side resolves in its own
 way.
 
-Hosts write them, and load those that hosts have written. Nothing that a client has sent is loaded as a pickle.
+Workers write them, and load those that workers have written. Nothing that a client has sent is loaded as a pickle.
 
 Stored data names this module, so it cannot be renamed.
 """

@@ -117,8 +117,8 @@ class DatabaseDaemon(Daemon):
 
     # --- requests
 
-    def _turn(self) -> None:
-        super()._turn()
+    def _run_once(self) -> None:
+        super()._run_once()
         consensus = self._database
         if self._halted or self.core is None:
             return
@@ -144,7 +144,7 @@ class DatabaseDaemon(Daemon):
             self.snapshots.run_then(lambda: self._run_task(task), lambda done: self._task_done(task, done, gives_back))
 
     def _ask(self) -> None:
-        request, self._database.question = self._database.question, None
+        request, self._database.request = self._database.request, None
         if request is not None:
             self._appends = type(request) is Append
             self._link.ask(request)

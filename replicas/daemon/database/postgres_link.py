@@ -87,7 +87,7 @@ class PostgresLink:
         self._given_up: Connection | None = None
         self._location = Location("", "")
         self._descriptor = -1
-        self._question: DatabaseRequest | None = None
+        self._request: DatabaseRequest | None = None
         self._result: PGresult | None = None
         self._error = ""  # why the request, or the next one, is lost
         self._silence = Silence(-1, 0.0)
@@ -99,8 +99,8 @@ class PostgresLink:
 
     def ask(self, request: DatabaseRequest) -> None:
         """Sends a request. The previous one must have been answered."""
-        assert self._question is None
-        self._question = request
+        assert self._request is None
+        self._request = request
         if self._connection is not None:
             self._send(self._connection)
         elif self._error:  # the next connection may lead to another database
@@ -110,12 +110,12 @@ class PostgresLink:
 
     def is_uploading(self, longer_than_s: float) -> bool:
         """Whether a large batch has been on its way for that long."""
-        is_pending = self._connection is not None and self._question is not None
+        is_pending = self._connection is not None and self._request is not None
         return is_pending and self._batch_bytes >= LARGE_BYTES and self._loop.time() > self.asked_s + longer_than_s
 
     def check_timeout(self, patience_s: float) -> None:
         """Gives up a request of which no byte has moved for `patience_s`. Called periodically."""
-        if self._connection is None or self._question is None:
+        if self._connection is None or self._request is None:
             return
         patience_s += min(self._batch_bytes // UNSEEN_BYTES_PER_S, UNSEEN_S_MAX)
         if self._silence.seconds(self._loop.time()) > patience_s:
@@ -124,7 +124,7 @@ class PostgresLink:
 
     def close(self) -> None:
         """Closes the connection; a pending request gets no answer."""
-        self._question = None
+        self._request = None
         self._break("")
         if self._given_up is not None:
             self._given_up.close()
@@ -152,7 +152,7 @@ class PostgresLink:
         # libpq closes its descriptor when the connection breaks, before we can remove it from epoll.
         self._descriptor = os.dup(connection.fileno())
         self._loop.sockets.watch(self._descriptor, select.EPOLLIN, self._ready)
-        if self._question is not None:
+        if self._request is not None:
             self._send(connection)
 
     def _warned(self, warning: psycopg.errors.Diagnostic) -> None:
@@ -168,20 +168,20 @@ class PostgresLink:
                 self._given_up = connection
             else:
                 connection.close()
-        if self._question is not None:
+        if self._request is not None:
             self._loop.call_soon(self._lost)
 
     def _lost(self) -> None:
         why, self._error = self._error, ""
-        if self._question is not None:
-            self._question = None
+        if self._request is not None:
+            self._request = None
             self._answered(Lost(why))
 
     # --- a request
 
     def _send(self, connection: Connection) -> None:
         values: tuple[int | str | bytes, ...]
-        match self._question:
+        match self._request:
             case Append(term, batch, begins):
                 name, values = b"begin" if begins else b"append", (term, *batch)
             case Confirm(term):
@@ -191,13 +191,13 @@ class PostgresLink:
             case Take(former, term, leader, doubt):
                 name, values = b"take", (former, term, leader, int(doubt), *self._location)
             case _:
-                raise AssertionError(self._question)
+                raise AssertionError(self._request)
         values = (connection.group, *values)
         formats = [int(type(value) is bytes) for value in values]
         words = [value if isinstance(value, bytes) else str(value).encode() for value in values]
         self.asked_s = self._loop.time()
         self._silence = Silence(self._descriptor, self.asked_s)
-        self._batch_bytes = len(self._question.batch.entries) if type(self._question) is Append else 0
+        self._batch_bytes = len(self._request.batch.entries) if type(self._request) is Append else 0
         self._sets_timeout = self._allows_huge != (self._batch_bytes >= HUGE_BYTES)
         try:
             if self._sets_timeout:
@@ -221,13 +221,13 @@ class PostgresLink:
             if self._sets_timeout:
                 self._send(self._connection)
                 return
-            answer = self._found(result) if type(self._question) is Read else Written(result.command_tuples == 1)
+            answer = self._found(result) if type(self._request) is Read else Written(result.command_tuples == 1)
         except psycopg.Error as error:
             self._break(reason(error))
             return
         if type(answer) is Found:  # `DatabaseLog` writes nothing more if it is not its group
             self._connection.group = answer.group
-        self._question = None
+        self._request = None
         self._answered(answer)
 
     def _receive(self, libpq: pq.abc.PGconn, events: int) -> PGresult | None:
@@ -237,7 +237,7 @@ class PostgresLink:
         if events & select.EPOLLOUT and not libpq.flush():
             self._loop.sockets.watch_for(self._descriptor, select.EPOLLIN)
         libpq.consume_input()
-        while self._question is not None and not libpq.is_busy():
+        while self._request is not None and not libpq.is_busy():
             result = libpq.get_result()
             if result is None:
                 result, self._result = self._result, None

@@ -55,7 +55,7 @@ class Backups:
             ProtocolError: the query is invalid.
 
         """
-        match query.question, query.arguments:
+        match query.name, query.arguments:
             case "backup.begin", () if rights.namespaces:
                 self._send(connection, Answer(query.number, f"{rights.whose} is not for all namespaces"))
             case "backup.begin", () if not core.machine.applied:
@@ -68,7 +68,7 @@ class Backups:
             case "backup.next", () if connection in self._wanted:
                 self._next(connection, query.number, core.paxos.configuration.cluster)
             case _:
-                raise ProtocolError(f"no question {query.question[:40]!r} is known here")
+                raise ProtocolError(f"no question {query.name[:40]!r} is known here")
 
     def gone(self, connection: int) -> None:
         """Drops that connection's backup."""

@@ -45,7 +45,7 @@ def open_storage(options: Options) -> Iterator[Storage | MemoryStorage]:
             storage.format(os.urandom(16))
         mark = CorruptionMark.decode(storage.identity.formation) if storage.identity is not None else None
         if mark is not None:
-            raise FatalError(ExitCode.DIVERGED, f"{options.data_dir} must not be used any more: {mark.sentence}")
+            raise FatalError(ExitCode.DIVERGED, f"{options.data_dir} must not be used any more: {mark.message}")
         yield storage
 
 

@@ -60,11 +60,11 @@ class SnapshotKeeper:
     """Does the replica's snapshot work."""
 
     def __init__(
-        self, storage: Storage | MemoryStorage, loop: asyncio.AbstractEventLoop, host: SnapshotHandler
+        self, storage: Storage | MemoryStorage, loop: asyncio.AbstractEventLoop, handler: SnapshotHandler
     ) -> None:
         self._storage = storage
         self._loop = loop
-        self._host = host
+        self._handler = handler
         self._worker = Worker("dthreading-snapshots", loop, self._failed)
         self._preparing = False  # whether `_prepare` is queued
         # These two belong to the thread.
@@ -109,7 +109,7 @@ class SnapshotKeeper:
     def _failed(self, error: Exception) -> None:
         if not isinstance(error, StorageFailed):  # a bug, which ends the process as it would have in the loop
             raise RuntimeError("making or loading a snapshot failed") from error  # noqa: TRY004 - no wrong argument
-        self._host.disk_failed(error)
+        self._handler.disk_failed(error)
 
     # --- on the thread
 
@@ -136,7 +136,7 @@ class SnapshotKeeper:
         durable = self._storage.snapshot
         if not self._worker.stopped and durable is not None and durable.slot == header.slot:
             log.info("snapshot of slot %d is durable: %d bytes", header.slot, writer.offset)
-            self._loop.call_soon_threadsafe(self._host.snapshot_saved, header.slot, header.chain)
+            self._loop.call_soon_threadsafe(self._handler.snapshot_saved, header.slot, header.chain)
 
     def _serve(self, work: ServeSnapshot) -> None:
         header = self._storage.snapshot
@@ -148,7 +148,7 @@ class SnapshotKeeper:
         data = self._storage.read_snapshot(offset, PART_BYTES)
         last = offset + len(data) >= header.size
         part = SnapshotPart(header.slot, header.encode(), offset, data, last, header.size)
-        self._loop.call_soon_threadsafe(self._host.snapshot_part, work.replica, part)
+        self._loop.call_soon_threadsafe(self._handler.snapshot_part, work.replica, part)
 
     def _keep(self, part: SnapshotPart) -> None:
         try:
@@ -178,7 +178,7 @@ class SnapshotKeeper:
     def _install(self, writer: SnapshotWriter | MemorySnapshotWriter) -> None:
         header = writer.finish()
         machine = restored(self._storage)
-        self._loop.call_soon_threadsafe(self._host.snapshot_installed, header, machine)
+        self._loop.call_soon_threadsafe(self._handler.snapshot_installed, header, machine)
 
 
 def restored(storage: Storage | MemoryStorage) -> Machine:

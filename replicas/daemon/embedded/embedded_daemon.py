@@ -89,11 +89,11 @@ class EmbeddedDaemon(Daemon):
         super().on_client_message(connection, message, body)
 
     def asked(self, connection: int, query: Query, body: bytes) -> None:
-        if query.question == "ends":
+        if query.name == "ends":
             self.clients.send(
                 connection, Answer(query.number, self._queues_lost_with(self.clients.process(connection)))
             )
-        elif query.question == "home" and self.core is not None:
+        elif query.name == "home" and self.core is not None:
             match query.arguments:
                 case str() as script, str() as name, str() as kind, str() as asking:
                     namespace = self._legacy_names().namespace_of_pickled(script, name, kind, asking)

@@ -111,8 +111,8 @@ class Overview:
             self._round[key].add_done_callback(lambda task: task.cancelled() or task.exception())
         return self._round[key]
 
-    def _ask(self, *question: Any) -> asyncio.Task[Any]:
-        return self._once(question, lambda: self._members.ask(*question))
+    def _ask(self, *query: Any) -> asyncio.Task[Any]:
+        return self._once(query, lambda: self._members.ask(*query))
 
     async def _latest(self, tasks: dict[Any, asyncio.Task[Any]]) -> dict[Any, Any]:
         """The tasks' results by key, or else those of the last round, so that a stalled member delays nobody."""
@@ -132,12 +132,12 @@ class Overview:
         statuses = {self._own: own} | {address: status for (address, _), status in said.items() if status}
         return dict(sorted(statuses.items(), key=lambda each: each[1]["replica"] != own["leader"]))
 
-    async def _listed(self, statuses: dict[str, dict[str, Any]], *question: Any) -> Any:
+    async def _listed(self, statuses: dict[str, dict[str, Any]], *query: Any) -> Any:
         """The answer of the first replica that gives one. The leader comes first: it has applied most, and alone knows
         leases.
         """
         for address, status in statuses.items():
-            if status.get("shows") and (listed := await self._ask(address, *question)) is not None:
+            if status.get("shows") and (listed := await self._ask(address, *query)) is not None:
                 return listed
         raise ConnectionError("no replica answers")
 

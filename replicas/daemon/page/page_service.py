@@ -92,7 +92,7 @@ class PageService:
 
         """
         clients = self._daemon.clients
-        match query.question, query.arguments:
+        match query.name, query.arguments:
             case "page", patterns if all(type(pattern) is str for pattern in patterns):
                 clients.send(connection, Answer(query.number, self._address(connection, patterns)))
             case "overview", (str(part),):
@@ -101,7 +101,7 @@ class PageService:
             case "trace", (str(namespace), str(name)):
                 clients.send(connection, Answer(query.number, self._record(connection, core, namespace, name)))
             case _:
-                raise ProtocolError(f"{query.question} does not take these arguments")
+                raise ProtocolError(f"{query.name} does not take these arguments")
 
     def _address(self, connection: int, patterns: tuple[str, ...]) -> dict[str, Any]:
         """The page's address with a key, for these namespaces or for all that the operator may see."""

@@ -15,7 +15,7 @@ from dthreading.wire.auth.handshake import Connector, Relayed, refusal
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Answer, Query, Rejected, Role, Welcome
 from replicas.daemon.settings.address import Address
-from replicas.daemon.sockets.clients import QUESTIONS_MAX, Clients
+from replicas.daemon.sockets.clients import QUERIES_MAX, Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.streams import Stream
 from replicas.daemon.sockets.tls_streams import binding, dial
@@ -42,7 +42,7 @@ class AdminConnection(Connection):
         self._welcome: Welcome | None = None
         self._handshake_over = asyncio.Event()
         """Set on success and on failure."""
-        self._in_flight = asyncio.Semaphore(QUESTIONS_MAX)
+        self._in_flight = asyncio.Semaphore(QUERIES_MAX)
         self._numbers = itertools.count(1)
         self._answers: dict[int, asyncio.Future[Any]] = {}
         self.error: DThreadingError | None = None

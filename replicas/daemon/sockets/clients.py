@@ -71,7 +71,7 @@ UNREAD_BYTES_MAX: Final = 4 * limits.FRAME_BYTES_MAX
 WHY_CHARACTERS_MAX: Final = 500
 """Limits the logged reason for closing a connection, which may quote what the peer sent."""
 
-QUESTIONS_MAX: Final = 64
+QUERIES_MAX: Final = 64
 """The most unanswered queries of one operator: an answer may fill a frame, and one read may bring thousands of queries.
 Our own commands ask one at a time.
 """
@@ -96,9 +96,9 @@ class Clients:
     """All accepted connections. `accept` makes one for each socket; `sweep` drops those whose handshake times out."""
 
     def __init__(
-        self, host: ClientsHandler, outgoing: Outgoing, credentials: Credentials, limiter: LogLimiter, most: int
+        self, handler: ClientsHandler, outgoing: Outgoing, credentials: Credentials, limiter: LogLimiter, most: int
     ) -> None:
-        self.host = host
+        self.handler = handler
         self.outgoing = outgoing
         self.credentials = credentials
         self._limiter = limiter
@@ -132,7 +132,7 @@ class Clients:
             if connection is None or (connection.is_old and type(message) is StackRequest):
                 continue
             if type(message) is Answer:
-                connection.questions -= 1
+                connection.queries -= 1
             body = encode(message)
             if len(body) > limits.FRAME_BYTES_MAX:
                 body = encode(_too_large(message, len(body)))
@@ -180,7 +180,7 @@ class Clients:
         """Drops the unauthenticated peers whose time is up. Returns when to sweep again; None if no unauthenticated
         peer is left.
         """
-        now = self.host.now_s()
+        now = self.handler.now_s()
         while self._unauthenticated:
             connection, deadline = next(iter(self._unauthenticated.items()))
             if deadline > now:
@@ -221,19 +221,19 @@ class Clients:
     def complain(self, connection: Connection, why: str, level: int = logging.WARNING) -> None:
         """Logs why we close a connection."""
         why = why[:WHY_CHARACTERS_MAX]
-        self._limiter.warn(self.host.now_s(), f"ended the connection from {connection.peer_name}: {why}", level)
+        self._limiter.warn(self.handler.now_s(), f"ended the connection from {connection.peer_name}: {why}", level)
 
     def warn_of_old(self, connection: Connection, who: str) -> None:
         """Logs that a peer uses the handshake of version 0.1.0."""
         text = f"{connection.peer_name} is {who}, and would not notice a relay: upgrade it (--refuse-old-clients)"
-        self._limiter.warn(self.host.now_s(), text)
+        self._limiter.warn(self.handler.now_s(), text)
 
     # --- for the connections
 
     def on_connected(self, connection: _Accepted) -> None:
         self._all[connection] = None
-        self._unauthenticated[connection] = self.host.now_s() + HANDSHAKE_S
-        self.host.on_connection_accepted()
+        self._unauthenticated[connection] = self.handler.now_s() + HANDSHAKE_S
+        self.handler.on_connection_accepted()
         if len(self._all) <= self.most:
             return
         # Unauthenticated peers are evicted; authenticated connections never are.
@@ -264,12 +264,12 @@ class Clients:
         self._all.pop(connection, None)
         self._unauthenticated.pop(connection, None)
         if self._clients.pop(connection.number, None) is not None:  # operators, too: a replica may have noted one
-            self.host.client_gone(connection.number)
+            self.handler.client_gone(connection.number)
 
     def authenticated(self, connection: _Accepted) -> None:
         self._unauthenticated.pop(connection, None)
         if connection.role is Role.REPLICA:
-            self.host.on_replica_connected(connection)
+            self.handler.on_replica_connected(connection)
         else:
             self._clients[connection.number] = connection
 
@@ -286,7 +286,7 @@ def _too_large(message: ToClient, size: int) -> ToClient:
 class _Accepted(Connection):
     """One accepted connection, from the first byte on."""
 
-    __slots__ = ("_acceptor", "_clients", "grant", "is_surplus", "key", "name", "number", "questions", "rights", "role")
+    __slots__ = ("_acceptor", "_clients", "grant", "is_surplus", "key", "name", "number", "queries", "rights", "role")
 
     def __init__(self, clients: Clients) -> None:
         super().__init__(clients.outgoing, limits.HANDSHAKE_FRAME_BYTES_MAX)
@@ -302,7 +302,7 @@ class _Accepted(Connection):
         self.grant: Grant | None = None
         self.is_surplus = False
         """Whether the limit was reached when it came, and there was no other unauthenticated peer to evict."""
-        self.questions = 0
+        self.queries = 0
         """An operator's unanswered queries."""
         self.on_frame = self._handshake
 
@@ -357,7 +357,7 @@ class _Accepted(Connection):
         if clients.refuses(self):
             return
         self.expect_bodies_up_to(limits.FRAME_BYTES_MAX if role is Role.REPLICA else limits.COMMAND_BYTES_MAX)
-        self.send(encode(clients.host.welcome()))
+        self.send(encode(clients.handler.welcome()))
         if role is Role.CLIENT:
             self.on_frame = self._from_old_client if acceptor.is_unbound else self._from_client
         else:
@@ -366,7 +366,7 @@ class _Accepted(Connection):
                 clients.warn_of_old(self, f"a {'replica' if role is Role.REPLICA else 'command'} of the first release")
         clients.authenticated(self)
         if role is Role.CLIENT and acceptor.rights.namespaces:
-            clients.host.set_client_rights(self.number, acceptor.rights)
+            clients.handler.set_client_rights(self.number, acceptor.rights)
         if self.grant is not None:
             clients.has_expiring_grants = clients.has_expiring_grants or bool(self.grant.until)
 
@@ -386,13 +386,13 @@ class _Accepted(Connection):
                 return
             raise ProtocolError(f"{type(message).__name__} from a client")
         check_ints_of_caller(body, message)
-        self._clients.host.on_client_message(self.number, message, body)  # type: ignore[arg-type]
+        self._clients.handler.on_client_message(self.number, message, body)  # type: ignore[arg-type]
 
     def _from_operator(self, body: bytes) -> None:
         message = decode(body)
         if not isinstance(message, Query):
             raise ProtocolError(f"{type(message).__name__} from an operator")
-        if self.questions >= QUESTIONS_MAX:
-            raise ProtocolError(f"more than QUESTIONS_MAX = {QUESTIONS_MAX} questions that wait for their answers")
-        self.questions += 1
-        self._clients.host.asked(self.number, message, body)
+        if self.queries >= QUERIES_MAX:
+            raise ProtocolError(f"more than QUERIES_MAX = {QUERIES_MAX} queries that wait for their answers")
+        self.queries += 1
+        self._clients.handler.asked(self.number, message, body)

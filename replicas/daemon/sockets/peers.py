@@ -58,7 +58,7 @@ RESTARTING: Final = frozenset({os.strerror(errno.ECONNREFUSED), CLOSED})
 """The failures of a peer that is restarting or not started yet. They are no warnings: a lasting silence is a problem.
 """
 
-SETTLED_S: Final = 1.0
+STABLE_S: Final = 1.0
 """A link to a peer that has refused us before is logged only after this long, since it may refuse us again."""
 
 HANDSHAKE_S: Final = 5.0
@@ -106,13 +106,13 @@ class Peers:
 
     def __init__(
         self,
-        host: PeersHandler,
+        handler: PeersHandler,
         outgoing: Outgoing,
         limiter: LogLimiter,
         loop: Loop,
         credentials: Credentials,
     ) -> None:
-        self.host = host
+        self.handler = handler
         self.outgoing = outgoing
         self.credentials = credentials
         self._limiter = limiter
@@ -216,7 +216,7 @@ class Peers:
         self._limiter.warn(time.monotonic(), f"{about}: {why}")
 
     def _introduced(self, connection: Connection, introduction: Introduction) -> None:
-        refusal = self.host.introduced(introduction)
+        refusal = self.handler.introduced(introduction)
         if refusal is not None:
             if refusal.code != LATER and refusal.reason not in self._logged_refusals:
                 if len(self._logged_refusals) >= MET_MAX:
@@ -245,13 +245,13 @@ class Peers:
         """Handles a frame on a connection that is known to be that member's."""
         if body != self._last_body:  # followers often send identical acknowledgements
             self._last_message, self._last_body = codec.decode(body), body
-        self.host.on_peer_message(source, self._last_message)
+        self.handler.on_peer_message(source, self._last_message)
 
     def _from_unformed(self, source: int, message: PeerMessage) -> None:
         # A replica that is in no group has no vote: it may only report its status.
         if not isinstance(message, FormationStatus):
             raise ProtocolError(f"{type(message).__name__} from a replica that is in no group")
-        self.host.on_peer_message(source, message)
+        self.handler.on_peer_message(source, message)
 
 
 class _Dialer:
@@ -275,7 +275,7 @@ class _Dialer:
         self._logged_reason = ""
         self.was_refused = False
         self._logged_up = False
-        self._settling: asyncio.TimerHandle | None = None
+        self._stable_timer: asyncio.TimerHandle | None = None
 
     def dial(self) -> None:
         """Makes one attempt. Whatever its outcome, `ended` schedules the next."""
@@ -310,10 +310,10 @@ class _Dialer:
         self.link = link
         if self.was_refused:
             # A refusal comes after the welcome, so logging now would give two lines for each attempt.
-            self._settling = self._loop.call_later(SETTLED_S, self._log_up)
+            self._stable_timer = self._loop.call_later(STABLE_S, self._log_up)
         else:
             self._log_up()
-        self.peers.host.link_up(self.replica)
+        self.peers.handler.link_up(self.replica)
 
     def _log_up(self) -> None:
         self._logged_up, self.was_refused, self._pause_s = True, False, DIAL_S_MIN
@@ -332,8 +332,8 @@ class _Dialer:
             self._logged_reason = ""
         else:
             self._failures += 1
-        if self._settling is not None:
-            self._settling.cancel()
+        if self._stable_timer is not None:
+            self._stable_timer.cancel()
         if self.link is not None:
             self.link = None
             logged_up, self._logged_up = self._logged_up, False
@@ -347,7 +347,7 @@ class _Dialer:
             log.log(level, "no link to replica %d at %s: %s", self.replica, self.address, why)
         if self._stopped:
             return
-        self._timer = self._loop.call_later(self._pause_s * (0.5 + self.peers.host.rng()), self.dial)
+        self._timer = self._loop.call_later(self._pause_s * (0.5 + self.peers.handler.rng()), self.dial)
         self._pause_s = min(max(self._pause_s, DIAL_S_MIN) * 2, DIAL_S_MAX)
 
     async def _connect(self) -> None:
@@ -428,7 +428,7 @@ class _Dialed(Connection):
             self._deadline.cancel()
             self.on_frame = self._received
             self._why = ""
-            self.send(introductions.encode(self._dialer.peers.host.introduction(self._dialer.replica)))
+            self.send(introductions.encode(self._dialer.peers.handler.introduction(self._dialer.replica)))
             self._dialer.up(self)
 
     def _received(self, body: bytes) -> None:
@@ -440,9 +440,9 @@ class _Dialed(Connection):
     def _refused(self, message: object) -> None:
         if isinstance(message, Rejected):
             if message.code == REMOVED:
-                self._dialer.peers.host.removed(message.reason)
+                self._dialer.peers.handler.removed(message.reason)
             if message.code == GIVEN_UP:
-                self._dialer.peers.host.given_up(message.reason)
+                self._dialer.peers.handler.given_up(message.reason)
             if message.code == LATER:
                 self._dialer.was_refused = True  # the pauses keep growing, since "later" may be tomorrow
                 self.disconnect()

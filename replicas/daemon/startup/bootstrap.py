@@ -36,13 +36,13 @@ class Bootstrap:
         storage: Storage | MemoryStorage,
         peers: Peers,
         loop: asyncio.AbstractEventLoop,
-        host: BootstrapHandler,
+        handler: BootstrapHandler,
     ) -> None:
         self.formation = formation
         self._storage = storage
         self._peers = peers
         self._loop = loop
-        self._host = host
+        self._handler = handler
         self._timer: asyncio.TimerHandle | None = None
         self._stopped = False
 
@@ -81,7 +81,7 @@ class Bootstrap:
                 self._storage.form(output.persist)
             except StorageFailed as error:
                 self.stop()
-                self._host.disk_failed(error)
+                self._handler.disk_failed(error)
                 return
         for replica, status in output.send:
             self._peers.send(replica, status)
@@ -89,10 +89,10 @@ class Bootstrap:
             log.warning("%s", output.notice)
         if output.formed is not None:
             log.info("replica %d of the group %s", self.formation.replica, output.formed.cluster)
-            self._host.formed(output.formed)
+            self._handler.formed(output.formed)
         if output.refused is not None:
             self.stop()
-            self._host.refused(output.refused)
+            self._handler.refused(output.refused)
             return
         if self.formation.wake_ms is not None and self._timer is None and not self._stopped:
             self._timer = self._loop.call_at(self.formation.wake_ms / 1000, self._tick)

@@ -77,14 +77,14 @@ class JoinRequest:
         credentials: Credentials,
         outgoing: Outgoing,
         loop: Loop,
-        host: JoinRequestHandler,
+        handler: JoinRequestHandler,
     ) -> None:
         self._servers = list(options.join)
         self._cluster = cluster
         self._replica = replica
         self._directory = str(options.data_dir)
         self._address = str(options.address)
-        self._question = (self._address, incarnation, options.replace, replica)
+        self._arguments = (self._address, incarnation, options.replace, replica)
         self._memory = options.memory
         self._credentials = credentials
         self._tries = 0
@@ -92,7 +92,7 @@ class JoinRequest:
         """Addresses behind a relay, which are dialed with encryption from now on."""
         self._outgoing = outgoing
         self._loop = loop
-        self._host = host
+        self._handler = handler
         self._hindrances: dict[Address, str] = {}
         """Why the last request to each address failed."""
         self._incompatible: set[Address] = set()
@@ -129,7 +129,7 @@ class JoinRequest:
 
     async def _run(self) -> None:
         at = 0
-        while at < len(self._servers) or not self._host.has_leader():
+        while at < len(self._servers) or not self._handler.has_leader():
             server = self._servers[at % len(self._servers)]
             at += 1
             pause_s = PAUSE_S / len(self._servers)
@@ -141,7 +141,7 @@ class JoinRequest:
                 self._note_hindrance(server, f"--join {server}: {error}")
                 if self._incompatible.issuperset(self._servers):
                     if not self._replica:
-                        self._host.fail(ExitCode.REFUSED, self.hindrance)
+                        self._handler.fail(ExitCode.REFUSED, self.hindrance)
                     return
             except OSError as error:
                 what = "is the address right, and does that replica run?"
@@ -159,7 +159,7 @@ class JoinRequest:
     def _take_answer(self, answer: dict[str, Any], server: Address) -> bool:
         """Takes an answer. Returns whether it was final."""
         if answer.get("refused"):
-            self._host.fail(ExitCode.REMOVED if answer.get("removed") else ExitCode.REFUSED, str(answer["say"]))
+            self._handler.fail(ExitCode.REMOVED if answer.get("removed") else ExitCode.REFUSED, str(answer["say"]))
             return True
         for text in answer.get("servers", ()):
             self._add_server(text)
@@ -172,7 +172,7 @@ class JoinRequest:
         admission = Admission.decode(answer["admission"])
         if admission is None:
             raise ProtocolError(f"{server} has sent no admission")
-        self._host.admitted(admission)
+        self._handler.admitted(admission)
         return True
 
     async def _ask(self, server: Address) -> dict[str, Any]:
@@ -185,7 +185,7 @@ class JoinRequest:
                 await dial(self._loop, server, connection, identity, relayed=server in self._relayed)
                 self._check_group(await connection.welcome(), server)
                 self._check_status(await connection.ask("status"), server)
-                answer = await connection.ask("members.join", *self._question)
+                answer = await connection.ask("members.join", *self._arguments)
             except Relayed as error:
                 self._relayed.add(server)
                 raise _NotAdmitted(str(error)) from None

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """An object of a user's class in the replicated state: opaque bytes, and the calls that wait.
 
-Methods run in the leader's host (`replicas/classes`), ahead of the log, and a `Ran` entry carries their results. It
+Methods run in the leader's worker (`replicas/classes`), ahead of the log, and a `Ran` entry carries their results. It
 takes effect only if it starts from exactly the current state and all calls that it answers still wait. So every replica
 checks the leader's speculation, and a wrong one changes nothing.
 """
@@ -19,7 +19,7 @@ from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
 from replicas.classes.worker_messages import LEFT, Change, Key, Step, Stored, Tag, unpack
 from replicas.objects.base import PARKED, Caller, Refused, Replicated, Services, operation
 from replicas.objects.class_catalogue import Definition, other_constants
-from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE
+from replicas.objects.machine_limits import CLASSES_SINCE, WORKERS_SINCE
 from replicas.objects.rate_limits import ACCEPTED_MAX, Rate, rate_in_answer, rate_in_arguments
 from replicas.objects.wait_queue import Waiter, WaitQueue
 
@@ -38,7 +38,7 @@ _UNKNOWN: Final = Refused("outcome_unknown", "the call may have happened, once: 
 
 
 class Ran(NamedTuple):
-    """The results of methods that a leader's host has run. Ignored below machine version 3."""
+    """The results of methods that a leader's worker has run. Ignored below machine version 3."""
 
     object: int
     after: tuple[int, ...]
@@ -56,7 +56,7 @@ class Ran(NamedTuple):
     now_ms: int
     due_ms: Any
     listens: bool
-    trouble: str
+    last_error: str
 
 
 class _Row(IntEnum):
@@ -88,7 +88,7 @@ def key_of(waiter: Waiter) -> Key:
 
 
 def is_at_guard(waiter: Waiter) -> bool:
-    """Whether it waits at a guard, with the payload (method, arguments). Until a host has seen the call, the payload
+    """Whether it waits at a guard, with the payload (method, arguments). Until a worker has seen the call, the payload
     has a third field: whether it may wait.
     """
     return len(waiter.payload) == 2
@@ -123,12 +123,12 @@ class UserObject(Replicated):
         self.missed: list[int] = []
         """Those that have ended and are not reported yet."""
         self.due_ms: int | None = None
-        self.trouble = ""
+        self.last_error = ""
         self.waiting = WaitQueue(self)
         self.rows: list[tuple[Any, ...]] = []
         """The instance, as machine version 2 has stored it."""
         self.journal: list[tuple[Any, ...]] = []
-        """The calls and events since then, in entries of that version. The first host replays them."""
+        """The calls and events since then, in entries of that version. The first worker replays them."""
         self._journal_program = b""
         self._parts: list[bytes] = []
         self._pieces: list[bytes] = []
@@ -219,7 +219,7 @@ class UserObject(Replicated):
 
     def _park(self, call: Caller, payload: tuple[Any, ...]) -> Any:
         call.park(self.waiting, payload)
-        self.machine.notify_host(self, Tag.CALL, next(reversed(self.waiting)))
+        self.machine.notify_worker(self, Tag.CALL, next(reversed(self.waiting)))
         return PARKED
 
     @operation(reads=True)
@@ -240,19 +240,19 @@ class UserObject(Replicated):
             self._add_to_journal(Tag.RESET)
         else:
             self.image, self.tables, self.rows, self.is_fresh = b"", {}, [], True
-            self.due_ms, self.trouble, self.rates = None, "", ()
+            self.due_ms, self.last_error, self.rates = None, "", ()
         self.superseded()
 
     def superseded(self) -> None:
-        """Invalidates the host's copy: the object was reset or dropped, or its class has changed."""
+        """Invalidates the worker's copy: the object was reset or dropped, or its class has changed."""
         if not self._is_legacy:
             self.state = (self.machine.applied,)
-        self.machine.notify_host(self, Tag.DROP, None)
+        self.machine.notify_worker(self, Tag.DROP, None)
 
-    # --- what a host is given, and what it has done
+    # --- what a worker is given, and what it has done
 
-    def for_host(self) -> Stored:
-        """All that a host needs."""
+    def for_worker(self) -> Stored:
+        """All that a worker needs."""
         definition, waiting = self.definition, [(key_of(waiter), waiter.payload) for waiter in self.waiting]
         tables = {number: {**entries} for number, entries in self.tables.items()}
         state = self.written_by, self.image, tables, self.rows, [*self.journal], waiting
@@ -280,7 +280,7 @@ class UserObject(Replicated):
         change, self._parts = b"".join(self._parts), []
         if change:
             self._change(Change(*unpack(change)))
-        self.due_ms, self.trouble = ran.due_ms, ran.trouble
+        self.due_ms, self.last_error = ran.due_ms, ran.last_error
         for step, key, value in ran.steps:
             if step == Step.UNCALLED:
                 if key[:2] == LEFT:
@@ -314,7 +314,7 @@ class UserObject(Replicated):
 
     def _step(self, waiter: Waiter, step: int, value: Any) -> None:
         if step in {Step.WAITS, Step.SENT_ON}:
-            if not is_at_guard(waiter):  # waiters at guards queue in the order in which the host saw them
+            if not is_at_guard(waiter):  # waiters at guards queue in the order in which the worker saw them
                 waiter.leave()
                 self.waiting.park(waiter)
                 self.machine.tell_parked(waiter)
@@ -337,7 +337,7 @@ class UserObject(Replicated):
 
     @property
     def _is_legacy(self) -> bool:
-        return self.machine.limits.machine_version < HOSTS_SINCE
+        return self.machine.limits.machine_version < WORKERS_SINCE
 
     def _add_to_journal(self, *event: Any) -> None:
         if not self.journal:
@@ -371,7 +371,7 @@ class UserObject(Replicated):
         elif self.journal:
             self.journal.append((Tag.GONE, key_of(waiter)))
             self.superseded()
-        self.machine.notify_host(self, Tag.GONE, key_of(waiter))
+        self.machine.notify_worker(self, Tag.GONE, key_of(waiter))
 
     def session_ended(self, session: int) -> None:
         del self.callers[session]
@@ -379,7 +379,7 @@ class UserObject(Replicated):
             self._add_to_journal(Tag.LEFT, session)
         else:
             self.missed.append(session)
-            self.machine.notify_host(self, Tag.LEFT, session)
+            self.machine.notify_worker(self, Tag.LEFT, session)
 
     def dropped(self) -> None:
         self.machine.timed.pop(self.number, None)
@@ -394,7 +394,7 @@ class UserObject(Replicated):
     def summary(self) -> dict[str, Any]:
         name = self.arguments[0]
         shown = {"kind": name.rpartition(".")[2], "class": name, "version": self.written_by[0]}
-        return {**shown, "trouble": self.trouble} if self.trouble else shown
+        return {**shown, "trouble": self.last_error} if self.last_error else shown
 
     def title(self, waiter: Waiter) -> str:
         return f"{self.arguments[0].rpartition('.')[2]}.{waiter.payload[0]}"
@@ -405,10 +405,10 @@ class UserObject(Replicated):
         version, digest = self.written_by
         callers, missed = tuple(self.callers), tuple(self.missed)
         rates = map(tuple, self.rates)
-        return (version, self.is_fresh, callers, self.due_ms, self.trouble, missed, digest, self.state, *rates)
+        return (version, self.is_fresh, callers, self.due_ms, self.last_error, missed, digest, self.state, *rates)
 
     def load(self, state: tuple[Any, ...]) -> None:
-        version, self.is_fresh, callers, self.due_ms, self.trouble, missed, *rest = state
+        version, self.is_fresh, callers, self.due_ms, self.last_error, missed, *rest = state
         digest, self.state, *rates = rest if len(rest) >= 2 else ("", ())  # machine version 2 has neither
         self.rates = tuple([Rate(*rate) for rate in rates])
         self.written_by, self.callers, self.missed = (version, digest), dict.fromkeys(callers), [*missed]

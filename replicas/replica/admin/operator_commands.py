@@ -41,7 +41,7 @@ class OperatorCommands:
 
         """
         commands: list[Logged]
-        match query.question, query.arguments:
+        match query.name, query.arguments:
             case "delete", (str(namespace), str(name)):
                 self._wait((namespace, name), connection, query)
                 return [Delete(namespace, name)]
@@ -57,7 +57,7 @@ class OperatorCommands:
             case "end", (int(session), str(by)) if _fits(session, by):
                 commands = [Close(session), Forced(session, "", "", 0, by)]
             case _:
-                raise ProtocolError(f"{query.question} does not take these arguments")
+                raise ProtocolError(f"{query.name} does not take these arguments")
         self._wait(commands[-1], connection, query)
         return commands
 

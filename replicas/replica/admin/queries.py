@@ -68,7 +68,7 @@ def _waiting_for_upgrade(machine: Machine) -> int:
 
 def needs_leader(query: Query) -> bool:
     """Whether only a replica that can reach the log may take it."""
-    return query.question in operator_commands.QUERIES or query.question.startswith(class_requests.PREFIX)
+    return query.name in operator_commands.QUERIES or query.name.startswith(class_requests.PREFIX)
 
 
 class Queries:
@@ -89,11 +89,11 @@ class Queries:
         output: ReplicaOutput,
     ) -> None:  # fmt: skip
         """Answers, now or later; raises ProtocolError for an unknown query. Only a leader has `releases`."""
-        if self._members.is_question(query.question):
+        if self._members.is_query(query.name):
             self._members.asked(connection, query, now_ms, output)
-        elif query.question in operator_commands.QUERIES:
+        elif query.name in operator_commands.QUERIES:
             self._submit(*self.commands.ask(connection, query, machine))
-        elif query.question == "status":
+        elif query.name == "status":
             output.to_clients.append((connection, Answer(query.number, self._status())))
         elif releases is not None and releases.last in self._clients.pending:
             releases.flush()
@@ -111,7 +111,7 @@ class Queries:
             try:
                 output.to_clients.append((connection, self._observer().answer(machine, query)))
             except (TypeError, ProtocolError):
-                reason = f"{query.question!r} was asked with arguments that it does not take"
+                reason = f"{query.name!r} was asked with arguments that it does not take"
                 output.disconnect.append((connection, reason))
                 self._clients.gone(connection)
 
@@ -128,15 +128,15 @@ class Observer(NamedTuple):
     def answer(self, machine: Machine, query: Query) -> Answer:
         """The answer to a query about the replicated state. Raises ProtocolError if there is no such query."""
         try:
-            if query.question == "endangered":
+            if query.name == "endangered":
                 value = self.sessions_in_jeopardy(machine, *query.arguments)
             else:
-                value = machine.describe(query.question, query.arguments)
+                value = machine.describe(query.name, query.arguments)
         except (KeyError, TypeError):
             arguments = len(query.arguments)
-            raise ProtocolError(f"no question {query.question!r} with {arguments} arguments is known") from None
+            raise ProtocolError(f"no question {query.name!r} with {arguments} arguments is known") from None
         self.complete(value)
-        if query.question == "locks":
+        if query.name == "locks":
             running = {(one.namespace, one.name): {"method": name, "for_s": took} for one, name, took in self.slow()}
             for shown in value:
                 if (place := (shown["namespace"], shown["name"])) in running:

@@ -62,15 +62,15 @@ class Reads:
     def answer(
         self, reading: Reading, machine: Machine, executor: Callable[[], Executor], output: ReplicaOutput
     ) -> None:
-        """Answers a confirmed read from the state, or else leaves it to a host or to the log."""
+        """Answers a confirmed read from the state, or else leaves it to a worker or to the log."""
         if self._clients.connection(reading.call.session) == reading.connection:
             if (answer := machine.read(reading.call)) is not None:
                 output.to_clients.append((reading.connection, answer))
             elif not executor().takes(reading.body, reading.call, reading):
                 self.unconfirmed(reading)
 
-    def on_host_answer(self, reading: Reading, answer: Any, output: ReplicaOutput) -> None:
-        """A host has run a read of a user's object; None: it could not."""
+    def on_worker_answer(self, reading: Reading, answer: Any, output: ReplicaOutput) -> None:
+        """A worker has run a read of a user's object; None: it could not."""
         call = reading.call
         if answer is None:
             self.unconfirmed(reading)

@@ -14,7 +14,7 @@ from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Origin, Program
 from dthreading.wire.limits import NAME_BYTES_MAX
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.objects.machine_limits import HOSTS_SINCE
+from replicas.objects.machine_limits import WORKERS_SINCE
 from replicas.replica.members.member_requests import Answer, done, refuse, unknown_query, wait
 from replicas.replica.members.version_upgrade import VersionUpgrade
 
@@ -71,8 +71,8 @@ class ClassRequests:
             return refuse(f"a class of {len(program)} bytes; PROGRAM_BYTES_MAX = {PROGRAM_BYTES_MAX} are the most")
         if not 0 < version < VERSION_MAX or len(namespace.encode(errors="replace")) > NAME_BYTES_MAX:
             return refuse(f"versions are numbers from 1 on, and namespaces have up to {NAME_BYTES_MAX} bytes")
-        if self._machine.limits.machine_version < HOSTS_SINCE:
-            missing = ", ".join(map(str, self._upgrade.missing(self._machine, HOSTS_SINCE)))
+        if self._machine.limits.machine_version < WORKERS_SINCE:
+            missing = ", ".join(map(str, self._upgrade.missing(self._machine, WORKERS_SINCE)))
             return wait(f"classes need all members up and upgraded, and replica {missing or 'none'} is awaited")
         classes = self._machine.classes
         try:

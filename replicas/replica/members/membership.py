@@ -96,7 +96,7 @@ class Membership:
 
     def asked(self, connection: int, query: wire.Query, now_ms: int, output: ReplicaOutput) -> None:
         """An operator, or a learner, asks something that only the leader may answer."""
-        value = self._decide(query.question, query.arguments, now_ms)
+        value = self._decide(query.name, query.arguments, now_ms)
         if value is not None:
             output.to_clients.append((connection, wire.Answer(query.number, value)))
             return
@@ -111,16 +111,16 @@ class Membership:
         self._asked[self._number] = (connection, query.number)
         if len(self._asked) > ASKED_MAX:
             del self._asked[next(iter(self._asked))]
-        output.send_now.append((leader, MemberQuery(self._number, query.question, query.arguments)))
+        output.send_now.append((leader, MemberQuery(self._number, query.name, query.arguments)))
 
     def said(
         self, source: int, message: MemberQuery | MemberReply | Learning, now_ms: int, output: ReplicaOutput
     ) -> None:
         """Handles a peer's message about members."""
         match message:
-            case MemberQuery() if message.question == KNOWS:
+            case MemberQuery() if message.name == KNOWS:
                 self.upgrading.knows(source, *message.arguments)
-            case MemberQuery(number=number, question=query_name, arguments=arguments):
+            case MemberQuery(number=number, name=query_name, arguments=arguments):
                 told = MemberReply(number, self._answer(query_name, arguments, now_ms))
                 if len(codec.encode(told)) > FRAME_BYTES_MAX:
                     told = MemberReply(number, refuse("what there is to say about it is too long to be sent"))
@@ -174,6 +174,6 @@ class Membership:
                 output.notices.append(f"not a member yet: {progress}")
             self._say_ms, self._said = now_ms + SAY_MS, learning
 
-    def is_question(self, query_name: str) -> bool:
+    def is_query(self, query_name: str) -> bool:
         """Whether this is for `asked`."""
         return query_name.startswith((PREFIX, class_requests.PREFIX))

@@ -19,7 +19,7 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
-from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE, MACHINE_VERSION
+from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION, WORKERS_SINCE
 from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import MemberQuery
@@ -79,10 +79,10 @@ class VersionUpgrade:
             found = machine.registry.find(message.namespace, message.name)
             if found is not None and found.kind == message.kind and found.differs_in_limit(message.arguments):
                 needed = max(needed, RESIZE_SINCE)
-        elif type(message) is Query and message.question == "objects.add":
-            needed = HOSTS_SINCE
+        elif type(message) is Query and message.name == "objects.add":
+            needed = WORKERS_SINCE
         if needed == CLASSES_SINCE:
-            needed = HOSTS_SINCE  # no group goes on to version 2 any more
+            needed = WORKERS_SINCE  # no group goes on to version 2 any more
         if needed > max(1, self.wanted, machine.limits.machine_version):
             self.wanted, self.holds_back = needed, True
             self.advance(machine, output)
@@ -96,7 +96,7 @@ class VersionUpgrade:
         """Records that a replica knows a version, and so all the earlier ones."""
         match arguments:
             case (int(newest),):
-                for version in range(HOSTS_SINCE, min(newest, MACHINE_VERSION) + 1):
+                for version in range(WORKERS_SINCE, min(newest, MACHINE_VERSION) + 1):
                     self._heard[source, version] = self._now_ms
 
     def missing(self, machine: Machine, version: int) -> list[int]:

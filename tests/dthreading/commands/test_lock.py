@@ -19,7 +19,7 @@ from dthreading.commands.lock import _label
 from dthreading.wire.auth.keys import make_keys
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import TIMEOUT_S, run
-from tests.system.programs import home_of_a_user, without_a_group
+from tests.system.programs import temporary_home, unconfigured_environment
 
 HOLDS = 'echo "has ${DTHREADING_FENCE-no fence}"; read line'
 """Until it is told a line."""
@@ -196,8 +196,8 @@ def test_unconfigured_lock_uses_project_namespace(start: Start, tmp_path: Path) 
     (tmp_path / "pyproject.toml").touch()
     (tmp_path / "job.py").write_text("import dthreading; print(dthreading.Lock(name='a').locked())")
     (tmp_path / "below").mkdir()
-    with home_of_a_user() as home:
-        environment = without_a_group(home, DTHREADING_LEASE="120")
+    with temporary_home() as home:
+        environment = unconfigured_environment(home, DTHREADING_LEASE="120")
         holder = start("a", env=environment, cwd=tmp_path / "below")
         hears(holder)
         job = subprocess.run([sys.executable, tmp_path / "job.py"], env=environment, capture_output=True, check=True)

@@ -109,7 +109,7 @@ def test_attributes_are_awaited(module: Any) -> None:
     assert asyncio.run(read()) == (10, "red")
 
 
-def test_private_attribute_is_refused_by_proxy_and_host(module: Any) -> None:
+def test_private_attribute_is_refused_by_proxy_and_worker(module: Any) -> None:
     assert not hasattr(module.Progress(), "_secret")
     replica = Replica(module.Progress.__plain__)
     for name, *values in ("._secret",), ("._secret=", 2), (".__class__",):

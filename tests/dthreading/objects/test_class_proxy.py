@@ -70,7 +70,7 @@ def module(tmp_path: Path) -> Iterator[Any]:
         yield module_of(TEXT, tmp_path)
 
 
-def test_default_that_cannot_be_sent_is_the_hosts_own(module: Any) -> None:
+def test_default_that_cannot_be_sent_is_the_workers_own(module: Any) -> None:
     table = module.Table(bb=1, a=2)
     assert (table.ordered(), table.ordered(True)) == (["a", "bb"], ["bb", "a"])
     assert (table.pop("a"), table.pop("a", None)) == (2, None)

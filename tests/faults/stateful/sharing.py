@@ -151,7 +151,7 @@ class MovingDuel(Duel):
 
     def has_stale_hold(self, thread: int) -> bool:
         it = self.ours.objects[thread]["it"]
-        return not isinstance(it, Local) and it._proxy_settled and super().has_stale_hold(thread)
+        return not isinstance(it, Local) and it._proxy_resolved and super().has_stale_hold(thread)
 
     def is_acting(self) -> bool:
         return bool(self.theirs.simulation.gate._line)

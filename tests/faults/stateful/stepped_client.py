@@ -138,7 +138,7 @@ class SteppedClient:
         return call
 
     def is_parked(self, call: PendingCall) -> bool:
-        return not call.settled
+        return not call.completed
 
     def end(
         self, call: PendingCall, timeout: float | None = None, kept: Callable[[Answer], object] | None = None
@@ -181,7 +181,7 @@ class SteppedClient:
             self.call(target, operation, arguments, policy)
 
     def _settle(self, call: PendingCall, seconds: float | None) -> None:
-        while not call.settled:
+        while not call.completed:
             assert call.policy.parks, f"{call.operation} must not wait"
             if not self._group.baton.wait(seconds):
                 assert call.parked_at is not None, "who waits was told so"
@@ -190,7 +190,7 @@ class SteppedClient:
                 seconds = None
 
     def _keep(self, call: PendingCall, kept: Callable[[Answer], object] | None) -> None:
-        while not call.settled:
+        while not call.completed:
             try:
                 self._session.withdraw(call, call.policy.expired)
                 self.exchange()
@@ -210,7 +210,7 @@ class SteppedClient:
         for client in self._group.clients:
             news, client._news[:] = list(client._news), []
             for call in news:
-                if call.settled and isinstance(call.wake, Worker):
+                if call.completed and isinstance(call.wake, Worker):
                     self._group.baton.wake(call.wake)
 
     def holds_are_valid(self, session: int) -> bool:
@@ -246,7 +246,7 @@ class Processes:
         self.enter(process)
         made = make()
         for proxy in made.values():
-            proxy._proxy_settle()
+            proxy._proxy_resolve()
         return made
 
     def end(self) -> None:

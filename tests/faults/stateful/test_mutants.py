@@ -182,7 +182,7 @@ def pass_on_once_more(self: Condition, waiter: Any) -> None:
 
 def forget_the_undo(self: ClientSession, call_slot: Any, call: Any) -> None:
     """What was granted in the last moment is not asked back."""
-    if not call.settled:
+    if not call.completed:
         honest_undo(self, call_slot, call)
 
 

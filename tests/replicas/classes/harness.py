@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from dthreading.objects.bundling.bundler import pack
-from dthreading.testing.local.class_workers import Hosting
+from dthreading.testing.local.class_workers import LocalWorkers
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import Data
 from dthreading.wire.classes.marks import parameters_of
@@ -53,15 +53,15 @@ class Led(Bench):
         self._lead()
 
     def _lead(self) -> None:
-        self._hosting: Hosting | None = None
+        self._workers: LocalWorkers | None = None
         self.leads(next(self._ballots))
-        self._hosting = Hosting(self.machine, lambda: self.now_s, self._apply)
+        self._workers = LocalWorkers(self.machine, lambda: self.now_s, self._apply)
         self.go_on()
 
     def _apply(self, value: bytes, kind: int = EntryKind.COMMAND) -> Effects:
         effects = super().apply(value, kind)
-        if self._hosting is not None:
-            self._hosting.applied(effects)
+        if self._workers is not None:
+            self._workers.applied(effects)
         return effects
 
     def apply(self, value: bytes, kind: int = EntryKind.COMMAND) -> Effects:
@@ -72,11 +72,11 @@ class Led(Bench):
     def go_on(self, seconds: float = 0) -> None:
         """So much later."""
         self.now_s += seconds
-        if self._hosting is not None and not self.holds:
-            self._hosting.run_until_idle()
+        if self._workers is not None and not self.holds:
+            self._workers.run_until_idle()
 
     def again(self) -> None:
-        """Another replica leads, from a snapshot, with new hosts."""
+        """Another replica leads, from a snapshot, with new workers."""
         whole = self.machine.dump()
         self.machine = Machine.restore([whole])
         assert self.machine.dump() == whole

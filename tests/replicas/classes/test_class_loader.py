@@ -207,7 +207,7 @@ def test_computed_class_attribute_is_same_in_worker(echo: Any) -> None:
 
 @pytest.mark.parametrize(("method", "name"), [("spoil", "RULES"), ("remember", "cache")])
 def test_runtime_mutation_outside_self_is_rejected(echo: Any, method: str, name: str) -> None:
-    """The next host would not know of it. Nor does the next call."""
+    """The next worker would not know of it. Nor does the next call."""
     with local.group():
         shared = echo.Echo()
         for _ in range(2):

@@ -60,7 +60,7 @@ class Store:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_large_dicts_match_plain_dicts(tmp_path: Path, seed: int) -> None:
-    """Whoever shares their entries, whatever fails half way, and whenever another host goes on."""
+    """Whoever shares their entries, whatever fails half way, and whenever another worker goes on."""
     cls, rng = module_of(STORE, tmp_path).Store, random.Random(seed)
     plain, replica = Plain(cls, 300), Replica(cls, 300)
     names = [name[1:] for name in vars(cls) if name[0] == "_" != name[1]]

@@ -121,7 +121,7 @@ def test_recover_unsafe_creates_new_group_from_survivor(three: Cluster, tmp_path
     assert status["role"] == "leader"
     assert status["replica"] == 4
 
-    learner = three.newcomer(lone.address)
+    learner = three.add_learner(lone.address)
     learner.start(wait=False)
     learner.wait_ready()
     newest = lone.ask("status")["chosen"]

@@ -47,7 +47,7 @@ def without_its_disk(node: Node) -> None:
 
 def grown(cluster: Cluster) -> list[Node]:
     """One has become three."""
-    learners = [cluster.newcomer(cluster.nodes[0].address).listen() for _ in range(2)]
+    learners = [cluster.add_learner(cluster.nodes[0].address).listen() for _ in range(2)]
     assert cluster.members("add", *(node.address for node in learners)).returncode == 0
     return cluster.nodes
 

@@ -54,7 +54,7 @@ class Server:
     def ask(self, *, hears: bool = True) -> bool:
         """One question, if it has any."""
         self.take()
-        question, self.log.question = self.log.question, None
+        question, self.log.request = self.log.request, None
         if question is not None and self.is_cut:
             self.is_cut = False
             self.log.heard(Lost("cut"))
@@ -221,7 +221,7 @@ def test_no_entries_are_delivered_before_term_is_acquired(bench: Bench) -> None:
     leader.log.propose_all(deque([b"second"]))
     leader.ask(hears=False)
     leader.take()
-    assert type(leader.log.question) is Read
+    assert type(leader.log.request) is Read
     leader.ask()
     leader.take()
     assert leader.state == [b"first"]
@@ -407,9 +407,9 @@ def test_diverged_log_ends_all_sessions(bench: Bench, more: int) -> None:
 def test_corrupt_batch_is_not_applied(bench: Bench, entries: bytes) -> None:
     bench.leader.log.propose_all(deque([b"x"]))
     bench.leader.take()
-    question = bench.leader.log.question
+    question = bench.leader.log.request
     assert type(question) is Append
-    bench.leader.log.question = question._replace(batch=question.batch._replace(entries=entries))
+    bench.leader.log.request = question._replace(batch=question.batch._replace(entries=entries))
     bench.wait(200)
     assert bench.follower.log.outcome
     assert bench.follower.state == [b"first"]

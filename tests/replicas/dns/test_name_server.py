@@ -70,7 +70,7 @@ def test_answers_follow_membership_changes(cluster: Cluster) -> None:
     cluster.until(lambda: ports(one) == {int(one.address.rpartition(":")[2])})
     assert ask(one, tcp=True).answer == ask(one).answer
     assert ask(one, "example.org").rcode() == dns.rcode.REFUSED
-    two = cluster.newcomer().listen()
+    two = cluster.add_learner().listen()
     assert cluster.members("add", two.address).returncode == 0
     both = {int(node.address.rpartition(":")[2]) for node in (one, two)}
     cluster.until(lambda: ports(one) == ports(two) == both)

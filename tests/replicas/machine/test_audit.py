@@ -14,7 +14,7 @@ from replicas.machine.audit import FORM, HEAD, PIECE, AuditCursor, AuditDigester
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import Bench
 from tests.replicas.machine.random_log import Chaos
-from tests.tracing import times_dearer
+from tests.tracing import step_ratio
 
 
 def whole(machine: Machine) -> dict[int, bytes]:
@@ -179,7 +179,7 @@ def test_audit_cost_is_independent_of_object_count() -> None:
 
         return run
 
-    assert times_dearer(piece_among, few=2 * PIECE, many=16 * 2 * PIECE) <= 1.2
+    assert step_ratio(piece_among, few=2 * PIECE, many=16 * 2 * PIECE) <= 1.2
 
 
 def test_sliced_digest_ignores_later_changes() -> None:

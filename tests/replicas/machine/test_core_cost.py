@@ -11,7 +11,7 @@ import pytest
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
 from tests.replicas.machine.harness import Bench, Client
-from tests.tracing import times_dearer
+from tests.tracing import step_ratio
 
 
 def pair(client: Client, handle: Any) -> Callable[[], None]:
@@ -28,7 +28,7 @@ def test_call_cost_is_independent_of_lock_count() -> None:
             ann.attach("Lock", f"l{number}").acquire(True, 1, call_slot=1)
         return pair(ann, ann.attach("Lock", "last"))
 
-    assert times_dearer(pair_among, few=0, many=1000) <= 1.2
+    assert step_ratio(pair_among, few=0, many=1000) <= 1.2
 
 
 def test_call_cost_is_independent_of_session_count() -> None:
@@ -40,7 +40,7 @@ def test_call_cost_is_independent_of_session_count() -> None:
             bench.open(f"client {number}").attach("Lock", "l").locked()
         return pair(ann, lock)
 
-    assert times_dearer(pair_among, few=0, many=1000) <= 1.2
+    assert step_ratio(pair_among, few=0, many=1000) <= 1.2
 
 
 @pytest.mark.parametrize("kind", ["Lock", "Semaphore", "Condition", "Queue"])
@@ -89,7 +89,7 @@ def test_call_cost_is_independent_of_waiter_count(kind: str) -> None:
 
         return turn
 
-    assert times_dearer(turn_among, few=10, many=10_000) <= 1.2
+    assert step_ratio(turn_among, few=10, many=10_000) <= 1.2
 
 
 def test_session_end_cost_is_independent_of_other_objects() -> None:
@@ -106,7 +106,7 @@ def test_session_end_cost_is_independent_of_other_objects() -> None:
             ann.attach("Lock", f"mine {number}").acquire(True, 1)
         return lambda: bench.expire(ann)
 
-    assert times_dearer(end_among, few=10, many=2000) <= 1.2
+    assert step_ratio(end_among, few=10, many=2000) <= 1.2
 
 
 def test_snapshot_step_respects_its_budget() -> None:

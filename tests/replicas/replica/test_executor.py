@@ -13,9 +13,9 @@ from dthreading.objects.bundling.bundler import pack
 from dthreading.wire import messages as wire
 from dthreading.wire.classes.data import Data
 from replicas.classes.library import Clock
-from replicas.classes.worker import Host
+from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import MAKING, Failed
-from replicas.objects.machine_limits import CLASSES_SINCE, HOSTS_SINCE, MACHINE_VERSION
+from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION, WORKERS_SINCE
 from replicas.paxos.messages import Accepted
 from replicas.replica.executor import IDLE_MS
 from replicas.replica.peer_messages import MemberQuery
@@ -107,7 +107,7 @@ def test_on_demand_upgrade_precedes_first_call_that_needs_it(operation: str) -> 
     arguments = (7,) if operation == "meet" else (False, 7)
     group.say(leader, 1, wire.Call(session, 0, 1, 1, operation, arguments, False))
     assert [reply.status for reply in group.replies(1)] == [wire.Status.OK]
-    assert group.replicas[leader].machine.limits.machine_version == (HOSTS_SINCE if operation == "meet" else 1)
+    assert group.replicas[leader].machine.limits.machine_version == (WORKERS_SINCE if operation == "meet" else 1)
 
 
 def test_replicas_adopt_leader_state_before_leaving_version_2() -> None:
@@ -121,11 +121,11 @@ def test_replicas_adopt_leader_state_before_leaving_version_2() -> None:
 
 
 class Boxes(Group):
-    """A group with one object, a client at its leader, and hosts that run when they are told to."""
+    """A group with one object, a client at its leader, and workers that run when they are told to."""
 
     def __init__(self, folder: Path, text: str = TEXT) -> None:
         super().__init__(version=MACHINE_VERSION)
-        self.hosts: dict[tuple[int, int], Host] = {}
+        self.workers: dict[tuple[int, int], Worker] = {}
         self._told = dict.fromkeys(self.replicas, 0)
         self.at = self.leader()
         program = pack(module_of(text, folder).Box).program
@@ -139,22 +139,22 @@ class Boxes(Group):
         self.say(self.at, connection, wire.Call(self.session, call_slot, 1, 1, operation, arguments, False))
 
     def hand(self) -> list[tuple[int, int]]:
-        """The hosts hear what they were told; returns those that have something to do."""
+        """The workers hear what they were told; returns those that have something to do."""
         for number, outputs in self.outputs.items():
-            for host, message in [one for output in outputs[self._told[number] :] for one in output.to_hosts]:
+            for worker, message in [one for output in outputs[self._told[number] :] for one in output.to_workers]:
                 if message is None:
-                    del self.hosts[number, host]
+                    del self.workers[number, worker]
                 elif message[0] is None:
-                    self.hosts[number, host] = Host(Clock(lambda: 0.0), lambda *_: None)
+                    self.workers[number, worker] = Worker(Clock(lambda: 0.0), lambda *_: None)
                 else:
-                    self.hosts[number, host].step(message)
+                    self.workers[number, worker].step(message)
             self._told[number] = len(outputs)
-        return [which for which, host in self.hosts.items() if host.due]
+        return [which for which, worker in self.workers.items() if worker.due]
 
     def run(self) -> None:
         """All that they have."""
         while busy := self.hand():
-            self.replicas[busy[0][0]].on_host_message(busy[0][1], self.hosts[busy[0]].take())
+            self.replicas[busy[0][0]].on_worker_message(busy[0][1], self.workers[busy[0]].take())
             self.settle()
 
     def answers(self, connection: int = 1) -> dict[int, Any]:
@@ -181,7 +181,7 @@ def test_batched_calls_take_one_entry_and_reads_none(boxes: Boxes) -> None:
 
 
 def test_read_waits_until_observed_writes_are_chosen(boxes: Boxes) -> None:
-    """The host is ahead of the log, and what it has may never be."""
+    """The worker is ahead of the log, and what it has may never be."""
     boxes.call(0, "call", "put", "a")
     boxes.call(1, "look", "all")
     boxes.held = {Accepted}
@@ -206,9 +206,11 @@ def test_call_that_kills_worker_fails_and_is_not_retried(boxes: Boxes) -> None:
     for call_slot in range(3):
         boxes.call(call_slot, "call", "put", call_slot)
     for call_slot in (0, 2):
-        ((_, host),) = boxes.hand()
-        (run,) = boxes.replicas[boxes.at]._executor._hosts[host].runs
-        boxes.replicas[boxes.at].on_host_message(host, Failed(run, (boxes.session, call_slot, 1), "limit", "is poison"))
+        ((_, worker),) = boxes.hand()
+        (run,) = boxes.replicas[boxes.at]._executor._workers[worker].runs
+        boxes.replicas[boxes.at].on_worker_message(
+            worker, Failed(run, (boxes.session, call_slot, 1), "limit", "is poison")
+        )
         boxes.settle()
     boxes.call(9, "look", "all")
     boxes.run()
@@ -217,24 +219,24 @@ def test_call_that_kills_worker_fails_and_is_not_retried(boxes: Boxes) -> None:
 
 def test_worker_start_failure_fails_callers(boxes: Boxes) -> None:
     boxes.call(0, "call", "put", 0)
-    ((_, host),) = boxes.hand()
-    boxes.replicas[boxes.at].on_host_message(host, Failed(0, MAKING, "internal", "has no host"))
+    ((_, worker),) = boxes.hand()
+    boxes.replicas[boxes.at].on_worker_message(worker, Failed(0, MAKING, "internal", "has no worker"))
     boxes.pass_ms(1_000)
     assert (boxes.answers(), boxes.hand()) == ({0: "internal"}, [])
 
 
 def test_idle_worker_stops_and_next_call_starts_another(boxes: Boxes) -> None:
-    def hosts_at(wall_ms: int) -> int:
+    def workers_at(wall_ms: int) -> int:
         boxes.replicas[boxes.at]._wall = lambda: wall_ms
         boxes.pass_ms(100)
         boxes.hand()
-        return len(boxes.hosts)
+        return len(boxes.workers)
 
     for call_slot, wall_ms in enumerate((IDLE_MS, IDLE_MS * 3 // 2)):
-        assert hosts_at(wall_ms) == call_slot
+        assert workers_at(wall_ms) == call_slot
         boxes.call(call_slot, "call", "put", call_slot)
         boxes.run()
-    assert (hosts_at(IDLE_MS * 2), hosts_at(IDLE_MS * 5 // 2)) == (1, 0)
+    assert (workers_at(IDLE_MS * 2), workers_at(IDLE_MS * 5 // 2)) == (1, 0)
     boxes.call(9, "look", "all")
     boxes.run()
     assert boxes.answers()[9] == [0, 1]
@@ -255,7 +257,7 @@ def test_time_is_monotonic_under_leader_with_slow_clock(boxes: Boxes) -> None:
 
 
 def test_session_in_grace_period_ends_before_worker_gets_call(tmp_path: Path) -> None:
-    """A host would have that call before the log has the end."""
+    """A worker would have that call before the log has the end."""
     boxes = Boxes(tmp_path, SEATS)
     boxes.say(boxes.at, 7, wire.Open(marked(bytes(16), 5, 160), TTL_MS, "test", "a holder"))
     holder = next(said.session for said in boxes.said[7] if isinstance(said, wire.Opened))

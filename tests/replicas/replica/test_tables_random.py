@@ -26,10 +26,10 @@ SMALL = st.integers(0, 3)
 
 
 class Clients:
-    """A hosting, and what a plain list of what has happened says of it."""
+    """A client table, and what a plain list of what has happened says of it."""
 
     def __init__(self) -> None:
-        self.hosting = ClientTable()
+        self.client_table = ClientTable()
         self.connections = list(range(1, 5))
         """Those that are there; one that has ended is never heard of again."""
         self.where: dict[int, int] = {}
@@ -39,34 +39,34 @@ class Clients:
 
     def do(self, word: str, which: int, what: int) -> None:
         connection, nonce, session = self.connections[which], b"nonce %d" % what, 100 + what
-        hosting = self.hosting
+        client_table = self.client_table
         match word:
             case "opening":
-                hosting.opening(connection, nonce)
+                client_table.opening(connection, nonce)
                 # A connection is for one session: what it has said last is what it waits for.
                 self.opening = {known: at for known, at in self.opening.items() if at != connection}
                 self.opening[nonce] = connection
             case "judged":
                 expected = self.opening.pop(nonce, None)
-                assert hosting.judged(nonce) == expected, "it is said to whoever asked, if that is still there"
+                assert client_table.judged(nonce) == expected, "it is said to whoever asked, if that is still there"
             case "bind":
                 former = self.where.get(session)
-                assert hosting.bind(connection, session) == (former if former != connection else None)
+                assert client_table.bind(connection, session) == (former if former != connection else None)
                 self._is_at(session, connection)
             case "gone":
-                hosting.gone(connection)
+                client_table.gone(connection)
                 self.connections[which], self.next = self.next, self.next + 1
                 self.where = {known: at for known, at in self.where.items() if at != connection}
                 self.opening = {known: at for known, at in self.opening.items() if at != connection}
             case "ended":
-                hosting.ended(session)
+                client_table.ended(session)
                 self.where.pop(session, None)
             case "add":
-                assert hosting.add(nonce, connection) == (nonce not in self.pending)
+                assert client_table.add(nonce, connection) == (nonce not in self.pending)
                 self.pending[nonce] = connection
             case _ if nonce in self.pending:
                 sent = self.pending.pop(nonce)
-                found, _ = hosting.applied(nonce)
+                found, _ = client_table.applied(nonce)
                 assert found == (sent if sent in self.connections else None)
 
     def _is_at(self, session: int, connection: int) -> None:
@@ -75,13 +75,13 @@ class Clients:
 
     def check(self) -> None:
         """Both say the same, and nothing is kept of a connection that has ended."""
-        hosting = self.hosting
-        assert {session: hosting.connection(session) for session in hosting.sessions} == self.where
-        assert hosting._connection_of_nonce == self.opening
-        assert set(hosting.connections) <= set(self.connections), "it has come back from the dead"
-        assert list(hosting.pending) == list(self.pending), "in the order they came"
-        for connection in hosting.connections:
-            assert hosting.link(connection).pending == list(self.pending.values()).count(connection)
+        client_table = self.client_table
+        assert {session: client_table.connection(session) for session in client_table.sessions} == self.where
+        assert client_table._connection_of_nonce == self.opening
+        assert set(client_table.connections) <= set(self.connections), "it has come back from the dead"
+        assert list(client_table.pending) == list(self.pending), "in the order they came"
+        for connection in client_table.connections:
+            assert client_table.link(connection).pending == list(self.pending.values()).count(connection)
 
 
 @quickly
@@ -99,8 +99,8 @@ def test_client_table_matches_model(steps: list[tuple[str, int, int]]) -> None:
 def test_forwarding_keeps_order_across_loss_and_restarts(steps: list[tuple[str, int]]) -> None:
     """Of each life of a follower, whatever gets lost on the way, and however the lives before it ended."""
     streams, now_ms, said = Streams(), 1_000, 0
-    hosting = ClientTable()
-    forwarding = Forwarding(hosting, now_ms, now_ms)
+    client_table = ClientTable()
+    forwarding = Forwarding(client_table, now_ms, now_ms)
     forwarding.begin(now_ms)
     born = taken = applied = lost = 0
     for what, number in steps:
@@ -108,13 +108,13 @@ def test_forwarding_keeps_order_across_loss_and_restarts(steps: list[tuple[str, 
         match what:
             case "say":
                 said += 1
-                hosting.add(b"%d" % said, 1)
+                client_table.add(b"%d" % said, 1)
                 forwarding.add(b"%d" % said)
             case "begin":
                 forwarding.begin(now_ms)
             case "restart":
-                hosting = ClientTable()
-                forwarding = Forwarding(hosting, now_ms, now_ms)
+                client_table = ClientTable()
+                forwarding = Forwarding(client_table, now_ms, now_ms)
                 forwarding.begin(now_ms)
                 born = taken = applied = said
             case "lose":

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import ROOT, Cluster
-from tests.system.programs import Group, Programs, home_of_a_user, state_of, until, without_a_group
+from tests.system.programs import Group, Programs, state_of, temporary_home, unconfigured_environment, until
 
 PATIENT = {"DTHREADING_LEASE": 120, "DTHREADING_PATIENCE": 240, "DTHREADING_NAMING": "auto"}
 """No busy machine outlasts these."""
@@ -86,7 +86,7 @@ def test_last_request_is_sent_though_loop_closes(tmp_path: Path) -> None:
 
         asyncio.run(main())
     """
-    with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
+    with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
         start(lines, "sets", **PATIENT).ends()
         start(lines, "asks", **PATIENT).ends(says=("True",))
 

@@ -12,7 +12,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.programs import Group, Program, Programs, home_of_a_user, processes_with, until, without_a_group
+from tests.system.programs import (
+    Group,
+    Program,
+    Programs,
+    processes_with,
+    temporary_home,
+    unconfigured_environment,
+    until,
+)
 
 NEVER = "600"
 """A lease that no test waits for."""
@@ -26,7 +34,10 @@ TRY = """
 @pytest.fixture
 def alone(tmp_path: Path) -> Iterator[Programs]:
     """Starts programs with nothing configured."""
-    with home_of_a_user() as home, Programs(without_a_group(home, DTHREADING_LEASE=NEVER), tmp_path) as programs:
+    with (
+        temporary_home() as home,
+        Programs(unconfigured_environment(home, DTHREADING_LEASE=NEVER), tmp_path) as programs,
+    ):
         yield programs
 
 

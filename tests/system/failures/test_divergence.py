@@ -80,7 +80,7 @@ def test_corrupt_object_is_reported_and_replica_replaced(cluster: Cluster) -> No
     assert victim.wait() == 7, "not again, although the state would be right once more"
     assert victim.log_text().count(message) == 3
 
-    new = cluster.newcomer().listen()
+    new = cluster.add_learner().listen()
     replaced = cluster.members("replace", str(victim.number), new.address)
     assert replaced.returncode == 0, replaced.stderr
     new.wait_ready()

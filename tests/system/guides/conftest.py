@@ -8,10 +8,10 @@ from collections.abc import Iterator
 import pytest
 
 from tests.system.guides.reader import Reader
-from tests.system.programs import home_of_a_user
+from tests.system.programs import temporary_home
 
 
 @pytest.fixture
 def reader(request: pytest.FixtureRequest) -> Iterator[Reader]:
-    with home_of_a_user() as home, Reader(request.module.PAGE, home) as reader:
+    with temporary_home() as home, Reader(request.module.PAGE, home) as reader:
         yield reader

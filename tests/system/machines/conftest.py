@@ -8,12 +8,12 @@ from collections.abc import Iterator
 import pytest
 
 from dthreading.testing.machines import Machines
-from tests.pytest_runs import need_machines
+from tests.pytest_runs import require_machines
 
 
 @pytest.fixture
 def machines() -> Iterator[Machines]:
-    need_machines()
+    require_machines()
     with Machines() as made:
         yield made
         print(made.story())  # shown if the test has failed

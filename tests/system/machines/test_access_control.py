@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 from dthreading.testing.machines import Machine, Machines
-from tests.pytest_runs import need_machines
+from tests.pytest_runs import require_machines
 from tests.system.machines.group import SECRET, OperatedGroup
 from tests.system.programs import until
 
@@ -25,7 +25,7 @@ except dthreading.DThreadingError as error:
 
 @pytest.fixture(scope="module")
 def group() -> Iterator[OperatedGroup]:
-    need_machines()
+    require_machines()
     with Machines() as machines:
         group = OperatedGroup(machines)
         group.start()

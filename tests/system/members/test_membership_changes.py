@@ -30,7 +30,7 @@ def busy(cluster: Cluster, tmp_path: Path) -> Iterator[Busy]:
 
 def learners(cluster: Cluster, count: int) -> list[Node]:
     """So many, started and listening; whether they are members already is another question."""
-    nodes = [cluster.newcomer() for _ in range(count)]
+    nodes = [cluster.add_learner() for _ in range(count)]
     return [node.listen() for node in nodes]
 
 

@@ -38,7 +38,7 @@ def other() -> Iterator[Cluster]:
 
 def joined(cluster: Cluster, *options: str, joins: str = "") -> Node:
     """A learner that listens."""
-    return cluster.newcomer(joins, *options).listen()
+    return cluster.add_learner(joins, *options).listen()
 
 
 def done(cluster: Cluster, *arguments: str) -> str:
@@ -196,7 +196,7 @@ def test_join_without_secret_fails(three: Cluster, tmp_path: Path) -> None:
 
 
 def test_join_with_wrong_secret_fails(three: Cluster, other: Cluster) -> None:
-    with gone_after(three.newcomer("", "--secret-file", str(other.secret_file))) as node:
+    with gone_after(three.add_learner("", "--secret-file", str(other.secret_file))) as node:
         node.start(wait=False)
         assert "it does not share this replica's secret" in ended(node, 2)
 
@@ -218,7 +218,7 @@ def test_join_via_replica_without_group_is_logged(three: Cluster, nobody: str) -
 
 
 def test_join_with_data_directory_of_other_group_is_refused(three: Cluster, other: Cluster) -> None:
-    with gone_after(three.newcomer()) as node:
+    with gone_after(three.add_learner()) as node:
         other.kill()
         node.data = other.nodes[0].data
         node.start(wait=False)
@@ -234,7 +234,7 @@ def test_data_directory_of_removed_member_is_refused(three: Cluster) -> None:
     assert not removed.running
     removed.start(wait=False)
     assert "replica 3 was removed from the group" in ended(removed, 6)
-    with gone_after(three.newcomer()) as node:
+    with gone_after(three.add_learner()) as node:
         node.data, node.options = removed.data, ("--listen", removed.address)
         node.start(wait=False)
         assert "start it on an empty data directory with --join" in ended(node, 6)
@@ -263,7 +263,7 @@ def test_member_started_at_other_address_is_refused(three: Cluster) -> None:
     """The others would not find it."""
     last = three.nodes[-1]
     last.kill()
-    with gone_after(three.newcomer()) as node:
+    with gone_after(three.add_learner()) as node:
         node.data = last.data
         node.start(wait=False)
         assert f"at {last.address}, but this one was started at" in ended(node, 2)
@@ -281,7 +281,7 @@ def test_member_started_at_other_address_is_refused(three: Cluster) -> None:
 def test_join_between_durable_and_in_memory_is_refused(three: Cluster, tmp_path: Path) -> None:
     with Cluster(1, memory=True) as forgetful:
         forgetful.terms.memory = False
-        with gone_after(forgetful.newcomer()) as node:
+        with gone_after(forgetful.add_learner()) as node:
             node.start(wait=False)
             said = ended(node, 2)
             assert f"{forgetful.nodes[0].address} and its group keep nothing on disk (--memory)" in said
@@ -289,7 +289,7 @@ def test_join_between_durable_and_in_memory_is_refused(three: Cluster, tmp_path:
             assert "start it with --memory" in said
     three.terms.memory = True
     try:
-        with gone_after(three.newcomer()) as node:
+        with gone_after(three.add_learner()) as node:
             node.start(wait=False)
             said = ended(node, 2)
             assert "keep their state on disk, and this replica was started with --memory" in said
@@ -302,7 +302,7 @@ def test_concurrent_replace_of_one_member_keeps_group_size(three: Cluster) -> No
     """One of them is told who has come first; the group has as many members as before, whoever it was."""
     before = ids(three)
     victim = before[0]
-    first, second = three.newcomer(), three.newcomer()
+    first, second = three.add_learner(), three.learner()
     for node in (first, second):
         node.listen()
     commands = [members_command(three, "replace", str(victim), node.address) for node in (first, second)]

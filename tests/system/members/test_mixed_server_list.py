@@ -78,7 +78,7 @@ def test_leaderless_old_group_is_not_treated_as_second_group(tmp_path: Path) -> 
         for node in three.nodes:
             node.stop()
         old, survivor, _ = three.nodes
-        new = three.newcomer("alone")
+        new = three.add_learner("alone")
         recover = (
             "--recover-unsafe",
             str(survivor.data),

@@ -22,7 +22,7 @@ def replaced(cluster: Cluster, *old: Node) -> list[Node]:
     """Newcomers in the places of these."""
     new = []
     for node in old:
-        other = cluster.newcomer().listen()
+        other = cluster.add_learner().listen()
         result = cluster.members("replace", node.address, other.address)
         assert result.returncode == 0, result.stdout + result.stderr
         other.wait_ready()
@@ -94,7 +94,7 @@ def test_member_down_while_others_were_replaced_rejoins(cluster: Cluster) -> Non
 def test_learner_down_while_members_were_replaced_rejoins(cluster: Cluster) -> None:
     """Killed when it was just admitted, back when all whom it had been told of are gone."""
     first, second, third = cluster.nodes
-    away = cluster.newcomer()
+    away = cluster.add_learner()
     away.start(wait=False)
     cluster.until(lambda: away.ask("status")["replica"])
     away.kill()

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import ROOT
-from tests.system.programs import PATIENCE_S, home_of_a_user, without_a_group
+from tests.system.programs import PATIENCE_S, temporary_home, unconfigured_environment
 
 FIRST = """
 from dthreading.objects import named, reads, replicated
@@ -55,7 +55,7 @@ class Project:
 
     def __init__(self, folder: Path, home: Path) -> None:
         self.folder = folder
-        self.environment = without_a_group(home, PYTHONPATH=str(ROOT))
+        self.environment = unconfigured_environment(home, PYTHONPATH=str(ROOT))
 
     def start(self, text: str) -> subprocess.Popen[str]:
         (self.folder / "box.py").write_text(text, encoding="utf-8")
@@ -71,7 +71,7 @@ class Project:
 
 @pytest.fixture
 def project(tmp_path: Path) -> Iterator[Project]:
-    with home_of_a_user() as home:
+    with temporary_home() as home:
         yield Project(tmp_path, home)
 
 

@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import ROOT
-from tests.system.programs import PATIENCE_S, home_of_a_user, without_a_group
+from tests.system.programs import PATIENCE_S, temporary_home, unconfigured_environment
 
 PAGE = (ROOT / "docs" / "objects.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"(?:<!-- program (\S+) -->\n)?```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
@@ -21,14 +21,14 @@ PROGRAMS = {name: text for name, text in BLOCKS if name}
 
 @pytest.fixture(scope="module")
 def home() -> Iterator[Path]:
-    with home_of_a_user() as folder:
+    with temporary_home() as folder:
         yield folder
 
 
 def start(folder: Path, home: Path, name: str) -> subprocess.Popen[str]:
     return subprocess.Popen(
-        [sys.executable, "-W", "error", name], cwd=folder, env=without_a_group(home, PYTHONPATH=str(ROOT)), text=True,
-        stdout=subprocess.PIPE, stderr=subprocess.STDOUT,
+        [sys.executable, "-W", "error", name], cwd=folder, env=unconfigured_environment(home, PYTHONPATH=str(ROOT)),
+        stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
     )  # fmt: skip
 
 

@@ -12,7 +12,7 @@ import pytest
 
 from dthreading.objects import named, ready
 from tests.cluster import ROOT
-from tests.system.programs import PATIENCE_S, home_of_a_user, without_a_group
+from tests.system.programs import PATIENCE_S, temporary_home, unconfigured_environment
 
 BEGIN = """
 import sys
@@ -112,7 +112,7 @@ USED = {
 
 @pytest.fixture(scope="module")
 def home() -> Iterator[Path]:
-    with home_of_a_user() as folder:
+    with temporary_home() as folder:
         yield folder
 
 
@@ -127,7 +127,8 @@ def test_ready_object_is_shared_by_several_processes(name: str, home: Path, tmp_
 
     def start(script: str, number: int) -> subprocess.Popen[str]:
         return subprocess.Popen(
-            [sys.executable, script, str(number)], cwd=tmp_path, env=without_a_group(home, PYTHONPATH=str(ROOT)),
+            [sys.executable, script, str(number)], cwd=tmp_path,
+            env=unconfigured_environment(home, PYTHONPATH=str(ROOT)),
             stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True,
         )  # fmt: skip
 

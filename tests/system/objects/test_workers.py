@@ -92,8 +92,8 @@ def logged(cluster: Cluster, *words: str) -> bool:
 def test_worker_crash_fails_only_the_causing_call(program: Program) -> None:
     for count, (method, told) in enumerate(
         {
-            "exits": "RuntimeError Wild.exits() has ended its host with the status 3",
-            "crashes": "RuntimeError Wild.crashes() has ended its host by SIGSEGV",
+            "exits": "RuntimeError Wild.exits() has ended its worker with the status 3",
+            "crashes": "RuntimeError Wild.crashes() has ended its worker by SIGSEGV",
             "eats": "LimitExceeded Wild.eats() has run out of memory",
             "grows": "LimitExceeded this call changes",
             "endless": "LimitExceeded Wild.endless() has not ended after 8 s (METHOD_S_MAX)",
@@ -105,7 +105,7 @@ def test_worker_crash_fails_only_the_causing_call(program: Program) -> None:
 
 
 def test_data_larger_than_pipe_buffer_reaches_worker_and_returns(program: Program) -> None:
-    """As an argument, a change, the state for the next host, and an answer."""
+    """As an argument, a change, the state for the next worker, and an answer."""
     assert asked(program, "wild.swap(noise := os.urandom(3 << 20))") == "b''"
     assert asked(program, "wild.exits()").startswith("RuntimeError")
     assert asked(program, "wild.swap(b'') == noise") == "True"

@@ -19,23 +19,23 @@ from tests.cluster import ROOT
 from tests.system.programs import (
     Programs,
     end_embedded,
-    home_of_a_user,
     processes_with,
     state_of,
+    temporary_home,
+    unconfigured_environment,
     until,
-    without_a_group,
 )
 
 
 @pytest.fixture
 def home() -> Iterator[Path]:
-    with home_of_a_user() as folder:
+    with temporary_home() as folder:
         yield folder
 
 
 @pytest.fixture
 def start(home: Path, tmp_path: Path) -> Iterator[Programs]:
-    programs = Programs(without_a_group(home, PYTHONPATH=str(ROOT)), tmp_path)
+    programs = Programs(unconfigured_environment(home, PYTHONPATH=str(ROOT)), tmp_path)
     yield programs
     programs.close()
 

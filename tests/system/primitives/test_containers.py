@@ -10,7 +10,7 @@ import pytest
 from tests.cluster import Cluster
 from tests.command_runner import run
 from tests.system.processes.test_fork import QUIET
-from tests.system.programs import Group, Programs, home_of_a_user, without_a_group
+from tests.system.programs import Group, Programs, temporary_home, unconfigured_environment
 
 INCREMENTER = """
     from threading import Thread
@@ -74,7 +74,7 @@ def test_manager_objects_reach_pool_on_embedded_group(tmp_path: Path, method: st
                 pool.starmap(work, [(number, jobs, done, total, settings) for number in range(4)])
             say(sorted(jobs["all"]["log"]), sorted(done), total.value, settings.name)
     """
-    with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
+    with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
         start(program, method, options=QUIET).ends(says=("[0, 1, 2, 3] [0, 2, 4, 6] 6 data",))
 
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.cluster import ROOT, Cluster
-from tests.system.programs import Program, Programs, home_of_a_user, until, without_a_group
+from tests.system.programs import Program, Programs, temporary_home, unconfigured_environment, until
 
 COMMON = """
 import asyncio as own, contextlib, pickle, threading as plain
@@ -349,7 +349,7 @@ def test_apparent_deadlock_keeps_waiting(running: dict[str, Program], name: str)
 
 def test_deadlock_warns_once_in_both_processes_by_default(tmp_path: Path) -> None:
     """Nobody raises unless he wants to, and the other goes on when one is ended."""
-    with home_of_a_user() as home, Programs(without_a_group(home, PYTHONPATH=str(ROOT)), tmp_path) as programs:
+    with temporary_home() as home, Programs(unconfigured_environment(home, PYTHONPATH=str(ROOT)), tmp_path) as programs:
         both = programs(CROSSED, "stock", "orders", script="mill"), programs(CROSSED, "orders", "stock", script="mill")
         for program in both:
             program.hears("holds")

@@ -289,7 +289,8 @@ def test_ctrl_c_at_any_line_leaves_kept_lock_free(start: Programs, make: str) ->
         import itertools
         from dthreading._client.calls import keep_protocol
         from dthreading._client.primitives import kept_locks, locks, signals
-        from dthreading._client.proxies import holds, process_records
+        from dthreading._client.proxies import process_records
+        from dthreading._client.proxies.holding import holds
         from tests.tracing import interrupted_at
         process_records.USES = kept_locks.USES = kept_locks.USES_MAX = 2
         lock = threading.{make}(name="x")

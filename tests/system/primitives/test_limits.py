@@ -5,13 +5,13 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from tests.system.programs import Group, Programs, home_of_a_user, without_a_group
+from tests.system.programs import Group, Programs, temporary_home, unconfigured_environment
 
 SMALL = "from dthreading.wire import limits; limits.SESSIONS_MAX = 1; from replicas.cli import main; main()"
 
 
 def test_session_over_limit_is_refused_until_there_is_room(tmp_path: Path) -> None:
-    with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
+    with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
         address = f"unix:{home}/socket"
         start.run(["-c", SMALL, "--memory", "--listen", address]).hears()
         start.environment["DTHREADING_SERVERS"] = address
@@ -109,6 +109,6 @@ def test_asyncio_large_item_transfer_can_be_cancelled(start: Programs) -> None:
 
 def test_embedded_group_accepts_large_item(tmp_path: Path) -> None:
     """It goes on to the machine version for that when the first part comes."""
-    with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
+    with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
         program = "    line = queue.Queue(name='images')\n    line.put(image)\n    say(line.get() == image)\n"
         start(LARGE + program).ends(says=("True",))

@@ -10,7 +10,7 @@ import pytest
 
 from tests.command_runner import run
 from tests.system.processes.test_fork import QUIET
-from tests.system.programs import Group, Programs, home_of_a_user, without_a_group
+from tests.system.programs import Group, Programs, temporary_home, unconfigured_environment
 
 HOLDER = """
     side = getattr(threading.ReadWriteLock(name=sys.argv[1]), sys.argv[2])
@@ -87,7 +87,7 @@ def test_forked_child_shares_lock_but_holds_nothing(start: Programs, name: str |
 
 def test_embedded_group_supports_read_write_lock_on_first_call(tmp_path: Path) -> None:
     """That one waits with its machine version until a client needs it."""
-    with home_of_a_user() as home, Programs(without_a_group(home), tmp_path) as start:
+    with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
         program = start(HOLDER, "x", "writer")
         program.hears("inside")
         program.tell()

@@ -9,7 +9,7 @@ import pytest
 
 from replicas.objects.machine_limits import MACHINE_VERSION
 from tests.command_runner import run
-from tests.system.programs import Programs, end_embedded, home_of_a_user, without_a_group
+from tests.system.programs import Programs, end_embedded, temporary_home, unconfigured_environment
 from tests.system.released import revisions
 from tests.system.released.revisions import ROOT
 from tests.system.released.test_mixed_versions import group, typed, upgraded
@@ -26,9 +26,9 @@ RELAY = """
 def test_embedded_group_of_todays_code_can_be_started_by_previous_release(
     previous_release: Path, tmp_path: Path
 ) -> None:
-    with home_of_a_user() as home:
+    with temporary_home() as home:
         for tree, item, says in (ROOT, "new", "nothing"), (previous_release, "old", "new"), (ROOT, "", "old"):
-            with Programs(without_a_group(home, DTHREADING_NAMESPACE="ours"), tmp_path) as programs:
+            with Programs(unconfigured_environment(home, DTHREADING_NAMESPACE="ours"), tmp_path) as programs:
                 programs(RELAY, item, **revisions.environment(tree)).ends(says=(says,))
             end_embedded(home)
 

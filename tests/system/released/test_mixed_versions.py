@@ -20,7 +20,7 @@ import pytest
 from tests.cluster import Cluster, Node
 from tests.project.test_documents import program_of
 from tests.system.busy_clients import Busy
-from tests.system.programs import Program, Programs, end_embedded, home_of_a_user, without_a_group
+from tests.system.programs import Program, Programs, end_embedded, temporary_home, unconfigured_environment
 from tests.system.released import revisions
 from tests.system.released.revisions import ROOT
 
@@ -271,7 +271,7 @@ def test_old_data_directory_is_fully_loaded(released: Path, start: Callable[[Clu
 def test_rolling_upgrade_keeps_objects_and_members(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
     """While programs use it. Its members had changed before, and they are the same after a restart of all."""
     with group(released, 3) as cluster:
-        learner = cluster.newcomer().listen()
+        learner = cluster.add_learner().listen()
         typed(cluster, released, "members", "replace", cluster.nodes[0].address, learner.address)
         learner.wait_ready()
         cluster.nodes[0].wait()
@@ -365,10 +365,10 @@ EMBEDDED = """
 
 def test_embedded_group_upgrades_automatically(released: Path, tmp_path: Path) -> None:
     """Today's programs find the group that a released one has started for this user, and later start it on its data."""
-    with home_of_a_user() as home:
+    with temporary_home() as home:
 
         def run(tree: Path, item: str, says: str) -> None:
-            with Programs(without_a_group(home, DTHREADING_NAMESPACE="ours"), tmp_path) as programs:
+            with Programs(unconfigured_environment(home, DTHREADING_NAMESPACE="ours"), tmp_path) as programs:
                 programs(EMBEDDED, item, **revisions.environment(tree)).ends(says=(says,))
 
         run(released, "released", says="nothing")

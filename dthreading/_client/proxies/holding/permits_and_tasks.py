@@ -224,8 +224,8 @@ class Taking(Proxy):
 
     def _proxy_giving(self, n: int) -> Giving:
         """The context in which `n` are given back."""
-        if not self._proxy_settled:
-            self._proxy_settle()
+        if not self._proxy_resolved:
+            self._proxy_resolve()
         return Giving(self._proxy_taken, n)
 
 

@@ -410,8 +410,8 @@ class PriorityQueue(Queue):
         key = priority(item)
         # It goes behind equal entries; if it returns, it goes in front of later ones.
         others = (*state.items, *state.tail, *[taken.entry for taken in state.taken])
-        turn = 1 + max([entry[1] for entry in others if entry[0] == key], default=0)
-        return _insert(state, (key, turn, freeze(item)))
+        sequence = 1 + max([entry[1] for entry in others if entry[0] == key], default=0)
+        return _insert(state, (key, sequence, freeze(item)))
 
     def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
         return state._replace(tail=(*state.tail, *entries))

@@ -346,10 +346,10 @@ def test_different_group_at_same_address_is_refused(fake: Fake, client: Client, 
 
     with caplog.at_level(logging.WARNING, "dthreading"):
         fake.cut()
-        until(lambda: isinstance(dialer.trouble, WrongGroup))
+        until(lambda: isinstance(dialer.last_error, WrongGroup))
         for _ in range(2):
-            refused = dialer.trouble
-            until(lambda refused=refused: dialer.trouble is not refused)  # type: ignore[misc]
+            refused = dialer.last_error
+            until(lambda refused=refused: dialer.last_error is not refused)  # type: ignore[misc]
         until(told)  # by another thread
     assert told() == 1
 
@@ -527,7 +527,7 @@ def test_call_racing_with_session_loss_opens_new_session(
     there, and the call waited for ever.
     """
     first = client.call(target(), "echo", (), READ)
-    service, turn = client._service, client._service._turn
+    service, turn = client._service, client._service._run_once
     entered, lost, asked = threading.Event(), threading.Event(), threading.Event()
 
     def turn_and_wait(most_s: float) -> None:
@@ -537,7 +537,7 @@ def test_call_racing_with_session_loss_opens_new_session(
             lost.set()
             assert asked.wait(20)
 
-    monkeypatch.setattr(service, "_turn", turn_and_wait)
+    monkeypatch.setattr(service, "_run_once", turn_and_wait)
     service.wake()
     assert entered.wait(20)
     fake.say(Ended(first.session))

@@ -80,7 +80,7 @@ def test_call_slot_of_interrupted_call_is_not_reused_before_undo(
         assert following.call_slot is not call_slot
     for asked in later:
         service._request(*asked)
-    until(lambda: following.settled and fake.state.things["orders"].holder is None)
+    until(lambda: following.completed and fake.state.things["orders"].holder is None)
     session.finish(following)
 
 
@@ -159,7 +159,7 @@ def test_call_withdrawn_before_session_exists_completes() -> None:
     service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic, threaded=False)
     call = PendingCall(target(), "wait", (1, None), WAIT_CONDITION, wake=threading.Lock())
     service._withdraw(call)
-    assert call.settled
+    assert call.completed
     assert call.abandoned, "whoever asks it later must not begin it"
 
 
@@ -173,7 +173,7 @@ def test_pending_calls_fail_in_forked_child() -> None:
     service.after_fork(why)
     for call in (asleep, awake):
         assert call.error is why
-        assert call.settled
+        assert call.completed
         assert not call.wake.locked()
 
 

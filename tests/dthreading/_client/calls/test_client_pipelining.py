@@ -17,7 +17,7 @@ from dthreading._client.session.calls import ACQUIRE, PUT_NOWAIT, READ, RELEASE,
 from dthreading.errors import GroupUnreachable
 from dthreading.wire.messages import Call
 from tests.call_helpers import Caller, said, target, until
-from tests.tracing import struck_at
+from tests.tracing import signalled_at
 
 
 def arguments(fake: Fake, operation: str = "echo") -> list[int]:
@@ -126,7 +126,7 @@ def test_call_each_interrupted_at_any_line_leaks_no_call_slot(fake: Fake, client
     while place:
         step += 1
         with contextlib.suppress(KeyboardInterrupt):
-            place = struck_at(
+            place = signalled_at(
                 step,
                 lambda: client.call_each(target(), "echo", [(1,), (2,)], PUT_NOWAIT),
                 {dthreading._client.calls.client.__file__, dthreading._client.calls.life_cycle.__file__},

@@ -230,10 +230,10 @@ def test_first_call_recovers_from_descriptor_exhaustion(fake: Fake, run: Any) ->
         caller.start()
         dialer = runtime.client()._service.dialer
         for _ in range(5000):
-            if dialer.trouble is not None:
+            if dialer.last_error is not None:
                 break
             time.sleep(0.001)
-        say(dialer.trouble)
+        say(dialer.last_error)
         for descriptor in taken:
             os.close(descriptor)
         caller.join(20)

@@ -120,7 +120,7 @@ def test_call_keeps_waiting_if_first_contact_has_other_secret(
     waiter = Caller(client, target(), "acquire", (True, 1), ACQUIRE)
     until(lambda: client._service.dialer._route.was_unreachable(second.address))
     second.deaf = False
-    until(lambda: isinstance(client._service.dialer.trouble, NotAuthenticated))
+    until(lambda: isinstance(client._service.dialer.last_error, NotAuthenticated))
     met = second.connections
     until(lambda: second.connections > met + 2 or not waiter.is_alive())
     fake.deaf = False
@@ -160,6 +160,6 @@ def test_client_prefers_live_group_to_restored_copy(fake: Fake, second: Fake, ma
     client.call(target(), "echo", (), READ)
     second.state.cluster, second.members = "fake.copy", (second.address,)
     second.cut()
-    until(lambda: isinstance(client._service.dialer.trouble, WrongGroup) or said(fake, Resume))
+    until(lambda: isinstance(client._service.dialer.last_error, WrongGroup) or said(fake, Resume))
     client.call(target(), "echo", (), READ)
     assert client.cluster == "fake"

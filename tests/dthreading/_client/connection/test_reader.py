@@ -108,11 +108,11 @@ def test_single_caller_reads_without_waking_service_thread(client: Client, monke
     role = leave_to_callers(client, lock)
     wakes: list[int] = []
     monkeypatch.setattr(client._service, "wake", lambda: wakes.append(1))
-    before = role.turns
+    before = role.acquisitions
     for number in range(50):
         assert client.call(lock, "echo", (number,), READ).value == (number,)
     monkeypatch.undo()
-    assert role.turns == before + 50
+    assert role.acquisitions == before + 50
     assert not wakes
 
 
@@ -127,7 +127,7 @@ def test_caller_already_answered_does_not_read_socket(client: Client, monkeypatc
             assert role.lock.acquire(blocking=False)
             role.lock.release()
             client._service.wake()
-            until(lambda: call.settled)
+            until(lambda: call.completed)
         return real(link, call, *more)
 
     monkeypatch.setattr(reader, "read_own", late)
@@ -242,10 +242,10 @@ def test_service_thread_keeps_reading_under_concurrent_calls(client: Client, mon
     client._service._reader.note_contention(client._clock())
     client._service.wake()
     until(lambda: role.ours)
-    turns = role.turns
+    acquisitions = role.acquisitions
     for number in range(20):
         assert client.call(lock, "echo", (number,), READ).value == (number,)
-    assert role.turns == turns
+    assert role.acquisitions == acquisitions
 
 
 def test_leaked_reader_role_does_not_block_other_threads(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -458,7 +458,7 @@ def test_reader_interrupted_at_any_line_loses_no_other_reply(
 ) -> None:
     """The first caller has the role and reads the answers to both; it is struck at each line that it runs."""
     client, lock = make_client(fake, lease=LONG_S), target()
-    in_turns, step = 0, 1
+    in_acquisitions, step = 0, 1
     for _ in range(400):
         fake.on_call = None
         leave_to_callers(client, lock)
@@ -480,11 +480,11 @@ def test_reader_interrupted_at_any_line_loses_no_other_reply(
         assert answer in {"second", ()}, place
         other.join()
         if place:
-            in_turns += "reader.py" in place
+            in_acquisitions += "reader.py" in place
             step += 1
-        elif in_turns > 20:
+        elif in_acquisitions > 20:
             break  # else the service thread was awake from the step before, and read
-    assert in_turns > 20, "the interrupts hit nothing of a turn"
+    assert in_acquisitions > 20, "the interrupts hit nothing of a turn"
 
 
 def test_nested_call_at_any_line_of_reading_is_answered(fake: Fake, make_client: MakeClient) -> None:
@@ -522,13 +522,13 @@ def called_at(step: int, inner: Callable[[], Any], file: str, client: Client, lo
 
 @pytest.mark.parametrize("waiting", [0, 1, 2])
 def test_stuck_reader_breaks_its_connection(monkeypatch: pytest.MonkeyPatch, waiting: int) -> None:
-    """Whoever waits for its answers, too, would wait for ever; one that takes its turns is left alone."""
+    """Whoever waits for its answers, too, would wait for ever; one that takes its acquisitions is left alone."""
     monkeypatch.setattr(reader, "LINGER_S", 0.05)
     monkeypatch.setattr(reader, "STUCK_S", 1.0)
     policy, session = reader.Reader(), SimpleNamespace(in_flight=lambda: waiting)
-    role = SimpleNamespace(ours=False, turns=1, take=lambda: False)
+    role = SimpleNamespace(ours=False, acquisitions=1, take=lambda: False)
     link: Any = SimpleNamespace(role=role, broken=None, slack_s=0.0)
     for looks in range(40):
-        role.turns += looks < 20
+        role.acquisitions += looks < 20
         assert not policy.reads(link, session, 100.0 + looks / 20)  # type: ignore[arg-type]
         assert (link.broken is not None) == (looks >= 39)

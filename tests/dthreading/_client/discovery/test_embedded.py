@@ -340,7 +340,7 @@ def test_unreachable_error_names_holder_of_directory_lock(home: Path) -> None:
 
         def told() -> bool:
             dialer.tick(session, time.monotonic())
-            return "in use by another process (pid 777)" in str(dialer.trouble)
+            return "in use by another process (pid 777)" in str(dialer.last_error)
 
         until(told)
         dialer._finder.succeeded()

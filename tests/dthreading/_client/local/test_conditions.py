@@ -14,7 +14,7 @@ import dthreading
 from dthreading._client.local import conditions as local_conditions
 from dthreading._client.local import forking
 from dthreading._client.proxies import local
-from tests.tracing import local_files, struck_at
+from tests.tracing import local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -265,7 +265,7 @@ def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_g
         waiting = Waiting(background, moving, 2)
         if held:
             moving.acquire()
-        place = struck_at(step, lambda moving=moving: local.share(moving), MOVING)
+        place = signalled_at(step, lambda moving=moving: local.share(moving), MOVING)
         if held:
             moving.release()
         copied = copy.copy(moving)
@@ -291,7 +291,7 @@ def test_wait_interrupted_at_any_line_keeps_lock_and_notification(condition, mov
 
         def wait(struck=struck, outcome=outcome, step=step):
             with struck:
-                outcome.append(struck_at(step, lambda: outcome.append(struck.wait()), MOVING))
+                outcome.append(signalled_at(step, lambda: outcome.append(struck.wait()), MOVING))
 
         waiter = background(wait)
         until(lambda struck=struck, outcome=outcome: struck._local or outcome)
@@ -321,7 +321,7 @@ def test_notify_interrupted_at_any_line_allows_next_notify(condition, late_group
         struck = dthreading.Condition(lock())
         waiting = Waiting(background, struck, 3)
         with struck:
-            place = struck_at(step, lambda struck=struck: struck.notify(2), MOVING)
+            place = signalled_at(step, lambda struck=struck: struck.notify(2), MOVING)
             assert len(struck._local) in {1, 3}, place
         copy.copy(struck)
         with struck:

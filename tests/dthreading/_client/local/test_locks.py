@@ -16,7 +16,7 @@ import pytest
 import dthreading
 from dthreading._client.local import locks as local_locks
 from dthreading._client.proxies import local
-from tests.tracing import calling_at, local_files, struck_at
+from tests.tracing import calling_at, local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -274,7 +274,7 @@ def test_migration_interrupted_at_any_line_keeps_lock_consistent(kind, held, lat
         if thread is not None:
             came.wait(WAIT_S)
         with lock if held == "by this thread" else contextlib.nullcontext():
-            place = struck_at(step, lambda lock=lock: local.share(lock), MOVING)
+            place = signalled_at(step, lambda lock=lock: local.share(lock), MOVING)
             assert lock.locked() == (held != "free"), place
             assert held == "free" or not background(lock.acquire, False).result(), place
         go.set()

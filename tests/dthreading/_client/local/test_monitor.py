@@ -14,7 +14,7 @@ from dthreading._client.local import monitor as local_monitor
 from dthreading._client.local import queues as local_queues
 from dthreading._client.naming.names import PrivateNameWarning
 from dthreading._client.proxies import local
-from tests.tracing import local_files, struck_at
+from tests.tracing import local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -253,7 +253,7 @@ def test_migration_interrupted_at_any_line_preserves_state(make, late_group, bac
         thing = make()
         set_up(thing)
         before = repr(thing).rpartition(": ")[2]
-        place = struck_at(step, lambda thing=thing: local.share(thing), MOVING)
+        place = signalled_at(step, lambda thing=thing: local.share(thing), MOVING)
         assert background(repr, thing).result().rpartition(": ")[2] == before, place
         assert repr(copy.copy(thing)).rpartition(": ")[2] == before, place
     assert step > 20
@@ -266,7 +266,7 @@ def test_new_object_reusing_id_is_not_treated_as_migrated(late_group):
         step += 1
         line = dthreading.queue.Queue()
         line.put(1)
-        place = struck_at(step, lambda line=line: local.share(line), MOVING)
+        place = signalled_at(step, lambda line=line: local.share(line), MOVING)
         former = id(line)
         del line
         following = [dthreading.queue.Queue() for _ in range(20)]

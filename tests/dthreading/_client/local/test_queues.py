@@ -17,7 +17,7 @@ import dthreading.queue
 from dthreading._client.local import queues as local_queues
 from dthreading._client.local import simple_queue as local_simple_queue
 from dthreading._client.proxies import local
-from tests.tracing import calling_at, local_files, struck_at
+from tests.tracing import calling_at, local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
@@ -113,7 +113,7 @@ def test_simple_queue_interrupted_get_leaves_item_to_others(background):
         line, outcome = dthreading.queue.SimpleQueue(), []
 
         def get(line=line, outcome=outcome, step=step):
-            outcome.append(struck_at(step, lambda: outcome.append(line.get()), {local_simple_queue.__file__}))
+            outcome.append(signalled_at(step, lambda: outcome.append(line.get()), {local_simple_queue.__file__}))
 
         first = background(get)
         while not line._local.waiting and not outcome:

@@ -32,7 +32,7 @@ def run_module(source, **variables):
 
 
 def is_private(made):
-    proxy = made if hasattr(made, "_proxy_settled") else getattr(made, "_proxy", None)
+    proxy = made if hasattr(made, "_proxy_resolved") else getattr(made, "_proxy", None)
     return proxy is None or (proxy._proxy_named.lifetime is Lifetime.PRIVATE and proxy._proxy_named.warning is None)
 
 

@@ -14,7 +14,7 @@ from dthreading._client.primitives import kept_locks as module
 from dthreading._client.primitives.kept_locks import KeptLock
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding import fencing
-from dthreading._client.proxies.holding.holds import Hold, Holds, Turn
+from dthreading._client.proxies.holding.holds import Hold, Holds, Waiter
 from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.session.calls import Target
 from dthreading._client.session.core import ClientSession
@@ -46,10 +46,10 @@ def test_thread_detects_lease_expiry_without_service_thread() -> None:
     """As when a stopped process goes on. Its hold is on record then, so that the release hears LockLost."""
     now = [0.0]
     local, holds = kept(now)
-    turn = Turn(THREAD, _thread.allocate_lock(), 0)
-    assert local.enter(turn, True, -1)
+    waiter = Waiter(THREAD, _thread.allocate_lock(), 0)
+    assert local.enter(waiter, True, -1)
     now[0] = 10.0
-    assert not local.leave(turn)
+    assert not local.leave(waiter)
     assert holds.of(THREAD) == Hold(FENCE, SESSION, 1)
 
 
@@ -57,9 +57,9 @@ def test_leave_during_recall_reports_whether_group_has_hold() -> None:
     """Also where the closer has seen him inside, and is stopped before he takes him out of the line."""
     for step in itertools.count(1):
         local, holds = kept([0.0])
-        turn, left = Turn(THREAD, _thread.allocate_lock(), 0), []
-        assert local.enter(turn, True, -1)
-        with calling_at(step, lambda _: left.append(local.leave(turn)), [module.__file__]):
+        waiter, left = Waiter(THREAD, _thread.allocate_lock(), 0), []
+        assert local.enter(waiter, True, -1)
+        with calling_at(step, lambda _: left.append(local.leave(waiter)), [module.__file__]):
             local.close()
         if not left:
             break
@@ -68,12 +68,12 @@ def test_leave_during_recall_reports_whether_group_has_hold() -> None:
 
 
 def test_holder_is_fenced_before_and_after_recall() -> None:
-    (local, holds), turn = kept([0.0]), Turn(thread_token(), _thread.allocate_lock(), 0)
-    assert local.enter(turn, True, -1)
-    fencing.note_kept(local, turn.thread)
-    assert local.leave(turn)
+    (local, holds), waiter = kept([0.0]), Waiter(thread_token(), _thread.allocate_lock(), 0)
+    assert local.enter(waiter, True, -1)
+    fencing.note_kept(local, waiter.thread)
+    assert local.leave(waiter)
     assert fencing._oldest_of_thread() is None
-    assert local.enter(turn, True, -1)
+    assert local.enter(waiter, True, -1)
     for _ in range(2):
         assert fencing._oldest_of_thread() == fencing.Held(SESSION, "")
         local.close()

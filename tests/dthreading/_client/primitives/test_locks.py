@@ -24,7 +24,7 @@ from dthreading._client.proxies import lifetimes, process_records, proxy
 from dthreading._client.proxies.holding import holds
 from dthreading._client.session.calls import ACQUIRE, CHANGE, RELEASE, Target
 from dthreading.errors import LockLost, WrongGroup
-from tests.tracing import interrupted_at, struck_at
+from tests.tracing import interrupted_at, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "group")
 
@@ -347,7 +347,7 @@ def test_rlock_exit_interrupted_at_any_line_releases_one_level(depth):
         lock = dthreading.RLock(name=f"{depth} {step}")
         for _ in range(depth):
             lock.acquire()
-        place = struck_at(step, lambda lock=lock: lock.__exit__(None, None, None), files)
+        place = signalled_at(step, lambda lock=lock: lock.__exit__(None, None, None), files)
         assert lock._recursion_count() == depth - 1, place
         assert lock.locked() == (depth > 1), place
         step += 1
@@ -582,7 +582,7 @@ def test_at_fork_reinit_releases_own_hold(lock):
 def _target(lock):
     """An attachment of the same object for another client."""
     target = lock._proxy_target
-    if not lock._proxy_settled:
+    if not lock._proxy_resolved:
         lock.locked()
     return Target(target.namespace, target.name, target.kind, target.arguments, target.lifetime)
 

@@ -17,7 +17,7 @@ from dthreading._client.primitives import read_write_lock, with_statement
 from dthreading._client.proxies.local import Local
 from dthreading.errors import LockLost
 from tests.dthreading.conftest import WAIT_S
-from tests.tracing import struck_at
+from tests.tracing import signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
@@ -227,11 +227,11 @@ def test_with_interrupted_at_any_line_releases_one_level(lock, background, side,
         own.acquire()
     for step in count(1):
         entered = []
-        place = struck_at(step, lambda entered=entered: entered.append(own.__enter__()), files)
+        place = signalled_at(step, lambda entered=entered: entered.append(own.__enter__()), files)
         if entered:
             own.release()
         own.acquire()
-        place += struck_at(step + 1, partial(own.__exit__, None, None, None), files)  # its first line has no signal
+        place += signalled_at(step + 1, partial(own.__exit__, None, None, None), files)  # its first line has no signal
         assert len(lock._held_levels()) == depth, place
         assert background(is_free).result() == (not depth), place
         if not place:

@@ -84,5 +84,5 @@ def settled(script: Script, name: Target, call_slot: int, number: int, policy: C
     assert call.call_slot is not None
     assert (call.call_slot.index, call.number) == (call_slot, number)
     script.hear(Reply(call_slot, number, Status.OK, 1))
-    assert call.settled
+    assert call.completed
     return call

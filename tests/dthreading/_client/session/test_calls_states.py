@@ -29,13 +29,13 @@ def documented_table() -> dict[str, set[str]]:
 def state_of(call: PendingCall) -> str:
     """The state that the flags show. Fails if they show none."""
     has_status = call.status in {Status.OK, Status.ERROR}
-    assert call.settled or not (has_status or call.lost or call.expired or call.finished or call.error)
+    assert call.completed or not (has_status or call.lost or call.expired or call.finished or call.error)
     assert call.sent or call.parked_at is None
     if call.lost or call.error is not None:
         return "failed"
     if call.abandoned and (call.sent or not call.expired):
         return "abandoned"
-    if call.settled:
+    if call.completed:
         assert has_status
         return "finished" if call.finished else "expired" if call.expired else "answered"
     if not call.sent:

@@ -99,11 +99,11 @@ def test_refusal_fails_calls_only_before_session_opens() -> None:
     call = script.call(target())
     script.session.refuse(NotAuthenticated("no"))
     assert isinstance(call.error, NotAuthenticated)
-    assert call.settled
+    assert call.completed
     script = opened()
     call = script.call(target())
     script.session.refuse(NotAuthenticated("no"))
-    assert not call.settled, "there is a session to save"
+    assert not call.completed, "there is a session to save"
 
 
 # --- call slots and numbers ---
@@ -154,7 +154,7 @@ def test_unencodable_call_raises_and_leaks_no_call_slot() -> None:
     call = PendingCall(target("fresh"), "put", (object(),), PUT)
     script.session.submit(call)
     assert isinstance(call.error, TypeError)
-    assert call.settled
+    assert call.completed
 
 
 @pytest.mark.parametrize("struck", [TimeoutError, KeyboardInterrupt])
@@ -190,7 +190,7 @@ def test_late_and_duplicate_replies_are_ignored() -> None:
     call = script.call(orders)
     script.hear(Reply(0, 1, Status.OK, "old"))
     script.hear(Reply(5, 1, Status.OK, "no such call slot"))
-    assert not call.settled
+    assert not call.completed
     script.hear(Reply(0, 2, Status.OK, "new"))
     script.hear(Reply(0, 2, Status.OK, "copy"))
     assert call.value == "new"
@@ -279,7 +279,7 @@ def test_reconnect_resends_pending_calls_unchanged() -> None:
     before = [message for message in script.said() if isinstance(message, Call)][1:]
     after = [message for message in script.reconnect() if isinstance(message, Call)]
     assert after == before
-    assert not any(call.settled for call in waiting)
+    assert not any(call.completed for call in waiting)
 
 
 def test_call_begun_while_disconnected_is_sent_on_reconnect() -> None:
@@ -319,7 +319,7 @@ def test_withdraw_waits_for_outcome() -> None:
     script.session.withdraw(call)
     script.session.withdraw(call)
     assert script.said() == [Withdraw(7, 0, 1, False)]
-    assert not call.settled
+    assert not call.completed
     script.hear(Reply(0, 1, Status.OK, 12))
     assert call.value == 12, "granted after all"
 
@@ -349,7 +349,7 @@ def test_withdrawing_unsent_call_completes_it_locally() -> None:
     waiting, queued = script.call(target()), script.call(target("jobs"), "put", 1, policy=PUT)
     script.session.withdraw(waiting)
     script.session.withdraw(queued, "full")
-    assert (waiting.settled, waiting.status, waiting.value) == (True, Status.OK, False)
+    assert (waiting.completed, waiting.status, waiting.value) == (True, Status.OK, False)
     assert (queued.status, queued.value) == (Status.ERROR, ("full", "", ()))
     assert not any(isinstance(message, Call) for message in script.open())
 
@@ -430,7 +430,7 @@ def test_unawaited_call_is_resent_first_and_any_reader_completes_it() -> None:
     assert [word.operation for word in script.reconnect() if isinstance(word, Call)] == ["set", "acquire"]
     assert not answered(script, waiting, Reply(1, 1, Status.ERROR, ("runtime", "no", ()))), "somebody has to tell of it"
     assert answered(script, waiting, Reply(1, 1, Status.OK, None))
-    assert (ahead.finished, waiting.settled, script.session.lent()) == (True, False, 1)
+    assert (ahead.finished, waiting.completed, script.session.lent()) == (True, False, 1)
     assert ahead not in script.session.news
 
 
@@ -480,7 +480,7 @@ def test_abandon_ignores_call_slot_already_reused() -> None:
     script.session.abandon(former)
     assert script.said() == []
     script.hear(Reply(0, 2, Status.OK, 1))
-    assert present.settled
+    assert present.completed
 
 
 def test_call_abandoned_before_begin_is_never_sent() -> None:
@@ -537,7 +537,7 @@ def test_late_ack_does_not_revive_lost_session() -> None:
     script.hear(Alive(7, 1))
     assert script.session.state is State.LOST
     assert call.lost
-    assert call.settled
+    assert call.completed
     assert call.sent
     script.hear(Alive(7, 1))
     script.hear(Reply(0, 1, Status.OK, 1))
@@ -669,7 +669,7 @@ def test_reading_caller_takes_only_its_own_reply() -> None:
     assert not answered(script, call, Reply(0, 1, Status.OK, 5)), "the call before on this call slot"
     assert script.session.in_flight() == 2
     assert answered(script, call, Reply(0, 2, Status.OK, 5))
-    assert (call.settled, call.value, other.settled) == (True, 5, False)
+    assert (call.completed, call.value, other.completed) == (True, 5, False)
     assert not answered(script, call, Reply(0, 2, Status.OK, 6)), "a copy"
     assert script.session.in_flight() == 1
     assert call not in script.session.news, "it knows"
@@ -680,9 +680,9 @@ def test_reading_caller_takes_parked_and_error_replies() -> None:
     proved(script, orders)
     call = script.call(orders, tell=True)
     assert answered(script, call, Reply(0, 2, Status.PARKED, None))
-    assert (call.parked_at, call.settled) == (script.now, False)
+    assert (call.parked_at, call.completed) == (script.now, False)
     assert not answered(script, call, Reply(0, 2, 77, None)), "it means nothing, which is for `step` to say"
-    assert not call.settled
+    assert not call.completed
     assert answered(script, call, Reply(0, 2, Status.ERROR, ("runtime", "no", ())))
     assert call.status is Status.ERROR
 
@@ -694,7 +694,7 @@ def test_reply_confirming_attachment_is_left_to_service_thread() -> None:
     assert not answered(script, call, Reply(0, 1, Status.OK, 1))
     assert any(isinstance(word, Attach) for word in script.reconnect())
     script.hear(Reply(0, 1, Status.OK, 1))
-    assert call.settled
+    assert call.completed
     assert not any(isinstance(word, Attach) for word in script.reconnect())
 
 

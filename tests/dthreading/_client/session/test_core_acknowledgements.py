@@ -69,7 +69,7 @@ def test_received_reports_possible_duplicate_reply_after_resend() -> None:
     script.reconnect()
     script.hear(Alive(7, 2))
     script.hear(Reply(1, 1, Status.OK, 1))
-    assert call.settled
+    assert call.completed
     assert script.session.received(call)
     script.reconnect()
     script.hear(Alive(7, 3))

@@ -18,7 +18,7 @@ EARLY, DONE = Reply(0, 2, Status.PARKED, (None,)), Reply(0, 2, Status.OK, None)
 def released(script: Script) -> PendingCall:
     call = script.call(target(), "release", 1, policy=RELEASE)
     script.hear(Reply(0, 1, Status.PARKED, (None,)))
-    assert (call.settled, call.status, call.value) == (True, Status.OK, None)
+    assert (call.completed, call.status, call.value) == (True, Status.OK, None)
     script.said()
     return call
 
@@ -52,8 +52,8 @@ def test_early_reply_completes_no_other_kind_of_call() -> None:
     acquire, release = script.call(target(), policy=ACQUIRE), script.call(target(), "release", policy=RELEASE)
     script.hear(Reply(0, 1, Status.PARKED, (1,)))
     script.hear(Reply(1, 1, Status.PARKED, None))
-    assert not acquire.settled
-    assert not release.settled
+    assert not acquire.completed
+    assert not release.completed
     with pytest.raises(ProtocolError):
         script.hear(Reply(1, 1, Status.PARKED, ()))
 
@@ -77,6 +77,6 @@ def test_final_reply_racing_with_early_reply_frees_call_slot(
 
     monkeypatch.setattr(PendingCall, step, late)
     assert script.session.answered(call, EARLY, script.now)
-    assert (call.settled, call.status) == (True, Status.OK)
+    assert (call.completed, call.status) == (True, Status.OK)
     script.session.finish(call)
     assert (script.session.lent(), script.session.unconfirmed) == (0, [])

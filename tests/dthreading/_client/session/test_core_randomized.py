@@ -154,7 +154,7 @@ class Client:
         """The next word of the group."""
         assert self.connection is not None
         message = self.connection.down.popleft()
-        call = next((call for call in self.calls if call.call_slot is not None and not call.settled), None)
+        call = next((call for call in self.calls if call.call_slot is not None and not call.completed), None)
         if isinstance(message, wire.Reply) and call is not None and self.rng.random() < 0.5:
             if not self.session.answered(call, message, self.now):
                 self.session.step(message, self.now)
@@ -230,7 +230,7 @@ class Client:
 
     def end(self, interrupted: bool = False) -> None:
         """Whoever has an answer takes it; or is interrupted just then, and gives it back."""
-        for call in [call for call in self.calls if call.settled]:
+        for call in [call for call in self.calls if call.completed]:
             self.calls.remove(call)
             status, value, operation = call.status, call.value, call.operation
             assert not call.lost

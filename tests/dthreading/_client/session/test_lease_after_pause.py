@@ -31,10 +31,10 @@ def test_grant_read_after_pause_needs_fresh_keepalive_ack(session: ClientSession
     session.submit(call)
     for old in (wire.Reply(0, 1, 0, 77), wire.Alive(5, 1)):
         session.step(old, 60.0)
-        assert (call.settled, session.runs(60.0), session.in_doubt(60.0)) == (False, False, True)
+        assert (call.completed, session.runs(60.0), session.in_doubt(60.0)) == (False, False, True)
     session.step(word, 60.1)
     is_in_grace_period = type(word) is wire.Alive
-    assert (call.settled, call.lost, session.holds(60.1)) == (True, not is_in_grace_period, is_in_grace_period)
+    assert (call.completed, call.lost, session.holds(60.1)) == (True, not is_in_grace_period, is_in_grace_period)
 
 
 def test_unconfirmed_session_ends_soon_after_pause(session: ClientSession) -> None:

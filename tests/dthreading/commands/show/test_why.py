@@ -11,7 +11,7 @@ import pytest
 
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import run
-from tests.system.programs import Programs, home_of_a_user, until, without_a_group
+from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 
 PATIENCE_S = "600"
 SILENT = "  where it stands it does not say: it is stopped, hangs, or has an older dthreading"
@@ -94,8 +94,8 @@ def test_why_follows_wait_chain_across_programs(group: Cluster, programs: Progra
 
 def test_why_shows_stack_in_embedded_group(tmp_path: Path) -> None:
     """No secret is asked for there, and the programs are no older for that."""
-    with home_of_a_user() as home:
-        nothing = without_a_group(home, PYTHONPATH=str(ROOT))
+    with temporary_home() as home:
+        nothing = unconfigured_environment(home, PYTHONPATH=str(ROOT))
         with Programs(nothing, tmp_path) as programs:
             programs(HOLDER, "stock", "orders", script="mill").hears("holds")
             assert f", called from {tmp_path}/mill.py:" in told(nothing, "stock")

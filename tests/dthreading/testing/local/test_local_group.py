@@ -16,7 +16,7 @@ from dthreading.errors import GroupUnreachable
 from dthreading.testing import local
 from dthreading.testing.local import clients, local_group, service
 from tests.call_helpers import target
-from tests.tracing import struck_at
+from tests.tracing import signalled_at
 
 WAIT_S = 30
 
@@ -98,7 +98,7 @@ def test_interrupt_during_acquire_leaves_nothing_held(kind: str) -> None:
         assert not lock.locked()
         step, place = 1, "first"
         while place:
-            place = struck_at(step, lock.acquire, {module.__file__ for module in (clients, local_group, service)})
+            place = signalled_at(step, lock.acquire, {module.__file__ for module in (clients, local_group, service)})
             assert not place or not lock.locked(), place
             step += 1
         assert step > 4

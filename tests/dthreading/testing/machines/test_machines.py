@@ -19,7 +19,7 @@ from dthreading._system.processes import find
 from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import Machines, hosts
-from tests.pytest_runs import need_machines, run
+from tests.pytest_runs import require_machines, run
 from tests.system.programs import until
 
 pytest_plugins = ["pytester"]
@@ -149,7 +149,7 @@ time.sleep(3600)
 
 
 def test_machines_reach_each_other_and_exposed_ports(machines: Machines) -> None:
-    need_machines()
+    require_machines()
     one, two = machines("one", "two")
     assert one.run("uname", "-n").stdout == "one\n"
     two.start("python", "-m", "http.server", "8000").wait_for("Serving")
@@ -202,7 +202,7 @@ def test_clock_jump_affects_running_program(machines: Machines) -> None:
 @pytest.mark.parametrize("kind", ["pause", "cut", "kill"])
 def test_nemesis_makes_chosen_victim_lose_its_lock(machines: Machines, kind: str) -> None:
     if kind == "cut":
-        need_machines()
+        require_machines()
     victim = machines("victim").start("python", "-c", HOLDS)
     victim.wait_for("has it")
     rival = machines("rival").start("python", "-c", HOLDS)
@@ -289,7 +289,7 @@ def test_machines_fixture_uses_group_and_namespace_of_its_test(
     pytester: pytest.Pytester, options: list[str], skipped: int
 ) -> None:
     if skipped:
-        need_machines()
+        require_machines()
     said = run(pytester, COMMANDED, "--dthreading=1", *options, passed=2, failed=2, skipped=skipped)
     assert "this test has waited for Event open for 0.1 s (machines.timeout)" in said
     assert re.search(r"What happened on the machines -+\n(.*\n)+.* web +\| no stock\n.* web +ends with status 2", said)

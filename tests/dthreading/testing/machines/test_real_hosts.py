@@ -13,7 +13,7 @@ import pytest
 
 from dthreading.testing.machines.real_hosts import read_hosts
 from tests.addresses import reserved
-from tests.ssh_hosts import BOOT, SSHD, configure_sshd, need_sshd
+from tests.ssh_hosts import BOOT, SSHD, configure_sshd, require_sshd
 
 pytest_plugins = ["pytester"]
 
@@ -50,7 +50,7 @@ def test_hosts_meet(worker_barrier, dthreading_group, tmp_path):
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[str]:
     """What is typed after `ssh` to get to this host."""
-    need_sshd()
+    require_sshd()
     (tmp_path / "home").mkdir()
     for name in ("host", "key"):
         subprocess.run(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", tmp_path / name], check=True)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.pytest_runs import need_machines, run
+from tests.pytest_runs import require_machines, run
 
 pytest_plugins = ["pytester"]
 
@@ -44,7 +44,7 @@ def test_rerunfailures_retries_with_fresh_state(pytester: pytest.Pytester) -> No
 
 def test_rerunfailures_retries_on_all_machines(pytester: pytest.Pytester) -> None:
     """Its halves speak by loopback, of which each machine has its own. Who was left waiting tries again, too."""
-    need_machines()
+    require_machines()
     assert "2 rerun" in run(pytester, AGAIN, "--dthreading=1", "--machines=2", passed=2)
 
 

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from dthreading.testing.plugin import isolation
-from tests.pytest_runs import WAIT_S, need_machines, run
+from tests.pytest_runs import WAIT_S, require_machines, run
 from tests.system.programs import until
 
 pytest_plugins = ["pytester"]
@@ -229,7 +229,7 @@ def test_xdist_distributes_tests_and_replaces_crashed_worker(pytester: pytest.Py
 
 def test_each_worker_gets_its_own_machine(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
     """The example of the page."""
-    need_machines()
+    require_machines()
     page = (ROOT / "docs" / "testing.md").read_text(encoding="utf-8")
     (example,) = re.findall(r"^```python\n(import socket\n.*?)^```$", page, re.MULTILINE | re.DOTALL)
     monkeypatch.setenv("DTHREADING_LEASE", "2")
@@ -265,7 +265,7 @@ def test_stays(dthreading_group):
 )
 def test_terminated_run_leaves_nothing_behind(pytester: pytest.Pytester, number: int, options: tuple[str, ...]) -> None:
     if "--machines=1" in options:
-        need_machines()
+        require_machines()
     pytester.makepyfile(test_it="import os, time\n" + STAYS)
     here = pytester.path / "here"
     with subprocess.Popen([sys.executable, "-m", "pytest", "--dthreading=1", *options], cwd=pytester.path) as program:

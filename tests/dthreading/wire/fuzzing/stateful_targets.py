@@ -369,13 +369,13 @@ def servers(rng: random.Random) -> int:
     assert all(codec.decode(body) for body in sent)
     if not session.over:
         serve(session, now, nonce if not session.id else b"")
-    assert all(call.settled or call.abandoned for call in calls), "a call hangs"
+    assert all(call.completed or call.abandoned for call in calls), "a call hangs"
     return frames
 
 
 def touch(rng: random.Random, session: ClientSession, call: PendingCall) -> None:
     """What a caller may do with its call."""
-    if call.settled:
+    if call.completed:
         if call.call_slot is not None and not call.finished and not call.abandoned and call.call_slot.call is call:
             session.finish(call)
     elif not call.abandoned:

@@ -247,7 +247,7 @@ def test_invalid_reply_raises_protocol_error(reply: wire.Reply) -> None:
     session, call, _ = opened()
     with pytest.raises(ProtocolError):
         session.step(reply, 0.1)
-    assert not call.settled
+    assert not call.completed
     session.step(wire.Reply(0, 1, wire.Status.OK, 7), 0.2)
     assert call.value == 7
 
@@ -286,7 +286,7 @@ def test_unencodable_target_fails_only_its_call(argument: Any, error: type[Excep
         session.disconnected()
     call = PendingCall(Target("n", "y", "Semaphore", (argument,), 0), "acquire", (True, 1), ACQUIRE)
     session.submit(call)
-    assert call.settled
+    assert call.completed
     assert isinstance(call.error, error)
     session.disconnected()
     session.connected(outbox, b"m" * 16, 0.1)

@@ -183,7 +183,7 @@ class ClientProcess(Process):
     def _settle(self, live: Client) -> None:
         """The thread wakes up when its call is settled."""
         call = live.call
-        if call is None or not call.settled:
+        if call is None or not call.completed:
             return
         live.call = None
         assert call.error is None

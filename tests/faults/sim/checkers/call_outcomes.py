@@ -207,7 +207,7 @@ class Told:
             return False
         outcome = decided.status, decided.value
         if call.withdrawn and ask.operation == "call" and value is False and outcome == (Status.ERROR, "runtime"):
-            outcome = Status.OK, False  # withdrawn while a host had it, which to its caller is a wait in vain
+            outcome = Status.OK, False  # withdrawn while a worker had it, which to its caller is a wait in vain
         assert outcome == (int(call.status), value), f"{name} {ask}: {decided}, told {value}"
         assert decided.slot > since, f"{name} {ask} began after slot {since} was seen, and is {decided.slot}"
         self.told_slot = max(self.told_slot, decided.slot)

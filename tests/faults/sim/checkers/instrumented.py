@@ -183,7 +183,7 @@ class WatchedClient(SimulatedClient):
         for ask, call, since, ahead in unconfirmed:
             copy = call.unconfirmed
             assert copy is not None
-            if copy.settled:
+            if copy.completed:
                 self._watch.early.confirmed(copy)
                 self._judge(ask, copy, since, ahead)
                 self._watch.black_box.hears(ask, call, copy)

@@ -241,7 +241,7 @@ def told(client: Any, ask: Ask, number: int, status: int, value: Any, *, call_sl
     """A call as it is settled."""
     call = PendingCall(ask.target, ask.operation, ask.arguments, ask.policy)
     call.session, call.call_slot, call.number = client.session, CallSlot(call_slot), number
-    call.status, call.value, call.settled = Status(status), value, True
+    call.status, call.value, call.completed = Status(status), value, True
     return call
 
 

@@ -34,7 +34,7 @@ class Depot:
         raise LookupError(item)
 
     def crash(self) -> str:
-        """Stands for one that ends its process: see `class_hosts`."""
+        """Stands for one that ends its process: see `class_workers`."""
         self.goods.clear()
         return "crashed"
 

@@ -321,7 +321,7 @@ class SimulatedClient:
 
     def _time_is_up(self, running: Running, turn: int) -> None:
         call, ask, deadline = running.call, running.ask, running.deadline
-        if running.life != self._life or running.turn != turn or call is None or ask is None or call.settled:
+        if running.life != self._life or running.turn != turn or call is None or ask is None or call.completed:
             return
         assert deadline is not None
         if self._defer(self._time_is_up, running, turn) or self.now() < deadline.at(call) - 0.001 or running.released:
@@ -343,7 +343,7 @@ class SimulatedClient:
 
     def _go_without(self, running: Running, call: PendingCall) -> None:
         """Nobody says anything: the thread goes on, and leaves an undo behind."""
-        if running.life != self._life or running.call is not call or call.settled:
+        if running.life != self._life or running.call is not call or call.completed:
             return
         if not self._defer(self._go_without, running, call):
             self._kernel.seen["client: went on without a verdict"] += 1
@@ -392,7 +392,7 @@ class SimulatedClient:
         running = self._owner.get(id(call))
         if running is None:
             return
-        if call.settled:
+        if call.completed:
             self._settled(running, call)
         elif call.parked_at is not None and not running.parked and running.ask and running.ask.timeout is not None:
             running.parked = True

@@ -188,7 +188,7 @@ class Line:
 
     def _take_in(self, session: ClientSession, now: float) -> None:
         self.dialer.serve(session, select.POLLIN, lambda: now)
-        assert not isinstance(self.dialer.trouble, ProtocolError), self.dialer.trouble
+        assert not isinstance(self.dialer.last_error, ProtocolError), self.dialer.last_error
 
     def _connect(self, server: str) -> SimulatedLink:
         return SimulatedLink(server, self._kernel.fresh(), self._write)

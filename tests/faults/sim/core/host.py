@@ -108,7 +108,7 @@ class Host:
         self._life = 0
         self._started_us = 0
         self._inbox: list[Callable[[], None]] = []
-        self._turn_due = False
+        self._iteration_due = False
         self._timer_us = -1
         self._paused_until_us = 0
         self._stands_until_us = 0  # until when its clock does
@@ -135,7 +135,7 @@ class Host:
         self._kernel.note(f"start {self.number}")
         self._life += 1
         self._inbox, self._unsynced, self._syncing = [], [], []
-        self._turn_due = False
+        self._iteration_due = False
         self._timer_us = -1
         self._last_batch = 0
         self._paused_until_us = self._stands_until_us = 0
@@ -247,8 +247,8 @@ class Host:
 
     def turn_soon(self) -> None:
         """The loop runs within the next moments; what arrives until then is in the same turn."""
-        if not self._turn_due:
-            self._turn_due = True
+        if not self._iteration_due:
+            self._iteration_due = True
             self._kernel.at(evenly(self._rng, *self.lag_us), self._turn, self._life)
 
     def _turn(self, life: int) -> None:
@@ -258,7 +258,7 @@ class Host:
         if wait_us > 0:
             self._kernel.at(wait_us, self._turn, life)
             return
-        self._turn_due = False
+        self._iteration_due = False
         try:
             self.core.tick(self.now_ms())
             inbox, self._inbox = self._inbox, []

@@ -8,17 +8,17 @@ from collections import deque
 from typing import TYPE_CHECKING, Any, Final
 
 from replicas.classes.library import Clock
-from replicas.classes.worker import Host
+from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import MAKING, Done, Failed, Key, pack, unpack
 from tests.faults.sim.classes import DATA
 
 if TYPE_CHECKING:
     from tests.faults.sim.scenarios.user_classes import ClassesSimulation
 
-__all__ = ["ClassHosts"]
+__all__ = ["ClassWorkers"]
 
 DIES: Final = 0.01
-"""Of a host's turns so many are its last, while things go wrong."""
+"""Of a worker's turns so many are its last, while things go wrong."""
 PAUSES: Final = 0.02
 PAUSE_US: Final = 600_000
 CRASHED: Final = DATA.dumps("crashed")
@@ -30,7 +30,7 @@ SLOW_US: Final = 250_000
 class _Process:
     def __init__(self) -> None:
         self.running: tuple[int, Key] = (0, MAKING)
-        self.host = Host(Clock(lambda: 0.0), self._begins)
+        self.worker = Worker(Clock(lambda: 0.0), self._begins)
         self.inbox: deque[bytes] = deque()
         self.is_busy = False
 
@@ -38,7 +38,7 @@ class _Process:
         self.running = run, key
 
 
-class ClassHosts:
+class ClassWorkers:
     """Those of one replica's machine, in all of its lives."""
 
     def __init__(self, simulation: ClassesSimulation, node: int) -> None:
@@ -70,36 +70,36 @@ class ClassHosts:
             return
         kernel, rng = self._simulation.kernel, self._rng
         while process.inbox:
-            process.host.step(unpack(process.inbox.popleft()))
-        if not process.host.due:
+            process.worker.step(unpack(process.inbox.popleft()))
+        if not process.worker.due:
             process.is_busy = False
             return
         is_troubled = kernel.now_us < self._simulation.plan.trouble_us
-        said = process.host.take()
+        said = process.worker.take()
         if crashed := [key for _, key, value in said.steps if value == CRASHED]:
-            kernel.seen["host: a call ended it"] += 1
-            self._died(number, Failed(said.run, crashed[0], "runtime", "has ended its host"))
+            kernel.seen["worker: a call ended it"] += 1
+            self._died(number, Failed(said.run, crashed[0], "runtime", "has ended its worker"))
         elif is_troubled and rng.random() < DIES:
-            kernel.seen["host: it died with its answers"] += 1
+            kernel.seen["worker: it died with its answers"] += 1
             self._died(number, Failed(0, MAKING, "", ""))
         else:
             delay_us = rng.randint(20, PAUSE_US if is_troubled and rng.random() < PAUSES else 2_000)
             if delay_us > SLOW_US:
-                kernel.seen["host: it was slow"] += 1
+                kernel.seen["worker: it was slow"] += 1
                 running = process.running
-                kernel.at(SLOW_US, self._do, lambda core: core.host_is_slow(number, *running, SLOW_US // 1000))
+                kernel.at(SLOW_US, self._do, lambda core: core.worker_is_slow(number, *running, SLOW_US // 1000))
                 self._simulation.hosts[self._node].troubled_us = kernel.now_us + delay_us
             kernel.at(delay_us, self._answers, number, process, pack(said))
 
     def _answers(self, number: int, process: _Process, said: bytes) -> None:
         if self._processes.get(number) is process:
-            self._do(lambda core: core.on_host_message(number, Done(*unpack(said))))
+            self._do(lambda core: core.on_worker_message(number, Done(*unpack(said))))
             process.is_busy = False
             self._wake(number, process)
 
     def _died(self, number: int, failure: Failed) -> None:
         del self._processes[number]
-        self._do(lambda core: core.on_host_message(number, failure))
+        self._do(lambda core: core.on_worker_message(number, failure))
 
     def _do(self, action: Any) -> None:
         machine = self._simulation.hosts[self._node]

@@ -94,7 +94,7 @@ class JoinRequest:
         self.over = False
         self._queries = questions
         self.servers = [*servers]
-        self._question = question
+        self._arguments = question
         self._at = 0
         self._due_ms = now_ms
 
@@ -102,7 +102,7 @@ class JoinRequest:
         """Ask, when it is time for that."""
         if self.over or now_ms < self._due_ms:
             return
-        self._queries.ask(self.servers[self._at % len(self.servers)], "members.join", self._question)
+        self._queries.ask(self.servers[self._at % len(self.servers)], "members.join", self._arguments)
         self._at += 1
         self._due_ms = now_ms + ANSWER_MS
 

@@ -26,12 +26,12 @@ MEMBERS_MIN = 3
 
 
 def _add(simulation: MovingSimulation, host: Host, *, once: bool = False) -> Command:
-    return Command("add", lambda: simulation.newcomer(host), once, lambda: simulation.is_lost(host))
+    return Command("add", lambda: simulation.learner(host), once, lambda: simulation.is_lost(host))
 
 
 def _replace(simulation: MovingSimulation, old: int, host: Host) -> Command:
     def about() -> tuple[str, str, bytes] | None:
-        learner = simulation.newcomer(host)
+        learner = simulation.learner(host)
         return (str(old), *learner) if learner is not None else None
 
     return Command("replace", about, pointless=lambda: simulation.is_lost(host))
@@ -181,7 +181,7 @@ def _blunder(simulation: MovingSimulation, rng: random.Random) -> Steps:
         return
     gone = rng.choice([*simulation.watch.members.left, 99])
     yield _remove(rng.choice((gone, "r77")))
-    if host is not None and host.alive and simulation.newcomer(host) is not None:
+    if host is not None and host.alive and simulation.learner(host) is not None:
         yield rng.choice((_replace(simulation, some, host), _add(simulation, host), _replace(simulation, gone, host)))
 
 

@@ -106,7 +106,7 @@ class GroupProgram:
         self.watched: dict[int, int] = {}
         """By session, the process of this machine whose end it wants to hear of."""
         self.faults: list[Exception] = []
-        self.class_hosts: Any = None
+        self.class_workers: Any = None
         """Where a simulation has users' classes."""
         self.spoilt = False
         """Whether somebody has laid hands on its disk, so that it may be found rotten."""
@@ -333,8 +333,8 @@ class GroupProgram:
         assert not output.outcome, output.outcome
         self.faults += output.faults
         self.watched |= output.processes
-        if output.to_hosts:
-            self.class_hosts.tell(core, output.to_hosts)
+        if output.to_workers:
+            self.class_workers.tell(core, output.to_workers)
         for connection, message in output.to_clients:
             known = self._connections.get(connection)
             if known is not None:

@@ -12,8 +12,8 @@ MET = (
     "object: its class was upgraded",
     "object: something was due",
     "object: an entry did not count",
-    "host: a call ended it",
-    "host: it died with its answers",
+    "worker: a call ended it",
+    "worker: it died with its answers",
     "Object.call: in vain",
 )
 

@@ -68,7 +68,7 @@ class Releases(Program):
         limited = self._make(rng, f"{type(self).__name__} {is_named}", rng.choice(LIMITS))
         if not is_named:
             limited._proxy_set_name(Name(limited.name, Lifetime.AUTOMATIC), limited._proxy_target.arguments)
-        limited._proxy_settle()  # that takes a lock of the interpreter, under which no thread may be stopped here
+        limited._proxy_resolve()  # that takes a lock of the interpreter, under which no thread may be stopped here
         proxies.append(limited)
         for _ in range(rng.choice((2, 8))):
             try:

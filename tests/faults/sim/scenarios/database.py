@@ -102,8 +102,8 @@ class Server(GroupProgram):
         if log.snapshot_task is not None:
             self._simulation.kernel.at(self._simulation.delay_us() * 5, self._do, core, log.snapshot_task)
             log.snapshot_task = None
-        if log.question is not None:
-            request, log.question, self._asked = log.question, None, True
+        if log.request is not None:
+            request, log.request, self._asked = log.request, None, True
             self._simulation.kernel.at(self._simulation.delay_us(), self._arrives, self._connection, self.id, request)
         if core.due:
             host.turn_soon()

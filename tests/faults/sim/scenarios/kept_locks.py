@@ -146,7 +146,7 @@ class Locks(Program):
 
     def _lock(self, name: str) -> Any:
         lock = self._make(name)
-        lock._proxy_settle()  # that takes a lock of the interpreter, under which no thread may be stopped here
+        lock._proxy_resolve()  # that takes a lock of the interpreter, under which no thread may be stopped here
         return lock
 
     def _work(self, process: Process, rng: random.Random, name: str, think_s: float) -> None:

@@ -131,7 +131,7 @@ class MovingSimulation(Simulation):
         leaders = [host for host in self.hosts.values() if leads(host)]
         return self.programs[leaders[-1].number].replica if leaders else 0
 
-    def newcomer(self, host: Host) -> tuple[str, bytes] | None:
+    def learner(self, host: Host) -> tuple[str, bytes] | None:
         """The address and incarnation of a machine that listens, as it would say itself."""
         program = self.programs[host.number]
         join_request = program.join_request

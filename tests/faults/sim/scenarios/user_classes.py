@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.faults.sim.classes import VERSIONS, Version
-from tests.faults.sim.group.class_workers import ClassHosts
+from tests.faults.sim.group.class_workers import ClassWorkers
 from tests.faults.sim.group.join_requests import Queries
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient
 from tests.faults.sim.group.simulation import Simulation
@@ -61,7 +61,7 @@ class ClassesSimulation(Simulation):
     def run(self) -> None:
         """They come at their moments."""
         for number, program in self.programs.items():
-            program.class_hosts = ClassHosts(self, number)
+            program.class_workers = ClassWorkers(self, number)
         self.bringers = [self._bringer(node, bring) for node, bring in enumerate(self.plan.brings, BRINGERS)]
         super().run()
 

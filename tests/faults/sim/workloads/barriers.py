@@ -6,7 +6,7 @@ from __future__ import annotations
 import random
 from collections.abc import Iterable
 
-from dthreading._client.primitives.signals import CHANGE_IN_TURN
+from dthreading._client.primitives.signals import CHANGE_IN_ORDER
 from dthreading._client.session import calls
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.workloads.base import Scene, Workload, insist, lives, target
@@ -55,19 +55,19 @@ class Gathering(Workload):
             ):
                 assert outcome.how == "lost" or outcome.value == "broken", outcome
                 self.scene.saw("barrier: lost a session that waited", int(outcome.how == "lost"))
-                yield Ask(barrier, "reset", (), CHANGE_IN_TURN, None)
+                yield Ask(barrier, "reset", (), CHANGE_IN_ORDER, None)
             elif rng.random() < 0.1:
-                yield Ask(barrier, "abort", (), CHANGE_IN_TURN, None)
+                yield Ask(barrier, "abort", (), CHANGE_IN_ORDER, None)
             elif rng.random() < 0.2:
                 yield Ask(barrier, "state", (), calls.READ)
-        yield from insist(Ask(barrier, "abort", (), CHANGE_IN_TURN))
+        yield from insist(Ask(barrier, "abort", (), CHANGE_IN_ORDER))
 
     def _closer(self, client: SimulatedClient) -> Thread:
         """Or two parties, who are all there are in a small simulation, would wait for a third."""
         barrier = target("Barrier", f"barrier {self.name}", self.parties)
         while self.scene.busy():
             yield Sleep(1.0)
-        yield from insist(Ask(barrier, "abort", (), CHANGE_IN_TURN))
+        yield from insist(Ask(barrier, "abort", (), CHANGE_IN_ORDER))
 
     def _act(self, client: SimulatedClient, barrier: calls.Target, outcome: object, rng: random.Random) -> Thread:
         """The action: one at a time, as far as those who run it know."""

@@ -250,7 +250,7 @@ def test_backup_requires_access_to_all_namespaces() -> None:
     backups.asked(1, query, cast("Replica", None), Rights(OPERATOR, ("shop",), "the grant 7c1e"))
     assert said == [Answer(1, "the grant 7c1e is not for all namespaces")]
     with pytest.raises(ProtocolError):
-        backups.asked(1, query._replace(question="backup.next"), cast("Replica", None), Rights())
+        backups.asked(1, query._replace(name="backup.next"), cast("Replica", None), Rights())
 
 
 def test_backup_refused_before_any_entry_is_applied() -> None:

@@ -17,7 +17,7 @@ from replicas.daemon.page.page_server import FILES
 from tests.cluster import ROOT, Cluster
 from tests.replicas.daemon.certificate_authority import Authority
 from tests.replicas.daemon.page.scenarios import address, forty_wait, get, holding, seen, status_of, two_cross, typed
-from tests.system.programs import Programs, home_of_a_user, until, without_a_group
+from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 
 ENCRYPTED = ("--page", "127.1:0")
 """Loopback, by a name that a replica does not trust to be."""
@@ -209,8 +209,8 @@ def test_page_command_opens_browser_with_ticket_not_key(tmp_path: Path) -> None:
     browser = tmp_path / "browser"
     browser.write_text(f'#!/bin/sh\necho "$1" > {tmp_path}/asked\n')
     browser.chmod(0o700)
-    with home_of_a_user() as home:
-        nothing = without_a_group(home, PYTHONPATH=str(ROOT), BROWSER=str(browser))
+    with temporary_home() as home:
+        nothing = unconfigured_environment(home, PYTHONPATH=str(ROOT), BROWSER=str(browser))
         assert "does not run now" in typed(nothing, "page", code=1).stderr
         with Programs(nothing, tmp_path) as programs:
             programs("lock = threading.Lock(name='mine'); lock.acquire(); say('holds'); told()").hears("holds")

@@ -41,7 +41,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 @pytest.fixture(scope="module")
 def three(authority: Authority) -> Iterator[Cluster]:
-    """Three replicas that know no secret. (Their tests' own questions need one: so they have that as well.)"""
+    """Three replicas that know no secret. (Their tests' own queries need one: so they have that as well.)"""
     names = authority.folder / "names"
     names.write_text(NAMES)
     options = ("--tls-cert", str(authority.issue("replica", "127.0.0.1")), "--tls-ca", str(authority.file))

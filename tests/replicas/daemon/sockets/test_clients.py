@@ -46,7 +46,7 @@ from replicas.daemon.sockets.streams import Server
 SECRET = bytes(range(32))
 
 
-class FakeHost:
+class FakeHandler:
     """Answers each Keepalive with Alive, and notes the rest."""
 
     def __init__(self) -> None:
@@ -75,7 +75,7 @@ class FakeHost:
         self.gone.set()
 
     def asked(self, connection: int, query: Query, body: bytes) -> None:
-        if query.question != "known":
+        if query.name != "known":
             raise ProtocolError("unknown question")
         self.clients.send(connection, Answer(query.number, {}))
 
@@ -126,8 +126,8 @@ class Stranger:
 
 
 class Bench:
-    def __init__(self, host: FakeHost, clients: Clients, port: int) -> None:
-        self.host = host
+    def __init__(self, handler: FakeHandler, clients: Clients, port: int) -> None:
+        self.handler = handler
         self.clients = clients
         self.port = port
         self.strangers: list[Stranger] = []
@@ -144,11 +144,11 @@ def run(story: Callable[[Bench], Awaitable[None]], *, most: int = 100) -> None:
     async def main() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, Loop)
-        host = FakeHost()
-        host.clients = Clients(host, Outgoing(loop.soon), Credentials(Keys.of(SECRET)), LogLimiter(), most)
+        handler = FakeHandler()
+        handler.clients = Clients(handler, Outgoing(loop.soon), Credentials(Keys.of(SECRET)), LogLimiter(), most)
         listening = socket.create_server(("127.0.0.1", 0))
-        server = Server(loop, listening, host.clients.accept, 100)
-        bench = Bench(host, host.clients, listening.getsockname()[1])
+        server = Server(loop, listening, handler.clients.accept, 100)
+        bench = Bench(handler, handler.clients, listening.getsockname()[1])
         try:
             await story(bench)
         finally:
@@ -157,7 +157,7 @@ def run(story: Callable[[Bench], Awaitable[None]], *, most: int = 100) -> None:
                 await asyncio.gather(stranger.writer.wait_closed(), return_exceptions=True)
             server.close()
             listening.close()
-            host.clients.close()
+            handler.clients.close()
             await asyncio.sleep(0)
 
     with asyncio.Runner(loop_factory=Loop) as runner:
@@ -176,7 +176,7 @@ def test_client_with_secret_is_served(caplog: pytest.LogCaptureFixture) -> None:
         assert await stranger.shake_hands() == Welcome("c", 1, "", ())
         assert await stranger.is_served(1)
         stranger.writer.close()
-        await asyncio.wait_for(bench.host.gone.wait(), 10)
+        await asyncio.wait_for(bench.handler.gone.wait(), 10)
 
     run(story)
     assert caplog.records == [], "a client that comes and goes is no news"
@@ -239,8 +239,8 @@ def test_invalid_message_after_handshake_disconnects_client() -> None:
         stranger.say(Keepalive(7, 1))
         stranger.writer.write(frame(encode(Query(1, "known", ()))))
         assert await stranger.is_cut()
-        await asyncio.wait_for(bench.host.gone.wait(), 10)
-        assert bench.host.heard == [Keepalive(7, 1)], "what came before it was in order"
+        await asyncio.wait_for(bench.handler.gone.wait(), 10)
+        assert bench.handler.heard == [Keepalive(7, 1)], "what came before it was in order"
 
     run(story)
 
@@ -270,7 +270,7 @@ def test_wrong_secret_is_rejected_as_not_authenticated() -> None:
         assert isinstance(answer, Rejected)
         assert answer.code == "not_authenticated"
         assert await stranger.is_cut()
-        assert bench.host.heard == []
+        assert bench.handler.heard == []
 
     run(story)
 
@@ -282,8 +282,8 @@ def test_incomplete_handshake_times_out() -> None:
         healthy = await bench.connect()
         await healthy.shake_hands()
         due_s = bench.clients.sweep()
-        assert due_s == bench.host.clock_s + clients_module.HANDSHAKE_S
-        bench.host.clock_s = due_s
+        assert due_s == bench.handler.clock_s + clients_module.HANDSHAKE_S
+        bench.handler.clock_s = due_s
         assert bench.clients.sweep() is None
         assert await silent.is_cut()
         assert await half.is_cut()
@@ -328,7 +328,7 @@ def test_client_that_does_not_read_is_disconnected(
         stranger = await bench.connect()
         await stranger.shake_hands()
         stranger.writer.transport.pause_reading()
-        while not bench.host.gone.is_set():
+        while not bench.handler.gone.is_set():
             bench.clients.send(1, Reply(0, 1, Status.OK, bytes(200_000)))
             await asyncio.sleep(0)
 
@@ -348,7 +348,7 @@ def test_half_closed_client_is_dropped_after_linger_timeout(monkeypatch: pytest.
             bench.clients.send(1, Reply(0, 1, Status.OK, bytes(1_000_000)))
         bench.clients.outgoing.flush()
         stranger.writer.write_eof()
-        await asyncio.wait_for(bench.host.gone.wait(), 10)
+        await asyncio.wait_for(bench.handler.gone.wait(), 10)
         assert len(bench.clients) == 0
 
     run(story)
@@ -382,7 +382,7 @@ def test_client_sending_large_replica_message_is_disconnected() -> None:
     async def story(bench: Bench) -> None:
         stranger = await bench.connect()
         await stranger.shake_hands(Role.REPLICA)
-        assert len(bench.host.replicas) == 1
+        assert len(bench.handler.replicas) == 1
         client = await bench.connect()
         await client.shake_hands()
         opened = Opened(b"n" * 200_000, 1, 1)
@@ -422,18 +422,18 @@ def test_too_many_pending_queries_disconnect_operator() -> None:
             if connection == first:
                 bench.clients.send(connection, Answer(query.number, {}))
 
-        bench.host.asked = ask  # type: ignore[method-assign]
+        bench.handler.asked = ask  # type: ignore[method-assign]
         patient, hasty = await bench.connect(), await bench.connect()
         for operator in (patient, hasty):
             await operator.shake_hands(Role.ADMIN)
         first, second = bench.clients._clients
-        for number in range(3 * clients_module.QUESTIONS_MAX):
+        for number in range(3 * clients_module.QUERIES_MAX):
             patient.say(Query(number, "locks", ()))
             assert await patient.hear() == Answer(number, {})
         asked.clear()
         hasty.writer.write(b"".join(frame(encode(Query(number, "locks", ()))) for number in range(3000)))
         assert await hasty.is_cut()
-        assert len(asked) == clients_module.QUESTIONS_MAX
+        assert len(asked) == clients_module.QUERIES_MAX
         bench.clients.send(second, Answer(1, {}))
 
     run(story)

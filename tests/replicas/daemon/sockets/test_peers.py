@@ -345,7 +345,7 @@ def test_repeated_refusals_have_bounded_log_output(
     """A member of a running group on another group's directory, say: both sides dial each other for ever."""
     monkeypatch.setattr(peers, "DIAL_S_MIN", 0.001)
     monkeypatch.setattr(peers, "DIAL_S_MAX", 0.001)
-    monkeypatch.setattr(peers, "SETTLED_S", 60.0)
+    monkeypatch.setattr(peers, "STABLE_S", 60.0)
 
     async def story() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
@@ -356,7 +356,7 @@ def test_repeated_refusals_have_bounded_log_output(
         assert caplog.text.count("linked to replica 2") == 1
         assert caplog.text.count("lost the link to replica 2") == 1
         assert caplog.text.count("no link to replica 2") == 1
-        monkeypatch.setattr(peers, "SETTLED_S", 0.0)
+        monkeypatch.setattr(peers, "STABLE_S", 0.0)
         second.gone.clear()
         while caplog.text.count("linked to replica 2") == 1:  # noqa: ASYNC110 - a log has no event
             await asyncio.sleep(0)

@@ -23,7 +23,7 @@ from replicas.daemon.startup.join_request import JoinRequest
 from replicas.replica.members import member_requests
 
 
-class Host:
+class Handler:
     """Is told nothing here."""
 
     def admitted(self, admission: object) -> None:
@@ -59,7 +59,14 @@ def test_malformed_join_answer_is_reported_as_error(
         told: asyncio.Future[object] = loop.create_future()
         loop.set_exception_handler(lambda _, context: told.done() or told.set_result(context.get("exception")))
         join_request = JoinRequest(
-            options, b"i", 0, "", credentials=Credentials(None), outgoing=Outgoing(loop.soon), loop=loop, host=Host()
+            options,
+            b"i",
+            0,
+            "",
+            credentials=Credentials(None),
+            outgoing=Outgoing(loop.soon),
+            loop=loop,
+            handler=Handler(),
         )
 
         async def ask(server: object) -> dict[str, Any]:
@@ -87,7 +94,14 @@ def test_join_in_progress_is_not_reported_as_blocked(tmp_path: Path) -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, Loop)
         join_request = JoinRequest(
-            options, b"i", 0, "", credentials=Credentials(None), outgoing=Outgoing(loop.soon), loop=loop, host=Host()
+            options,
+            b"i",
+            0,
+            "",
+            credentials=Credentials(None),
+            outgoing=Outgoing(loop.soon),
+            loop=loop,
+            handler=Handler(),
         )
         join_request._take_answer(member_requests.wait("its address is another replica's"), options.join[0])
         assert "its address is another replica's" in join_request.hindrance
@@ -119,7 +133,7 @@ def test_member_that_skips_challenge_is_not_trusted(words: list[Any], tmp_path: 
         options = options_module.parse(["--join", address, "--data-dir", str(tmp_path), "--listen", "127.0.0.1:2"], {})
         credentials = Credentials(Keys.of(b"s" * 32))
         join_request = JoinRequest(
-            options, b"i", 0, "", credentials=credentials, outgoing=outgoing, loop=loop, host=Host()
+            options, b"i", 0, "", credentials=credentials, outgoing=outgoing, loop=loop, handler=Handler()
         )
         try:
             with pytest.raises(Exception, match="is no replica of ours"):

@@ -70,7 +70,7 @@ def test_lone_release_is_proposed_after_delay() -> None:
     two = Two()
     two.release()
     assert two.core.wake_ms == two.now_ms + HOLD_MS
-    assert not two.core.wants_turn
+    assert not two.core.wants_iteration
     two.pass_ms(HOLD_MS - 1, step_ms=1)
     assert two.heard(ANN, two.call_slots) == [EARLY]
     two.pass_ms(1, step_ms=1)

@@ -16,13 +16,13 @@ from replicas.replica.peer_messages import Forward, Missed, codec
 
 def passing(bodies: list[bytes]) -> tuple[ClientTable, Forwarding]:
     """A follower whose clients have said all that, to a leader that it knows."""
-    hosting = ClientTable()
-    forwarding = Forwarding(hosting, 0, 0)
+    client_table = ClientTable()
+    forwarding = Forwarding(client_table, 0, 0)
     forwarding.begin(0)
     for body in bodies:
-        assert hosting.add(body, 1)
+        assert client_table.add(body, 1)
         forwarding.add(body)
-    return hosting, forwarding
+    return client_table, forwarding
 
 
 def said(forwards: list[Forward]) -> list[bytes]:
@@ -61,7 +61,7 @@ def test_commands_are_forwarded_in_order_within_size_limits(sizes: list[int]) ->
 
 
 def test_stalled_stream_restarts_with_all_pending_commands() -> None:
-    hosting, forwarding = passing([b"one", b"two", b"three"])
+    client_table, forwarding = passing([b"one", b"two", b"three"])
     (first,) = forwarding.take()
     assert forwarding.applied(b"two", RETRY_MS - 1)[0] == 1
     forwarding.retry(2 * RETRY_MS - 2)
@@ -75,7 +75,7 @@ def test_stalled_stream_restarts_with_all_pending_commands() -> None:
         assert forwarding.applied(body, 2 * RETRY_MS)[0] == 1
     forwarding.retry(9 * RETRY_MS)
     assert not forwarding.unsent, "nothing is pending"
-    assert not hosting.pending
+    assert not client_table.pending
 
 
 def test_stream_id_increases_across_restarts() -> None:
@@ -141,12 +141,12 @@ def test_stream_restarts_once_after_gap() -> None:
 
 def test_stream_restarts_after_gap_with_nothing_pending() -> None:
     """Or the next command would come after it, too."""
-    hosting, forwarding = passing([b"one"])
+    client_table, forwarding = passing([b"one"])
     (lost,) = forwarding.take()
     assert forwarding.applied(b"one", 1)[0] == 1
     forwarding.missed(lost.stream)
     forwarding.retry(20)
-    hosting.add(b"two", 1)
+    client_table.add(b"two", 1)
     forwarding.add(b"two")
     (after,) = forwarding.take()
     assert (after.number, after.bodies) == (0, (b"two",))

@@ -11,7 +11,7 @@ from dthreading import errors
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from replicas.objects import KINDS
-from replicas.objects.machine_limits import HOSTS_SINCE, MACHINE_VERSION
+from replicas.objects.machine_limits import MACHINE_VERSION, WORKERS_SINCE
 from replicas.replica.members import version_upgrade
 from replicas.replica.peer_messages import MemberQuery
 from tests.replicas.replica.harness import Group
@@ -53,10 +53,10 @@ def new_qsize(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_upgrade_stops_at_version_of_oldest_member() -> None:
     group = Group(version=1)
     old = 3
-    group.replicas[old].upgrading.wanted = HOSTS_SINCE
+    group.replicas[old].upgrading.wanted = WORKERS_SINCE
     group.pass_ms(3_000)
     assert group.leader() != old
-    assert versions(group) == {HOSTS_SINCE}
+    assert versions(group) == {WORKERS_SINCE}
     group.replicas[old].upgrading.wanted = MACHINE_VERSION
     group.pass_ms(1_000)
     assert versions(group) == {MACHINE_VERSION}
@@ -70,15 +70,15 @@ def test_follower_reports_each_version_that_an_older_leader_may_wait_for() -> No
 
 
 def test_report_expires_when_member_restarts_with_older_code() -> None:
-    group = fixed_group(HOSTS_SINCE)
+    group = fixed_group(WORKERS_SINCE)
     leader = group.replicas[group.leader()]
     first, second = (number for number in group.replicas if number != leader.paxos.replica)
     leader.upgrading.knows(first, MACHINE_VERSION)
     group.pass_ms(2_000)
-    leader.upgrading.knows(first, HOSTS_SINCE)
+    leader.upgrading.knows(first, WORKERS_SINCE)
     leader.upgrading.knows(second, MACHINE_VERSION)
     group.pass_ms(200)
-    assert versions(group) == {HOSTS_SINCE}
+    assert versions(group) == {WORKERS_SINCE}
     leader.upgrading.knows(first, MACHINE_VERSION + 1)
     group.pass_ms(200)
     assert versions(group) == {MACHINE_VERSION}
@@ -115,7 +115,7 @@ def test_call_waits_for_second_upgrade_while_first_is_in_progress() -> None:
 @pytest.mark.usefixtures("new_qsize")
 @pytest.mark.parametrize("operation", ["qsize", "unknown_to_this_replica"])
 def test_is_too_old_when_group_lacks_operation(operation: str) -> None:
-    group = fixed_group(HOSTS_SINCE)
+    group = fixed_group(WORKERS_SINCE)
     error = error_of(group, wire.Call(attached(group, "LifoQueue", 0, False), 0, 1, 1, operation, (), False))
     assert type(error) is TypeError
     assert errors.is_too_old(error, MACHINE_VERSION)
@@ -127,7 +127,7 @@ def test_is_too_old_when_kind_was_refused_before_upgrade() -> None:
     group.held = set()
     group.pass_ms(1_000)
     assert versions(group) == {MACHINE_VERSION}
-    assert errors.is_too_old(error_of(group, wire.Call(session, 0, 1, 1, "release", (), False)), HOSTS_SINCE)
+    assert errors.is_too_old(error_of(group, wire.Call(session, 0, 1, 1, "release", (), False)), WORKERS_SINCE)
 
 
 @pytest.mark.parametrize(("operation", "arguments"), [("put", (True, b"item", b"x", "no thread")), ("qsize", (1,))])

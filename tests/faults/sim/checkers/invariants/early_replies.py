@@ -98,7 +98,7 @@ class Early:
             return decided.slot > self._told.told_slot
         copy = call.unconfirmed
         assert copy is not None
-        assert copy.lost or not copy.settled, f"{call.operation} of {call.target} is forgotten, and not in the log"
+        assert copy.lost or not copy.completed, f"{call.operation} of {call.target} is forgotten, and not in the log"
         return name_of(call)[0] in self._told.reference.sessions
 
     def behind(self, call: PendingCall, ahead: list[PendingCall]) -> int:

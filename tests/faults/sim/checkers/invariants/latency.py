@@ -134,7 +134,7 @@ class Promptness:
             return
         session, straggling_us = client.session, self.straggling_us()
         for running, call in pending:
-            if call.settled or call.call_slot is None or call.session is not session:
+            if call.completed or call.call_slot is None or call.session is not session:
                 continue
             name = (session.id, call.call_slot.index, call.number)
             due_us = self._due_since_us(client._since[id(running)][1], name, call)

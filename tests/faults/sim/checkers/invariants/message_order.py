@@ -101,7 +101,7 @@ class Streams:
             words.began_us = now_us
         if self._unframed:
             self._reads.update(call.frame[4:] for call in self._unframed if call.frame)
-            self._unframed = [call for call in self._unframed if not call.frame and not call.settled]
+            self._unframed = [call for call in self._unframed if not call.frame and not call.completed]
         tag = body[1]
         if words.client.session.id:
             self.heard[words.client.session.id] = now_us, words.client._ttl_ms * 1000

@@ -81,7 +81,7 @@ class Object(Model):
     def ended(self, session: int) -> None:
         self.missed.append(session)
 
-    # --- what a host has done
+    # --- what a worker has done
 
     def _find(self, key: tuple[int, ...]) -> Waiting | None:
         return next((waiting for waiting in self.waiting if waiting.caller[:3] == key), None)
@@ -145,7 +145,7 @@ class Object(Model):
             waiting.leave()
             self.refused(waiting, "runtime")
             return
-        assert name != "crash", "no host survives that"
+        assert name != "crash", "no worker survives that"
         before = self.waiting[: self.waiting.index(waiting)] if is_asked else self.waiting
         assert not any(map(self._can_go_on, before)), f"{waiting.caller} goes before one who has waited longer"
         if self._marked("left") and waiting.caller.operation == "call":
@@ -213,7 +213,7 @@ class Object(Model):
         return [*passed, self.view()]
 
     def shown(self, shown: Any) -> tuple[Any, ...]:
-        """As the next host would find it."""
+        """As the next worker would find it."""
         if not shown.image:
             return (None,)
         image = Image(_loaded(self.arguments[0], shown.written_by[0]))
