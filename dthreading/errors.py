@@ -82,7 +82,13 @@ class Deadlock(DThreadingError, RuntimeError):
 
 
 class TasksLost(DThreadingError, RuntimeError):
-    """`Queue.join()`: getters ended with items taken and not done. `count` says how many."""
+    """While `Queue.join()` waited, a process ended with items that it had taken and not marked as done.
+
+    Args:
+        message: the text of the error.
+        count: how many items were lost. It is kept as an attribute.
+
+    """
 
     def __init__(self, message: str, count: int = 0) -> None:
         super().__init__(message)
@@ -90,10 +96,14 @@ class TasksLost(DThreadingError, RuntimeError):
 
 
 class ItemUnreadable(DThreadingError, ValueError):
-    """An item was taken from a queue or container, and this process cannot decode it.
+    """An item was taken from a queue or container, and this process cannot decode it. `__cause__` says why.
 
-    `payload` has its bytes, and `__cause__` says why. After `get_many()`, `items` has the batch's other items and
-    `payloads` the bytes of all.
+    After `get_many()`, the attribute `items` has the batch's other items, and `payloads` has the bytes of all.
+
+    Args:
+        message: the text of the error.
+        payload: the bytes of the item. They are kept as an attribute.
+
     """
 
     def __init__(self, message: str, payload: bytes = b"") -> None:
@@ -110,7 +120,13 @@ class ObjectMismatch(DThreadingError, ValueError):
 
 
 class ClassMismatch(DThreadingError, TypeError):
-    """The group lacks this version of a replicated class. `outdated` is true if it has a newer one."""
+    """The group lacks this version of a replicated class.
+
+    Args:
+        message: the text of the error.
+        outdated: whether the group has a newer version. It is kept as an attribute.
+
+    """
 
     def __init__(self, message: str, outdated: bool = False) -> None:
         super().__init__(message)
@@ -118,7 +134,7 @@ class ClassMismatch(DThreadingError, TypeError):
 
 
 class AmbiguousName(DThreadingError, ValueError):
-    """Strict naming: an object made here is new on each evaluation, so it is not shared by name. Give it `name=`."""
+    """With `DTHREADING_NAMING=strict`: this object would be private by accident. Pass `name=` or `private=True`."""
 
 
 class NotAuthenticated(DThreadingError, PermissionError):
@@ -134,7 +150,7 @@ class WrongGroup(DThreadingError, RuntimeError):
 
 
 class LimitExceeded(DThreadingError, RuntimeError):
-    """A named limit was reached; the message names it."""
+    """The call would exceed a limit or a quota, which the message names. The call has not happened."""
 
 
 class InternalError(DThreadingError, RuntimeError):

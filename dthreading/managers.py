@@ -48,23 +48,23 @@ class Manager:
     __module__ = "dthreading"
 
     def dict(self, content: Any = (), /, **more: Any) -> mappings.Dict[Any, Any]:
-        """A `Dict`, with the arguments of `dict`. Its `keys`, `values` and `items` return lists."""
+        """Return a `Dict` that begins as `dict(content, **more)`. Its `keys`, `values` and `items` return lists."""
         return ManagedDict(builtins.dict(content, **more), private=True)
 
     def list(self, content: Iterable[T] = (), /) -> sequences.List[T]:
-        """A `List`, with the argument of `list`."""
+        """Return a `List` with the elements of the iterable `content`."""
         return sequences.List(iter(content), private=True)
 
     def Value(self, typecode: Any, value: T, lock: Any = True) -> variables.Value[T]:
-        """A `Value`."""
+        """Return a `Value` that begins as `value`. `typecode` and `lock` are as for `dthreading.Value`."""
         return variables.Value(typecode, value, lock, private=True)
 
     def Array(self, typecode: Any, sequence: SupportsIndex | Iterable[T], lock: Any = True) -> variables.Array[T]:
-        """An `Array`."""
+        """Return an `Array` with the elements of `sequence`. `typecode` and `lock` are as for `dthreading.Array`."""
         return variables.Array(typecode, sequence, lock, private=True)
 
     def Namespace(self, /, **attributes: Any) -> mappings.Namespace:
-        """A `Namespace` with these attributes, which may include `name`."""
+        """Return a `Namespace` with these initial `attributes`, one of which may be called `name`."""
         reserved = {name: attributes.pop(name) for name in ("name", "private") if name in attributes}
         namespace = mappings.Namespace(private=True, **attributes)
         for name, value in reserved.items():
@@ -72,49 +72,49 @@ class Manager:
         return namespace
 
     def Lock(self) -> locks.Lock:
-        """A `Lock`."""
+        """Return a `Lock`."""
         return locks.Lock(private=True)
 
     def RLock(self) -> locks.RLock:
-        """An `RLock`."""
+        """Return an `RLock`."""
         return locks.RLock(private=True)
 
     def Condition(self, lock: locks.Lock | locks.RLock | None = None) -> conditions.Condition:
-        """A `Condition`."""
+        """Return a `Condition` that uses `lock`, or by default an `RLock` of its own."""
         return conditions.Condition(lock, private=True)
 
     def Semaphore(self, value: int = 1) -> signals.Semaphore:
-        """A `Semaphore`."""
+        """Return a `Semaphore` with `value` permits."""
         return signals.Semaphore(value, private=True)
 
     def BoundedSemaphore(self, value: int = 1) -> signals.BoundedSemaphore:
-        """A `BoundedSemaphore`."""
+        """Return a `BoundedSemaphore` with `value` permits."""
         return signals.BoundedSemaphore(value, private=True)
 
     def Event(self) -> signals.Event:
-        """An `Event`."""
+        """Return an `Event`."""
         return signals.Event(private=True)
 
     def Barrier(
         self, parties: int, action: Callable[[], object] | None = None, timeout: float | None = None
     ) -> signals.Barrier:
-        """A `Barrier`. Its action runs in one of the parties."""
+        """Return a `Barrier` for `parties` callers. `action` and `timeout` are as for `dthreading.Barrier`."""
         return signals.Barrier(parties, action, timeout, private=True)
 
     def Queue(self, maxsize: int = 0) -> queue.Queue[Any]:
-        """A `queue.Queue`."""
+        """Return a `queue.Queue` that holds at most `maxsize` items, or any number if that is 0."""
         return queue.Queue(maxsize, private=True)
 
     JoinableQueue = Queue
 
     def start(self) -> None:
-        """Does nothing, since there is no process to start."""
+        """Do nothing, since there is no process to start."""
 
     def shutdown(self) -> None:
-        """Does nothing. The objects end with the last process that uses them."""
+        """Do nothing. The objects end with the last process that uses them."""
 
     def join(self, timeout: float | None = None) -> None:
-        """Does nothing, since there is no process to wait for."""
+        """Do nothing, since there is no process to wait for. `timeout` is ignored."""
 
     def __enter__(self) -> Self:
         return self

@@ -103,16 +103,16 @@ _TO_EMPTY = " To empty the queue, call get_nowait(), and task_done() if somebody
 
 
 class Queue(Taking, standard_types.Queue[T]):
-    """First in, first out.
+    """`queue.Queue` for all processes that use the group. Items come out in the order in which they were put.
 
     Args:
-        maxsize: at most so many items; 0 for no limit. May be assigned later.
+        maxsize: the largest number of items that it holds, or 0 for no limit. It may be assigned later.
         name: as for `dthreading.Lock`.
         private: as for `dthreading.Lock`.
-        redeliver: an item whose getter's process ends before it called task_done() goes back to the head. The default
-            is DTHREADING_REDELIVER, or else False. The items of `task` and `tasks` always go back.
-        max_deliveries: an item that has come back from so many deliveries moves to `failed`. None: it never does.
-        serializer: turns items into bytes and back (`dumps`, `loads`), in place of msgpack and pickle.
+        redeliver: if true, an item from `get` goes back to the queue when its process ends before `task_done`. The
+            default is `DTHREADING_REDELIVER`, or else False. The items of `task` and `tasks` always go back.
+        max_deliveries: an item that has come back from this many deliveries moves to `failed`. None means no limit.
+        serializer: an object whose `dumps` and `loads` turn items into bytes and back, in place of msgpack and pickle.
 
     """
 
@@ -154,7 +154,7 @@ class Queue(Taking, standard_types.Queue[T]):
     # --- in and out
 
     def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:
-        """Put an item in. If the queue is full and `block` is true, wait for room, for `timeout` seconds at most.
+        """Put `item` into the queue. If it is full and `block` is true, wait for room, for `timeout` seconds at most.
 
         Raises:
             Full: there was no room, or not in time.
@@ -202,17 +202,22 @@ class Queue(Taking, standard_types.Queue[T]):
         return item
 
     def put_nowait(self, item: T) -> None:
-        """`put(item, block=False)`."""
+        """Put `item` into the queue without waiting. Raises `Full` if there is no room."""
         self.put(item, block=False)
 
     def get_nowait(self) -> T:
-        """`get(block=False)`."""
+        """Take the next item out without waiting. Raises `Empty` if there is none."""
         return self.get(block=False)
 
     def put_many(self, items: Iterable[T], block: bool = True, timeout: float | None = None) -> None:
-        """Put the items in order, as a loop of `put` would, but with one command for thousands. `timeout` is for all.
+        """Put several items in order, as a loop of `put` would, but with one round trip for thousands.
 
-        This is no transaction. Every error has the attribute `put`: so many of the first items were put.
+        This is not a transaction. The attribute `put` of any error says how many of the first items were put.
+
+        Args:
+            items: an iterable of the items.
+            block: if false, raise `Full` instead of waiting for room.
+            timeout: the most seconds to wait, for all items together; None for no limit.
 
         Raises:
             Full: there was no room for the next item, or not in time.
@@ -226,9 +231,10 @@ class Queue(Taking, standard_types.Queue[T]):
             self._proxy_put_many(list(items), timer, progress)
 
     def get_many(self, max_items: int, block: bool = True, timeout: float | None = None) -> list[T]:
-        """Wait for one item as `get` does, and return it with those that follow it now, `max_items` at most.
+        """Wait for one item, and return a list of it and the items that are queued behind it, `max_items` at most.
 
-        It may return fewer than there are: a shared queue hands out at most 4,096 items or 512 KiB at a time.
+        `block` and `timeout` apply to the first item, as in `get`. A shared queue hands out at most 4,096 items or 512
+        KiB at a time, so the list may be shorter although more items are queued.
 
         Raises:
             Empty: there was none, or not in time.
@@ -244,12 +250,14 @@ class Queue(Taking, standard_types.Queue[T]):
     def task(self, block: bool = True, timeout: float | None = None) -> AbstractContextManager[T]:
         """Take one item for a `with` block, and mark exactly that item as done when the block ends.
 
-        If the block raises, or the process dies, the item goes back to the queue. The arguments are those of `get`.
+        If the block raises, or the process dies, the item goes back to the queue. `block` and `timeout` limit the wait
+        for the item, as in `get`.
 
         Raises:
-            Empty: on entry, as for `get`; and so ShutDown.
-            ItemUnreadable: on entry; the item has gone back.
-            LockLost: at the end; the session has ended meanwhile, and the item will be delivered again.
+            Empty: on entry, if there was no item in time.
+            ShutDown: on entry, if the queue was shut down and is empty.
+            ItemUnreadable: on entry, if the item cannot be decoded here. It has gone back to the queue.
+            LockLost: at the end, if the session has ended meanwhile. The item will be delivered again.
 
         """
         return self._proxy_run_block(None, block, timeout)
@@ -257,7 +265,10 @@ class Queue(Taking, standard_types.Queue[T]):
     def tasks(
         self, max_items: int, block: bool = True, timeout: float | None = None
     ) -> AbstractContextManager[list[T]]:
-        """As `task`, for a list of items as `get_many` returns it. All of them are done, or all go back."""
+        """Take a list of items for a `with` block, as `task` takes one. All of them are done, or all go back.
+
+        `max_items`, `block` and `timeout` are as for `get_many`.
+        """
         return self._proxy_run_block(_batches.as_count(max_items, "max_items", 1), block, timeout)
 
     def task_done(self, n: int = 1) -> None:
@@ -486,7 +497,10 @@ def _failed_of(origin: Target, serializer: Serializer | None) -> Queue[Any]:
 
 
 class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
-    """Last in, first out."""
+    """A `Queue` that hands out the newest item first.
+
+    `maxsize`, `name`, `private`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`.
+    """
 
     _proxy_kind: ClassVar = "LifoQueue"
 
@@ -593,7 +607,7 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
         self._proxy_outbox = _Outbox()
 
     def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
-        """Put an item in. It never blocks; `block` and `timeout` exist for compatibility with Queue."""
+        """Put `item` into the queue. It never waits for room; `block` and `timeout` exist for compatibility."""
         # The first statement makes no object that the garbage collector counts, so no finalizer comes before it.
         self._proxy_outbox.items.append(item)
         if not self._proxy_outbox.sending:
@@ -621,18 +635,18 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
             raise failure
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
-        """Take the next item out, as `Queue.get` does."""
+        """Take the next item out. `block`, `timeout` and the errors are as for `Queue.get`."""
         timer = Timer.of(block, timeout)
         answer = _items.run(_items.get(Calls(self), timer))
         item: T = _items.decode(self, answer.value, self._serializer)
         return item
 
     def put_nowait(self, item: T) -> None:
-        """`put(item)`."""
+        """Put `item` into the queue. This is the same as `put`."""
         self.put(item)
 
     def get_nowait(self) -> T:
-        """`get(block=False)`."""
+        """Take the next item out without waiting. Raises `Empty` if there is none."""
         return self.get(block=False)
 
     def qsize(self) -> int:

@@ -156,23 +156,23 @@ class _ByKey(_Awaited, Keyed, Generic[K, V]):
     @overload
     async def get(self, key: K, default: T) -> V | T: ...
     async def get(self, key: K, default: Any = None) -> Any:
-        """The key's value, or else `default`."""
+        """Return the value of `key`, or `default` if the key is missing."""
         return await self._proxy_await(self._proxy_lookup(key, default))
 
     async def set(self, key: K, value: V) -> None:
-        """Set the key's value."""
+        """Set `key` to `value`."""
         await self._proxy_await(self._proxy_set(encode_key(key), value))
 
     async def delete(self, key: K) -> None:
-        """Remove the key. Raises KeyError if it is missing."""
+        """Remove `key`. Raises KeyError if it is missing."""
         await self._proxy_await(self._proxy_delete(key))
 
     async def contains(self, key: K) -> bool:
-        """Whether it has that key."""
+        """Whether `key` exists."""
         return await self._proxy_await(steps.exists(encode_key(key)))
 
     async def update(self, other: Any = (), /, **more: V) -> None:
-        """Set several keys at once."""
+        """Set the keys of the mapping or pairs `other`, and the keywords `more`, in one atomic step."""
         await self._proxy_await(self._proxy_update(dict(other, **more)))
 
     async def copy(self) -> dict[K, V]:
@@ -180,18 +180,27 @@ class _ByKey(_Awaited, Keyed, Generic[K, V]):
         return await self._proxy_await(self._proxy_copy())
 
     async def change(self, key: K, function: Callable[[V], V], default: V = MISSING) -> V:
-        """As `dthreading.Dict.change`. `function` is a plain function."""
+        """Set `key` to `function(value)` atomically, as `dthreading.Dict.change` does, and return the new value.
+
+        `function` is a plain function, not a coroutine function. It gets `default` if the key is missing.
+        """
         value: V = await self._proxy_await_change(encode_key(key), self._proxy_change_key(key, function, default))
         return value
 
     async def wait_for(self, key: K, predicate: Callable[[V], object] | None = None, timeout: float | None = None) -> V:
-        """As `dthreading.Dict.wait_for`. `predicate` is a plain function."""
+        """Wait until `key` exists and its value satisfies `predicate`, a plain function, and return that value.
+
+        See `dthreading.Dict.wait_for`. Raises TimeoutError after `timeout` seconds.
+        """
         value: V = await self._proxy_await(self._proxy_wait_for(encode_key(key), predicate, timeout))
         return value
 
 
 class Dict(DictBase[K, V], _Collection, _ByKey[K, V]):
-    """`dthreading.Dict` for coroutines, with the same arguments. `await d[key]` reads, and `async for` gives keys."""
+    """`dthreading.Dict` for coroutines. `await d[key]` reads a value, and `async for` gives the keys.
+
+    `content`, `name`, `private` and `more` are as for `dthreading.Dict`.
+    """
 
     __module__ = "dthreading.asyncio"
 
@@ -204,15 +213,15 @@ class Dict(DictBase[K, V], _Collection, _ByKey[K, V]):
             yield key
 
     async def keys(self) -> list[K]:
-        """All keys."""
+        """A list of all keys."""
         return await self._proxy_await(self._proxy_keys())
 
     async def values(self) -> list[V]:
-        """All values."""
+        """A list of all values."""
         return [value for _, value in await self._proxy_await(self._proxy_items())]
 
     async def items(self) -> list[tuple[K, V]]:
-        """All pairs."""
+        """A list of all (key, value) pairs."""
         return list(await self._proxy_await(self._proxy_items()))
 
     @overload
@@ -220,7 +229,7 @@ class Dict(DictBase[K, V], _Collection, _ByKey[K, V]):
     @overload
     async def pop(self, key: K, default: T) -> V | T: ...
     async def pop(self, key: K, default: Any = MISSING) -> Any:
-        """Remove a key and return its value, or else `default`. Raises KeyError if there is neither."""
+        """Remove `key` and return its value, or else `default`. Raises KeyError if there is neither."""
         return await self._proxy_await(self._proxy_pop(key, default))
 
     async def popitem(self) -> tuple[K, V]:
@@ -229,7 +238,7 @@ class Dict(DictBase[K, V], _Collection, _ByKey[K, V]):
         return pair
 
     async def setdefault(self, key: K, default: Any = None) -> V:
-        """Return the key's value, after setting it to `default` if it is missing."""
+        """Return the value of `key`, after setting it to `default` if it is missing."""
         value: V = await self._proxy_await(self._proxy_setdefault(key, default))
         return value
 
@@ -239,7 +248,10 @@ class Dict(DictBase[K, V], _Collection, _ByKey[K, V]):
 
 
 class Namespace(NamespaceBase, _ByKey[str, Any]):
-    """`dthreading.Namespace` for coroutines, with the same arguments. Its methods take the name of an attribute."""
+    """`dthreading.Namespace` for coroutines. The `key` that its methods take is the name of an attribute.
+
+    `name`, `private` and `attributes` are as for `dthreading.Namespace`.
+    """
 
     __module__ = "dthreading.asyncio"
 
@@ -264,7 +276,7 @@ class _ByIndex(_Collection, Indexed, Generic[T]):
             yield value
 
     async def set(self, where: SupportsIndex | slice, value: T | Iterable[T]) -> None:
-        """Assign to an index or a slice."""
+        """Assign `value` to `where`, which is an index or a slice."""
         await self._proxy_await(self._proxy_assign(where, value))
 
     async def contains(self, value: object) -> bool:
@@ -284,34 +296,40 @@ class _ByIndex(_Collection, Indexed, Generic[T]):
         return await self._proxy_await(self._proxy_copy())
 
     async def change(self, index: SupportsIndex, function: Callable[[T], T]) -> T:
-        """As `dthreading.List.change`. `function` is a plain function."""
+        """Set the element at `index` to `function(element)` atomically, and return the new element.
+
+        `function` is a plain function, not a coroutine function. See `dthreading.Dict.change`.
+        """
         value: T = await self._proxy_await_change(index, self._proxy_change_at(index, function))
         return value
 
 
 class List(ListBase[T], _ByIndex[T]):
-    """`dthreading.List` for coroutines, with the same arguments. `await x[index]` reads an element or a slice."""
+    """`dthreading.List` for coroutines. `await x[index]` reads an element or a slice.
+
+    `content`, `name` and `private` are as for `dthreading.List`.
+    """
 
     __module__ = "dthreading.asyncio"
 
     async def append(self, value: T) -> None:
-        """Add an element at the end."""
+        """Add `value` at the end."""
         await self._proxy_await(self._proxy_extend([value]))
 
     async def extend(self, values: Iterable[T]) -> None:
-        """Add elements at the end."""
+        """Add the elements of `values` at the end. No other element gets between them."""
         await self._proxy_await(self._proxy_extend(values))
 
     async def insert(self, index: SupportsIndex, value: T) -> None:
-        """Add an element before that index."""
+        """Insert `value` before the element at `index`."""
         await self._proxy_await(self._proxy_insert(index, value))
 
     async def delete(self, where: SupportsIndex | slice) -> None:
-        """Remove an element or a slice."""
+        """Remove the element or elements at `where`, which is an index or a slice."""
         await self._proxy_await(self._proxy_delete(where))
 
     async def pop(self, index: SupportsIndex = -1) -> T:
-        """Remove and return an element. Raises IndexError if there is none."""
+        """Remove and return the element at `index`, by default the last. Raises IndexError if there is none."""
         value: T = await self._proxy_await(self._proxy_pop(index))
         return value
 
@@ -328,11 +346,14 @@ class List(ListBase[T], _ByIndex[T]):
         await self._proxy_await(steps.rewrite(list.reverse))
 
     async def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
-        """Sort the elements."""
+        """Sort the elements. `key` and `reverse` are as for `list.sort`."""
         await self._proxy_await(self._proxy_sort(key, reverse))
 
     async def wait_for(self, predicate: Callable[[list[T]], object], timeout: float | None = None) -> list[T]:
-        """As `dthreading.List.wait_for`. `predicate` is a plain function."""
+        """Wait until the list of all elements satisfies `predicate`, a plain function, and return that list.
+
+        See `dthreading.List.wait_for`. Raises TimeoutError after `timeout` seconds.
+        """
         return await self._proxy_await(self._proxy_wait_for_all(predicate, timeout))
 
 
@@ -357,7 +378,10 @@ class _Synchronized(WithLock):
 
 
 class Value(ValueBase[T], _Synchronized, _Awaited):
-    """`dthreading.Value` for coroutines, with the same arguments."""
+    """`dthreading.Value` for coroutines. `async with` holds its lock.
+
+    `typecode`, `value`, `lock`, `name` and `private` are as for `dthreading.Value`.
+    """
 
     __module__ = "dthreading.asyncio"
 
@@ -376,21 +400,30 @@ class Value(ValueBase[T], _Synchronized, _Awaited):
         return value
 
     async def set(self, value: T) -> None:
-        """Set the value."""
+        """Replace the current value with `value`."""
         await self._proxy_await(self._proxy_write(value))
 
     async def change(self, function: Callable[[T], T]) -> T:
-        """As `dthreading.Value.change`. `function` is a plain function."""
+        """Set it to `function(value)` atomically, and return the new value.
+
+        `function` is a plain function, not a coroutine function. See `dthreading.Dict.change`.
+        """
         value: T = await self._proxy_await_change(None, self._proxy_change_value(function))
         return value
 
     async def wait_for(self, predicate: Callable[[T], object] | None = None, timeout: float | None = None) -> T:
-        """As `dthreading.Value.wait_for`. `predicate` is a plain function."""
+        """Wait until it has a value that satisfies `predicate`, a plain function, and return that value.
+
+        See `dthreading.Value.wait_for`. Raises TimeoutError after `timeout` seconds.
+        """
         value: T = await self._proxy_await(self._proxy_wait_for_value(predicate, timeout))
         return value
 
 
 class Array(ArrayBase, _Synchronized, _ByIndex[T]):
-    """`dthreading.Array` for coroutines, with the same arguments. `await x[index]` reads an element or a slice."""
+    """`dthreading.Array` for coroutines. `await x[index]` reads an element or a slice.
+
+    `typecode`, `size_or_content`, `lock`, `name` and `private` are as for `dthreading.Array`.
+    """
 
     __module__ = "dthreading.asyncio"

@@ -58,7 +58,7 @@ class Queue(Shareable, asyncio.Queue[T]):
     """`asyncio.Queue` for all processes that use the group.
 
     Args:
-        maxsize: at most so many items; 0 for no limit.
+        maxsize: the largest number of items that it holds, or 0 for no limit.
         name: as for `Lock`.
         private: as for `Lock`.
         redeliver: as for `dthreading.queue.Queue`.
@@ -99,7 +99,7 @@ class Queue(Shareable, asyncio.Queue[T]):
             super().__init__(maxsize)
 
     async def put(self, item: T) -> None:
-        """Put an item in; wait while the queue is full."""
+        """Put `item` into the queue; wait while the queue is full."""
         try:
             await asyncio.Queue.put(self, item)
             return
@@ -137,10 +137,14 @@ class Queue(Shareable, asyncio.Queue[T]):
         return item
 
     async def put_many(self, items: Iterable[T], block: bool = True, timeout: float | None = None) -> None:  # noqa: ASYNC109
-        """Put the items in order, as `dthreading.queue.Queue.put_many` does. It raises QueueFull in place of Full.
+        """Put `items` in order, as `dthreading.queue.Queue.put_many` does.
 
-        If it is cancelled, the items that were put until then stay in the queue. With `timeout`, the error says how
-        many those are.
+        If it is cancelled, the items that were put until then stay in the queue.
+
+        Raises:
+            QueueFull: there was no room, and `block` is false or `timeout` seconds have passed. The error's `put` says
+                how many items were put.
+
         """
         await _blocks().put_many(self, items, block, timeout)
 
@@ -173,7 +177,10 @@ class Queue(Shareable, asyncio.Queue[T]):
     def tasks(
         self, max_items: int, block: bool = True, timeout: float | None = None
     ) -> AbstractAsyncContextManager[list[T]]:
-        """As `task`, for a list of items as `get_many` returns it. All of them are done, or all go back."""
+        """Take a list of items for an `async with` block, as `task` takes one. All of them are done, or all go back.
+
+        `max_items`, `block` and `timeout` are as for `get_many`.
+        """
         manager: AbstractAsyncContextManager[list[T]] = _blocks().TaskBlock(
             self, operator.index(max_items), block, timeout
         )
@@ -232,7 +239,7 @@ class Queue(Shareable, asyncio.Queue[T]):
     if sys.version_info < (3, 13):
 
         def put_nowait(self, item: T) -> None:
-            """Put an item in; raise QueueFull if there is no room."""
+            """Put `item` into the queue; raise QueueFull if there is no room."""
             if self._local_is_shutdown:
                 raise _SHUT_DOWN
             super().put_nowait(item)
@@ -245,14 +252,21 @@ class Queue(Shareable, asyncio.Queue[T]):
 
 
 class LifoQueue(Queue[T], asyncio.LifoQueue[T]):
-    """Last in, first out."""
+    """A `Queue` that hands out the newest item first.
+
+    `maxsize`, `name`, `private`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`.
+    """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "LifoQueue"
 
 
 class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
-    """The smallest first. `key`, and how a shared one compares, are as for `dthreading.queue.PriorityQueue`."""
+    """A `Queue` that hands out the smallest item first.
+
+    `maxsize`, `name`, `private`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`. `key`, and the way
+    in which a shared queue compares items, are as for `dthreading.queue.PriorityQueue`.
+    """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "PriorityQueue"

@@ -58,9 +58,8 @@ class Lock(Shareable, Acquirable, asyncio.Lock):
     """`asyncio.Lock` for all processes that use the group.
 
     Args:
-        name: the same name is the same lock everywhere, for coroutines and threads. Without it, a lock made at module
-            level or in a class body is named after its place, and any other is private (and shared by pickling it).
-        private: if true, it is private wherever it is made, without a warning. With `name`, that is a ValueError.
+        name: as for `dthreading.Lock`. Coroutines and threads that use the same name use the same lock.
+        private: as for `dthreading.Lock`.
 
     """
 
@@ -105,7 +104,7 @@ class Lock(Shareable, Acquirable, asyncio.Lock):
 
     @property
     def fence(self) -> int | None:
-        """The fencing token of this task's hold, else of this process's, as `dthreading.Lock.fence`."""
+        """The fence of this task's hold, or else of this process's. See `dthreading.Lock.fence`."""
         make_shared(self)
         fence: int | None = self._proxy_methods.fence.fget(self)
         return fence
@@ -189,7 +188,7 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
         @overload
         async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool: ...
         async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-            """Acquire the underlying lock, as `Lock.acquire`."""
+            """Acquire the underlying lock. `blocking`, `timeout` and the result are as for `Lock.acquire`."""
             ...
 
         def release(self) -> Sent:
@@ -246,7 +245,10 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
     @overload
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool: ...
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-        """Acquire a permit, as `Lock.acquire`. As for threads, a negative timeout only tries."""
+        """Acquire a permit. `blocking`, `timeout` and the result are as for `Lock.acquire`.
+
+        With a negative timeout it does not wait, like the semaphore for threads.
+        """
         if blocking is not True or timeout is not None:
             return await _acquire_private(self, Semaphore.acquire, semaphore_timeout(blocking, timeout))
         try:
@@ -271,7 +273,7 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
         return DONE
 
     def resize(self, value: int) -> Sent:
-        """Change the number of permits, as `dthreading.Semaphore.resize` does. The result can be awaited."""
+        """Set the number of permits to `value`, as `dthreading.Semaphore.resize` does. The result can be awaited."""
         (made_with,), _ = self._proxy_arguments
         former = made_with if self._local_limit is None else self._local_limit
         self._local_limit = limit = as_permits(value)
@@ -288,7 +290,10 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
 
 
 class BoundedSemaphore(Semaphore, asyncio.BoundedSemaphore):
-    """`asyncio.BoundedSemaphore`: a release too many is a ValueError, and changes nothing."""
+    """A `Semaphore` whose `release` raises ValueError, and changes nothing, if it would exceed `value` permits.
+
+    `name` and `private` are as for `Lock`.
+    """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "BoundedSemaphore"

@@ -68,7 +68,7 @@ class Stack:
         self._items: list[Any] = []
 
     def push(self, item: Item) -> None:
-        """Puts the item on top."""
+        """Puts `item` on top."""
         self._items.append(item)
 
     @when(lambda self: self._items)
@@ -91,7 +91,7 @@ class Log:
         self._end = 0
 
     def append(self, entry: Item) -> int:
-        """Returns the entry's number. The oldest entry is dropped when there are more than `keep`."""
+        """Appends `entry`, and returns its number. The oldest entry is dropped when there are more than `keep`."""
         self._entries.append(entry)
         if len(self._entries) > self._keep:
             self._entries.popleft()
@@ -186,16 +186,16 @@ class Config:
         self._version = 0
 
     def set(self, name: str, value: Item, version: int | None = None, ephemeral: bool = False) -> int:
-        """Returns the new version.
+        """Sets a value, and returns its new version.
 
         Args:
             name: the value's name.
             value: the new value.
-            version: if given, the value is set only if it has this version; 0: only if it does not exist.
+            version: if given, the value is set only if it has this version. 0 means only if it does not exist.
             ephemeral: whether the value is removed when this process ends.
 
         Raises:
-            ValueError: there is another version.
+            ValueError: the value does not have that version.
 
         """
         present = self.get(name)[1]
@@ -210,21 +210,21 @@ class Config:
 
     @reads
     def get(self, name: str) -> tuple[Any, int]:
-        """The value and its version; None and 0, if there is none."""
+        """Returns the value of `name` and its version, or `(None, 0)` if there is no such value."""
         return self._values.get(name, (None, 0))
 
     @when(lambda self, name, version: self._values.get(name, (None, 0))[1] != version)
     def watch(self, name: str, version: int) -> tuple[Any, int]:
-        """Waits until it has another version than that, and returns it like `get`."""
+        """Waits until the version of `name` differs from `version`, and returns the value and its version."""
         return self._values.get(name, (None, 0))
 
     @reads
     def names(self, beginning: str = "") -> list[str]:
-        """The names with that prefix, sorted."""
+        """Returns the names that start with `beginning`, sorted."""
         return sorted(name for name in self._values if name.startswith(beginning))
 
     def remove(self, name: str) -> None:
-        """Removes the value, if there is one."""
+        """Removes the value of `name`, if there is one."""
         self._values.pop(name, None)
         self._owners.pop(name, None)
 
@@ -274,12 +274,12 @@ class JobManager:
         return {}
 
     def put(self, job: Item) -> None:
-        """Adds a job."""
+        """Adds `job` behind the waiting jobs."""
         self._waiting.append(job)
 
     @when(lambda self: self._waiting)
     def take(self) -> tuple[int, Any]:
-        """The next job, with its number; waits while there is none."""
+        """Waits for the next job, and returns `(number, job)`. Pass the number to `finish`."""
         self._count += 1
         job = self._waiting.popleft()
         if returns := self._returns_by_position.pop(self._first_position, 0):
@@ -289,7 +289,10 @@ class JobManager:
         return self._count, job
 
     def finish(self, number: int) -> bool:
-        """Marks the job as done. False: it took too long, and was put back for another worker or has failed."""
+        """Marks the job that `take` returned with `number` as done.
+
+        Returns False if it is too late: the job has gone back for another worker, or has failed.
+        """
         self._returns_by_number.pop(number, None)
         return self._running.pop(number, None) is not None
 
@@ -347,7 +350,7 @@ class RateLimiter:
 
     @when(lambda self: len(self._ends) < self._calls)
     def take(self) -> None:
-        """Waits until one more is allowed."""
+        """Waits until one more call is allowed, and counts it."""
         self._ends.append(time.time() + self._seconds)
 
     def resize(self, calls: int, seconds: float | None = None) -> tuple[int, float]:
@@ -402,7 +405,7 @@ class Claim:
         return self._token
 
     def extend(self, token: str, seconds: float) -> bool:
-        """Makes the claim end `seconds` from now. False: that token's claim has ended, and nothing was changed.
+        """Makes the claim end `seconds` from now. Returns False, and changes nothing, if `token` is no longer valid.
 
         Raises:
             ValueError: `seconds` is not positive.
@@ -414,7 +417,7 @@ class Claim:
         return is_held
 
     def release(self, token: str) -> bool:
-        """Ends the claim. False: that token's claim had ended before, and nothing was changed."""
+        """Ends the claim. Returns False, and changes nothing, if `token` is no longer valid."""
         if is_held := self._is_held_with(token):
             self._end()
         return is_held
@@ -449,14 +452,14 @@ class Bank:
         self._accounts: dict[str, int] = {}
 
     def deposit(self, account: str, amount: int) -> int:
-        """Adds `amount` to the account, and returns the new balance."""
+        """Adds `amount` to `account`, and returns the new balance. Raises ValueError if the amount is negative."""
         if amount < 0:
             raise ValueError(f"{amount} is no amount")
         self._accounts[account] = self._accounts.get(account, 0) + amount
         return self._accounts[account]
 
     def withdraw(self, account: str, amount: int) -> int:
-        """Returns the new balance.
+        """Takes `amount` from `account`, and returns the new balance.
 
         Raises:
             ValueError: the amount is negative, or exceeds the balance.
@@ -475,7 +478,7 @@ class Bank:
 
     @reads
     def balance(self, account: str) -> int:
-        """The account's balance."""
+        """Returns the balance of `account`, which is 0 for an unknown one."""
         return self._accounts.get(account, 0)
 
 
@@ -495,7 +498,7 @@ class BinaryTree:
         self._size = 0
 
     def add(self, key: Any) -> bool:
-        """Adds the key. False: it was there already."""
+        """Adds `key`. Returns False if it was there already."""
         above, node = None, self._root
         while node is not None and node.key != key:
             above, node = node, node.less if key < node.key else node.more

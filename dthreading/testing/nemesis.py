@@ -174,8 +174,10 @@ def _killed(group: Group, victim: Any) -> Iterator[str]:
 
 
 class Striker:
-    """Injects faults from its own thread while the context lasts; the first one before the body begins. If it never
-    found a victim it raises AssertionError at the end, since the test has then shown nothing.
+    """The base class of nemeses: a context manager that causes faults, called strikes, from a thread of its own.
+
+    The first strike comes before the block begins. If it never finds anything to strike, it raises AssertionError at
+    the end of the block, since the test has then shown nothing.
 
     Args:
         kinds: the kinds of strikes, of which one is chosen at random each time.
@@ -290,7 +292,15 @@ class Striker:
 
 
 class Nemesis(Striker):
-    """Injects faults into the replicas of `group`. The kinds are keys of `NEMESES`; the rest is as for `Striker`.
+    """A `Striker` that causes faults in the replicas of a group.
+
+    Args:
+        group: the `Group` to strike.
+        *kinds: any of "kill-leader", "kill-random", "pause", "slow-disk" and "replace-member". A `MachineGroup` also
+            allows "partition-leader" and "one-way-cuts".
+        every: as for `Striker`.
+        lasts: as for `Striker`.
+        seed: as for `Striker`.
 
     Raises:
         ValueError: there is no nemesis of that name, or the group does not support it.

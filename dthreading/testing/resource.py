@@ -146,7 +146,7 @@ class Resource:
         return self._do(fence, who, [])
 
     def write(self, value: Any, fence: int | None = None, *, who: str = "") -> None:
-        """Sets the value, which is plain data. The arguments and errors are those of `read`."""
+        """Stores `value`, which must be plain data. `fence`, `who` and the errors are as for `read`."""
         self._do(fence, who, [to_plain(value)])
 
     @property

@@ -70,12 +70,14 @@ def encode_item(item: object, serializer: Serializer | None = None) -> bytes:
 
 
 def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
-    """The item that `body` encodes: equal to what was put, not identical with it.
+    """Returns the item that the bytes `body` encode, such as the `payload` of an `ItemUnreadable`.
+
+    Pass the `serializer` of the queue, if it has one. The result is equal to what was put, not identical with it.
 
     Raises:
         ProtocolError: the bytes of plain values are damaged.
-        TypeError: it was put by a newer version, or with a `serializer=` that this queue has not, or was pickled for
-            one that has its own: a serializer may be chosen because unpickling runs code.
+        TypeError: the item was put by a newer version, or with a serializer although none is given. Or it was pickled
+            although one is given: a serializer may have been chosen because unpickling runs code.
 
     """
     kind, rest = body[:1], body[1:]

@@ -157,7 +157,7 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
     if not TYPE_CHECKING:  # they have the overloads of `MutableMapping`
 
         def pop(self, key: K, default: Any = MISSING) -> V:
-            """Remove a key and return its value, or else `default`. Only one caller gets the value.
+            """Remove `key` and return its value, or else `default`. Only one caller gets the value.
 
             Raises:
                 KeyError: the key is missing, and there is no default.
@@ -166,11 +166,11 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
             return self._proxy_run(self._proxy_pop(key, default))
 
         def setdefault(self, key: K, default: Any = None) -> V:
-            """Return the key's value, after setting it to `default` if it is missing. Only one caller sets it."""
+            """Return the value of `key`, after setting it to `default` if it is missing. Only one caller sets it."""
             return self._proxy_run(self._proxy_setdefault(key, default))
 
         def update(self, other: Any = (), /, **more: V) -> None:
-            """Set several keys at once, as `dict.update` does. No reader sees some of them without the others."""
+            """Set the keys of the mapping or pairs `other`, and the keywords `more`, in one atomic step."""
             self._proxy_run(self._proxy_update(dict(other, **more)))
 
     def popitem(self) -> tuple[K, V]:
@@ -216,7 +216,7 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
 
     @classmethod
     def fromkeys(cls, keys: Iterable[K], value: Any = None) -> dict[K, Any]:
-        """`dict.fromkeys`. The result is a plain dict, as with `multiprocessing`."""
+        """Return a plain dict that maps each of `keys` to `value`. It is not shared, as with `multiprocessing`."""
         return dict.fromkeys(keys, value)
 
     def __or__(self, other: object) -> dict[K, V]:

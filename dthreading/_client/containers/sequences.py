@@ -95,7 +95,12 @@ class SharedSequence(Indexed):
         return value in self._proxy_run(self._proxy_copy())
 
     def index(self, value: Any, start: int = 0, stop: int = ENTRIES_MAX) -> int:
-        """The index of the first element that equals `value`. Raises ValueError if there is none."""
+        """The index of the first element that equals `value`, searching from index `start` up to `stop`.
+
+        Raises:
+            ValueError: there is no such element.
+
+        """
         return self._proxy_run(self._proxy_copy()).index(value, start, stop)
 
     def count(self, value: Any) -> int:
@@ -202,19 +207,19 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
         self._proxy_run(self._proxy_delete(where))
 
     def append(self, value: T) -> None:
-        """Add an element at the end."""
+        """Add `value` at the end."""
         self._proxy_run(self._proxy_extend([value]))
 
     def extend(self, values: Iterable[T]) -> None:
-        """Add elements at the end. No other element gets between them."""
+        """Add the elements of `values` at the end. No other element gets between them."""
         self._proxy_run(self._proxy_extend(values))
 
     def insert(self, index: SupportsIndex, value: T) -> None:
-        """Add an element before that index."""
+        """Insert `value` before the element at `index`."""
         self._proxy_run(self._proxy_insert(index, value))
 
     def pop(self, index: SupportsIndex = -1) -> T:
-        """Remove and return an element; only one caller gets it. Raises IndexError if there is none."""
+        """Remove and return the element at `index`. Only one caller gets it. Raises IndexError if there is none."""
         value: T = self._proxy_run(self._proxy_pop(index))
         return value
 
@@ -231,7 +236,7 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
         self._proxy_run(steps.rewrite(list.reverse))
 
     def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
-        """Sort the elements, as `list.sort` does. It reads and writes the whole List."""
+        """Sort the elements. `key` and `reverse` are as for `list.sort`. It reads and writes the whole List."""
         self._proxy_run(self._proxy_sort(key, reverse))
 
     def copy(self) -> list[T]:
@@ -239,7 +244,7 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
         return self._proxy_run(self._proxy_copy())
 
     def change(self, index: SupportsIndex, function: Callable[[T], T]) -> T:
-        """Set an element to `function(element)` atomically, as `Dict.change` does, and return the new one.
+        """Set the element at `index` to `function(element)` atomically, as `Dict.change` does, and return it.
 
         Raises:
             IndexError: the index is out of range.

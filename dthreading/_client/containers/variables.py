@@ -76,7 +76,7 @@ class _Synchronized(WithLock):
         return lock
 
     def acquire(self, *arguments: Any, **named: Any) -> bool:
-        """Acquire the lock that `get_lock` returns, with the arguments and the result of its own `acquire`."""
+        """Acquire the lock that `get_lock` returns. `arguments` and `named` are passed to that lock's `acquire`."""
         return bool(self._proxy_get_lock().acquire(*arguments, **named))
 
     def release(self) -> None:
@@ -162,11 +162,11 @@ class Value(ValueBase[T], _Synchronized):
         self._proxy_run(self._proxy_write(value))
 
     def get(self) -> T:
-        """Return `value`."""
+        """Return the current value."""
         return self.value
 
     def set(self, value: T) -> None:
-        """Assign to `value`."""
+        """Replace the current value with `value`."""
         self.value = value
 
     def change(self, function: Callable[[T], T]) -> T:
@@ -271,6 +271,6 @@ class Array(ArrayBase, _Synchronized, SharedSequence, Sequence[T]):
         self._proxy_run(self._proxy_assign(where, value))
 
     def change(self, index: SupportsIndex, function: Callable[[T], T]) -> T:
-        """Set an element to `function(element)` atomically, as `Dict.change` does, and return the new one."""
+        """Set the element at `index` to `function(element)` atomically, as `Dict.change` does, and return it."""
         value: T = self._proxy_run(self._proxy_change_at(index, function))
         return value

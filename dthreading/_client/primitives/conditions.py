@@ -87,7 +87,7 @@ class Condition(Proxy, standard_types.Condition):
     # --- forwarded to the lock
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire the underlying lock, with the arguments and the result of `Lock.acquire`."""
+        """Acquire the underlying lock. `blocking`, `timeout` and the result are as for `Lock.acquire`."""
         return self._lock.acquire(blocking, timeout)
 
     def release(self) -> None:
@@ -104,7 +104,7 @@ class Condition(Proxy, standard_types.Condition):
         return self._lock.fence
 
     def within(self, seconds: float | None) -> Within:
-        """As `Lock.within`, for the underlying lock."""
+        """As `Lock.within`: acquire the underlying lock, or raise `Busy` if that takes longer than `seconds`."""
         return Within(self._lock, seconds)
 
     def __call__(self, function: Callable[P, T], /) -> Callable[P, T]:
@@ -143,7 +143,10 @@ class Condition(Proxy, standard_types.Condition):
     # --- waiting and waking
 
     def wait(self, timeout: float | None = None) -> bool:
-        """Release the lock, wait for a notification or the timeout, and reacquire the lock.
+        """Release the lock, wait for a notification, and acquire the lock again.
+
+        Args:
+            timeout: the most seconds to wait for the notification; None for no limit.
 
         Returns:
             Whether it was notified.
@@ -193,10 +196,10 @@ class Condition(Proxy, standard_types.Condition):
             holds.condition_waits.pop(thread, None)
 
     def wait_for(self, predicate: Callable[[], T], timeout: float | None = None) -> T:
-        """Wait until `predicate()` is true or the time has run out, and return its last value.
+        """Wait until `predicate()` is true or `timeout` seconds have passed, and return its last value.
 
-        As in the standard library, the time counts from the first wait, and there is always one wait: a caller that
-        polls with a timeout of zero still lets others have the lock in between.
+        As in the standard library, the time counts from the first wait. A false predicate always causes one wait, so a
+        caller that polls with a timeout of zero still lets others have the lock in between.
         """
         end = None
         remaining = timeout

@@ -289,9 +289,13 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
     """`threading.Lock` for all processes that use the group.
 
     Args:
-        name: the same name is the same lock everywhere. Without it, a lock made at module level or in a class body is
-            named after its place, and any other is private (and shared by pickling it).
-        private: if true, it is private wherever it is made, without a warning. With `name`, that is a ValueError.
+        name: locks with the same name are the same lock, in every process. Without a name, a lock that a module or
+            class body assigns to a variable is shared by the processes that run that file. Any other lock is private:
+            another process has it only if it is passed on, by pickling or by a fork.
+        private: if true, the lock is private wherever it is made, without a warning.
+
+    Raises:
+        ValueError: both `name` and `private` are given.
 
     """
 
@@ -406,7 +410,10 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
     _proxy_kind: ClassVar = "RLock"
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire the lock, or add a level of recursion if this thread holds it. The rest is as for `Lock.acquire`."""
+        """Acquire the lock, or add a level of recursion if this thread holds it.
+
+        `blocking`, `timeout`, the result and the errors are as for `Lock.acquire`.
+        """
         if blocking is not True or timeout != -1:
             _thread.RLock().acquire(blocking, timeout)
         if not self._proxy_resolved:

@@ -102,7 +102,7 @@ class Side(WithBlock):
         self._writes = writes
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
-        """Acquire this side, like a Lock. Returns False if it could not be had at once, or in time.
+        """Acquire this side. `blocking`, `timeout` and the result are as for `Lock.acquire`.
 
         Raises:
             RuntimeError: this is the writer, and the thread holds only the reader.
@@ -137,9 +137,10 @@ class Side(WithBlock):
 
     @property
     def fence(self) -> int | None:
-        """The fencing token of this thread's hold, as `Lock.fence`; None where it has none.
+        """The fence of this thread's hold, as `Lock.fence` is. None if the thread does not hold this side.
 
-        Each grant has a greater one than all before it, of either side. A writer reads under the fence that it has.
+        Each hold has a larger fence than all earlier holds of either side. A writer that also acquires the reader keeps
+        its fence.
 
         Raises:
             LockLost: the lease has ended, and the hold with it.

@@ -222,7 +222,10 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
 
 
 class BoundedSemaphore(Semaphore, standard_types.BoundedSemaphore):  # type: ignore[misc]
-    """`threading.BoundedSemaphore`: a release too many is a ValueError, and changes nothing."""
+    """A `Semaphore` whose `release` raises ValueError, and changes nothing, if it would exceed `value` permits.
+
+    `name` and `private` are as for `Lock`.
+    """
 
     __module__ = "dthreading"
     _proxy_kind: ClassVar = "BoundedSemaphore"
@@ -324,7 +327,10 @@ class Barrier(Proxy, standard_types.Barrier):
         self._proxy_init(name, as_count(parties), private=private)
 
     def wait(self, timeout: float | None = None) -> int:
-        """Wait for all parties.
+        """Wait until all parties have arrived.
+
+        Args:
+            timeout: the seconds after which the barrier breaks. The default is the barrier's own timeout.
 
         Returns:
             The order of arrival, from 0 to parties - 1.

@@ -136,10 +136,10 @@ def configure(
 
     Args:
         servers: "host:port,host:port", a list of those, "unix:/path", or a DNS name for the whole group.
-        nameservers: "address:port,address", or a list of those: the DNS servers to ask before the system's.
-        namespace: names are shared within it only.
-        lease: seconds after which the group gives away what a silent client held.
-        patience: seconds that a timed acquire waits beyond its timeout when nobody answers.
+        nameservers: "address:port,address", or a list of those: the DNS servers to ask instead of the system's.
+        namespace: the scope of names. The same name in two namespaces means two objects.
+        lease: the seconds for which this process keeps its locks when the group hears nothing from it.
+        patience: the seconds by which an acquire may overrun its timeout while the group does not answer.
         secret: the path of the file with the group's secret.
         tls_cert: the path of a certificate, in place of a secret.
         tls_key: the path of its key, if that is in a file of its own.

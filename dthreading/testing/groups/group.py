@@ -44,7 +44,16 @@ POLL_S: Final = 0.02
 def ask_each(
     settings: config.Settings, servers: Sequence[str], question: str, about: tuple[object, ...], timeout_s: float
 ) -> list[Any]:
-    """Sends an admin request to all servers at once. Returns their answers; None for each that gives none."""
+    """Sends an operator's query to several replicas at once. Returns their answers, with None for each missing one.
+
+    Args:
+        settings: the client's settings, which name the secret.
+        servers: the addresses of the replicas.
+        question: the name of the query, such as "status".
+        about: the arguments of the query.
+        timeout_s: the most seconds to wait for each answer.
+
+    """
 
     def ask(server: str) -> Any:
         try:
@@ -57,8 +66,11 @@ def ask_each(
 
 
 def until(condition: Callable[[], Any], replicas: Sequence[Any], timeout_s: float = READY_S) -> Any:
-    """Polls `condition` until it returns a true value, and returns that. A connection error counts as false. The
-    TimeoutError includes the logs of `replicas`.
+    """Polls `condition` until it returns a true value, and returns that. A connection error counts as false.
+
+    Raises:
+        TimeoutError: `timeout_s` seconds have passed. The message includes the logs of `replicas`.
+
     """
     deadline = time.monotonic() + timeout_s
     while time.monotonic() < deadline:
@@ -71,7 +83,10 @@ def until(condition: Callable[[], Any], replicas: Sequence[Any], timeout_s: floa
 
 
 class Group:
-    """Replicas as processes. Methods take replicas or their names, and apply to all replicas if none is given.
+    """A group whose replicas are processes on this machine. As a context manager, it starts and stops them.
+
+    The attribute `replicas` is the list of its `Replica` objects. Methods take these objects or their names, such as
+    "r1". A method that takes several replicas applies to all of them if none is given.
 
     Args:
         size: 1, 3, 5 or 7.
@@ -157,11 +172,18 @@ class Group:
         return ",".join(replica.address for replica in self.replicas)
 
     def environment(self, **more: str) -> dict[str, str]:
-        """The environment variables that lead a client to this group."""
+        """Returns the environment variables that lead a client to this group, together with those in `more`."""
         return {"DTHREADING_SERVERS": self.address, "DTHREADING_SECRET_FILE": str(self.terms.secret_file), **more}
 
     def ask(self, question: str, *about: object, timeout_s: float = ANSWER_S) -> list[tuple[Any, Any]]:
-        """Sends an admin request to all running replicas. Returns (replica, answer) for each that answers."""
+        """Sends an operator's query to all running replicas. Returns (replica, answer) for each that answers.
+
+        Args:
+            question: the name of the query, such as "status".
+            *about: the arguments of the query.
+            timeout_s: the most seconds to wait for each answer.
+
+        """
         asked = [replica for replica in self.replicas if replica.alive]
         answers = self._ask_each([replica.address for replica in asked], question, about, timeout_s)
         return [(replica, answer) for replica, answer in zip(asked, answers, strict=True) if answer is not None]
@@ -182,11 +204,11 @@ class Group:
         return self.until(self.leader)
 
     def until(self, condition: Callable[[], Any], timeout_s: float = READY_S) -> Any:
-        """Polls `condition` until it returns a true value, and returns that."""
+        """Polls `condition` until it returns a true value, and returns that. Raises TimeoutError after `timeout_s`."""
         return until(condition, self.replicas, timeout_s)
 
     def find(self, replica: Any) -> Any:
-        """The replica of that name; a replica itself is returned unchanged."""
+        """Returns the replica whose name is `replica`. A `Replica` is returned unchanged."""
         if replica is None:
             raise ValueError("None is no replica. Nobody may lead for a moment: wait_until_ready() waits for a leader")
         if not isinstance(replica, str):
@@ -198,7 +220,7 @@ class Group:
 
     @contextlib.contextmanager
     def in_hand(self, test: str) -> Iterator[None]:
-        """Gives the replicas to one test. They are restored before and after it, whatever it does."""
+        """Reserves the replicas for the test named `test`, and restores them before and after it."""
         del test  # there is no other one in this process
         self.put_back()
         try:
@@ -235,7 +257,7 @@ class Group:
     # --- faults of replicas
 
     def start(self, *replicas: Replica | str) -> None:
-        """Starts the replicas, and waits until each is ready."""
+        """Starts `replicas`, and waits until each is ready."""
         chosen = self._choose("start", replicas, alive=False)
         for replica in chosen:
             replica.start(wait=False)
@@ -243,27 +265,27 @@ class Group:
             replica.wait_ready()
 
     def stop(self, *replicas: Replica | str) -> list[int]:
-        """Sends SIGTERM, waits, and returns the exit codes."""
+        """Sends SIGTERM to `replicas`, waits for them to exit, and returns their exit codes."""
         return self._signal_and_wait("stop", signal.SIGTERM, replicas)
 
     def kill(self, *replicas: Replica | str) -> None:
-        """Sends SIGKILL to all of them at once, as in a power failure."""
+        """Sends SIGKILL to all `replicas` at once, as in a power failure."""
         self._signal_and_wait("kill", signal.SIGKILL, replicas)
 
     def restart(self, *replicas: Replica | str) -> None:
-        """Stops those that run, and starts all of them again."""
+        """Stops those of `replicas` that are running, and starts all of them again."""
         chosen = [self.find(replica) for replica in replicas or self.replicas]
         if running := [replica for replica in chosen if replica.alive]:
             self.stop(*running)
         self.start(*chosen)
 
     def pause(self, *replicas: Replica | str) -> None:
-        """Sends SIGSTOP."""
+        """Pauses `replicas` with SIGSTOP."""
         for replica in self._choose("pause", replicas, alive=True):
             replica.signal(signal.SIGSTOP)
 
     def resume(self, *replicas: Replica | str) -> None:
-        """Sends SIGCONT."""
+        """Resumes `replicas` with SIGCONT."""
         for replica in self._choose("resume", replicas, alive=True):
             replica.signal(signal.SIGCONT)
 
@@ -277,9 +299,11 @@ class Group:
         return added
 
     def replace(self, replica: Replica | str) -> Any:
-        """Replaces the replica by a new one with an empty disk, and returns that. If the old one has exited, the new
-        one takes its address. If it is running, it exits by itself once the new one is a member at another address, and
-        its address is the next to be reused. So a client that once knew all addresses still finds the group.
+        """Replaces `replica` with a new one that has an empty disk, and returns the new one.
+
+        If the old one has exited, the new one takes its address. Otherwise the new one gets another address, and the
+        old one exits once the new one is a member. The old address is then the next to be reused, so a client that once
+        knew all addresses still finds the group.
 
         Raises:
             NotHere: it is the only replica, so clients would lose the group.
@@ -307,7 +331,7 @@ class Group:
         return learner
 
     def slow_disk(self, replica: Replica | str, seconds: float) -> None:
-        """Delays each write of that replica by `seconds` from now on; 0 ends that."""
+        """Delays each write of `replica` by `seconds` from now on. 0 ends the delay."""
         slowed = self.find(replica)
         set_delay(slowed.data, seconds)
         self.deeds.append(f"slow the disk of {slowed.name} by {seconds:g} s")
@@ -315,7 +339,7 @@ class Group:
     # --- faults of links
 
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
-        """Cuts the links between replicas of different sides. A replica that is on no side reaches all."""
+        """Cuts the links between `sides`, each of which is a list of replicas. One that is on no side reaches all."""
         self.need_links()
 
     def cut(self, source: Replica | str, target: Replica | str) -> None:

@@ -195,7 +195,7 @@ class Replica:
             self.wait()
 
     def signal(self, number: int) -> None:
-        """Sends a signal to the process."""
+        """Sends the signal `number` to the process."""
         assert self.process is not None, f"{self.name} does not run"
         self.site.signal(self.process, number)
 
@@ -208,7 +208,7 @@ class Replica:
         return self.end(signal.SIGTERM)
 
     def end(self, number: int) -> int:
-        """Sends the signal, resuming the process if it is paused, and returns its exit code."""
+        """Sends the signal `number`, resumes the process if it is paused, and returns its exit code."""
         self.signal(number)
         self.signal(signal.SIGCONT)
         return self.wait()

@@ -104,7 +104,10 @@ class History(Recording):
     def judge(
         self, name: str, *, configurations_max: int = CONFIGURATIONS_MAX, settled: bool = False
     ) -> tuple[list[Call], Finding]:
-        """The calls of one object (a lock with all its conditions), and the result of the search for their order."""
+        """Returns the calls to the object `name`, and the result of the search for an order that explains them.
+
+        A lock is searched together with its conditions. `configurations_max` and `settled` are as for `check`.
+        """
         kind, arguments = self.objects[name]
         calls = self.calls_of(name)
         return calls, search(MODELS[kind](*arguments), calls, most=configurations_max, settled=settled)
@@ -120,7 +123,7 @@ class History(Recording):
             fairness.check(name, [call for call in self.calls if call.object == name])
 
     def calls_of(self, name: str) -> list[Call]:
-        """The calls to that object, and the ends of the sessions that made any."""
+        """Returns the calls to the object `name`, and the ends of the sessions that made any."""
         together = {name} | {other for other in self.objects if self.lock_of(other) == name}
         calls = [call for call in self.calls if call.object in together]
         sessions = {call.session for call in calls}
@@ -156,7 +159,7 @@ class History(Recording):
 
     @classmethod
     def from_json(cls, text: str) -> History:
-        """The inverse of `to_json`.
+        """Reads a history from `text`, which `to_json` has returned.
 
         Raises:
             ValueError: the text is not a history of this version.
@@ -171,7 +174,9 @@ class History(Recording):
 
     @classmethod
     def from_journal(cls, path: str | os.PathLike[str]) -> History:
-        """Reads the journal of a process that has exited. Its last session ends at some time after its last entry.
+        """Reads the journal that an exited process has written to `path`.
+
+        The last session of that process counts as ended at some time after the journal's last entry.
 
         Raises:
             ValueError: the file is not a journal.
@@ -207,7 +212,7 @@ class History(Recording):
 
     @classmethod
     def merged(cls, histories: Iterable[History]) -> History:
-        """Merges histories of several processes by the times of their calls (`at`).
+        """Merges the `histories` of several processes by the times of their calls (`at`).
 
         They must share a clock: `time.monotonic` of one machine. Calls with equal times count as overlapping.
         """

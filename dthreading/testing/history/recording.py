@@ -89,7 +89,7 @@ class Recording:
         return call
 
     def forget(self, call: Call) -> None:
-        """Removes a call that never reached the object."""
+        """Removes `call`, which never reached its object."""
         self.calls.remove(call)
         self._write(lambda: {"forget": call.number})
 
@@ -102,7 +102,7 @@ class Recording:
             os.write(self._journal, json.dumps(row()).encode() + b"\n")
 
     def lock_of(self, name: str) -> str:
-        """The lock of a Condition, with which it is judged; for any other object, that object."""
+        """Returns the name of the lock of the Condition `name`. For any other object, returns `name` itself."""
         kind, arguments = self.objects[name]
         return str(arguments[0]) if kind == "Condition" else name
 
@@ -112,36 +112,38 @@ class Recording:
         return f"{process}, life {life + 1}" if life else process
 
     def parked(self, call: Call) -> None:
-        """Records that the caller has learned that it is in the wait queue."""
+        """Records that the caller of `call` has learned that it is waiting in line."""
         call.parked = next(self._positions)
 
     def returned(self, call: Call, value: Any = None, at: float | None = None, *, session: str | None = None) -> None:
-        """Records that the call returned `value`; for an acquire that may be its fence. `session`: the session in which
-        it did, if that is known and not the present one.
+        """Records that `call` returned `value` at the time `at`. For an acquire, the value may be its fence.
+
+        `session` is the session in which it returned, if that is known and is not the present one.
         """
         call.value = value
         self._end(call, Outcome.RETURNED, at, session)
 
     def raised(self, call: Call, error: BaseException | str, at: float | None = None) -> None:
-        """Records an error that the object answered: RuntimeError, Empty, BrokenBarrierError, TasksLost ..."""
+        """Records that the object answered `call` with `error`, such as Empty or TasksLost, at the time `at`."""
         call.value = error if type(error) is str else type(error).__name__
         self._end(call, Outcome.RAISED, at)
 
     def unknown(self, call: Call, at: float | None = None, *, error: str | None = None) -> None:
-        """Records that the call ended without a definite answer, by the exception `error`. It may have taken effect, or
-        do so later, or never.
+        """Records that `call` ended at the time `at` without a definite answer, by the exception named `error`.
+
+        The call may have taken effect, may do so later, or may never do so.
         """
         call.value = error
         self._end(call, Outcome.UNKNOWN, at)
 
     def lost(self, call: Call, at: float | None = None) -> None:
-        """Records that the call ended without a definite answer because its session was lost."""
+        """Records that `call` ended at the time `at` without a definite answer, because its session was lost."""
         if call.session == self.session_of(call.process):
             self.session_lost(call.process, at)
         self.unknown(call, at)
 
     def gave_up(self, call: Call, at: float | None = None) -> None:
-        """Records that the caller abandoned the call, and that whatever it is granted is given back."""
+        """Records that the caller abandoned `call` at the time `at`, and gives back whatever the call obtains."""
         self.unknown(call, at)
         undo = self.invoke(call.process, call.object, UNDO, (call.number,), at, thread=call.thread)
         undo.session, undo.after, undo.outcome = call.session, call.number, Outcome.UNKNOWN

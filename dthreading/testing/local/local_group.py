@@ -72,8 +72,10 @@ class LocalGroup:
         self.own = self.client("this process")
 
     def client(self, label: str = "") -> LocalClient:
-        """Another simulated process, with its own session. A thread acts as it inside `with group.client("worker 2"):`,
-        and should create its locks and queues there, as that process would.
+        """Returns another simulated process, which has its own session and is called `label` in messages.
+
+        A thread acts as that process inside `with group.client("worker 2"):`. It should create its locks and queues
+        there, as that process would.
         """
         return LocalClient(self, label)
 

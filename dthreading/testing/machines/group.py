@@ -54,7 +54,7 @@ class MachineGroup(Group):
         super().__init__(size, keeper=self.network.keeper, **options)
 
     def machine(self, name: str) -> Host:
-        """Adds a machine for a client. Its programs need the group's `environment`."""
+        """Adds a machine called `name` for a client. Its programs need the group's `environment`."""
         return self.network.host(name)
 
     def close(self) -> None:
@@ -62,7 +62,7 @@ class MachineGroup(Group):
         self.network.close()
 
     def partition(self, sides: Sequence[Sequence[Replica | str]]) -> None:
-        """Cuts the links between machines of different sides. A machine that is on no side reaches all."""
+        """Cuts the links between `sides`, each of which is a list of machines. One that is on no side reaches all."""
         named = [[self._name(one) for one in side] for side in sides]
         if sum(map(bool, named)) < 2:
             raise ValueError("a partition with fewer than two sides cuts nothing")

@@ -67,19 +67,19 @@ class Host:
         return self.addresses[0]
 
     def command(self, *words: str | os.PathLike[str]) -> list[str]:
-        """The command line that runs a program on this host."""
+        """Returns the command line that runs the command `words` on this host."""
         places = {**self.network.user, **self._namespaces}
         entered = [f"--{kind}={place}" for kind, place in places.items()]
         return ["nsenter", "--preserve-credentials", *entered, "--", *(os.fspath(word) for word in words)]
 
     def start(self, *words: str | os.PathLike[str], **options: Any) -> subprocess.Popen[Any]:
-        """Starts a program, which is killed at the end if it still runs. The options are those of `Popen`."""
+        """Starts the command `words`, which is killed at the end if it still runs. `options` are passed to `Popen`."""
         process = self.network.keeper.start(self.command(*words), **options)
         self._started.append(process)
         return process
 
     def run(self, *words: str | os.PathLike[str], **options: Any) -> subprocess.CompletedProcess[Any]:
-        """Runs a program to its end. The options are those of `subprocess.run`."""
+        """Runs the command `words` until it exits. `options` are passed to `subprocess.run`."""
         options = {"timeout": 60, "check": True, "process_group": self.network.keeper.group, **options}
         return subprocess.run(self.command(*words), **options)  # noqa: PLW1510 - among the options
 
@@ -91,15 +91,18 @@ class Host:
             return socket.socket(fileno=socket.recv_fds(ours, 1, 1)[1][0])
 
     def cut(self, *others: Host, arriving: bool = True, leaving: bool = True) -> None:
-        """Silently drops the packets from and to those hosts; to all others, if none is named."""
+        """Silently drops the packets from and to the hosts `others`, or all hosts if none is named.
+
+        To cut only one direction, set `arriving` or `leaving` to False: those packets then still pass.
+        """
         self._set_cut(others, arriving=arriving, leaving=leaving, cut=True)
 
     def mend(self, *others: Host) -> None:
-        """Undoes `cut`."""
+        """Undoes `cut` for the hosts `others`, or for all hosts if none is named."""
         self._set_cut(others, arriving=True, leaving=True, cut=False)
 
     def move(self, *addresses: str) -> None:
-        """Changes its addresses."""
+        """Replaces its IP addresses with `addresses`."""
         self.network.tell(do="move", name=self.name, namespace=self._namespaces["net"], addresses=addresses)
         self.addresses = addresses
 
@@ -155,7 +158,7 @@ class Network:
         return [host.name for host in self.hosts]
 
     def host(self, name: str, *addresses: str) -> Host:
-        """Adds a host. By default its addresses are 10.77.0.N and fd77::N.
+        """Adds a host called `name`, with the IP `addresses`. The default is 10.77.0.N and fd77::N for the Nth host.
 
         Raises:
             NotHere: it cannot be made.
@@ -193,11 +196,11 @@ class Network:
         self.tell(do="forget")
 
     def set_links(self, sources: list[str], targets: list[str], **changes: Any) -> None:
-        """Changes the link from each of `sources` to each of `targets`. The keywords are fields of `switch.Link`."""
+        """Changes the link from each of `sources` to each of `targets`. `changes` are fields of `switch.Link`."""
         self.tell(do="change_links", sources=sources, targets=targets, **changes)
 
     def tell(self, **order: Any) -> dict[str, Any]:
-        """Sends a command to the switch, and returns its answer."""
+        """Sends the command `order` to the switch, and returns its answer. The keyword `do` names the command."""
         with self._switch_lock:  # a nemesis has a thread of its own
             write_json(self._switch, order)
             answer: dict[str, Any] = json.loads(read_line(self._switch) or '{"error": "the switch has ended"}')

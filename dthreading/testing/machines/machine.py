@@ -85,10 +85,16 @@ class Machine:
         return self._start(self.programs, *self._command_line(command), env)
 
     def run(self, *command: Any, env: Mapping[str, str] | None = None, input: str = "", check: bool = True) -> Program:
-        """Like `start`, but waits until the program has exited.
+        """Runs a program until it exits, and returns it.
+
+        Args:
+            *command: as for `start`.
+            env: further environment variables.
+            input: the text for its standard input.
+            check: whether an exit status other than 0 is an error.
 
         Raises:
-            subprocess.CalledProcessError: its status is not 0, and `check` is left on.
+            subprocess.CalledProcessError: its status is not 0, and `check` is true.
 
         """
         program = self._start(self.commands, *self._command_line(command), env)
@@ -99,7 +105,7 @@ class Machine:
         return program
 
     def call(self, function: Callable[..., T], /, *arguments: Any, **named: Any) -> T:
-        """Calls a function in a new process here; returns what it returns, and raises what it raises."""
+        """Calls `function(*arguments, **named)` in a new process here, and returns its result or raises its error."""
         file = self._call_file()
         argv = remote_call.prepare(file, function, arguments, named)
         program = self._start(self.commands, argv, _describe_call(function), None)
@@ -114,11 +120,17 @@ class Machine:
     # --- files
 
     def put(self, source: str | os.PathLike[str], target: str = "") -> Path:
-        """Copies a file or folder into the machine's folder, by default under its own name. Returns the new path."""
+        """Copies the file or folder `source` into the machine's folder, and returns the path of the copy.
+
+        `target` is the name of the copy, by default that of the source.
+        """
         return _copy(Path(source), self.folder / (target or Path(source).name))
 
     def get(self, source: str, target: str | os.PathLike[str]) -> Path:
-        """Copies a file or folder out of the machine's folder, which does not outlast the test. Returns the copy."""
+        """Copies the file or folder `source` from the machine's folder to `target`, and returns the path of the copy.
+
+        The machine's folder is removed after the test.
+        """
         return _copy(self.folder / source, Path(target) / Path(source).name if Path(target).is_dir() else Path(target))
 
     # --- faults
@@ -138,14 +150,15 @@ class Machine:
         self._for_each_running(Program.resume)
 
     def cut(self, *others: Machine | str) -> None:
-        """Silently drops the packets from and to those machines; to all others, if none is named. "group" stands for
-        the replicas.
+        """Silently drops the packets from and to the machines `others`, or all machines if none is named.
+
+        The name "group" stands for the replicas.
         """
         self.host.cut(*self._hosts(others))
         self._scene.note(self.name, f"is cut off from {_listed(others)}")
 
     def mend(self, *others: Machine | str) -> None:
-        """Undoes `cut`."""
+        """Undoes `cut` for the machines `others`, or for all machines if none is named."""
         self.host.mend(*self._hosts(others))
         self._scene.note(self.name, f"reaches {_listed(others)} again")
 

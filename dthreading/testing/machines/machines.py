@@ -88,7 +88,10 @@ class Machines:
     @overload
     def __call__(self, name: str, other: str, /, *more: str, clocks: bool = False) -> tuple[Machine, ...]: ...
     def __call__(self, *names: str, clocks: bool = False) -> Machine | tuple[Machine, ...]:
-        """The machine of that name, or a tuple for several names, created on first use. `clocks` gives each a clock."""
+        """Returns the machine of that name, or a tuple for several `names`. A machine is created on first use.
+
+        With `clocks`, each gets a clock of its own, which `Machine.move_clock` can shift.
+        """
         found = tuple(self._machine(name) for name in names)
         for machine in found:
             if clocks and machine.clock is None:
@@ -117,7 +120,7 @@ class Machines:
         return self._network
 
     def expose(self, server: str) -> str:
-        """Lets the machines reach a server that the test reaches at HOST:PORT. Returns the address for them to use."""
+        """Lets the machines reach `server`, a HOST:PORT that the test reaches. Returns the address for them to use."""
         return self._relay_to(server, "outside")
 
     def nemesis(self, *kinds: str, on: Iterable[Machine | Program | str] = (), **how: Any) -> ProgramNemesis:

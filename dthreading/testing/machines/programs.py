@@ -141,11 +141,11 @@ class Program:
                     raise self._timeout_error(f"has not said {text!r}")
 
     def send(self, line: str = "") -> None:
-        """Writes a line to its standard input."""
+        """Writes `line` and a newline to its standard input."""
         self.write(f"{line}\n".encode())
 
     def write(self, data: bytes, *, last: bool = False) -> None:
-        """Writes to its standard input, and closes that if `last`. What it no longer reads is dropped."""
+        """Writes `data` to its standard input, and closes that if `last`. What it no longer reads is dropped."""
         stream = self._process.stdin
         assert stream is not None
         with contextlib.suppress(BrokenPipeError, ValueError):  # it has exited
@@ -195,7 +195,7 @@ class Program:
                 self._changed.notify_all()
 
     def signal(self, number: int) -> bool:
-        """Sends a signal to all its processes. Returns False if there are none."""
+        """Sends the signal `number` to all its processes. Returns False if there are none."""
         with self._changed:
             return self._status is None and _signal(self.pid, number)
 
@@ -209,7 +209,7 @@ class Program:
         return f"{self.name} has ended with status {self._status}: {self.command}\n{self._tail()}"
 
     def has(self, pid: int) -> bool:
-        """Whether that is one of its processes."""
+        """Whether `pid` is the id of one of its processes."""
         try:
             return os.getpgid(pid) == self.pid
         except OSError:

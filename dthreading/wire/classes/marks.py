@@ -56,25 +56,27 @@ def when(guard: Callable[..., object]) -> Callable[[F], F]:
 
 
 def reads(method: F) -> F:
-    """The method changes nothing, so it is answered without an entry in the log. A call that does change something is
-    logged as usual.
+    """Declares that `method` changes nothing, so that the group can answer it without writing to its log.
+
+    A call that does change something is logged as usual.
     """
     method.__dict__["reads"] = True
     return method
 
 
 def left(method: F) -> F:
-    """The group calls this method when a process that has called the object is gone, and passes its `caller()`."""
+    """Makes the group call `method` when a process that has used the object ends, with that process's `caller()`."""
     method.__dict__["left"] = True
     return method
 
 
 def at(moment: Callable[[Any], float | datetime | None]) -> Callable[[F], F]:
-    """The group calls this method at `moment(self)`: a datetime, seconds as from `time.time()`, or None for never.
+    """Makes the group call this method at the time that `moment(self)` returns.
 
-    @at(lambda self: min(self.ends.values(), default=None))
-    def _late(self) -> None: ...
+    That time is a datetime, a timestamp as from `time.time()`, or None for never::
 
+        @at(lambda self: min(self.ends.values(), default=None))
+        def _late(self) -> None: ...
     """
 
     def mark(method: F) -> F:
@@ -114,8 +116,8 @@ class Later(Generic[T]):
 def then(method: Callable[P, T], /, *arguments: P.args, **named: P.kwargs) -> T:
     """Makes the current caller wait at another method.
 
-    Write `return then(self.method, argument)`. That method is called with these arguments once its guard is true, and
-    the caller gets its result.
+    Write `return then(self.method, argument)`. Once the guard of `method` is true, it is called with `arguments` and
+    `named`, and the caller gets its result.
     """
     later: Any = Later(method, arguments, named)
     return later  # type: ignore[no-any-return]
