@@ -28,7 +28,7 @@ from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import resizing as _resizing
-from dthreading._client.proxies.holding.permits_and_tasks import Taking
+from dthreading._client.proxies.holding.permits_and_tasks import Giving, Taking
 from dthreading._client.proxies.local import Local
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, PUT_SIMPLE, READ, Target
@@ -37,7 +37,7 @@ from dthreading._system import standard_types
 from dthreading.errors import DThreadingError, ShutDown
 from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.values import encode_item, priority_of
+from dthreading.wire.values import encode_item, encode_items, priority_of
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
@@ -285,17 +285,18 @@ class Queue(Taking, standard_types.Queue[T]):
         if not self._proxy_resolved:
             self._proxy_resolve()
         target, taken, token = self._proxy_target, self._proxy_taken, runtime.thread_token()
-        own, here = taken.counts()
-        if not own:
+        if not taken.has_own():
             _tasks.refuse_task_done(_tasks.blocks_of(self), token)
         if _warnings.redelivers(target):
+            own, here = taken.counts()
             _warnings.check_task_done(target, n, own or here)
             _warnings.thread_gave_back(taken, n)
-        with self._proxy_giving(n) as parts:
+        giving = Giving(taken, n)
+        with giving as parts:
             while parts:
                 taken_in, count = parts[0]
                 # For items that were taken here the call cannot be one too many, so there is no need to wait.
-                if not (taken_in and n <= here and self._proxy_tell_done(token, taken_in, count)):
+                if not (giving.is_all_on_record and self._proxy_tell_done(token, taken_in, count)):
                     _items.run(_batches.tasks_done(Calls(self), taken_in, count))
                 parts.popleft()
 
@@ -398,8 +399,7 @@ class Queue(Taking, standard_types.Queue[T]):
 
     def _proxy_encode_many(self, items: list[T]) -> tuple[list[bytes], list[Priority | None] | None]:
         priorities = list(map(self._proxy_priority, items)) if self._proxy_kind == "PriorityQueue" else None
-        serializer = self._serializer
-        return [encode_item(item, serializer) for item in items], priorities
+        return encode_items(items, self._serializer), priorities
 
     def _proxy_get_many(self, most: int, timer: Timer, block: _tasks.Block | None) -> list[T]:
         if not self._proxy_overrides("get", "_get"):
@@ -417,9 +417,11 @@ class Queue(Taking, standard_types.Queue[T]):
             self._proxy_note_taken(session, len(bodies))
         return _batches.decode_many(self, bodies, self._serializer)
 
-    def _proxy_overrides(self, *names: str) -> bool:
+    def _proxy_overrides(self, method: str, hook: str) -> bool:
         """Whether a subclass or a mock has replaced one of these methods, so that each item has to pass through it."""
-        return not isinstance(self, Local) and any(getattr(type(self), name) is not _ORIGINALS[name] for name in names)
+        cls = type(self)
+        is_original = getattr(cls, method) is _ORIGINALS[method] and getattr(cls, hook) is _ORIGINALS[hook]
+        return not is_original and not isinstance(self, Local)
 
     def _proxy_note_taken(self, session: int, n: int) -> None:
         self._proxy_taken.note(session, n)

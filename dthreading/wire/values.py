@@ -8,7 +8,9 @@ or the queue's own `serializer=`.
 
 from __future__ import annotations
 
+from contextlib import suppress
 from functools import partial
+from operator import itemgetter
 from typing import Any, Final, Protocol
 
 import msgpack
@@ -20,7 +22,7 @@ from dthreading.wire.frame_cost import SHORT_BYTES, check_cost
 from dthreading.wire.limits import LARGE_ITEM_BYTES_MAX, NESTING_MAX
 from dthreading.wire.priorities import Priority, priority_of
 
-__all__ = ["Priority", "Serializer", "decode_item", "encode_item", "priority_of"]
+__all__ = ["Priority", "Serializer", "decode_item", "decode_items", "encode_item", "encode_items", "priority_of"]
 
 _global_named = pickles.global_named
 """Named so in the pickles of sentinels, of all versions."""
@@ -35,6 +37,9 @@ PLAIN_ELEMENTS_MAX: Final = 64
 _BIG_INT: Final = 1
 _TUPLE: Final = 2
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
+
+_kind: Final = itemgetter(slice(1))
+_rest: Final = itemgetter(slice(1, None))
 
 
 class Serializer(Protocol):
@@ -92,6 +97,24 @@ def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
     if serializer is None:
         raise TypeError("this item was put with a serializer=; make the queue with the same one here")
     return serializer.loads(rest)
+
+
+def encode_items(items: list[Any], serializer: Serializer | None = None) -> list[bytes]:
+    """`encode_item` of each item. A list of scalars takes no step of Python for each: see the benchmark `queues`."""
+    if serializer is None and _SCALARS.issuperset(map(type, items)):
+        with suppress(ValueError, OverflowError):  # lone surrogates, or an int beyond 64 bits
+            bodies = list(map(PLAIN.__add__, map(msgpack.Packer().pack, items)))
+            if max(map(len, bodies), default=0) <= LARGE_ITEM_BYTES_MAX:
+                return bodies
+    return [encode_item(item, serializer) for item in items]
+
+
+def decode_items(bodies: list[bytes], serializer: Serializer | None = None) -> list[Any]:
+    """`decode_item` of each body. Short plain values take no step of Python for each."""
+    if set(map(_kind, bodies)) == {PLAIN} and max(map(len, bodies)) <= SHORT_BYTES:
+        with suppress(Exception):  # damaged bytes, for which `decode_item` has the error
+            return list(map(_unpack_outermost, map(_rest, bodies)))
+    return [decode_item(body, serializer) for body in bodies]
 
 
 # --- plain values --------------------------------------------------------------------------------------------------
@@ -161,6 +184,7 @@ def _unpack_extension(depth: int, code: int, inner: bytes) -> Any:
 
 
 _HOOK_AT_DEPTH: Final = [partial(_unpack_extension, depth) for depth in range(NESTING_MAX + 1)]
+_unpack_outermost: Final = partial(msgpack.unpackb, strict_map_key=False, ext_hook=_HOOK_AT_DEPTH[NESTING_MAX])
 
 
 def _unpack(data: bytes, depth: int) -> Any:

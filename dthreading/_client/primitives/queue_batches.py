@@ -18,7 +18,7 @@ from dthreading.errors import ItemUnreadable, from_wire, is_too_old
 from dthreading.wire.codec import pack
 from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE, cut, joined, sizes_of
 from dthreading.wire.kinds.item_refs import is_item_ref
-from dthreading.wire.values import decode_item
+from dthreading.wire.values import decode_items
 
 if TYPE_CHECKING:
     from collections.abc import Iterable, Iterator
@@ -160,7 +160,7 @@ def move_block(queue: Proxy, block: Block, bodies: list[bytes], priorities: list
 def decode_many(queue: Proxy, bodies: list[bytes], serializer: Serializer | None) -> list[Any]:
     """Decodes a batch. If an item cannot be read, the error carries all of the batch, so that nothing is lost."""
     with suppress(Exception):
-        return [decode_item(body, serializer) for body in bodies]
+        return decode_items(bodies, serializer)
     items, errors = [], []
     for body in bodies:
         try:

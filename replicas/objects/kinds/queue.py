@@ -247,7 +247,9 @@ class SimpleQueue(Replicated):
         items: Iterable[bytes] = map(_item, source.peek(most))
         if self.large_items:
             items = takewhile(lambda item: not is_item_ref(item), items)
-        return source.pop_many(max(1, bisect(list(accumulate(map(len, items))), BATCH_BYTES_MAX)))
+        sizes = list(map(len, items))
+        fitting = len(sizes) if sum(sizes) <= BATCH_BYTES_MAX else bisect(list(accumulate(sizes)), BATCH_BYTES_MAX)
+        return source.pop_many(max(1, fitting))
 
     def _source(self) -> Store:
         return self.store if len(self.store) else self.postponed

@@ -14,6 +14,7 @@ import sys
 import threading
 import weakref
 from collections import deque
+from itertools import repeat
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.thread_ids import thread_token
@@ -146,13 +147,10 @@ class Taken(KeepableRecord):
         with self._updating:
             self._count_handed()
             own = self._own.counts
-            latest = [(session, own[session]) for session in sorted(own, reverse=True)]
-            earliest = [(session, n) for session in sorted(self._counts)]
-            for session, most in (*latest, *earliest):
-                taken = min(n, most, self._counts.get(session, 0)) if n and is_own(session) else 0
-                for counts in (self._counts, own):
-                    _decrement(counts, session, taken)
-                if taken:
+            for session, most in (*sorted(own.items(), reverse=True), *zip(sorted(self._counts), repeat(n))):
+                if n and is_own(session) and (taken := min(n, most, self._counts.get(session, 0))):
+                    _decrement(self._counts, session, taken)
+                    _decrement(own, session, taken)
                     if self._own.failed.get(session, 0) > own.get(session, 0):  # this retries a failed release
                         _decrement(self._own.failed, session, taken)
                     given[session] = given.get(session, 0) + taken
@@ -235,11 +233,12 @@ class Giving:
     stack than an acquire: a RecursionError in between would leak a permit.
     """
 
-    __slots__ = ("_taken", "parts")
+    __slots__ = ("_taken", "is_all_on_record", "parts")
 
     def __init__(self, taken: Taken, n: int) -> None:
         self._taken = taken
         given = taken.given_back(n)
+        self.is_all_on_record = 0 not in given
         if len(given) > 1 and (unknown := given.pop(0, 0)):
             given[max(given)] += unknown  # one call, so that a bounded semaphore refuses all or none
         self.parts = deque(sorted(given.items(), reverse=True))
