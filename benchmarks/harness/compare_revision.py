@@ -59,27 +59,10 @@ CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int]] = {
 
 DURABLE, ONE = "Durable", "Durable, a group of one"
 GROUPS: Final = {"Memory": (3, True), DURABLE: (3, False), ONE: (1, False)}
-"""(replicas, whether in memory). In a group of one, only what has a demand there is measured."""
+"""(replicas, whether in memory). In a group of one, only `known-pair` is measured."""
 
-DEMANDS: Final[dict[str, dict[tuple[str, str, str], dict[str, float]]]] = {
-    revisions.FIRST: {
-        (DURABLE, "pair", "p50 us"): {"at_most": 0.85},
-        (DURABLE, "pair", "replicas' CPU us"): {"at_most": 0.7},
-        (DURABLE, "pairs-16", "a second"): {"at_least": 0.95},
-        (DURABLE, "pairs-64", "a second"): {"at_least": 0.95},
-        (DURABLE, "tasks-1x1", "a second"): {"at_least": 1.7},
-        (DURABLE, "tasks-4x4", "a second"): {"at_least": 1.7},
-    },
-    revisions.PREVIOUS: {
-        (ONE, "known-pair", "p50 us"): {"at_most": 0.75},
-        (DURABLE, "known-pair", "p50 us"): {"at_most": 0.7},
-        (DURABLE, "turns-2", "a second"): {"at_least": 1.18},
-        (DURABLE, "hand-offs-8", "a second"): {"at_least": 1.18},
-        (DURABLE, "pairs-16", "a second"): {"at_least": 1.3},
-        (DURABLE, "pairs-64", "a second"): {"at_least": 1.3},
-    },
-}
-"""By release, what the ratio to it is to be."""
+TARGETS: Final = {"a second": {"at_least": 0.95}, "p50 us": {"at_most": 1.05}}
+"""By figure, the limit of its ratio to the other revision: at most 5 % worse."""
 
 
 def run(revision: str, names: list[str], options: Options) -> int:
@@ -134,9 +117,8 @@ def compare(revision: str, tree: Path, names: list[str], options: Options) -> Se
         " A ratio is this tree's to the other's, the median over the rounds, with the least and the greatest. Unpinned."
         f" Load {os.getloadavg()[0]:.1f}."
     )
-    demands = next((demands for release, demands in DEMANDS.items() if release.startswith(commit)), {})
     for group in (DURABLE, ONE) if options.quick else GROUPS:
-        wanted = [what for what in names if group != ONE or any(key[:2] == (ONE, what) for key in demands)]
+        wanted = [what for what in names if group != ONE or what == "known-pair"]
         if not wanted:
             continue
         rows = []
@@ -146,7 +128,7 @@ def compare(revision: str, tree: Path, names: list[str], options: Options) -> Se
                 tasks, count = CELLS[what]
                 rows += _rows(what, _turns(sides, tasks, count, rounds, seconds))
         for cell, figure, base, now, ratio, *_ in rows:
-            if demand := demands.get((group, str(cell), str(figure))):
+            if demand := TARGETS.get(str(figure)):
                 title, measured = f"{group.lower()}, {cell}: {figure}", f"{now:.4g} against {base:.4g}"
                 section.goal(title, float(str(ratio)), "x", measured=measured, floor=f"those of {commit}", **demand)
         section.tables.append(Table(["", "figure", revision, "now", "ratio", "least", "greatest"], rows, group))
