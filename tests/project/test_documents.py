@@ -248,7 +248,7 @@ def share_rows() -> list[list[str]]:
 
 TABLES = {
     "Options of `dthreading-server`": option_rows,
-    "Shares": share_rows,
+    "Quotas": share_rows,
     "Limits": lambda: named_numbers(ROOT / "dthreading" / "wire" / "limits.py"),
 }
 

@@ -175,7 +175,7 @@ def test_documented_backup_and_restore(three: Terminal) -> None:
 
 
 def test_documented_inspection_commands_work(three: Terminal) -> None:
-    status, locks = (command.partition("#")[0].strip() for command, _ in typed("Looking inside"))
+    status, locks = (command.partition("#")[0].strip() for command, _ in typed("Inspecting a group"))
     three.until_well()
     assert three.type(status).split().count("leader") == 1
     assert three.type(locks) == "no objects: all are in their initial state, and nobody uses one\n"

@@ -35,7 +35,9 @@ def test_every_problem_kind_has_alert_and_documentation() -> None:
     assert {f'dthreading_worries{{kind="{kind}"}} > 0' for kind in problems.Kind} <= {
         rule["expr"] for rule in group["rules"]
     }
-    assert [row[0] for row in rows("operations.md", "Worries")] == [code(kind) for kind in problems.Kind]
+    assert [row[0] for row in rows("operations.md", "Problems that a replica reports")] == [
+        code(kind) for kind in problems.Kind
+    ]
 
 
 def test_dashboard_and_alerts_query_only_served_metrics() -> None:
