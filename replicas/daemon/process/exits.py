@@ -37,12 +37,12 @@ class FatalError(Exception):
 
 
 EXIT_CODES_HELP: Final = """exit codes:
-  0  asked to stop, and stopped cleanly
-  1  an error of ours; the log says more
+  0  it was asked to stop, and stopped cleanly
+  1  an internal error; the log has the details
   2  bad options, or an address, secret or data directory that cannot be used
   3  writing or syncing the log failed
   4  another process holds the data directory
   5  the directory is empty but the group knows this replica: its data is gone
-  6  this replica was removed from its group, and never comes back
-  7  its state was found to differ from the majority's: it is to be replaced
+  6  this replica was removed from its group, and cannot rejoin it
+  7  its state differs from the majority's, so it must be replaced
 """

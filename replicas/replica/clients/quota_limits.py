@@ -19,21 +19,27 @@ class Shares:
     """The limits. A refusal names the field that was reached."""
 
     objects_per_session_max: int = 500_000
-    """Objects in use. Half of a namespace's, so that another process finds room."""
+    """The objects that one process uses. Half of a namespace's, so that another process finds room."""
     objects_per_namespace_max: int = 1_000_000
-    """Objects in use. Each costs about 1 KB on every replica."""
+    """The objects in one namespace. Each costs about 1 KB on every replica."""
     waiters_per_session_max: int = 50_000
-    """Waiting calls. Each is a blocked thread, of which Linux allows 32,768 by default."""
+    """The waiting calls of one process. Each is a blocked thread, of which Linux allows 32,768 by default."""
     waiters_per_namespace_max: int = 200_000
-    """Waiting calls. Enough for a thousand processes with two hundred threads each."""
+    """The waiting calls in one namespace. Enough for a thousand processes with two hundred threads each."""
     queued_bytes_per_session_max: int = QUEUED_MB_MAX * _MB // 2
-    """Items put and not yet taken. Half of a namespace's, so that another process finds room."""
+    """The bytes that one process has put and nobody has taken. Half of a namespace's, so that another process finds
+    room.
+    """
     queued_bytes_per_namespace_max: int = QUEUED_MB_MAX * _MB
-    """Items put and not yet taken. They are in the memory of every replica, and in each snapshot."""
+    """The bytes in the queues and containers of one namespace. They are in the memory of every replica, and in each
+    snapshot.
+    """
     calls_per_second_and_session_max: int = CALLS_PER_SECOND_MAX
-    """Call rate. More than one Python process can make."""
+    """The calls of one process in a second. More than one Python process can make."""
     calls_per_second_and_namespace_max: int = 2 * CALLS_PER_SECOND_MAX
-    """Call rate at one replica. Twice that of a session, so that another process is served."""
+    """The calls of one namespace in a second, at each replica. Twice that of a session, so that another process is
+    served.
+    """
 
     @classmethod
     def of(cls, calls_per_second: int, queued_mb: int) -> Shares:
