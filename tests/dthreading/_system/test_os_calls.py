@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Descriptors that the program may close, and the other calls that patching must not affect."""
+
+import _thread
+import os
+import queue
+import socket
+import sys
+import threading
+
+import pytest
+
+from dthreading._system import os_calls
+from dthreading._system.platforms import POLLIN, POLLOUT
+from dthreading.errors import GroupUnreachable
+
+
+@pytest.fixture
+def pipe():
+    made = os_calls.Pipe()
+    yield made
+    made.close()
+
+
+def is_readable(pipe):
+    poll = os_calls.poll()
+    poll.register(pipe, POLLIN)
+    return bool(poll.poll(0))
+
+
+def test_pipe_is_readable_from_write_until_drain(pipe):
+    assert pipe.drain()
+    assert not is_readable(pipe)
+    assert pipe.write()
+    assert pipe.write()
+    assert is_readable(pipe)
+    assert pipe.drain()
+    assert not is_readable(pipe)
+
+
+def test_pipe_leaves_file_alone_that_reuses_its_number(pipe, tmp_path):
+    (tmp_path / "data").write_bytes(b"the program's")
+    with (tmp_path / "data").open("rb") as file:
+        number = os.dup2(file.fileno(), pipe.fileno())
+    with os.fdopen(number, "rb") as reused:
+        assert (pipe.is_ours(), pipe.write(), pipe.drain()) == (False, False, False)
+        pipe.close()
+        assert reused.read() == b"the program's"
+
+
+def test_descriptor_may_be_closed_twice():
+    with socket.socket() as sock:
+        descriptor = os_calls.Descriptor(os.dup(sock.fileno()))
+    assert descriptor.is_ours()
+    descriptor.close()
+    descriptor.close()
+    assert not descriptor.is_ours()
+
+
+def test_raised_keeps_number_if_no_high_one_is_allowed(monkeypatch):
+    monkeypatch.setattr(os_calls, "HIGH", 2**31 - 1)
+    with socket.socket() as sock:
+        assert os_calls.raised(sock.fileno()) == sock.fileno()
+        assert os.fstat(sock.fileno())
+
+
+def test_poll_fallback_reports_registered_events():
+    one, other = socket.socketpair()
+    with one, other:
+        poll = os_calls._Poll()
+        poll.register(one, POLLIN | POLLOUT)
+        assert poll.poll(0) == [(one.fileno(), POLLOUT)]
+        other.send(b"x")
+        assert poll.poll(0) == [(one.fileno(), POLLIN | POLLOUT)]
+
+
+def test_check_threads_raises_if_threads_were_replaced_after_import(monkeypatch):
+    os_calls.check_threads()
+    monkeypatch.setattr(_thread, "start_new_thread", lambda *_: 0)
+    with pytest.raises(GroupUnreachable, match="gevent or eventlet"):
+        os_calls.check_threads()
+
+
+def test_run_in_thread_uses_daemon_thread():
+    results = queue.SimpleQueue()
+    os_calls.run_in_thread(lambda into: into.put(threading.current_thread()), results)
+    thread = results.get()
+    thread.join()
+    assert thread.daemon
+
+
+def test_check_stack_room_raises_without_enough_frames():
+    os_calls.check_stack_room()
+    with pytest.raises(RecursionError):
+        os_calls.check_stack_room(sys.getrecursionlimit())

@@ -1,0 +1,31 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The certificate that is derived from a group's secret."""
+
+import datetime as dt
+
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+
+from dthreading.wire.auth.certificates import make_certificate
+
+SECRET = b"s" * 32
+
+
+def test_same_secret_gives_same_bytes_and_another_secret_another_key():
+    assert make_certificate(SECRET, "g1") == make_certificate(SECRET, "g1")
+    one, other = (x509.load_der_x509_certificate(make_certificate(secret, "g1")[0]) for secret in (SECRET, b"o" * 32))
+    assert one.public_key() != other.public_key()
+
+
+def test_pem_has_the_certificate_and_its_key():
+    der, pem = make_certificate(SECRET, "g1")
+    certificate = x509.load_der_x509_certificate(der)
+    assert x509.load_pem_x509_certificate(pem) == certificate
+    assert load_pem_private_key(pem, None).public_key() == certificate.public_key()
+
+
+def test_certificate_names_group_and_needs_no_renewal():
+    certificate = x509.load_der_x509_certificate(make_certificate(SECRET, "g1")[0])
+    assert certificate.subject.rfc4514_string() == "CN=dthreading g1"
+    assert certificate.not_valid_before_utc < dt.datetime.now(dt.UTC)
+    assert certificate.not_valid_after_utc.year == 9999

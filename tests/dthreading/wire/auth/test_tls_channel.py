@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Two ends of a TLS connection, joined in memory."""
+
+import pytest
+
+from dthreading.errors import NotAuthenticated, ProtocolError
+from dthreading.wire.auth.certificates import make_certificate
+from dthreading.wire.auth.handshake import Binding
+from dthreading.wire.auth.keys import Certificates, Key
+from dthreading.wire.auth.tls_channel import RECORD_BYTES, Channel, dial, server_context
+
+SECRET = b"s" * 32
+CERTIFICATE, PEM = make_certificate(SECRET, "g1")
+
+
+@pytest.fixture
+def pem(tmp_path):
+    (tmp_path / "group.pem").write_bytes(PEM)
+    return str(tmp_path / "group.pem")
+
+
+def connect(client, context):
+    server = Channel(context)
+    client.decrypt(b"")
+    while not server.established:
+        server.decrypt(client.pending_output())
+        client.decrypt(server.pending_output())
+    return client, server
+
+
+@pytest.fixture
+def ends(pem):
+    return connect(dial(None, "replica"), server_context(pem, lambda _: None))
+
+
+def test_binding_identifies_unverified_certificate_of_server(ends):
+    client, server = ends
+    assert client.binding == Binding.to_certificate(CERTIFICATE)
+    assert server.other == ""
+
+
+@pytest.mark.parametrize("chunk", [7, RECORD_BYTES, 10**6])
+def test_data_arrives_in_chunks_of_any_size(ends, chunk):
+    client, server = ends
+    plain = b"secret text" * 4000
+    sent = client.encrypt(plain)
+    assert b"secret" not in sent
+    assert b"".join(server.decrypt(sent[at : at + chunk]) for at in range(0, len(sent), chunk)) == plain
+    assert not server.ended
+
+
+def test_decrypt_in_place_returns_length_of_one_record_and_bytes_of_several(ends):
+    client, server = ends
+    buffer = memoryview(bytearray(2 * RECORD_BYTES))
+
+    def receive(data):
+        buffer[: len(data)] = data
+        return client.decrypt_in_place(buffer, len(data))
+
+    record = server.encrypt(b"one")
+    assert (receive(record[:-1]), receive(record[-1:]), bytes(buffer[:3])) == (0, 3, b"one")
+    assert receive(server.encrypt(b"two") + server.encrypt(b"three")) == b"twothree"
+
+
+def test_changed_record_raises_protocol_error(ends):
+    client, server = ends
+    record = bytearray(client.encrypt(b"one"))
+    record[-1] ^= 1
+    with pytest.raises(ProtocolError):
+        server.decrypt(record)
+
+
+def test_plain_text_raises_protocol_error_without_distrust(pem):
+    server = Channel(server_context(pem, lambda _: None))
+    with pytest.raises(ProtocolError, match="no TLS connection"):
+        server.decrypt(b"GET / HTTP/1.1\r\n\r\n")
+    assert not server.distrusted
+
+
+def test_server_chooses_context_by_group_of_dialers_key(pem):
+    key, chosen = Key.of(SECRET), server_context(pem, lambda _: None)
+    _, server = connect(dial(key, "replica"), server_context(pem, {key.group: chosen}.get))
+    assert server.context is chosen
+
+
+def test_dialer_with_certificates_verifies_server(pem):
+    client = dial(Certificates(certificate=pem, key="", authority=pem), "replica")
+    with pytest.raises(ProtocolError, match="its certificate is not"):
+        connect(client, server_context(pem, lambda _: None))
+    assert client.distrusted
+
+
+def test_dial_names_unusable_file(pem, tmp_path):
+    (tmp_path / "text").write_text("no certificate")
+    files = Certificates(certificate=pem, key="", authority=pem)
+    for field in "certificate", "authority":
+        for path in str(tmp_path / "text"), str(tmp_path / "missing"):
+            with pytest.raises(NotAuthenticated) as raised:
+                dial(files._replace(**{field: path}), "replica")
+            assert path in str(raised.value)
