@@ -1,0 +1,37 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading docs`."""
+
+import json
+from pathlib import Path
+
+from dthreading.commands import docs
+from tests.cluster import ROOT
+
+
+def test_table_and_json_list_readme_and_all_pages(command):
+    pages = json.loads(command("docs", "--json").out)
+    assert set(map(Path, pages.values())) == {ROOT / "README.md", *ROOT.glob("docs/*.md")}
+    assert [line.split()[0] for line in command("docs").out.splitlines()] == ["PAGE", *pages]
+
+
+def test_page_is_printed_with_or_without_suffix(command):
+    text = (ROOT / "docs" / "errors.md").read_text(encoding="utf-8")
+    assert command("docs", "errors") == command("docs", "errors.md") == (0, text, "")
+
+
+def test_former_page_names_still_work(command):
+    assert {name: command("docs", name).code for name in docs.FORMER_NAMES} == dict.fromkeys(docs.FORMER_NAMES, 0)
+
+
+def test_unknown_page_is_refused(command):
+    result = command("docs", "../README")
+    assert (result.code, result.out) == (2, "")
+    assert "there is no page '../README', but README, " in result.err
+
+
+def test_installed_manual_is_found_below_prefix(command, tmp_path, monkeypatch):
+    monkeypatch.setattr(docs, "__file__", str(tmp_path / "lib/python3/site-packages/dthreading/commands/docs.py"))
+    folder = tmp_path / "share/doc/dthreading/docs"
+    folder.mkdir(parents=True)
+    (folder / "reference.md").write_text("installed\n")
+    assert command("docs", "reference").out == "installed\n"

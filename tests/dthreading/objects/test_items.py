@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How the items of ready-made containers are wrapped for the group."""
+
+from dataclasses import dataclass
+
+import pytest
+
+from dthreading.objects.items import MARK, unwrapped, wrapped
+from dthreading.wire.classes.data import Data
+
+DATA = Data({})
+
+
+@dataclass
+class Picture:
+    path: str
+
+
+def test_plain_item_is_not_wrapped():
+    item = {"sizes": (1, {2})}
+    assert wrapped(item, DATA) is item
+
+
+@pytest.mark.parametrize("item", [Picture("a"), [Picture("a")], MARK + b"x", {"inner": [MARK]}])
+def test_other_item_or_one_containing_mark_round_trips_as_bytes(item):
+    sent = wrapped(item, DATA)
+    assert type(sent) is bytes
+    assert unwrapped(sent) == item
+
+
+def test_unwrapped_finds_items_inside_result():
+    sent = wrapped(Picture("a"), DATA)
+    assert unwrapped([(1, sent), {"key": sent}, b"raw"]) == [(1, Picture("a")), {"key": Picture("a")}, b"raw"]
+
+
+def test_item_that_cannot_be_pickled_raises_type_error():
+    with pytest.raises(TypeError, match="cannot be put"):
+        wrapped(lambda: None, DATA)
