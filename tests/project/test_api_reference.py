@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The API reference lists every public name, and each method of a listed class has a docstring to show."""
+"""The API reference lists every public name, and the docstrings that it shows mention every parameter."""
 
 from __future__ import annotations
 
@@ -7,14 +7,16 @@ import importlib
 import inspect
 import pkgutil
 import re
+from collections.abc import Iterator
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import pytest
 
 DOCS = Path(__file__).resolve().parents[2] / "docs"
 DIRECTIVE = re.compile(
-    r"^\.\. (?P<kind>\w*module|auto\w+):: (?P<name>[\w.]+).*\n(?P<options>(?: +:.*\n)*)", re.MULTILINE
+    r"^(?P<indent> *)\.\. (?P<kind>\w*module|auto\w+):: (?P<name>[\w.]+)(?P<signature>.*)\n(?P<options>(?: +:.*\n)*)",
+    re.MULTILINE,
 )
 MODULES = (
     "dthreading",
@@ -32,18 +34,57 @@ MODULES = (
 )
 
 
-def listed() -> list[tuple[Any, str]]:
-    """Each object that the pages document, with the options of its directive."""
-    found = []
+class Entry(NamedTuple):
+    """A class, function, method or property that the reference shows."""
+
+    name: str
+    value: Any
+    options: str = ""
+    shows_parameters: bool = True
+    """False for a class that users do not construct, whose directive ends with `()`."""
+
+
+def listed() -> Iterator[Entry]:
+    """What the pages name in a directive. An indented directive names a member of the class above it."""
     for page in sorted(DOCS.glob("api*.rst")):
-        module = ""
+        module = outer = ""
         for directive in DIRECTIVE.finditer(page.read_text(encoding="utf-8")):
             name = directive["name"]
             if directive["kind"].endswith("module"):
                 module = name
+                continue
+            if directive["indent"]:
+                name = f"{outer}.{name}"
             else:
-                found.append((pkgutil.resolve_name(name if "." in name else f"{module}.{name}"), directive["options"]))
-    return found
+                name = outer = name if "." in name else f"{module}.{name}"
+            yield Entry(name, pkgutil.resolve_name(name), directive["options"], directive["signature"] != "()")
+
+
+def shown() -> Iterator[Entry]:
+    """What the pages list, and the methods and properties that Sphinx adds to each class."""
+    for entry in listed():
+        yield entry
+        if not isinstance(entry.value, type) or ":no-members:" in entry.options:
+            continue
+        excluded = re.findall(r"\w+", entry.options.partition(":exclude-members:")[2])
+        for key in dir(entry.value):
+            is_public = not key.startswith("_") or f":special-members: {key}" in entry.options
+            member = inspect.getattr_static(entry.value, key)
+            is_method = inspect.isfunction(member) or isinstance(member, property | classmethod | staticmethod)
+            if is_public and is_method and key not in excluded:
+                yield Entry(f"{entry.name}.{key}", getattr(entry.value, key))
+
+
+def unmentioned(value: Any) -> list[str]:
+    """The parameters that the docstring has neither under `Args:` nor in backticks. A class has its constructor's."""
+    function = value.__init__ if isinstance(value, type) else value
+    if not inspect.isroutine(function) or not getattr(function, "__module__", "").startswith(("dthreading", __name__)):
+        return []  # a property, or inherited from the standard library
+    docstring = inspect.getdoc(value) or ""
+    mentioned = re.findall(r"^ +\**(\w+): ", docstring, re.MULTILINE)
+    mentioned += re.findall(r"\w+", " ".join(re.findall(r"`[^`]+`", docstring)))
+    hidden = ("self", "misplaced")  # docs/conf.py leaves the second out of signatures
+    return [name for name in inspect.signature(function).parameters if name not in (*mentioned, *hidden)]
 
 
 @pytest.mark.parametrize("name", MODULES)
@@ -52,22 +93,34 @@ def test_reference_lists_every_public_name(name: str) -> None:
     module = importlib.import_module(name)
     public = {key: getattr(module, key) for key in module.__all__ if key != "ShutDown"}  # ours only before 3.13
     ours = {key: value for key, value in public.items() if getattr(value, "__module__", "").startswith("dthreading")}
-    documented = [value for value, _ in listed()]
+    documented = [entry.value for entry in listed()]
     assert ours
     assert [key for key, value in ours.items() if value not in documented] == []
 
 
-def test_listed_objects_and_their_methods_have_docstrings() -> None:
-    """Sphinx silently leaves out a method that has none."""
-    missing = []
-    for value, options in listed():
-        if not value.__doc__:
-            missing.append(value.__qualname__)
-        if isinstance(value, type) and ":no-members:" not in options:
-            excluded = re.findall(r"\w+", options.partition(":exclude-members:")[2])
-            for key in dir(value):
-                member = inspect.getattr_static(value, key)
-                is_method = inspect.isfunction(member) or isinstance(member, property)
-                if is_method and key[0] != "_" and key not in excluded and not inspect.getdoc(getattr(value, key)):
-                    missing.append(f"{value.__qualname__}.{key}")
+def test_reference_entries_have_docstrings() -> None:
+    """Sphinx silently leaves out a method that has none. A method may inherit its docstring, but a class may not."""
+    missing = [
+        entry.name
+        for entry in shown()
+        if not (entry.value.__doc__ if isinstance(entry.value, type) else inspect.getdoc(entry.value))
+    ]
     assert missing == []
+
+
+def test_reference_entries_mention_every_parameter() -> None:
+    missing = {entry.name: unmentioned(entry.value) for entry in shown() if entry.shows_parameters}
+    assert {"dthreading.Lock.acquire", "dthreading.testing.local.LocalGroup.client"} <= missing.keys()
+    assert {name: parameters for name, parameters in missing.items() if parameters} == {}
+
+
+def test_unmentioned_does_not_count_plain_words() -> None:
+    def put(item: object, block: bool, timeout: float, *more: object) -> None:
+        """Puts the item, and waits if `block` is true.
+
+        Args:
+            *more: further items, with the same timeout.
+
+        """
+
+    assert unmentioned(put) == ["item", "timeout"]
