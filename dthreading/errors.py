@@ -199,12 +199,12 @@ _NO_MESSAGE: Final = frozenset({"empty", "full", "shutdown", "broken"})
 
 
 def from_wire(code: str, message: str, details: tuple[Any, ...] = ()) -> Exception:
-    """The exception for an error that a replica has sent.
+    """Returns the exception for an error that a replica has sent. Programs do not need to call this.
 
     Args:
-        code: one of the codes of the table above; an unknown one (a newer replica's) becomes `DThreadingError`.
+        code: the error's name on the wire. An unknown one, from a newer replica, becomes `DThreadingError`.
         message: the text for the user.
-        details: further arguments of the class, e.g. `(count,)` of `TasksLost`.
+        details: further arguments of the class, such as `(count,)` for `TasksLost`.
 
     """
     cls = _CLASS_OF_CODE.get(code)

@@ -43,7 +43,7 @@ LOST_MAX: Final = 10
 
 
 class Outdated(PermissionError):
-    """The write was refused: a later grant of the lock has been seen here."""
+    """The read or write was refused, because the resource has already seen a larger fence."""
 
 
 class _Line(NamedTuple):
@@ -107,7 +107,7 @@ class _State:
 
 
 class Resource:
-    """One value in a file, for any number of processes and threads.
+    """A stand-in for a database that checks fences. It keeps one value in a file, for any number of processes.
 
     Args:
         path: the file, which is created if it does not exist.
@@ -136,8 +136,8 @@ class Resource:
         """Returns the value. With a fence, all smaller fences are refused from now on.
 
         Args:
-            fence: of the lock that the caller holds.
-            who: what `check` calls the caller; by default its process and thread.
+            fence: the fence of the lock that the caller holds, or None to skip the check.
+            who: the caller's name in the report of `check`; by default its process and thread.
 
         Raises:
             Outdated: a larger fence was seen here before.
@@ -174,13 +174,13 @@ class Resource:
             raise AssertionError(f"{self.path.name}: " + "\n    ".join([*lost[:LOST_MAX], *more]))
 
     def readers(self) -> dict[int, bool]:
-        """By the id of each process that has used it: whether that has read it and not written it since."""
+        """Maps the id of each process that has used it to whether that process has read it and not written since."""
         self._catch_up()
         with self._reading:
             return dict(self._state.reading)
 
     def events(self) -> Iterator[Event]:
-        """All reads and writes, for the story of a test."""
+        """All reads and writes, as events for the timeline of a test."""
         state = _State(self._initial)
         lines = _parse(self._whole_lines(0))
         at = 0.0

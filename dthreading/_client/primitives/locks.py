@@ -328,7 +328,7 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
 
         Raises:
             RuntimeError: it is not locked.
-            LockLost: the hold has ended with our session, an operator or another process has released it, or it belongs
+            LockLost: the hold has ended with the session, an operator or another process has released it, or it belongs
                 to the process that forked this one. The message says which. Nothing was released.
 
         """
@@ -444,7 +444,7 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
 
         Raises:
             RuntimeError: this thread does not hold it.
-            LockLost: the hold has ended with our session, an operator has released it, or it belongs to the process
+            LockLost: the hold has ended with the session, an operator has released it, or it belongs to the process
                 that forked this one.
 
         """

@@ -106,7 +106,7 @@ class Side(WithBlock):
 
         Raises:
             RuntimeError: this is the writer, and the thread holds only the reader.
-            LockLost: the thread holds either side already, and our lease has ended.
+            LockLost: the thread holds either side already, and the lease has ended.
 
         """
         if blocking is not True or timeout != -1:
@@ -126,7 +126,7 @@ class Side(WithBlock):
 
         Raises:
             RuntimeError: this thread does not hold it.
-            LockLost: our lease ended while we held it, an operator took it, or the hold is the parent process's.
+            LockLost: the lease ended during the hold, an operator took it, or the hold is the parent process's.
 
         """
         self._lock._release_side(self._writes)

@@ -81,12 +81,12 @@ class History(Recording):
         """Checks that each object's calls have an order that explains every answer.
 
         Args:
-            settled: the program has ended or is idle, so every call that still waits must be unable to go on. This
-                finds lost wake-ups.
-            configurations_max: how long to search, for each object.
+            settled: pass True if the program has ended or is idle. Every call that still waits must then be unable to
+                continue, which finds lost wake-ups.
+            configurations_max: how many states the search may visit for each object.
 
         Raises:
-            AssertionError: they have none. It shows the shortest prefix of the history that has none.
+            AssertionError: no order explains the answers. The message shows the shortest prefix that has no such order.
             Undecided: the search was given up.
 
         """

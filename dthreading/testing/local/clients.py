@@ -26,8 +26,10 @@ CLUSTER = "local"
 
 
 class LocalClient(BaseClient):
-    """One simulated process. Its methods are those of `runtime.Client` that proxies call; see there. Some are
-    overridden only to keep the names that their arguments were released with.
+    """One simulated process, as `LocalGroup.client` returns it. A thread acts as that process inside `with`.
+
+    Proxies call it in place of `runtime.Client`. Some methods are overridden only to keep their released argument
+    names.
     """
 
     _service: LocalService

@@ -41,7 +41,7 @@ __all__ = ["LocalGroup", "group"]
 
 
 class LocalGroup:
-    """The replicated state, to which one thread applies commands in the order of their arrival."""
+    """A group inside the test's process, as `group()` returns it. One thread applies its commands in order."""
 
     def __init__(self) -> None:
         from replicas.machine.core import Machine  # noqa: PLC0415 - a client never imports replicas by itself

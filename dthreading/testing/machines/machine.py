@@ -27,14 +27,9 @@ T = TypeVar("T")
 
 
 class Machine:
-    """A machine, as `Machines` creates it.
+    """A simulated machine, on which a test runs programs. `Machines` creates it.
 
-    Args:
-        scene: what all machines of the test share.
-        name: also its host name.
-        host: its host in the network, or the reason why there is no network.
-        environment: the variables of its programs.
-
+    Its attribute `name` is also its host name, and `environment` has the variables that its programs get.
     """
 
     def __init__(self, scene: Scene, name: str, host: Host | NotHere, environment: dict[str, str]) -> None:

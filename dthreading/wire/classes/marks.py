@@ -39,7 +39,7 @@ ATTRIBUTE: Final = "."
 
 
 def when(guard: Callable[..., object]) -> Callable[[F], F]:
-    """The caller of this method waits until `guard` is true.
+    """Makes the caller of this method wait until `guard` is true::
 
         @when(lambda self: self.waiting)
         def take(self) -> str: ...
