@@ -213,7 +213,7 @@ class Resource:
         self._catch_up()
         accepted, value = self._answers.pop(line.id)
         if not accepted:
-            raise Outdated(f"{self.path.name}: grant {fence} is out of date, {value} was here")
+            raise Outdated(f"{self.path.name}: fence {fence} is out of date, since fence {value} has been seen")
         return value
 
     def _catch_up(self) -> None:

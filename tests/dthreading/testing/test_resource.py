@@ -23,7 +23,7 @@ def store(tmp_path: Path) -> Resource:
 def test_write_with_outdated_fence_raises(store: Resource) -> None:
     assert store.read(5, who="a") == 100
     assert store.read(6, who="b") == 100  # from here on nobody with 5 may write, though b has written nothing yet
-    with pytest.raises(Outdated, match="balance: grant 5 is out of date, 6 was here"):
+    with pytest.raises(Outdated, match="balance: fence 5 is out of date, since fence 6 has been seen"):
         store.write(90, 5, who="a")
     store.write(120, 6, who="b")
     assert (store.read(), store.writes, store.refused) == (120, 1, 1)
