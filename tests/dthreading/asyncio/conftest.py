@@ -6,6 +6,7 @@ import inspect
 
 import pytest
 
+import dthreading.asyncio
 from dthreading.testing import local
 
 WAIT_S = 60
@@ -45,3 +46,11 @@ def granted(group):
         return task
 
     return begin
+
+
+@pytest.fixture(params=[None, "jobs"], ids=["private", "shared"])
+def make_queue(request):
+    def make(kind="Queue", maxsize=0, **options):
+        return getattr(dthreading.asyncio, kind)(maxsize, name=request.param, **options)
+
+    return make

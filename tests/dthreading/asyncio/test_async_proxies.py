@@ -1,7 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Shared asyncio locks and queues: use with threads, use among tasks, and cancellation races."""
+"""Shared asyncio objects: use with threads, use among tasks, and cancellation races."""
 
-import asyncio as plain
 import gc
 import pickle
 
@@ -11,32 +10,7 @@ import dthreading
 import dthreading.queue
 from dthreading import asyncio
 from dthreading._client.connection import session_events
-
-by_its_place = asyncio.Lock()
-
-
-async def cancelled(task):
-    task.cancel()
-    with pytest.raises(asyncio.CancelledError):
-        await task
-
-
-def test_other_names_come_from_stdlib_asyncio(monkeypatch):
-    """Also what a tool has put there since."""
-    ours = {name for name in plain.__all__ if getattr(asyncio, name) is not getattr(plain, name)}
-    assert ours == asyncio._OURS - {"ReadWriteLock"}
-    assert all(issubclass(getattr(asyncio, name), getattr(plain, name)) for name in ours)
-    assert set(plain.__all__) <= set(dir(asyncio))
-    assert asyncio.subprocess is plain.subprocess
-    monkeypatch.setattr(plain, "run", len)
-    assert asyncio.run is len
-
-
-def test_naming_rules_match_threading_classes():
-    assert by_its_place.name.endswith("test_async_proxies.by_its_place")
-    assert asyncio.Queue[int](name="given").name == "given"
-    assert not hasattr(asyncio.Lock(), "name")
-    assert not hasattr(type(by_its_place)(), "name")
+from tests.dthreading.asyncio.helpers import cancelled
 
 
 async def test_objects_are_shared_with_threads():
@@ -85,29 +59,6 @@ async def test_cancelled_acquire_passes_grant_to_next_waiter(granted):
     assert await second
     await lock.release()
     assert not lock.locked()
-
-
-async def test_cancelled_get_returns_item_to_front(granted):
-    queue = asyncio.Queue(name="queue")
-    await cancelled(await granted(queue.get(), lambda: (queue.put_nowait(1), queue.put_nowait(2))))
-    assert [queue.get_nowait(), queue.get_nowait()] == [1, 2]
-
-
-@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
-async def test_cancelled_put_is_undone(granted, kind):
-    queue = getattr(asyncio, kind)(1, name="queue")
-    queue.put_nowait(1)
-    await cancelled(await granted(queue.put(2), queue.get_nowait))
-    assert queue.empty()
-    queue.task_done()
-    await queue.join()
-
-
-async def test_cancelled_put_stands_if_item_was_taken(granted):
-    queue, got = asyncio.Queue(1, name="queue"), []
-    queue.put_nowait(1)
-    await cancelled(await granted(queue.put(2), lambda: got.extend([queue.get_nowait(), queue.get_nowait()])))
-    assert (got, queue.qsize()) == ([1, 2], 0)
 
 
 async def test_cancel_during_exit_is_deferred_to_next_await(group, monkeypatch):
@@ -215,21 +166,6 @@ async def test_release_and_task_done_after_session_loss_raise(group):
         assert permits.locked()
 
 
-async def test_task_done_applies_to_calling_tasks_item(group):
-    queue = asyncio.Queue(name="queue", redeliver=True)
-    queue.put_nowait("slow")
-    queue.put_nowait("quick")
-
-    async def work():
-        await asyncio.wait_for(queue.get(), 60)
-        await queue.task_done()
-
-    await queue.get()
-    await asyncio.create_task(work())
-    group.lose(group.own)
-    assert [queue.get_nowait(), queue.qsize()] == ["slow", 0]
-
-
 async def test_session_has_holder_while_task_holds_lock(group):
     """Its loss is worth a warning then."""
     async with asyncio.Lock(name="lock"):
@@ -321,18 +257,3 @@ async def test_subclass_keeps_methods_and_attributes():
     other = pickle.loads(pickle.dumps(queue))
     assert isinstance(other, Counted)
     assert (other.count, await other.get()) == (1, "item")
-
-
-def test_unshareable_object_raises_with_reason():
-    class Own(asyncio.Queue):
-        def _put(self, item):
-            pass
-
-    with pytest.raises(TypeError, match="a _put of its own"):
-        Own(name="queue")
-    with pytest.raises(TypeError, match=r"needs a Lock of dthreading\.asyncio"):
-        asyncio.Condition(plain.Lock(), name="told")
-    with pytest.raises(ValueError, match="parties"):
-        asyncio.Barrier(0, name="barrier")
-    with pytest.raises(ValueError, match=">= 0"):
-        asyncio.Semaphore(-1, name="permits")

@@ -1,35 +1,20 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`task()`, batches, bad items and the warnings of `task_done()`, on asyncio's private and shared queues."""
+"""`task()` blocks, batches and items that keep failing, on asyncio's private and shared queues."""
 
 import copy
-import dataclasses
 from contextlib import suppress
 
 import pytest
 
-import dthreading.queue
 from dthreading import asyncio
-from dthreading._client.primitives import queue_warnings
 from dthreading.errors import LockLost
+from tests.dthreading.asyncio.helpers import cancel_when_begun, drain, hang
 
 KINDS = pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
-SHUT_DOWN = getattr(asyncio, "QueueShutDown", dthreading.queue.ShutDown)
 
 
 class JobFailed(Exception):
     """What a job raises."""
-
-
-@pytest.fixture(params=[None, "jobs"], ids=["private", "shared"])
-def make(request):
-    return lambda kind="Queue", maxsize=0, **options: getattr(asyncio, kind)(maxsize, name=request.param, **options)
-
-
-@pytest.fixture
-def warnings(caplog, monkeypatch):
-    """Returns the messages logged so far."""
-    monkeypatch.setattr(queue_warnings, "_warned", set())
-    return lambda: [record.getMessage() for record in caplog.records]
 
 
 async def fill(jobs, kind, items):
@@ -45,31 +30,9 @@ async def fail(manager):
     return given
 
 
-async def drain(jobs):
-    items = []
-    while not jobs.empty():
-        items += await jobs.get_many(100)
-    return items
-
-
-async def cancel_when_begun(work):
-    """Runs `work(begun)` as a task, and cancels it once it has set the event."""
-    begun = asyncio.Event()
-    task = asyncio.create_task(work(begun))
-    await begun.wait()
-    task.cancel()
-    await asyncio.wait([task])
-    assert task.cancelled()
-
-
-async def hang(begun):
-    begun.set()
-    await asyncio.Future()
-
-
 @KINDS
-async def test_task_acknowledges_its_own_item(make, kind):
-    jobs = make(kind)
+async def test_task_acknowledges_its_own_item(make_queue, kind):
+    jobs = make_queue(kind)
     await fill(jobs, kind, [1, 2, 3])
     with suppress(JobFailed):
         async with jobs.task() as outer:
@@ -83,8 +46,8 @@ async def test_task_acknowledges_its_own_item(make, kind):
     await jobs.join()
 
 
-async def test_cancelled_block_returns_item_to_waiting_getter(make):
-    jobs = make()
+async def test_cancelled_block_returns_item_to_waiting_getter(make_queue):
+    jobs = make_queue()
     jobs.put_nowait(1)
     getters = []
 
@@ -105,8 +68,8 @@ async def test_block_cancelled_on_entry_takes_nothing(granted):
     assert (jobs.qsize(), jobs.failed.qsize()) == (1, 0)
 
 
-async def test_task_and_get_many_raise_queue_empty(make):
-    jobs = make()
+async def test_task_and_get_many_raise_queue_empty(make_queue):
+    jobs = make_queue()
     for call in (fail(jobs.task(False)), fail(jobs.tasks(2, timeout=0.001)), jobs.get_many(2, timeout=0.001)):
         with pytest.raises(asyncio.QueueEmpty):
             await call
@@ -122,8 +85,8 @@ async def test_block_raises_lock_lost_after_session_loss(group):
 
 
 @KINDS
-async def test_item_goes_to_tail_after_three_returns(make, kind):
-    jobs = make(kind)
+async def test_item_goes_to_tail_after_three_returns(make_queue, kind):
+    jobs = make_queue(kind)
     await fill(jobs, kind, [1, 2, 3])
     assert [await fail(jobs.task()) for _ in range(7)] == [1, 1, 1, 2, 2, 2, 3]
     assert jobs.qsize() == 3
@@ -131,8 +94,8 @@ async def test_item_goes_to_tail_after_three_returns(make, kind):
 
 
 @KINDS
-async def test_item_fails_after_max_deliveries(make, kind):
-    jobs = make(kind, max_deliveries=2)
+async def test_item_fails_after_max_deliveries(make_queue, kind):
+    jobs = make_queue(kind, max_deliveries=2)
     await jobs.put(1)
     assert await fail(jobs.task()) == await fail(jobs.task()) == 1
     await jobs.join()
@@ -158,42 +121,19 @@ async def test_open_block_survives_move_to_group(kind, fails):
 
 
 @pytest.mark.parametrize("options", [{"block": False}, {"timeout": 0.001}])
-async def test_put_many_error_says_how_many_were_put(make, options):
-    jobs = make(maxsize=2)
+async def test_put_many_error_says_how_many_were_put(make_queue, options):
+    jobs = make_queue(maxsize=2)
     with pytest.raises(asyncio.QueueFull) as raised:
         await jobs.put_many("abc", **options)
     assert (raised.value.put, await drain(jobs)) == (2, ["a", "b"])
 
 
-async def test_cancelled_put_many_puts_nothing_more(make, granted):
-    jobs = make(maxsize=2)
+async def test_cancelled_put_many_puts_nothing_more(make_queue, granted):
+    jobs = make_queue(maxsize=2)
     task = await granted(jobs.put_many("abcd"))
     task.cancel()
     await asyncio.wait([task])
     assert await drain(jobs) == ["a", "b"]
-
-
-@pytest.mark.parametrize("version", [3, 4])
-async def test_task_done_ends_oldest_items_of_several_batches(group, version):
-    group.machine.limits = dataclasses.replace(group.machine.limits, machine_version=version)
-    jobs = asyncio.Queue(name="jobs", redeliver=True)
-    await jobs.put_many(range(6))
-    assert [await asyncio.wait_for(jobs.get_many(3), 60) for _ in range(2)] == [[0, 1, 2], [3, 4, 5]]
-    jobs.task_done(2)
-    await jobs.task_done(2)
-    group.lose(group.own)
-    assert await drain(jobs) == [4, 5]
-
-
-async def test_task_done_of_too_many_changes_nothing(make):
-    jobs = make()
-    await jobs.put_many([1, 2])
-    await jobs.get_many(2)
-    for n in (3, -1):
-        with pytest.raises(ValueError, match=r"too many|at least"):
-            jobs.task_done(n)
-    await jobs.task_done(2)
-    await jobs.join()
 
 
 @pytest.mark.parametrize("name", [None, "jobs"])
@@ -212,22 +152,8 @@ async def test_subclass_methods_see_each_item(name):
     assert await drain(jobs) == [1, 2]
 
 
-async def test_shutdown_wakes_getters_and_putters(make, granted):
-    empty, full = make(), asyncio.Queue(1)
-    full.put_nowait(1)
-    waiting = [await granted(empty.get()), await granted(full.put(2))]
-    await empty.shutdown()
-    await full.shutdown()
-    for call in (*waiting, full.put(3)):
-        with pytest.raises(SHUT_DOWN):
-            await call
-    assert await full.get() == 1
-    with pytest.raises(SHUT_DOWN):
-        full.get_nowait()
-
-
-async def test_immediate_shutdown_discards_items_of_blocks(make):
-    jobs = make()
+async def test_immediate_shutdown_discards_items_of_blocks(make_queue):
+    jobs = make_queue()
     await jobs.put_many([1, 2])
     with suppress(JobFailed):
         async with jobs.task():
@@ -235,39 +161,3 @@ async def test_immediate_shutdown_discards_items_of_blocks(make):
             raise JobFailed
     await jobs.join()
     assert jobs.empty()
-
-
-@pytest.mark.parametrize(("calls_task_done", "words"), [(True, "during a cancellation"), (False, "a task has ended")])
-async def test_cancelled_consumer_warns(warnings, calls_task_done, words):
-    jobs = asyncio.Queue(name="jobs", redeliver=True)
-    await jobs.put(1)
-
-    async def work(begun):
-        await jobs.get()
-        try:
-            await hang(begun)
-        finally:
-            if calls_task_done:
-                jobs.task_done()
-
-    await cancel_when_begun(work)
-    (message,) = warnings()
-    assert message.startswith(f"{__file__}:")
-    assert words in message
-
-
-async def test_task_done_warns_only_when_it_guesses(warnings):
-    jobs = asyncio.Queue(name="jobs", redeliver=True)
-    await jobs.put_many(range(5))
-
-    async def work():
-        await asyncio.wait_for(jobs.get(), 60)
-        await asyncio.sleep(0)
-        jobs.task_done()
-
-    await asyncio.gather(work(), work(), work())
-    assert not warnings()
-    await jobs.get_many(2)
-    jobs.task_done()
-    (message,) = warnings()
-    assert "guess which of 2" in message

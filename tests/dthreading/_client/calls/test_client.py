@@ -13,6 +13,7 @@ import time
 import weakref
 from collections.abc import Callable
 from threading import BrokenBarrierError
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
@@ -23,8 +24,10 @@ from dthreading._client.connection.link import Link
 from dthreading._client.session.calls import (
     ACQUIRE,
     CHANGE,
+    END_ACTION,
     GET,
     PUT,
+    PUT_NOWAIT,
     PUT_SIMPLE,
     READ,
     RELEASE,
@@ -32,8 +35,11 @@ from dthreading._client.session.calls import (
     WAIT_BARRIER,
     WAIT_CONDITION,
     Answer,
+    CallPolicy,
+    PendingCall,
 )
 from dthreading._client.session.lease import State as SessionState
+from dthreading._client.session.retry_policy import Deadline
 from dthreading._client.settings import config
 from dthreading.errors import (
     GroupUnreachable,
@@ -778,3 +784,22 @@ def test_idle_client_sends_only_keepalives(fake: Fake, make_client: MakeClient) 
     heard = len(fake.state.heard)
     until(lambda: len(fake.state.heard) >= heard + 3)
     assert {type(message) for message in fake.state.heard[heard:]} == {Keepalive}
+
+
+# --- a paused process ---
+
+
+@pytest.mark.parametrize(
+    ("policy", "told"),
+    [(RELEASE, LockLost), (CHANGE, OutcomeUnknown), (PUT_NOWAIT, OutcomeUnknown), (END_ACTION, BrokenBarrierError)],
+)
+def test_caller_paused_past_lease_sees_session_loss(make_client: MakeClient, policy: CallPolicy, told: type) -> None:
+    """The caller may look at the clock before the service thread does: its time is up, and so is the session's."""
+    client = make_client("127.0.0.1:1")
+    call = PendingCall(target(), "operation", (), policy)
+    call.session, call.sent = (
+        SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False),
+        True,
+    )  # type: ignore[assignment]
+    with pytest.raises(told):
+        client._outcome(call, Deadline(-1.0, 0.0, client._clock()))

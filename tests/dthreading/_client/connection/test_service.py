@@ -1,27 +1,42 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Starting the client's service thread."""
+"""The service thread in states that a whole client reaches only by chance: interrupts, forks and busy writers."""
 
 from __future__ import annotations
 
 import threading
 import time
+from types import SimpleNamespace
+from typing import Any
 
 import pytest
+from client_fake import Fake
 
+from dthreading._client.calls.client import Client
 from dthreading._client.connection import service
 from dthreading._client.connection.service import Service
+from dthreading._client.session.calls import (
+    ACQUIRE,
+    GET,
+    READ,
+    WAIT_CONDITION,
+    PendingCall,
+)
 from dthreading._client.settings.config import Settings
+from dthreading.errors import (
+    OutcomeUnknown,
+)
+from tests.call_helpers import target, until
 
 
-class Turns(Service):
-    """Ends with its first turn."""
+class StoppingService(Service):
+    """Stops in its first iteration."""
 
-    def turn(self, most_s: float = 0.0) -> None:
+    def run_once(self, most_s: float = 0.0) -> None:
         self.stopped = True
 
 
 class Interrupted(threading.Thread):
-    """Ctrl-C strikes its starter when the system has the thread, and before anybody has its number."""
+    """Raises KeyboardInterrupt after the thread has started, and before its ident is known."""
 
     def start(self) -> None:
         threading.Thread(target=self.run, name=self.name, daemon=True).start()
@@ -30,9 +45,83 @@ class Interrupted(threading.Thread):
 
 def test_service_thread_runs_if_its_start_was_interrupted(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(service, "Thread", Interrupted)
-    served = Turns(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic)
+    served = StoppingService(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic)
     with pytest.raises(KeyboardInterrupt):
         served.start()
     assert served.ended.acquire(timeout=60)
     assert served.stopped
     assert not served.starting
+
+
+def test_call_slot_of_interrupted_call_is_not_reused_before_undo(
+    fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Interrupted between the answer and the return: a new call there would acknowledge a grant that nobody has."""
+    lock = target()
+    client.call(lock, "echo", (), READ)
+    session, service = client._service.session, client._service
+    assert session is not None
+    wake = threading.Lock()
+    wake.acquire()
+    granted = PendingCall(lock, "acquire", (True, 1), ACQUIRE, wake=wake)
+    assert session.begin(granted)
+    service.wake()
+    assert wake.acquire(timeout=20)
+    call_slot = granted.call_slot
+    session.finish(granted)
+    later: list[Any] = []
+    with monkeypatch.context() as held_up:
+        held_up.setattr(service, "_request", lambda *asked: later.append(asked))
+        service.abandon(granted)
+        following = PendingCall(lock, "echo", (), READ, wake=threading.Lock())
+        assert session.begin(following)
+        assert following.call_slot is not call_slot
+    for asked in later:
+        service._request(*asked)
+    until(lambda: following.completed and fake.state.things["orders"].holder is None)
+    session.finish(following)
+
+
+def test_call_withdrawn_before_session_exists_completes() -> None:
+    """Ctrl-C before a wait was even asked: its caller waits for the outcome, and nobody else would give one."""
+    service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic, threaded=False)
+    call = PendingCall(target(), "wait", (1, None), WAIT_CONDITION, wake=threading.Lock())
+    service._withdraw(call)
+    assert call.completed
+    assert call.abandoned, "whoever asks it later must not begin it"
+
+
+def test_pending_calls_fail_in_forked_child() -> None:
+    """The fork was made in a handler inside its wait: it sleeps at its lock, which nobody else would open."""
+    service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic, threaded=False)
+    asleep, awake = (PendingCall(target(), "acquire", (True, 1), ACQUIRE, wake=threading.Lock()) for _ in range(2))
+    asleep.wake.acquire()
+    service.session = SimpleNamespace(pending=[asleep, awake])  # type: ignore[assignment]
+    why = OutcomeUnknown("asked before a fork")
+    service.after_fork(why)
+    for call in (asleep, awake):
+        assert call.error is why
+        assert call.completed
+        assert not call.wake.locked()
+
+
+def test_acknowledgement_is_flushed_before_get_returns(fake: Fake, client: Client) -> None:
+    """He may end the process with his next step, and another thread is just writing to the connection."""
+    client.call(target(), "echo", (), READ)
+    link: Any = client._service.dialer.link
+
+    class Busy:
+        taken = True
+
+        def acquire(self, blocking: bool, _: float = -1) -> bool:
+            free, self.taken = blocking or not self.taken, False
+            return free
+
+        def release(self) -> None:
+            pass
+
+    call: Any = PendingCall(target(), "get", (True, 1), GET)
+    call.session, call.call_slot, call.number = client._service.session, SimpleNamespace(index=0), 1
+    link._writing = Busy()
+    assert client._service.received(call)
+    assert not link.outbox

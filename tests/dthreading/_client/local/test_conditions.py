@@ -14,6 +14,7 @@ import dthreading
 from dthreading._client.local import conditions as local_conditions
 from dthreading._client.local import forking
 from dthreading._client.proxies import local
+from tests.dthreading._client.local.moves import is_local
 from tests.tracing import local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -31,10 +32,6 @@ OVER = {
 def condition(request):
     """Over each sort of lock."""
     return request.param()
-
-
-def is_local(thing):
-    return isinstance(thing, local.Local)
 
 
 def until(true):

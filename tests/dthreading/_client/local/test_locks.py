@@ -16,6 +16,7 @@ import pytest
 import dthreading
 from dthreading._client.local import locks as local_locks
 from dthreading._client.proxies import local
+from tests.dthreading._client.local.moves import is_local
 from tests.tracing import calling_at, local_files, signalled_at
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -27,10 +28,6 @@ WAIT_S = 60
 @pytest.fixture(params=[dthreading.Lock, dthreading.RLock], ids=lambda kind: kind.__name__)
 def kind(request):
     return request.param
-
-
-def is_local(lock):
-    return isinstance(lock, local.Local)
 
 
 def is_free(lock, background):

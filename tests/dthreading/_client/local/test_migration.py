@@ -8,8 +8,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading._client.local import forking, on_demand
-from dthreading._client.proxies import local
+from tests.dthreading._client.local.moves import is_local
 from tests.tracing import calling_at, local_files
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -20,10 +19,6 @@ MOVING = local_files("locks")
 @pytest.fixture(params=[dthreading.Lock, dthreading.RLock], ids=lambda kind: kind.__name__)
 def kind(request):
     return request.param
-
-
-def is_local(thing):
-    return isinstance(thing, local.Local)
 
 
 def check_free(lock, background, place):
@@ -107,19 +102,3 @@ def test_named_and_redelivering_objects_start_shared(late_group):
         module.turn,
     ):
         assert not is_local(shared)
-
-
-def test_fork_shares_all_objects_except_free_locks(late_group, monkeypatch):
-    """With what is in them. Free locks are made anew by whoever comes first. Linux also leaves queues to that."""
-    monkeypatch.setattr(on_demand, "IS_LINUX", False)
-    free, held, line, permits = dthreading.Lock(), dthreading.Lock(), dthreading.queue.Queue(), dthreading.Semaphore(2)
-    held.acquire()
-    line.put("first")
-    permits.acquire()
-    forking._before_fork()
-    assert is_local(free)
-    assert not any(map(is_local, (held, line, permits)))
-    assert held.locked()
-    assert line.qsize() == permits._value == 1
-    with free:
-        assert not is_local(free)

@@ -18,11 +18,10 @@ import dthreading
 import dthreading.queue
 from dthreading._client.local import forking, on_demand
 from dthreading._client.local import monitor as local_monitor
-from dthreading._client.proxies import local
 from tests.dthreading.conftest import WAIT_S
 from tests.tracing import calling_at, local_files
 
-pytestmark = pytest.mark.usefixtures("_quiet_names")
+pytestmark = pytest.mark.usefixtures("_quiet_names", "_no_other_local_objects")
 
 LOCAL_FILES = local_files()
 LINES = LOCAL_FILES | {threading.__file__, queue.__file__}
@@ -166,15 +165,6 @@ def prepare_fork(_):
 
 
 WAYS = {"a copy": copy.copy, "a fork": prepare_fork}
-
-
-@pytest.fixture(autouse=True)
-def _nothing_else_at_home():
-    """A fork would share what other tests have left."""
-    others = set(local.local_objects)
-    local.local_objects.clear()
-    yield
-    local.local_objects.update(others)
 
 
 @pytest.mark.deep

@@ -1,135 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Private SimpleQueue and PriorityQueue: reentrant puts from finalizers, and the same order private and shared."""
+"""Private queues: the same order private and shared, and their items and tasks across a move to the group."""
 
 import copy
-import linecache
 import operator
 import random
-import signal
-import sys
 import threading
 import time
 from fractions import Fraction
 
 import pytest
 
+import dthreading
 import dthreading.queue
 from dthreading._client.local import queues as local_queues
-from dthreading._client.local import simple_queue as local_simple_queue
-from dthreading._client.proxies import local
-from tests.tracing import calling_at, local_files, signalled_at
+from tests.dthreading._client.local.moves import emptied, is_local, moved
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
-
-WAIT_S = 60
-
-
-def is_local(thing):
-    return isinstance(thing, local.Local)
-
-
-def emptied(line):
-    return [line.get() for _ in range(line.qsize())]
-
-
-# --- SimpleQueue
-
-
-@pytest.mark.parametrize("operation", ["put", "get", "move"])
-def test_simple_queue_reentrant_put_at_any_line(operation, late_group):
-    """By a finalizer or signal handler: all items come out, once each."""
-    files = local_files("monitor", "simple_queue")
-    step, places = 0, ["somewhere"]
-    while places:
-        step, places = step + 1, []
-        line = dthreading.queue.SimpleQueue()
-        line.put(1)
-        expected = [1]
-
-        def come_in_between(place, places=places, line=line, expected=expected):
-            places.append(place)
-            file, _, number = place.rpartition(":")
-            # Between the last look at the line and its end no finalizer and no signal can come, only a tracer.
-            if "__class__ =" not in linecache.getline(file, int(number)):
-                line.put("nested")
-                expected.append("nested")
-
-        with calling_at(step, come_in_between, files):
-            if operation == "put":
-                line.put(2)
-                expected.append(2)
-            elif operation == "get":
-                expected.remove(line.get())
-            else:
-                copy.copy(line)
-        assert sorted(emptied(line), key=str) == sorted(expected, key=str), places
-    assert step > 3
-
-
-def test_simple_queue_put_from_signal_handler_wakes_get():
-    line = dthreading.queue.SimpleQueue()
-    before = signal.signal(signal.SIGALRM, lambda *_: line.put("at last"))
-    try:
-        signal.setitimer(signal.ITIMER_REAL, 0.01)
-        assert line.get(timeout=WAIT_S) == "at last"
-    finally:
-        signal.signal(signal.SIGALRM, before)
-
-
-def test_simple_queue_delivers_each_item_once_across_migration(late_group, background):
-    before = sys.getswitchinterval()
-    sys.setswitchinterval(1e-5)
-    each = 30
-    for _ in range(30):
-        line, got = dthreading.queue.SimpleQueue(), []
-
-        def put(name, line=line):
-            for number in range(each):
-                line.put((name, number))
-
-        def get(line=line, got=got):
-            while (item := line.get(timeout=WAIT_S)) is not None:
-                got.append(item)
-
-        threads = [background(get), background(get), background(put, "a"), background(put, "b")]
-        time.sleep(random.uniform(0, 1e-3))
-        copied = copy.copy(line)
-        threads.append(background(put, "c", copied))
-        for thread in threads[2:]:
-            thread.result()
-        for _ in range(2):
-            copied.put(None)
-        for thread in threads:
-            thread.result()
-        assert sorted(got) == [(name, number) for name in "abc" for number in range(each)]
-    sys.setswitchinterval(before)
-
-
-def test_simple_queue_interrupted_get_leaves_item_to_others(background):
-    """He may have been woken for it."""
-    step, place = 0, "somewhere"
-    while place:
-        step += 1
-        line, outcome = dthreading.queue.SimpleQueue(), []
-
-        def get(line=line, outcome=outcome, step=step):
-            outcome.append(signalled_at(step, lambda: outcome.append(line.get()), {local_simple_queue.__file__}))
-
-        first = background(get)
-        while not line._local.waiting and not outcome:
-            time.sleep(0)
-        second = background(line.get)
-        line.put(1)
-        while first.is_alive() and second.is_alive():
-            time.sleep(0)
-        if not second.is_alive():  # it had not slept yet, and may have taken the item for which the first was woken
-            line.put(2)
-        first.result()
-        if not line.qsize():
-            line.put(2)
-        assert second.result() in {1, 2}, outcome
-        place = outcome[-1]
-    assert step > 10
 
 
 # --- PriorityQueue
@@ -188,3 +74,85 @@ def test_unpicklable_item_keeps_queue_private(late_group):
             copy.copy(line)
         assert is_local(line)
         assert list(map(operator.is_, emptied(line), (first, second))) == [True, True]
+
+
+# --- Queue
+
+
+def test_private_queue_preserves_item_identity():
+    item, line = object(), dthreading.queue.Queue()
+    line.put(item)
+    assert line.get() is item
+    with pytest.raises(dthreading.queue.Empty):
+        line.get(timeout=0.001)
+
+
+def test_unpicklable_item_keeps_queue_private_and_intact(late_group, background):
+    line = dthreading.queue.Queue(2)
+    line.put("first")
+    line.put(lambda: "second")
+    third = background(line.put, "third")
+    with pytest.raises(TypeError, match="a function cannot be put"):
+        copy.copy(line)
+    assert is_local(line)
+    assert line.get() == "first"
+    assert line.get()() == "second"
+    third.result()
+    assert copy.copy(line).get() == "third"
+
+
+def test_queue_migration_with_many_unfinished_tasks(late_group):
+    """Most programs never call `task_done`. In those that do, each task counts."""
+    counted, uncounted = dthreading.queue.Queue(), dthreading.queue.Queue()
+    for line, passed in ((counted, local_queues.TAKEN_MAX + 20), (uncounted, 100_000)):
+        for number in range(passed):
+            line.put(number)
+            line.get()
+    counted.task_done()
+    copied = copy.copy(uncounted)
+    assert copied.unfinished_tasks == local_queues.TAKEN_MAX
+    copied = copy.copy(counted)
+    for _ in range(local_queues.TAKEN_MAX + 19):
+        counted.task_done()
+    copied.join()
+
+
+def test_queue_containing_itself_migrates(late_group):
+    line = dthreading.queue.Queue()
+    line.put(line)
+    copied = copy.copy(line)
+    copied.get().put("by the item")
+    assert line.get() == "by the item"
+
+
+@pytest.mark.usefixtures("late_group", "_hasty")
+@pytest.mark.parametrize("maxsize", [0, 2])
+def test_queue_delivers_each_item_once_across_migration(maxsize, background):
+    """Threads put and get, and one of them shares the queue and goes on with a copy."""
+    each = 12
+    for _ in range(25):
+        line, got = dthreading.queue.Queue(maxsize), []
+
+        def put(name, line=line):
+            for number in range(each):
+                line.put((name, number))
+                time.sleep(random.choice((0, 0, 1e-5, 1e-4)))
+
+        def get(line=line, got=got):
+            while (item := line.get()) is not None:
+                got.append(item)
+                line.task_done()
+            line.task_done()
+
+        threads = [background(get), background(get), background(put, "a"), background(put, "b")]
+        time.sleep(random.uniform(0, 2e-3))
+        copied = moved(line)
+        threads += [background(put, "c", copied), background(get, copied)]
+        for thread in (*threads[2:4], threads[4]):
+            thread.result()
+        for _ in range(3):
+            copied.put(None)
+        line.join()
+        for thread in threads:
+            thread.result()
+        assert sorted(got) == [(name, number) for name in "abc" for number in range(each)]

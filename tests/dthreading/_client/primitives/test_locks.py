@@ -5,14 +5,11 @@ The order of grants is tested with the replicas' state machine.
 """
 
 import copy
-import functools
 import gc
 import itertools
-import operator
 import pickle
 import sys
 import threading
-import types
 import weakref
 
 import pytest
@@ -767,20 +764,3 @@ def test_rlock_acquire_after_forced_release(group):
         assert lock.locked()
         assert lock.fence > fence
     assert not lock.locked()
-
-
-def test_is_in_fork_only_during_own_threads_fork(background):
-    """A frame that has ended leaves its address to the next one, which may well be as far in its own function."""
-
-    def forks(*hooks):
-        return list(map(operator.call, hooks))
-
-    assert forks(holds._note_fork, holds.is_in_fork) == [None, True]
-    elsewhere = functools.partial(background, forks, holds._note_fork)
-    assert forks(holds._note_fork, lambda: elsewhere().result(), holds.is_in_fork)[2]
-
-    another = types.FunctionType(forks.__code__.replace(co_name="another"), globals())
-    kept = []
-    for _ in range(100):
-        assert another(holds.is_in_fork) == [False]
-        kept += another(sys._getframe)  # so the next one has another address

@@ -2,6 +2,7 @@
 """The asyncio ReadWriteLock: the same lock that threads use, with holds owned by tasks."""
 
 import copy
+from pathlib import Path
 
 import pytest
 
@@ -73,7 +74,7 @@ async def test_stack_request_locates_holding_task():
     holder = asyncio.create_task(hold())
     await inside
     (places,) = locate(StackRequest(1, tuple(lock._proxy._proxy_holds.by_thread)))[1]
-    assert places[0].endswith(f"test_read_write_lock.py:{holder.get_coro().cr_frame.f_lineno}")
+    assert places[0].endswith(f"{Path(__file__).name}:{holder.get_coro().cr_frame.f_lineno}")
     holder.cancel()
 
 

@@ -1,0 +1,162 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The steps of a call that the real and the in-process client share, and the errors of a call whose session ended."""
+
+import queue
+from collections.abc import Callable
+from threading import BrokenBarrierError
+from types import SimpleNamespace
+
+import pytest
+
+from dthreading._client.calls.client import Client
+from dthreading._client.calls.life_cycle import AGAIN
+from dthreading._client.session.calls import (
+    ACQUIRE,
+    CHANGE,
+    END_ACTION,
+    GET,
+    PUT,
+    READ,
+    REENTER,
+    RELEASE,
+    TRY_ACQUIRE,
+    WAIT_BARRIER,
+    WAIT_CONDITION,
+    CallPolicy,
+    PendingCall,
+)
+from dthreading._client.session.retry_policy import Deadline
+from dthreading.errors import (
+    GroupUnreachable,
+    LockLost,
+    OutcomeUnknown,
+)
+from dthreading.wire.messages import Status
+from tests.call_helpers import target
+
+ACQUIRING = ("acquire", (True, 1), ACQUIRE)
+
+
+def is_locked(client):
+    return client.call(target(), "locked", (), READ).value
+
+
+def test_end_returns_answer_once_begun_call_is_granted(group, other):
+    lock = target()
+    fence = other.call(lock, *ACQUIRING).value
+    call, kept = group.own.begin(target(), *ACQUIRING), []
+    other.call(lock, "release", (fence,), RELEASE)
+    answer = group.own.end(call, kept=kept.append)
+    assert answer.value > fence
+    assert (answer.session, kept) == (group.own.session, [answer])
+
+
+def test_leave_undoes_grant_unless_it_was_collected(group):
+    client = group.own
+    call = client.begin(target(), *ACQUIRING)
+    assert is_locked(client)
+    client.leave(call)
+    assert not is_locked(client)
+    call = client.begin(target(), *ACQUIRING)
+    client.end(call)
+    client.leave(call)
+    assert is_locked(client)
+
+
+def test_withdrawn_call_ends_with_false(group, other):
+    other.call(target(), *ACQUIRING)
+    call = group.own.begin(target(), *ACQUIRING)
+    group.own.withdraw(call)
+    assert group.own.end(call).value is False
+
+
+def test_error_in_kept_callback_undoes_grant(group):
+    def interrupt(_):
+        raise KeyboardInterrupt
+
+    with pytest.raises(KeyboardInterrupt):
+        group.own.end(group.own.begin(target(), *ACQUIRING), kept=interrupt)
+    assert not is_locked(group.own)
+
+
+def test_begun_call_is_not_retried_in_next_session(group, other):
+    other.call(target(), *ACQUIRING)
+    call = group.own.begin(target(), *ACQUIRING)
+    group.lose(group.own)
+    with pytest.raises(GroupUnreachable, match="its session has ended"):
+        group.own.end(call)
+
+
+def test_call_within_ended_session_raises_lock_lost(group):
+    session = group.own.call(target(), *ACQUIRING).session
+    group.lose(group.own)
+    with pytest.raises(LockLost):
+        group.own.call(target(), *ACQUIRING, within=session)
+    assert not is_locked(group.own)
+
+
+@pytest.mark.parametrize("method", ["call", "begin"])
+def test_closed_client_raises_group_unreachable(client, method):
+    client.close()
+    with pytest.raises(GroupUnreachable, match="this client was closed"):
+        getattr(client, method)(target(), *ACQUIRING)
+
+
+MakeClient = Callable[..., Client]
+
+
+@pytest.mark.parametrize(
+    ("policy", "sent", "told", "told_in_time"),
+    [
+        (ACQUIRE, True, type(None), None),
+        (TRY_ACQUIRE, True, GroupUnreachable, None),
+        (RELEASE, True, LockLost, LockLost),
+        (RELEASE, False, LockLost, LockLost),
+        (WAIT_CONDITION, True, LockLost, LockLost),
+        (PUT, True, OutcomeUnknown, OutcomeUnknown),
+        (PUT, False, queue.Full, None),
+        (CHANGE, True, OutcomeUnknown, OutcomeUnknown),
+        (CHANGE, False, GroupUnreachable, None),
+        (GET, True, queue.Empty, None),
+        (WAIT_BARRIER, True, BrokenBarrierError, BrokenBarrierError),
+        (WAIT_BARRIER, False, BrokenBarrierError, None),
+        (END_ACTION, True, BrokenBarrierError, BrokenBarrierError),
+        (END_ACTION, False, BrokenBarrierError, BrokenBarrierError),
+        (REENTER, True, LockLost, LockLost),
+        (REENTER, False, LockLost, LockLost),
+    ],
+)
+def test_error_of_call_in_ended_session_depends_on_whether_sent(
+    make_client: MakeClient, policy: CallPolicy, sent: bool, told: type, told_in_time: type | None
+) -> None:
+    """Only what may have happened is of unknown outcome; what never left is asked again, as long as there is time."""
+    client = make_client("127.0.0.1:1")
+    call = PendingCall(target(), "operation", (), policy)
+    call.session, call.lost, call.sent = SimpleNamespace(why_over="it ended"), True, sent  # type: ignore[assignment]
+    for timeout, expected in ((-1.0, told), (1000.0, told_in_time)):
+        failure = client._lost(call, Deadline(timeout, 0.0, client._clock()))
+        assert failure is AGAIN if expected is None else type(failure) is expected
+
+
+def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: MakeClient) -> None:
+    """The process was stopped when it had the answer, and its session ended: somebody else may have the item by now."""
+    client = make_client("127.0.0.1:1")
+    call = PendingCall(target(), "get", (True, 1), GET)
+    call.record(int(Status.OK), b"item", 1000.0)
+    call.session = SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False)  # type: ignore[assignment]
+    assert not client._service.received(call)
+    assert client._failure(call, None) is AGAIN
+
+
+def test_process_pause_does_not_count_as_group_silence(make_client: MakeClient) -> None:
+    """Nor does one that only reads hear so after a long sleep: it is asked again, and has its time for that."""
+    client = make_client("127.0.0.1:1", lease=10.0)
+    read = PendingCall(target(), "locked", (), READ)
+    read.session, read.lost, read.sent = SimpleNamespace(why_over="it ended"), True, True  # type: ignore[assignment]
+    slept = Deadline(10.0, 0.0, client._clock() - 100.0)
+    assert client._lost(read, slept) is AGAIN
+    assert client._clock() < slept.at(read)
+    waited = Deadline(10.0, 0.0, client._clock() - 11.0)
+    assert type(client._lost(read, waited)) is GroupUnreachable
+    acquire = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
+    assert Deadline(10.0, 0.0, 1000.0).left(acquire, 1100.0) == -90.0, "a time limit of the user's is one"

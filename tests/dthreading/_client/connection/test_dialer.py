@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The dialer with made-up links: how long an attempt may take, and closing a dropped link."""
+
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from dthreading._client.connection.dialer import Dialer
+from dthreading._client.discovery.discovery import Finder
+from dthreading._client.session.lease import State as SessionState
+from dthreading._client.settings.config import Settings
+
+
+def dialer_of(settings: Settings) -> Dialer:
+    return Dialer(Finder(settings, lambda: 0.0, lambda: None), settings.lease)
+
+
+def test_session_resumed_in_jeopardy_gets_time_for_keepalive(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its whole attempt may have gone by until it was taken up: dropped at once, it would never be safe again."""
+    dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test", lease=6.0))
+    monkeypatch.setattr(dialer, "_dial", lambda *_: None)
+    session: Any = SimpleNamespace(id=1, ready=True, over=False, state=SessionState.JEOPARDY, disconnected=lambda: None)
+    link: Any = SimpleNamespace(
+        name="one",
+        peer="one",
+        broken=None,
+        welcome=None,
+        watched=False,
+        unsent=b"",
+        read=lambda **_: [],
+        close=lambda **_: True,
+    )
+    dialer._dialing, dialer._give_up_at = link, 100.0
+    dialer._receive(link, session, lambda: 99.9, receive=True)
+    for now, used in ((100.5, link), (101.0, None)):
+        dialer.tick(session, now)
+        assert dialer.link is used
+
+
+def test_dial_timeout_adapts_to_round_trip_time(secret_file: Path) -> None:
+    """A short lease allows little time for a try, and a session is taken up after six round trips. Once that is known,
+    the next connection comes about at the first try.
+    """
+    settings = Settings(servers=("192.0.2.1:7450",), namespace="test", lease=2.0, secret=secret_file)
+    session: Any = SimpleNamespace(
+        id=1, ready=False, over=False, state=SessionState.CONNECTED, disconnected=lambda: None
+    )
+    tries: list[float] = []
+    now = 0.0
+
+    def connect(*_: object) -> Any:
+        tries.append(now)
+        return SimpleNamespace(
+            name="far", peer="far", broken=None, welcome=None, watched=True, unsent=b"", read=lambda **_: [],
+            close=lambda **_: True,
+        )  # fmt: skip
+
+    dialer = Dialer(Finder(settings, lambda: 0.0, lambda: None), settings.lease, connect=connect)
+    for most in (3, 1):
+        while dialer.link is None:
+            now += 0.01
+            assert now < 60
+            dialer.tick(session, now)
+            session.ready = dialer._dialing is not None and now - tries[-1] >= 0.6
+            if session.ready:
+                dialer._receive(dialer._dialing, session, lambda: now, receive=True)
+        assert len(tries) <= most
+        tries.clear()
+        dialer.drop(session, now, "cut", failed=False)
+
+
+def test_dropped_link_is_closed_once_its_writer_returns(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Also while all is well with the next one: it is a descriptor less for the program."""
+    dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test"))
+    monkeypatch.setattr(dialer._route, "should_move", lambda *_: False)
+    session: Any = SimpleNamespace(over=False, state=SessionState.CONNECTED)
+    free = [False]
+    stuck: Any = SimpleNamespace(close=lambda at_once: free[0] or at_once)
+    dialer.link = SimpleNamespace(name="one", peer="one", broken=None, welcome=None, watched=False)  # type: ignore[assignment]
+    dialer._unclosed.append((100.0, stuck))
+    dialer.tick(session, 50.0)
+    assert dialer._unclosed
+    free[0] = True
+    dialer.tick(session, 51.0)
+    assert not dialer._unclosed

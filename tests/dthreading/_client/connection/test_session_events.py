@@ -1,0 +1,100 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What is logged, and when `on_lost` is called, as the state of a session changes."""
+
+import logging
+import queue
+import threading
+
+import pytest
+
+from dthreading._client.connection import session_events
+from dthreading._client.connection.long_waits import LONG_S
+from dthreading._client.connection.session_events import Reporter
+from dthreading._client.session.lease import State
+from dthreading._client.settings.config import Settings
+from dthreading.errors import GroupUnreachable
+from dthreading.wire.messages import Ended, Lifetime
+from tests.dthreading._client.log_messages import logged_by
+from tests.dthreading._client.session.harness import Script, opened, target
+from tests.dthreading.conftest import WAIT_S
+
+SETTINGS = Settings(servers=("replica:1",), lease=10.0)
+
+
+@pytest.fixture(autouse=True)
+def logged(caplog, monkeypatch):
+    """Returns the messages so far. The process holds nothing."""
+    monkeypatch.setattr(session_events, "holders", [])
+    monkeypatch.setattr(session_events, "on_session_lost", [])
+    caplog.set_level(logging.INFO, "dthreading")
+    return lambda: logged_by(session_events, caplog)
+
+
+def lost_session(*targets):
+    script = opened()
+    for one in targets:
+        script.call(one)
+    script.hear(Ended(script.session.id))
+    return script.session
+
+
+def test_loss_of_session_that_held_nothing_is_logged_once_as_info(logged):
+    reporter, session = Reporter(SETTINGS), lost_session(target())
+    reporter.report(session)
+    reporter.report(session)
+    (message,) = logged()
+    assert message.startswith("INFO: session 7 is over, and held nothing")
+
+
+def test_loss_of_private_objects_is_an_error_that_names_the_first(logged):
+    targets = [target(f"lock {n}", Lifetime.PRIVATE) for n in range(session_events.NAMES_MAX + 2)]
+    Reporter(SETTINGS).report(lost_session(*targets))
+    (message,) = logged()
+    assert message.startswith("ERROR: session 7 is lost")
+    assert "in use: Lock 'lock 0', " in message
+    assert message.endswith(" and 2 more")
+
+
+@pytest.mark.parametrize(("is_holding", "level"), [(False, "INFO"), (True, "WARNING")])
+def test_jeopardy_and_recovery_are_warnings_only_for_a_holder(logged, is_holding, level):
+    session_events.holders.append(lambda _: is_holding)
+    reporter, session = Reporter(SETTINGS), opened().session
+    for session.state in (State.CONNECTED, State.JEOPARDY, State.CONNECTED):
+        reporter.report(session)
+    jeopardy, recovery = logged()
+    assert jeopardy.startswith(f"{level}: session 7 is in jeopardy")
+    assert recovery == f"{level}: session 7 is safe again"
+
+
+def test_on_lost_runs_in_another_thread_and_replaces_default_listeners():
+    notified, calls = [], queue.SimpleQueue()
+    session_events.on_session_lost.append(notified.append)
+    settings = SETTINGS._replace(on_lost=lambda lost: calls.put((lost.session, threading.current_thread().name)))
+    Reporter(settings).report(lost_session())
+    assert calls.get(timeout=WAIT_S) == (7, "dthreading-on-lost")
+    assert notified == []
+    Reporter(SETTINGS).report(lost_session())
+    assert notified == [7]
+
+
+@pytest.mark.parametrize(
+    ("settings", "error", "after_s"),
+    [
+        (SETTINGS, None, SETTINGS.lease),
+        (SETTINGS, GroupUnreachable("refused"), LONG_S),
+        (SETTINGS._replace(servers=()), GroupUnreachable("starting"), SETTINGS.lease),
+    ],
+    ids=["no error", "error", "embedded group"],
+)
+def test_silence_is_logged_once_per_outage(logged, settings, error, after_s):
+    reporter, script = Reporter(settings), Script()
+    for now in (0.0, after_s - 0.1):
+        reporter.report_silence(script.session, now, error)
+    assert logged() == []
+    for now in (after_s, 100.0):
+        reporter.report_silence(script.session, now, error)
+    script.open()
+    reporter.report_silence(script.session, 101.0, None)
+    warning, recovery = logged()
+    assert warning.startswith(f"WARNING: no replica has answered for {after_s:.0f} s")
+    assert recovery == "INFO: a replica answers again"

@@ -1,0 +1,111 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which credentials a client uses for an endpoint, and the errors for a secret that cannot be read."""
+
+import errno
+import os
+import pwd
+import socket
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from dthreading._client.discovery import client_credentials
+from dthreading._client.discovery.client_credentials import read_key, with_credentials
+from dthreading._client.discovery.discovery import Finder
+from dthreading._client.discovery.resolve import Endpoint
+from dthreading._client.settings.config import Settings
+from dthreading.errors import GroupUnreachable, NotAuthenticated
+from dthreading.wire.auth.grants import Grant, moment_of
+from dthreading.wire.auth.keys import Certificates, Key
+from tests.dthreading._client.log_messages import logged_by
+
+TCP = Endpoint("127.0.0.1:7", socket.AF_INET, ("127.0.0.1", 7))
+UNIX = Endpoint("unix:/run/x", socket.AF_UNIX, "/run/x")
+KEY = Key.of(bytes(32))
+
+
+@pytest.fixture
+def settings(secret_file):
+    return Settings(servers=(TCP.name,), secret=secret_file)
+
+
+def write_grant(path, until=""):
+    path.write_text(f"{Grant(KEY.group, 'ada', until=until)} {bytes(32).hex()}")
+
+
+@pytest.mark.parametrize("endpoint", [TCP, UNIX])
+def test_secret_leaves_endpoint_unchanged(settings, endpoint):
+    assert with_credentials(settings, endpoint) == (endpoint, KEY)
+
+
+def test_certificates_replace_secret_and_need_tls(settings):
+    certificates = Certificates("me.pem")
+    endpoint, identity = with_credentials(settings._replace(certificates=certificates), TCP)
+    assert (endpoint.sealed, identity) == (True, certificates)
+
+
+def test_grant_needs_tls_and_is_not_used_on_unix_socket(settings, secret_file):
+    write_grant(secret_file)
+    endpoint, key = with_credentials(settings, TCP)
+    assert (endpoint.sealed, Grant.parse(key.grant).id) == (True, "ada")
+    assert with_credentials(settings, UNIX) == (UNIX, None)
+
+
+def test_unix_socket_needs_no_secret(settings, secret_file):
+    assert with_credentials(settings._replace(servers=()), UNIX) == (UNIX, None)
+    secret_file.unlink()
+    assert with_credentials(settings, UNIX) == (UNIX, None)
+
+
+def test_grant_that_expires_soon_warns_once_a_day(settings, secret_file, monkeypatch, caplog):
+    write_grant(secret_file, until="2030-01-01")
+    monkeypatch.setattr(client_credentials, "_warned", {})
+    counts = []
+    for days_left in (365, 1.5, 1.4, 0.5):
+        now_s = moment_of("2030-01-01") - days_left * 86400
+        monkeypatch.setattr(client_credentials, "time", SimpleNamespace(time=lambda: now_s))
+        with_credentials(settings, TCP)
+        counts.append(len(logged_by(client_credentials, caplog)))
+    assert counts == [0, 1, 1, 2]
+
+
+def test_read_key_keeps_advice_about_permissions(secret_file):
+    secret_file.chmod(0o644)
+    with pytest.raises(NotAuthenticated, match="run chmod 600"):
+        read_key(secret_file)
+
+
+def test_secret_read_is_retried_after_descriptor_exhaustion(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+    """What waits must not be refused for good because the process has too many files open for a moment."""
+    finder = Finder(Settings(servers=("127.0.0.1:7",), namespace="", secret=secret_file), lambda: 0.0, print)
+
+    def read(_: Path) -> bytes:
+        raise OSError(errno.EMFILE, os.strerror(errno.EMFILE))
+
+    with monkeypatch.context() as patch:
+        patch.setattr("dthreading._client.discovery.client_credentials.load_keys", read)
+        with pytest.raises(GroupUnreachable, match="Too many open files"):
+            finder.next(0.0)
+    finder.failed(0.0)
+    assert finder.next(1.0) is not None
+
+
+def test_missing_home_error_names_secret_file_variable(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A container may run under a number that no user has."""
+
+    def nobody(_: int) -> None:
+        raise KeyError
+
+    for variable in ("HOME", "XDG_CONFIG_HOME"):
+        monkeypatch.delenv(variable, raising=False)
+    monkeypatch.setattr(pwd, "getpwuid", nobody)
+    finder = Finder(Settings(servers=("127.0.0.1:7",), namespace=""), lambda: 0.0, print)
+    with pytest.raises(NotAuthenticated, match="DTHREADING_SECRET_FILE"):
+        finder.next(0.0)
+
+
+def test_missing_secret_raises_before_dialing(tmp_path: Path) -> None:
+    finder = Finder(Settings(servers=("127.0.0.1:7",), namespace="", secret=tmp_path / "none"), lambda: 0.0, print)
+    with pytest.raises(NotAuthenticated, match="DTHREADING_SECRET_FILE"):
+        finder.next(0.0)

@@ -1,0 +1,192 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The `Finder`: it looks up names in the background, and again when their records expire."""
+
+import socket
+import threading
+from pathlib import Path
+
+import pytest
+
+from dthreading._client.discovery import resolve
+from dthreading._client.discovery.discovery import Finder
+from dthreading._client.discovery.resolve import Endpoint
+from dthreading._client.settings.config import Settings
+from dthreading.errors import GroupUnreachable
+from dthreading.wire.auth.keys import Key
+
+
+def test_finder_resolves_in_background_on_each_attempt(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+    """The caller keeps the lease alive: a name server that hangs must not stop it. And addresses move."""
+    asked: list[str] = []
+    woken = threading.Semaphore(0)
+
+    def endpoints(name: str) -> list[Endpoint]:
+        asked.append(threading.current_thread().name)
+        return [Endpoint(f"192.0.2.{len(asked)}:7", socket.AF_INET, (f"192.0.2.{len(asked)}", 7))]
+
+    monkeypatch.setattr(resolve, "endpoints", endpoints)
+    finder = Finder(
+        Settings(servers=("replica.example.org:7",), namespace="", secret=secret_file), lambda: 0.0, woken.release
+    )
+    for round_ in (1, 2):
+        assert finder.next(0.0) is None
+        assert woken.acquire(timeout=10)
+        assert finder.dial_at() < float("inf")
+        found = finder.next(0.0)
+        assert found is not None
+        assert found[0].name == f"192.0.2.{round_}:7"
+        finder.failed(0.0)
+    assert set(asked) == {"dthreading-resolver"}
+
+
+def test_finder_tries_all_addresses_of_a_name(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+    """The first may be a machine that is down, and the name server gives it first each time."""
+    woken = threading.Semaphore(0)
+    found = [Endpoint(f"192.0.2.{n}:7", socket.AF_INET, (f"192.0.2.{n}", 7)) for n in (1, 2, 3)]
+    monkeypatch.setattr(resolve, "endpoints", lambda _: found)
+    settings = Settings(servers=("replica.example.org:7",), namespace="", secret=secret_file)
+    finder = Finder(settings, lambda: 0.0, woken.release)
+    assert finder.next(0.0) is None
+    assert woken.acquire(timeout=10)
+    tried = []
+    for _ in found:
+        endpoint, _ = finder.next(0.0) or pytest.fail("it is not known where to")
+        tried.append(endpoint)
+        finder.failed(0.0)
+    assert tried == found
+
+
+def test_finder_reports_failed_lookup(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+    woken = threading.Semaphore(0)
+
+    def endpoints(name: str) -> list[Endpoint]:
+        raise RuntimeError("a resolver's own error")
+
+    monkeypatch.setattr(resolve, "endpoints", endpoints)
+    finder = Finder(Settings(servers=("nowhere:7",), namespace="", secret=secret_file), lambda: 0.0, woken.release)
+    assert finder.next(0.0) is None
+    assert woken.acquire(timeout=10)
+    with pytest.raises(GroupUnreachable, match="looking up nowhere:7 failed"):
+        finder.next(0.0)
+
+
+def test_hanging_lookup_does_not_delay_other_servers(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+    """The system asks it for half a minute, and a lease is shorter. What is found in the end is used all the same."""
+    answered, woken = threading.Event(), threading.Semaphore(0)
+    asked: list[str] = []
+    found = Endpoint("192.0.2.1:7", socket.AF_INET, ("192.0.2.1", 7))
+
+    def endpoints(name: str) -> list[Endpoint]:
+        asked.append(name)
+        assert answered.wait(20)
+        return [found]
+
+    monkeypatch.setattr(resolve, "endpoints", endpoints)
+    settings = Settings(servers=("slow.example.org:7", "127.0.0.1:7"), namespace="", secret=secret_file)
+    finder = Finder(settings, lambda: 0.0, woken.release)
+    now = 100.0
+    assert finder.next(now) is None
+    assert now < finder.dial_at() < now + 5
+    now = finder.dial_at()
+    with pytest.raises(GroupUnreachable, match=r"looking up slow.example.org:7 has taken"):
+        finder.next(now)
+    finder.failed(now)
+    other = finder.next(now)
+    assert other is not None
+    assert other[0].name == "127.0.0.1:7"
+    finder.failed(now)
+    now = finder.dial_at()
+    assert finder.next(now) is None
+    assert asked == ["slow.example.org:7"], "it is still being asked"
+    answered.set()
+    assert woken.acquire(timeout=10)
+    assert finder.dial_at() <= now
+    assert finder.next(now) == (found, Key.of(bytes(32)))
+
+
+def test_lookup_is_retried_when_thread_start_fails(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+    """A program at its limit of threads: a look-up that never began would be waited for until the process ends."""
+    woken = threading.Semaphore(0)
+    found = Endpoint("192.0.2.1:7", socket.AF_INET, ("192.0.2.1", 7))
+    monkeypatch.setattr(resolve, "endpoints", lambda _: [found])
+    finder = Finder(
+        Settings(servers=("replica.example.org:7",), namespace="", secret=secret_file), lambda: 0.0, woken.release
+    )
+
+    def start(_: threading.Thread) -> None:
+        raise RuntimeError("can't start new thread")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(threading.Thread, "start", start)
+        with pytest.raises(GroupUnreachable, match=r"replica.example.org:7 failed: can't start new thread"):
+            finder.next(0.0)
+    finder.failed(0.0)
+    assert finder.dial_at() < 1
+    assert finder.next(1.0) is None
+    assert woken.acquire(timeout=10)
+    assert finder.next(1.0) == (found, Key.of(bytes(32)))
+
+
+class Clock:
+    """A finder for one group's name, whose look-ups end when the test looks."""
+
+    def __init__(self, monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+        self.asked = 0
+        self.members = ["192.0.2.1:7", "192.0.2.2:7"]
+        self._woken = threading.Semaphore(0)
+        monkeypatch.setattr(resolve, "endpoints", self._endpoints)
+        settings = Settings(servers=("locks.example.org",), namespace="", secret=secret_file)
+        self.finder = Finder(settings, lambda: 0.0, self._woken.release)
+
+    def _endpoints(self, _: str) -> list[Endpoint]:
+        self.asked += 1
+        if not self.members:
+            raise GroupUnreachable("no name server answers")
+        known = [resolve.numeric(member) or pytest.fail(member) for member in self.members]
+        return [endpoint._replace(lives_s=30.0) for endpoint in known]
+
+    def ended(self) -> None:
+        """The look-up that runs has ended."""
+        assert self._woken.acquire(timeout=10)
+
+    def dialed(self, now: float) -> str:
+        """Where to, if that is known."""
+        found = self.finder.next(now)
+        return "" if found is None else found[0].name
+
+
+def test_group_name_is_resolved_again_after_ttl(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
+    """So a program knows where to go when no name server answers any more, because they went with the members."""
+    at = Clock(monkeypatch, secret_file)
+    assert at.dialed(0.0) == ""
+    at.ended()
+    assert at.dialed(0.0) == "192.0.2.1:7"
+    at.finder.succeeded()
+    assert at.finder.look_again(1.0) == 30.0
+    assert at.asked == 1
+    at.members = ["192.0.2.3:7"]
+    at.finder.look_again(30.0)
+    at.ended()
+    assert at.finder.look_again(31.0) == 61.0
+    at.members = []
+    at.finder.route.lost(40.0)
+    assert at.dialed(40.0) == "192.0.2.3:7"
+
+
+def test_finder_resolves_again_when_all_members_were_replaced(
+    monkeypatch: pytest.MonkeyPatch, secret_file: Path
+) -> None:
+    """He dials those whom he knew, and meanwhile the name is looked up, whatever time its records had."""
+    at = Clock(monkeypatch, secret_file)
+    at.dialed(0.0)
+    at.ended()
+    at.dialed(0.0)
+    at.finder.succeeded()
+    at.finder.route.told(at.members)
+    at.finder.route.leads("192.0.2.2:7")
+    at.members = ["192.0.2.8:7", "192.0.2.9:7"]
+    at.finder.route.lost(5.0)
+    assert at.dialed(5.0) == "192.0.2.2:7"
+    at.ended()
+    at.finder.failed(7.0)
+    assert at.dialed(7.0) == "192.0.2.8:7"

@@ -1,0 +1,191 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Starting the embedded group, with the real server: concurrent starts, what it inherits, and its errors."""
+
+import contextlib
+import fcntl
+import os
+import signal
+import socket
+import subprocess
+import sys
+import textwrap
+import time
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from dthreading._client.connection.dialer import Dialer
+from dthreading._client.discovery import embedded, embedded_start
+from dthreading._client.discovery.discovery import Finder
+from dthreading._client.session.calls import READ, PendingCall, Target
+from dthreading._client.session.core import ClientSession
+from dthreading._client.settings import config
+from dthreading.errors import GroupUnreachable
+from dthreading.wire.messages import Lifetime
+from tests.call_helpers import until
+from tests.dthreading._client.discovery.embedded_programs import PROGRAM, program, replicas_in
+
+
+def test_start_from_frozen_program_raises(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(sys, "frozen", True, raising=False)
+    with pytest.raises(GroupUnreachable, match="frozen"):
+        embedded_start.start(embedded.directory())
+
+
+@pytest.mark.parametrize(("end", "refused"), [("os.kill(os.getpid(), 9)", False), ("os._exit(127)", True)])
+def test_start_is_retried_if_its_shell_is_killed(
+    home: Path, monkeypatch: pytest.MonkeyPatch, end: str, refused: bool
+) -> None:
+    """Whoever killed it (for want of memory, say) has said nothing against another try; its own failure is told."""
+    plainly = subprocess.run
+
+    def run(_: list[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
+        return plainly([sys.executable, "-c", f"import os; {end}"], **options)
+
+    monkeypatch.setattr(subprocess, "run", run)
+    starter = embedded_start.Starter()
+    with pytest.raises(GroupUnreachable, match="could not be started") if refused else contextlib.nullcontext():
+        starter.ensure(0.0)
+        starter.ensure(0.1)
+        starter.ensure(0.2 + embedded_start.START_AGAIN_S)
+    starter.found()
+
+
+@pytest.mark.skipif(not Path("/proc/self/stat").exists(), reason="looks into /proc")
+def test_concurrent_processes_start_one_group(home: Path) -> None:
+    """The lock on the directory is the election: losers dial again until the winner listens."""
+    programs = [program() for _ in range(4)]
+    said = []
+    for one in programs:
+        output, errors = one.communicate(timeout=60)
+        assert one.returncode == 0, errors
+        said.append(output.split())
+    assert len({cluster for _, cluster in said}) == 1
+    assert len({fence for fence, _ in said}) == 4, "one lock, granted four times"
+    until(lambda: len(replicas_in(home)) == 1)  # those that found the lock taken are on their way out
+    [replica] = replicas_in(home)
+    fields = Path(f"/proc/{replica}/stat").read_text().rpartition(")")[2].split()
+    parent, group, session = int(fields[1]), int(fields[2]), int(fields[3])
+    assert parent != os.getpid(), "no child of anybody who waits for his children"
+    assert session != os.getsid(0)
+    assert group != os.getpgrp(), "Ctrl-C in the terminal is not for it"
+
+
+def test_group_does_not_inherit_signal_mask_or_supervisor(home: Path, tmp_path: Path) -> None:
+    """A program that takes its signals by `sigwait` blocks them in all its threads, and hence in what these start. Nor
+    does the group speak for it to its supervisor.
+    """
+    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
+        supervisor.bind(str(tmp_path / "notify"))
+        supervisor.setblocking(False)
+        one = program(
+            f"""
+            import os, signal
+            os.environ["NOTIFY_SOCKET"] = {str(tmp_path / "notify")!r}
+            signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+            """
+            + textwrap.indent(PROGRAM, "            ")
+            + """
+            from dthreading import queue
+            queue.Queue(name="left behind").put("an item")  # else it leaves by itself after some seconds
+            """
+        )
+        _, errors = one.communicate(timeout=60)
+        assert one.returncode == 0, errors
+        [replica] = replicas_in(home)
+        os.kill(replica, signal.SIGTERM)
+        until(lambda: not replicas_in(home))
+        with pytest.raises(BlockingIOError):
+            supervisor.recv(100)
+
+
+@pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="looks into /proc")
+def test_group_does_not_inherit_file_descriptors(home: Path, tmp_path: Path) -> None:
+    treasure = tmp_path / "treasure"
+    treasure.touch()
+    one = program(
+        f"""
+        import os
+        os.set_inheritable(os.open({str(treasure)!r}, os.O_RDONLY), True)
+        """
+        + textwrap.indent(PROGRAM, "        ")
+    )
+    output, errors = one.communicate(timeout=60)
+    assert one.returncode == 0, errors
+    assert output
+    [replica] = replicas_in(home)
+    files = []
+    for entry in Path(f"/proc/{replica}/fd").iterdir():
+        with contextlib.suppress(FileNotFoundError):  # it was closed meanwhile
+            files.append(os.readlink(entry))  # noqa: PTH115
+    assert files
+    assert str(treasure) not in files
+
+
+def test_killed_group_restarts_with_its_state(home: Path) -> None:
+    """It is durable: the client's session and its lock outlive `kill -9` of the replica."""
+    one = program("""
+        import os
+        from dthreading._client.calls import runtime
+        from dthreading._client.session.calls import ACQUIRE, CHANGE, GET, PUT, READ, RELEASE, Target
+        from dthreading.wire.messages import Lifetime
+        lock = Target("test", "orders", "Lock", (), Lifetime.NAMED)
+        client = runtime.client()
+        held = client.call(lock, "acquire", (True, 1), ACQUIRE)
+        print("held", flush=True)
+        os.read(0, 1)
+        assert client.call(lock, "locked", (), READ).value is True
+        assert client.session == held.session
+        assert client.call(lock, "release", (held.value,), RELEASE).value is None
+        print("released", flush=True)
+    """)
+    assert one.stdout is not None
+    assert one.stdin is not None
+    assert one.stdout.readline() == "held\n"
+    [replica] = replicas_in(home)
+    os.kill(replica, signal.SIGKILL)
+    output, errors = one.communicate("!", timeout=60)
+    assert one.returncode == 0, errors
+    assert output == "released\n"
+    assert replicas_in(home) != [replica]
+
+
+def test_unreachable_error_names_holder_of_directory_lock(home: Path) -> None:
+    """Its socket is not to be found: a home that is mounted on two machines which were made of one image, say."""
+    data = Path(embedded.directory(), "replica")
+    embedded.private_folder(str(data.parent))
+    embedded.private_folder(str(data))
+    with (data / "lock").open("w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        lock.write("777")
+        lock.flush()
+        settings = config.current()
+        dialer = Dialer(Finder(settings, lambda: 0.0, lambda: None), settings.lease)
+        session = ClientSession(namespace="", label="", ttl_ms=1000, news=[])
+        session.submit(PendingCall(Target("", "x", "Lock", (), Lifetime.NAMED), "locked", (), READ))
+
+        def told() -> bool:
+            dialer.tick(session, time.monotonic())
+            return "in use by another process (pid 777)" in str(dialer.last_error)
+
+        until(told)
+        dialer._finder.succeeded()
+        assert not dialer._finder.hint, "that was yesterday"
+        dialer.close()
+
+
+def test_server_startup_error_reaches_caller(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    starter = embedded_start.Starter()
+    data = Path(embedded.directory())
+    embedded.private_folder(str(data))
+    (data / "log").write_text("dthreading-server: the directory was written by a newer version\n")
+    reading, writing = os.pipe()
+    os.set_blocking(reading, False)
+    monkeypatch.setattr(embedded_start, "start", lambda _: reading)
+    starter.ensure(0.0)
+    starter.ensure(0.1)
+    os.close(writing)
+    with pytest.raises(GroupUnreachable, match="written by a newer version"):
+        starter.ensure(0.2)
+    starter.found()

@@ -1,0 +1,127 @@
+# SPDX-License-Identifier: Apache-2.0
+"""DNS queries: the order of SRV records, the search list, and which name servers are asked."""
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+from types import SimpleNamespace
+
+import dns.name
+import dns.resolver
+import pytest
+
+from dthreading._client.discovery import name_servers, resolve
+from dthreading.errors import GroupUnreachable
+from tests.dthreading._client.discovery.lookups import names
+from tests.fake_name_server import name_server, records
+
+
+def test_srv_records_are_ordered_by_priority_and_weight(serve: Callable[..., None]) -> None:
+    serve(
+        "_dthreading._tcp 30 SRV 10 0 7452 three",
+        "_dthreading._tcp 30 SRV 0 1 7451 two",
+        "_dthreading._tcp 30 SRV 0 9 7450 one",
+        "one 60 A 192.0.2.1",
+        "two 60 AAAA 2001:db8::2",
+        "three 60 A 192.0.2.3",
+        "three 60 A 192.0.2.4",
+    )
+    assert names()[:2] == ["192.0.2.1:7450", "[2001:db8::2]:7451"]
+    assert set(names()[2:]) == {"192.0.2.3:7452", "192.0.2.4:7452"}
+    first = resolve.endpoints("locks.example.org")[0]
+    assert (first.host, first.lives_s) == ("one.locks.example.org", 30)
+
+
+def test_refused_dns_query_raises_unreachable(serve: Callable[..., None]) -> None:
+    with pytest.raises(GroupUnreachable, match=r"for example\.com\. failed: REFUSED"):
+        resolve.endpoints("example.com")
+
+
+@pytest.mark.parametrize(
+    ("name", "written", "environment"),
+    [
+        ("locks", "search example.com example.org", {}),
+        ("locks.example", "search com org.\noptions timeout:1 ndots:5", {}),
+        ("locks.example", "# caf\xe9\nnameserver nowhere\nsearch com\ndomain org\noptions ndots:x", {}),
+        ("locks", "search example.com", {"LOCALDOMAIN": "example.org"}),
+        ("locks.example.org.", "search example.com", {}),
+    ],
+)
+def test_search_list_continues_after_failed_name(
+    name: str,
+    written: str,
+    environment: dict[str, str],
+    serve: Callable[..., None],
+    etc: Path,
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The name server refuses all names but those of its zone."""
+    (etc / "resolv.conf").write_text(written, encoding="latin-1")
+    for variable, value in environment.items():
+        monkeypatch.setenv(variable, value)
+    serve("_dthreading._tcp 30 SRV 0 0 7451 one", "one 60 A 192.0.2.1")
+    assert names(name) == ["192.0.2.1:7451"]
+    serve("@ 60 A 192.0.2.2")
+    assert (names(name), names(f"{name}:7")) == (["192.0.2.2:7450"], ["192.0.2.2:7"])
+
+
+def test_search_list_respects_dots_and_skips_srv_targets(
+    serve: Callable[..., None], etc: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (etc / "resolv.conf").write_text("search locks.example.org")
+    serve(
+        "_dthreading._tcp 30 SRV 0 0 1 one",
+        "_dthreading._tcp.locks.example.org 30 SRV 0 0 2 one",
+        "one 60 A 192.0.2.1",
+        "one.locks.example.org 60 A 192.0.2.99",
+    )
+    assert names() == ["192.0.2.1:1"]
+    monkeypatch.setenv("RES_OPTIONS", "ndots:5")
+    assert names() == ["192.0.2.1:2"]
+    assert [names(server) for server in resolve.each(["locks.example.org"])] == [["192.0.2.1:2"]]
+
+
+def test_system_name_servers_are_tried_in_order(etc: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Where the file names none, that of this machine is meant."""
+    (etc / "hosts").write_text("192.0.2.8 locks.example.org\n")
+    with name_server(records("locks.example.org", "_dthreading._tcp 30 SRV 0 0 7 192.0.2.1.")) as address:
+        monkeypatch.setattr(name_servers, "PORT", int(address.rpartition(":")[2]))
+        assert names() == ["192.0.2.1:7"]
+        (etc / "resolv.conf").write_text("nameserver 127.0.0.1\n" * 2)
+        assert names() == ["192.0.2.1:7"]
+    with name_server(lambda _: b"no DNS at all") as address:
+        monkeypatch.setattr(name_servers, "PORT", int(address.rpartition(":")[2]))
+        assert names() == ["192.0.2.8:7450"]
+        with pytest.raises(GroupUnreachable, match=r"no address for the server other:7450: .*name server 127\.0\.0\.1"):
+            names("other")
+
+
+def test_invalid_lines_of_resolv_conf_are_skipped(etc: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    lines = b"# caf\xe9\nnameserver\nnameserver dns.example.org\nsearch a..b example.org # ours\nnameserver 127.0.0.1\n"
+    (etc / "resolv.conf").write_bytes(lines)
+    with name_server(records("locks.example.org", "_dthreading._tcp 30 SRV 0 0 7 192.0.2.1.")) as address:
+        monkeypatch.setattr(name_servers, "PORT", int(address.rpartition(":")[2]))
+        assert names("locks") == ["192.0.2.1:7"]
+
+
+@pytest.mark.usefixtures("etc")
+def test_name_servers_come_from_registry_on_windows(monkeypatch: pytest.MonkeyPatch) -> None:
+    def read_registry(resolver: dns.resolver.Resolver) -> None:
+        resolver.nameservers, resolver.search = ["127.0.0.1"], [dns.name.from_text("example.org")]
+
+    monkeypatch.setattr(dns.resolver, "sys", SimpleNamespace(platform="win32"))
+    monkeypatch.setattr(dns.resolver.Resolver, "read_registry", read_registry)
+    with name_server(records("locks.example.org", "_dthreading._tcp 30 SRV 0 0 7 192.0.2.1.")) as address:
+        monkeypatch.setattr(name_servers, "PORT", int(address.rpartition(":")[2]))
+        assert names("locks") == ["192.0.2.1:7"]
+
+
+def test_failed_name_server_is_skipped_for_later_queries(
+    serve: Callable[..., None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    serve(*(f"_dthreading._tcp 30 SRV 0 0 7 h{n}" for n in (1, 2, 3)), *(f"h{n} 60 A 192.0.2.{n}" for n in (1, 2, 3)))
+    asked: list[bytes] = []
+    with name_server(lambda packet: asked.append(packet) or b"?") as broken:
+        monkeypatch.setenv("DTHREADING_NAMESERVERS", f"{broken},{os.environ['DTHREADING_NAMESERVERS']}")
+        assert len(names()) == 3
+    assert len(asked) == 1

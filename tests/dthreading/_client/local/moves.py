@@ -1,0 +1,38 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Shares a private object while other threads use it."""
+
+import copy
+import random
+import sys
+import time
+
+from dthreading._client.proxies import local
+from tests.tracing import local_files
+
+MOVING = local_files("monitor", "signals", "queues", "simple_queue")
+
+
+def is_local(thing):
+    return isinstance(thing, local.Local)
+
+
+def now_and_then(frame, event, _):
+    """A tracer that lets others run between two lines of the move."""
+    if frame.f_code.co_filename not in MOVING:
+        return None
+    if event == "line" and random.random() < 0.03:
+        time.sleep(random.choice((0, 1e-5, 1e-4)))
+    return now_and_then
+
+
+def moved(thing):
+    """Another handle on it, which shares it."""
+    sys.settrace(now_and_then)
+    copied = copy.copy(thing)
+    sys.settrace(None)
+    assert not is_local(thing)
+    return copied
+
+
+def emptied(line):
+    return [line.get() for _ in range(line.qsize())]

@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The hook that prepares private objects for a fork. Real forks are in tests/system/processes."""
+
+import threading
+
+import pytest
+
+import dthreading
+import dthreading.queue
+from dthreading._client.local import forking, on_demand
+from dthreading._client.proxies import local
+from dthreading._client.proxies.lifetimes import travelling
+from tests.dthreading._client.local.moves import is_local
+from tests.dthreading._client.log_messages import logged_by
+
+pytestmark = pytest.mark.usefixtures("_quiet_names", "_no_other_local_objects")
+
+
+def test_fork_creates_unused_private_container_in_group(late_group, monkeypatch):
+    """Otherwise the child would create it, and it would end with the child."""
+    results = dthreading.List(private=True)
+    of_this_test = {key: proxy for key, proxy in list(forking.private.items()) if proxy() is results}
+    monkeypatch.setattr(forking, "private", of_this_test)
+    forking._before_fork()
+    target = results._proxy_target
+    assert late_group.machine.find(target.namespace, target.name) is not None
+    assert target in travelling
+
+
+def test_object_that_cannot_be_shared_stays_local_with_a_warning(late_group, monkeypatch, caplog):
+    monkeypatch.setattr(on_demand, "IS_LINUX", False)
+    monkeypatch.setattr(forking, "_unshared", {})
+    jobs, event, item = dthreading.queue.Queue(), dthreading.Event(), threading.Lock()
+    jobs.put(item)
+    forking._before_fork()
+    assert [isinstance(one, local.Local) for one in (jobs, event)] == [True, False]
+    assert jobs.get() is item
+    assert logged_by(forking, caplog)[0].startswith("WARNING: 1 private objects could not be shared before a fork")
+
+
+def test_fork_shares_all_objects_except_free_locks(late_group, monkeypatch):
+    """With what is in them. Free locks are made anew by whoever comes first. Linux also leaves queues to that."""
+    monkeypatch.setattr(on_demand, "IS_LINUX", False)
+    free, held, line, permits = dthreading.Lock(), dthreading.Lock(), dthreading.queue.Queue(), dthreading.Semaphore(2)
+    held.acquire()
+    line.put("first")
+    permits.acquire()
+    forking._before_fork()
+    assert is_local(free)
+    assert not any(map(is_local, (held, line, permits)))
+    assert held.locked()
+    assert line.qsize() == permits._value == 1
+    with free:
+        assert not is_local(free)

@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How a parent answers a child that asks for a private queue. Real forks are in tests/system/processes."""
+
+import sys
+import threading
+
+import pytest
+
+from dthreading import queue
+from dthreading._client.local import on_demand
+from dthreading._client.proxies.lifetimes import travelling
+from dthreading._client.proxies.local import Local
+
+pytestmark = [
+    pytest.mark.usefixtures("_quiet_names", "late_group"),
+    pytest.mark.skipif(sys.platform != "linux", reason="needs abstract sockets"),
+]
+
+
+@pytest.fixture
+def lender():
+    made = on_demand._Lender()
+    yield made
+    made.close()
+
+
+@pytest.fixture
+def jobs(lender):
+    """A private queue that is offered to children."""
+    made = queue.Queue()
+    lender.offer(made)
+    return made
+
+
+@pytest.fixture
+def ask(lender, background):
+    def ask(offer):
+        child = background(on_demand._ask, offer)
+        lender._answer()
+        return child.result()
+
+    return ask
+
+
+def test_request_moves_queue_and_returns_its_name(lender, jobs, ask):
+    jobs.put("first")
+    assert isinstance(jobs, Local)
+    answer = ask(lender.offers[jobs])
+    assert not isinstance(jobs, Local)
+    assert (answer["name"], jobs.get()) == (jobs.name, "first")
+    assert jobs._proxy_target in travelling
+
+
+def test_request_with_wrong_key_gets_nothing(lender, jobs, ask):
+    assert ask(lender.offers[jobs]._replace(key=bytes(on_demand.KEY_BYTES))) == {}
+    assert isinstance(jobs, Local)
+
+
+def test_request_for_queue_with_unpicklable_item_gets_the_error(lender, jobs, ask):
+    jobs.put(item := threading.Lock())
+    answer = ask(lender.offers[jobs])
+    assert "cannot be put" in answer["error"]
+    assert not answer["is_unreachable"]
+    assert jobs.get() is item
+
+
+def test_request_after_parent_has_ended_gets_nothing(lender, jobs):
+    lender.close()
+    assert on_demand._ask(lender.offers[jobs]) == {}
+
+
+@pytest.mark.parametrize("make", [queue.Queue, queue.SimpleQueue])
+def test_childs_copy_of_unshared_queue_raises_instead_of_seeming_empty(make):
+    jobs = make()
+    jobs._local_inherited("no group")
+    with pytest.raises(TypeError, match="stayed with the process that forked this one: no group"):
+        jobs.get_nowait()

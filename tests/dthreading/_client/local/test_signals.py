@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Private semaphores, events and barriers, and their move to the group while threads use them."""
+
+import copy
+import random
+import time
+
+import pytest
+
+import dthreading
+import dthreading.queue
+from tests.dthreading._client.local.moves import is_local, moved
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+
+def test_private_bounded_semaphore_has_initial_value():
+    """Programs read it, though `threading` calls it private."""
+    semaphore = dthreading.BoundedSemaphore(2)
+    assert semaphore._initial_value == 2
+    assert is_local(semaphore)
+
+
+def test_failed_semaphore_release_does_not_mask_body_error(caplog):
+    """It is logged, though the semaphore has no target in the group yet."""
+    semaphore = dthreading.BoundedSemaphore()
+
+    def fail():
+        with semaphore:
+            semaphore.release()
+            raise KeyError
+
+    with pytest.raises(KeyError):
+        fail()
+    assert "was not released properly" in caplog.text
+    assert is_local(semaphore)
+
+
+@pytest.mark.usefixtures("late_group", "_hasty")
+@pytest.mark.parametrize("kind", [dthreading.Semaphore, dthreading.BoundedSemaphore])
+def test_semaphore_in_use_migrates_with_permits(kind, background):
+    for _ in range(25):
+        permits, inside = kind(2), []
+
+        def use(permits=permits, inside=inside):
+            for _ in range(6):
+                with permits:
+                    inside.append(1)
+                    assert len(inside) <= 2
+                    time.sleep(random.choice((0, 1e-5, 1e-4)))
+                    inside.pop()
+
+        threads = [background(use) for _ in range(4)]
+        time.sleep(random.uniform(0, 1e-3))
+        threads.append(background(use, moved(permits)))
+        for thread in threads:
+            thread.result()
+        assert permits._value == 2
+
+
+@pytest.mark.usefixtures("late_group", "_hasty")
+def test_event_and_barrier_waiters_survive_migration(background):
+    """A flag that was up for a moment has let them go, whatever came then."""
+    for turn in range(25):
+        event, barrier = dthreading.Event(), dthreading.Barrier(3)
+        waiting = [background(event.wait) for _ in range(3)]
+        parties = [background(barrier.wait) for _ in range(2)]
+        while len(event._local._cond._waiters) < 3:
+            time.sleep(0)
+        in_vain = background(event.wait, 0.005)
+        if turn % 2:
+            event.set()
+            event.clear()
+        copied = moved(event)
+        if not turn % 2:
+            assert not in_vain.result()
+            copied.set()
+        assert all(thread.result() for thread in waiting)
+        parties.append(background(moved(barrier).wait))
+        assert sorted(thread.result() for thread in parties) == [0, 1, 2]
+
+
+def test_sharing_barrier_from_its_action_raises(late_group):
+    barrier = dthreading.Barrier(1, lambda: copy.copy(barrier))
+    with pytest.raises(RuntimeError, match="by its own action"):
+        barrier.wait()
+    assert barrier.broken

@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The tokens of threads and tasks, and the stack frames that are reported for them."""
+
+import asyncio
+import sys
+import threading
+
+from dthreading._client.process import thread_ids
+from dthreading._client.process.thread_ids import Ticket, thread_token
+from dthreading.wire.messages import StackRequest
+from tests.dthreading.conftest import WAIT_S
+
+
+def test_tokens_are_not_reused_after_threads_end(background):
+    own = thread_token()
+    others = [background(thread_token).result() for _ in range(3)]
+    assert len({own, *others, thread_ids.new_token()}) == 5
+    assert thread_token() == own
+
+
+def test_token_of_reserves_token_for_thread_that_has_none(background):
+    reserved = threading.Event()
+    thread = background(lambda: reserved.wait(WAIT_S) and thread_token())
+    token = thread_ids.token_of(thread.ident)
+    reserved.set()
+    assert thread.result() == token
+
+
+def test_name_of_thread_is_shortened_and_ends_with_it(background):
+    def named():
+        threading.current_thread().name = "x" * 1000
+        return thread_token(), thread_ids.name_of(thread_token())
+
+    token, name = background(named).result()
+    assert name == f"thread '{'x' * thread_ids.NAME_CHARACTERS_MAX}'"
+    assert thread_ids.name_of(token) == ""
+
+
+def test_locate_reports_only_the_programs_frames(background):
+    def locate():
+        request = StackRequest(5, (thread_token(), thread_ids.new_token()))
+        return thread_ids.locate(request), sys._getframe().f_lineno
+
+    (number, (own, unknown)), line = background(locate).result()
+    assert (number, own[0], unknown) == (5, f"{__file__}:{line}", ())
+    assert not any(threading.__file__ in place for place in own)
+
+
+def test_places_are_limited():
+    assert len(thread_ids.places([sys._getframe()] * 100)) == thread_ids.PLACES_MAX
+
+
+def test_ticket_leads_to_its_task_while_it_is_referenced():
+    async def main():
+        task = asyncio.current_task()
+        task.set_name("payer")
+        ticket = Ticket(task)
+        token = ticket.token
+        assert (thread_ids.task_of(token), thread_ids.name_of(token)) == (task, "task 'payer'")
+        del ticket
+        assert thread_ids.task_of(token) is None
+
+    asyncio.run(main())
+
+
+def test_frames_in_follows_asynchronous_generators():
+    async def rows():
+        yield await asyncio.Future()
+
+    async def consume():
+        async for _ in rows():
+            pass
+
+    async def main():
+        task = asyncio.create_task(consume())
+        await asyncio.sleep(0)
+        return [frame.f_code.co_name for frame in thread_ids.frames_in(task)]
+
+    assert asyncio.run(main()) == ["rows", "consume"]
+
+
+def test_thread_token_follows_rename() -> None:
+    """Also one that has spoken for another process and is itself again."""
+    own = thread_ids.thread_token()
+    assert thread_ids.rename(0) == thread_ids.token_of(threading.get_ident()) != own
+    assert thread_ids.rename(own) == thread_ids.token_of(threading.get_ident()) == own

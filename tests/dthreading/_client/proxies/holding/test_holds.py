@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The record of a lock's holds in this process, and what it knows of forks."""
+
+import functools
+import operator
+import os
+import sys
+import types
+
+import pytest
+
+from dthreading._client.proxies.holding import holds as module
+from dthreading._client.proxies.holding.holds import Hold, Holds
+from dthreading._client.proxies.process_records import outliving
+
+# Threads get positive tokens, so these holds fence no real thread.
+FIRST, SECOND, THIRD = -1, -2, -3
+
+
+@pytest.fixture
+def holds(group):
+    record = Holds(outlives_proxies=True)
+    yield record
+    record.forget_all()
+
+
+@pytest.fixture
+def session(lock, group):
+    lock.locked()
+    return group.own.session
+
+
+def test_of_anybody_prefers_own_hold_to_the_latest(holds, session):
+    lost, latest = Hold(1, session, 1), Hold(2, session, 1)
+    holds.note(SECOND, latest)
+    holds.note(FIRST, lost)
+    assert [holds.of_anybody(thread) for thread in (FIRST, THIRD)] == [lost, latest]
+    assert holds.of(THIRD) is None
+
+
+def test_record_outlives_proxies_until_last_hold_is_forgotten(holds, session):
+    first, second = Hold(1, session, 1), Hold(2, session, 1)
+    holds.note(FIRST, first)
+    holds.note(SECOND, second)
+    holds.forget(first)
+    assert (holds.of(FIRST), holds.has(session), holds in outliving) == (None, True, True)
+    holds.forget(second)
+    assert (holds.has(session), holds in outliving) == (False, False)
+
+
+def test_hold_whose_release_failed_stays_on_record_but_does_not_fence(holds, session):
+    holds.note(FIRST, hold := Hold(1, session, 1))
+    assert holds.fences(FIRST, session)
+    assert not holds.fences(FIRST, session + 1)
+    holds.note_left(hold)
+    assert (holds.fences(FIRST, session), holds.of(FIRST).fence) == (False, 1)
+
+
+@pytest.mark.parametrize("forker", [FIRST, SECOND])
+def test_leave_to_parent_drops_holds_and_remembers_whether_forker_held(holds, session, forker):
+    holds.note(FIRST, Hold(1, session, 1))
+    holds.leave_to_parent(forker)
+    assert (holds.of(FIRST), holds.inherited, holds.forker_held) == (None, True, forker == FIRST)
+
+
+def test_is_inherited_in_child_before_and_after_our_fork_hook(monkeypatch):
+    parent = os.getpid() + 1
+    assert not module.is_inherited(module.generation())
+    for pids in ([parent], [parent, os.getpid()]):
+        monkeypatch.setattr(module, "_forks", pids)
+        assert module.is_inherited(1)
+
+
+def test_is_in_fork_only_during_own_threads_fork(background):
+    """A frame that has ended leaves its address to the next one, which may well be as far in its own function."""
+
+    def forks(*hooks):
+        return list(map(operator.call, hooks))
+
+    assert forks(module._note_fork, module.is_in_fork) == [None, True]
+    elsewhere = functools.partial(background, forks, module._note_fork)
+    assert forks(module._note_fork, lambda: elsewhere().result(), module.is_in_fork)[2]
+
+    another = types.FunctionType(forks.__code__.replace(co_name="another"), globals())
+    kept = []
+    for _ in range(100):
+        assert another(module.is_in_fork) == [False]
+        kept += another(sys._getframe)  # so the next one has another address

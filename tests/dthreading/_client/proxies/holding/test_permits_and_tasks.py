@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Counting permits and tasks by session and thread, so that a release names the session in which they were taken."""
+
+import pytest
+
+from dthreading._client.process.thread_ids import thread_token
+from dthreading._client.proxies.holding import permits_and_tasks
+from dthreading._client.proxies.holding.permits_and_tasks import Giving, Taken
+from dthreading._client.proxies.process_records import outliving
+from dthreading.errors import GroupUnreachable, LockLost
+
+OLD, NEW = 1, 2
+
+
+@pytest.fixture
+def taken(monkeypatch):
+    monkeypatch.setattr(permits_and_tasks, "is_own", lambda _: True)
+    record = Taken(outlives_proxies=True)
+    yield record
+    record.forget_all()
+
+
+def test_given_back_takes_own_latest_then_others_earliest(taken, background):
+    for session in (OLD, NEW):
+        taken.note(session)
+        background(taken.note, session).result()
+    assert taken.counts() == (2, 4)
+    assert [taken.given_back(1) for _ in range(5)] == [{NEW: 1}, {OLD: 1}, {OLD: 1}, {NEW: 1}, {0: 1}]
+
+
+def test_record_outlives_proxies_until_all_is_given_back(taken):
+    taken.note(OLD, 2)
+    taken.given_back(1)
+    assert (taken.has(OLD), taken.has_own(), taken in outliving) == (True, True, True)
+    taken.forget(OLD)
+    assert (taken.has(OLD), taken.has_own(), taken in outliving) == (False, False, False)
+
+
+def test_only_latest_permits_of_thread_fence(taken):
+    taken.note(OLD)
+    taken.note(NEW)
+    assert [taken.fences(thread_token(), session) for session in (OLD, NEW)] == [False, True]
+
+
+def test_takers_are_unknown_after_release_by_another_thread(taken, background):
+    taken.note(NEW, 2)
+    assert taken.takers(NEW) == {thread_token(): 2}
+    background(taken.given_back, 1).result()
+    assert taken.takers(NEW) == {}
+
+
+def test_disowned_permits_have_no_taker_and_do_not_fence(taken):
+    taken.note(NEW)
+    taken.disown()
+    assert (taken.takers(NEW), taken.fences(thread_token(), NEW)) == ({}, False)
+
+
+def test_giving_adds_unknown_permits_to_latest_session_and_sends_that_first(taken):
+    taken.note(OLD)
+    taken.note(NEW)
+    assert list(Giving(taken, 5).parts) == [(NEW, 4), (OLD, 1)]
+
+
+def test_failed_release_goes_back_on_record_without_fencing(taken):
+    taken.note(NEW, 2)
+    with pytest.raises(GroupUnreachable), Giving(taken, 2):
+        raise GroupUnreachable
+    assert not taken.fences(thread_token(), NEW)
+    assert taken.given_back(2) == {NEW: 2}
+
+
+def test_part_that_raised_lock_lost_leaves_the_record(taken):
+    taken.note(OLD)
+    taken.note(NEW)
+    with pytest.raises(LockLost), Giving(taken, 2):
+        raise LockLost
+    assert (taken.has(NEW), taken.has(OLD)) == (False, True)

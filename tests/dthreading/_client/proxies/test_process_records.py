@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The records that all proxies of an object share in one process."""
+
+import weakref
+from collections import deque
+
+import pytest
+
+from dthreading._client.proxies import process_records
+from dthreading._client.proxies.holding.holds import Holds
+from dthreading._client.proxies.holding.permits_and_tasks import Taken
+from dthreading._client.proxies.process_records import USES, excludes, is_own, record_of
+from dthreading._client.session.calls import READ, Target
+from dthreading.wire.messages import Lifetime
+
+
+@pytest.fixture(autouse=True)
+def _no_records(monkeypatch):
+    monkeypatch.setattr(process_records, "_known", weakref.WeakValueDictionary())
+    monkeypatch.setattr(process_records, "_recent", deque())
+
+
+def target(namespace="test", lifetime=Lifetime.NAMED):
+    return Target(namespace, "orders", "Lock", (), lifetime)
+
+
+def test_record_is_shared_by_kind_namespace_and_name():
+    record = record_of(Holds, target())
+    assert (record.label, record.excludes) == ("Lock 'orders'", True)
+    assert record_of(Holds, target()) is record
+    assert record_of(Holds, target("other")) is not record
+    assert record_of(Taken, target()) is not record
+
+
+def test_unused_record_ends_with_last_reference():
+    record = record_of(Holds, target())
+    assert record in process_records.all_records()
+    reference = weakref.ref(record)
+    del record
+    assert reference() is None
+
+
+@pytest.mark.parametrize(("lifetime", "survives"), [(Lifetime.NAMED, True), (Lifetime.PRIVATE, False)])
+def test_recently_used_record_survives_only_for_named_object(lifetime, survives):
+    reference = weakref.ref(record := record_of(Holds, target(lifetime=lifetime)))
+    record.count_use()
+    del record
+    assert (reference() is not None) is survives
+
+
+def test_count_use_reports_when_keeping_is_worthwhile():
+    record = record_of(Holds, target())
+    record.reset_use_count()
+    assert [record.count_use() for _ in range(USES)] == [False] * (USES - 1) + [True]
+
+
+@pytest.mark.parametrize(
+    ("kind", "arguments", "expected"),
+    [("ReadWriteLock", (), True), ("BoundedSemaphore", (2,), True), ("Semaphore", (0,), False), ("Queue", (2,), False)],
+)
+def test_excludes_is_true_for_locks_and_semaphores_with_permits(kind, arguments, expected):
+    assert excludes(kind, arguments) is expected
+
+
+def test_is_own_includes_lost_sessions_but_not_those_of_other_processes(group, other):
+    own, foreign = (client.call(target(), "locked", (), READ).session for client in (group.own, other))
+    group.lose(group.own)
+    assert (is_own(own), is_own(foreign)) == (True, False)

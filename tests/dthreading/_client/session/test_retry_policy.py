@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Deadlines, and what a caller does next after a timeout or the loss of its session."""
+
+from threading import BrokenBarrierError
+
+import pytest
+
+from dthreading._client.session import calls
+from dthreading._client.session.calls import (
+    ACQUIRE,
+    PendingCall,
+)
+from dthreading._client.session.retry_policy import Deadline, NextStep, lost_error, when_late, when_lost
+from dthreading.errors import (
+    LockLost,
+    OutcomeUnknown,
+)
+from dthreading.wire.messages import Status
+from tests.call_helpers import target
+
+
+def call_in(state, policy, within=0):
+    """A call that is "unsent", "sent" or "parked"."""
+    call = PendingCall(target(), "operation", (), getattr(calls, policy), within=within)
+    call.sent = state != "unsent"
+    if state == "parked":
+        call.record(Status.PARKED, None, 0.0)
+    return call
+
+
+@pytest.mark.parametrize(
+    ("state", "policy", "expected"),
+    [
+        ("parked", "ACQUIRE", NextStep.WITHDRAW),
+        ("unsent", "ACQUIRE", NextStep.WITHDRAW),
+        ("sent", "ACQUIRE", NextStep.LEAVE),
+        ("sent", "PUT", NextStep.WITHDRAW),
+        ("sent", "RELEASE", NextStep.STAY),
+        ("sent", "CHANGE", NextStep.STAY),
+        ("unsent", "CHANGE", NextStep.UNREACHABLE),
+        ("sent", "READ", NextStep.UNREACHABLE),
+        ("sent", "TRY_REENTER", NextStep.UNREACHABLE),
+    ],
+)
+def test_when_late_depends_on_policy_and_progress(state, policy, expected):
+    assert when_late(call_in(state, policy), over=False) is expected
+
+
+def test_when_late_in_expired_session_reports_the_loss():
+    assert when_late(call_in("sent", "RELEASE"), over=True) is NextStep.LOST
+
+
+@pytest.mark.parametrize(("state", "policy"), [("parked", "ACQUIRE"), ("sent", "READ"), ("unsent", "PUT")])
+def test_when_lost_retries_call_without_effect_unless_it_depends_on_a_hold(state, policy):
+    assert when_lost(call_in(state, policy), late=False) is NextStep.AGAIN
+    fenced = call_in(state, policy, within=7)
+    assert when_lost(fenced, late=False) is NextStep.LOST
+    assert type(lost_error(fenced)) is LockLost
+
+
+@pytest.mark.parametrize(
+    ("policy", "error"), [("RELEASE", LockLost), ("PUT", OutcomeUnknown), ("WAIT_BARRIER", BrokenBarrierError)]
+)
+def test_lost_error_of_sent_call_follows_its_policy(policy, error):
+    call = call_in("sent", policy)
+    assert when_lost(call, late=False) is NextStep.LOST
+    assert type(lost_error(call)) is error
+
+
+def test_deadline_of_read_is_extended_while_process_is_starved():
+    deadline, read = Deadline(10.0, 0.0, 100.0), call_in("sent", "READ")
+    assert deadline.left(read, 104.0) == 6.0
+    assert deadline.left(read, 111.0) == -1.0
+    assert 0 < deadline.left(read, 111.0, starved_s=5.0) <= 4.0
+    assert deadline.left(read, 200.0, starved_s=5.0) < 0
+
+
+def test_deadline_is_not_restarted_in_new_session() -> None:
+    """It counts from when the call was first heard to be parked: one that is asked again does not wait anew."""
+    deadline = Deadline(10.0, 2.0, 1000.0)
+    first, again = (PendingCall(target(), "acquire", (True, 1), ACQUIRE) for _ in range(2))
+    assert deadline.at(first) == 1012.0
+    first.record(int(Status.PARKED), None, 1001.0)
+    assert deadline.at(first) == 1011.0
+    assert deadline.at(again) == 1011.0, "also before it is heard there"
+    again.record(int(Status.PARKED), None, 1009.0)
+    assert deadline.at(again) == 1011.0
+
+
+def test_patience_is_counted_once_per_call() -> None:
+    """Half of it may be gone on the way there: the outcome has the other half, and a call heard late no time anew."""
+    deadline = Deadline(1.0, 2.0, 1000.0)
+    call = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
+    call.record(int(Status.PARKED), None, 1002.5)
+    assert deadline.at(call) == deadline.last == 1003.0

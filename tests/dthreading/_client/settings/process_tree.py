@@ -1,0 +1,26 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Made-up ancestors of this process, for modules that read them from /proc."""
+
+import os
+from typing import NamedTuple
+
+
+class FakeProcess(NamedTuple):
+    pid: int
+    parent: int
+    stack: int
+    words: list[str]
+    environment: dict[str, str]
+
+    def __str__(self):
+        return " ".join(self.words)
+
+
+def set_ancestry(monkeypatch, module, *commands, environment=None):
+    """Makes `module.find` show these command lines: first this process's, then its parent's, and so on."""
+    pids = [os.getpid(), os.getppid(), *range(-1, -len(commands), -1)]
+    processes = {
+        pid: FakeProcess(pid, parent, pid, command.split(), environment or {})
+        for pid, parent, command in zip(pids, pids[1:], commands, strict=False)
+    }
+    monkeypatch.setattr(module, "find", processes.get)

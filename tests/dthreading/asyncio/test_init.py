@@ -1,0 +1,17 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The package has all names of `asyncio`, and replaces only its primitives and queues."""
+
+import asyncio as plain
+
+from dthreading import asyncio
+
+
+def test_other_names_come_from_stdlib_asyncio(monkeypatch):
+    """Also what a tool has put there since."""
+    ours = {name for name in plain.__all__ if getattr(asyncio, name) is not getattr(plain, name)}
+    assert ours == asyncio._OURS - {"ReadWriteLock"}
+    assert all(issubclass(getattr(asyncio, name), getattr(plain, name)) for name in ours)
+    assert set(plain.__all__) <= set(dir(asyncio))
+    assert asyncio.subprocess is plain.subprocess
+    monkeypatch.setattr(plain, "run", len)
+    assert asyncio.run is len
