@@ -40,7 +40,7 @@ class _Decrypter(FrameDecoder):
         try:
             plain = self._decrypt(data)
         except ProtocolError as error:
-            self._broken = str(error)
+            self.broken = str(error)
             raise
         return super().feed(plain) if plain else []
 
