@@ -52,7 +52,9 @@ def endless_calls(task: asyncio.Task[Any], timed: dict[Any, set[int]]) -> Iterat
 def _reached(first: Any, following: Callable[[Any], Iterator[Any]]) -> list[Any]:
     futures = [first]
     for future in futures:
-        futures += [one for one in islice(following(future), FOLLOWED_MAX - len(futures)) if one not in futures]
+        for one in islice(following(future), FOLLOWED_MAX - len(futures)):
+            if one not in futures:
+                futures.append(one)
     return futures
 
 
