@@ -27,7 +27,7 @@ TIMEOUT_S = 60
 
 
 def serve(*arguments: str, python: tuple[str, ...] = (), **environment: str) -> subprocess.CompletedProcess[str]:
-    """Run the server until it ends by itself."""
+    """Runs the server until it exits."""
     return run([*python, "-m", "replicas.cli", *arguments], environment)
 
 
@@ -44,7 +44,7 @@ def test_invalid_options_exit_with_one_line_error() -> None:
 
 
 def test_server_refuses_to_run_with_assertions_disabled(tmp_path: Path) -> None:
-    """They are what keeps a bug from becoming a second holder."""
+    """Assertions keep a bug from granting a lock twice."""
     refused(serve("--data-dir", str(tmp_path), python=("-O",)), 2, "python -O")
     refused(serve("--data-dir", str(tmp_path), PYTHONOPTIMIZE="1"), 2, "python -O")
 
@@ -90,7 +90,6 @@ def test_locked_and_corrupt_data_dirs_have_distinct_exit_codes(tmp_path: Path) -
 
 
 def test_full_disk_at_first_start_exits_with_disk_error(tmp_path: Path) -> None:
-    """The first start on a full disk ends like a later one: with the disk's exit code and one sentence."""
     command = [sys.executable, "-m", "replicas.cli", "--listen", "127.0.0.1:0", "--data-dir", str(tmp_path / "data")]
     small = "import os, resource, sys; resource.setrlimit(resource.RLIMIT_FSIZE, (65536, 65536))"
     refused(run(["-c", f"{small}; os.execv(sys.argv[1], sys.argv[1:])", *command], {}), 3, "File too large")
@@ -105,7 +104,7 @@ def test_world_readable_secret_file_is_refused(tmp_path: Path) -> None:
 
 
 def test_first_start_creates_private_secret_file(tmp_path: Path) -> None:
-    """On the first start, in a folder that nobody else can enter, where clients of this user look as well."""
+    """The file is in a private folder, where this user's clients look for it too."""
     with Cluster(1, directory=tmp_path / "c") as cluster:
         cluster.nodes[0].kill()
         home = tmp_path / "home"
@@ -140,7 +139,7 @@ def test_first_start_creates_private_secret_file(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("option", ["--listen", "--metrics", "--dns-listen"])
 def test_malformed_host_name_is_refused(option: str, tmp_path: Path) -> None:
-    """Python raises another error for it than for a name that nobody knows."""
+    """Python raises a different error for it than for an unknown name."""
     usual = ["--memory", "--listen", "127.0.0.1:0", "--secret-file", str(tmp_path / "secret")]
     usual += ["--domain", "locks.example.org"] if option == "--dns-listen" else []
     result = serve(*usual, option, "a..b:7450")
@@ -149,7 +148,7 @@ def test_malformed_host_name_is_refused(option: str, tmp_path: Path) -> None:
 
 
 def test_conflicting_replicas_package_is_reported() -> None:
-    """Two distributions may own one top-level package, and pip says nothing."""
+    """Two distributions may install the same top-level package, and pip does not warn."""
     program = (
         "import replicas, sys; replicas.__version__ = {}; from replicas import cli;"
         "from replicas.daemon.process import distribution;"
@@ -183,7 +182,7 @@ def test_missing_subcommand_lists_commands() -> None:
 
 
 def test_systemd_notifications_and_json_logs(tmp_path: Path) -> None:
-    """READY when it serves, STOPPING when it was asked to end; each log line is one JSON object."""
+    """The server sends READY when it serves and STOPPING when it is told to stop. Each log line is one JSON object."""
     supervisor = tmp_path / "notify"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as notified:
         notified.bind(str(supervisor))
@@ -199,7 +198,7 @@ def test_systemd_notifications_and_json_logs(tmp_path: Path) -> None:
 
 
 def test_waiting_learner_keeps_notifying_systemd(tmp_path: Path, nobody: str) -> None:
-    """Before READY it may take as long as an operator does, and systemd ends what says nothing for 90 seconds."""
+    """A learner may wait long for an operator, and systemd stops a starting service after 90 seconds of silence."""
     program = (
         "import sys; from replicas import cli; from replicas.daemon import lifecycle; lifecycle.ALIVE_S = 0.05;"
         "sys.exit(cli.main(sys.argv[1:]))"
@@ -248,14 +247,14 @@ def test_embedded_daemon_is_exclusive_and_exits_when_idle(tmp_path: Path) -> Non
         assert "ready" in first.stdout.readline()
         address = f"unix:{tmp_path / 'socket'}"
         assert stat.S_IMODE((tmp_path / "socket").stat().st_mode) == 0o600
-        with Raw(address, None) as client:  # which keeps the group there, however long the second one takes to start
+        with Raw(address, None) as client:  # keeps the first daemon running, however long the second takes to start
             with embedded(tmp_path, "3") as second:
                 assert second.wait(TIMEOUT_S) == 4, "the lock is the only election"
                 assert second.stderr is not None
                 assert "another process" in second.stderr.read()
             client.open(1000)
             client.call(client.attach("Lock", "a"), "acquire", True, 1)
-        # The session of the client that went away holds the lock until its lease ends; then nobody needs the group.
+        # The departed client's session holds the lock until its lease ends. Then the group is idle.
         assert first.wait(TIMEOUT_S) == 0
     assert not (tmp_path / "socket").exists()
     with embedded(tmp_path, "60") as third:
@@ -279,8 +278,8 @@ def test_embedded_daemon_starts_despite_stale_socket(tmp_path: Path) -> None:
 
 
 def test_embedded_daemon_exits_when_its_socket_is_removed(tmp_path: Path) -> None:
-    """Its directory was removed under it, or its socket by whoever cleans up in /tmp: nobody new can find it, and those
-    who have would not meet them. It leaves its successor's socket alone.
+    """New clients could not find the daemon, and would start a separate group. It leaves its successor's
+    socket alone.
     """
     tmp_path.chmod(0o700)
     with embedded(tmp_path, "60") as first:

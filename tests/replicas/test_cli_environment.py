@@ -38,7 +38,7 @@ TIMEOUT_S = 30
 
 
 def serve(*arguments: str, folder: Path = ROOT) -> subprocess.CompletedProcess[str]:
-    """Run the server until it ends by itself."""
+    """Runs the server until it exits."""
     return subprocess.run(
         [sys.executable, "-m", "replicas.cli", *arguments],
         cwd=folder,
@@ -50,11 +50,11 @@ def serve(*arguments: str, folder: Path = ROOT) -> subprocess.CompletedProcess[s
     )
 
 
-# --- files in its way
+# --- conflicting files
 
 
 def test_regular_file_at_socket_path_is_not_removed(tmp_path: Path) -> None:
-    """It is refused; the end of a start that was refused must not clear away what it refused to touch."""
+    """The cleanup after the refused start must not remove the file either."""
     tmp_path.chmod(0o700)
     precious = tmp_path / "precious"
     precious.write_text("a thesis")
@@ -65,7 +65,7 @@ def test_regular_file_at_socket_path_is_not_removed(tmp_path: Path) -> None:
 
 
 def test_socket_of_running_replica_is_not_removed(tmp_path: Path) -> None:
-    """Somebody starts a second replica at the address of the first: the first can be reached as before."""
+    """A second replica is started with the address of the first, which must stay reachable."""
     tmp_path.chmod(0o700)
     path = tmp_path / "socket"
     with socket.socket(socket.AF_UNIX) as living:
@@ -79,7 +79,7 @@ def test_socket_of_running_replica_is_not_removed(tmp_path: Path) -> None:
 
 
 def test_status_works_after_data_dir_is_moved() -> None:
-    """It goes on, since its files are open; whoever asks it for its status is not left without an answer."""
+    """The replica keeps running, since its files are open."""
     with Cluster(1) as cluster:
         (node,) = cluster.nodes
         node.data.rename(cluster.directory / "moved")
@@ -115,7 +115,7 @@ sys.exit(cli.main(sys.argv[1:]))
     ],
 )
 def test_permission_error_names_the_path(options: str) -> None:
-    """As happens to whoever forgets that the directory is the service's, and not his."""
+    """This happens when a user runs the command on a directory that belongs to the service."""
     with tempfile.TemporaryDirectory() as base:
         place = {"closed": Path(base) / "closed", "open": Path(base) / "open"}
         for path in place.values():
@@ -140,7 +140,7 @@ def test_permission_error_names_the_path(options: str) -> None:
 
 
 def test_non_utf8_data_dir_name_is_supported(tmp_path: Path) -> None:
-    """Names of files are bytes. Who asked for the status of a replica in such a directory ended it."""
+    """Regression: a status query crashed a replica in such a directory."""
     data = Path(os.fsdecode(os.fsencode(tmp_path / "data") + b"\xff"))
     with started(tmp_path, subprocess.DEVNULL, "--data-dir", str(data)) as (process, address):
         with Raw(address, secret_in(tmp_path / "secret"), Role.ADMIN) as operator:
@@ -150,8 +150,8 @@ def test_non_utf8_data_dir_name_is_supported(tmp_path: Path) -> None:
 
 
 def test_startup_waits_for_port_held_by_outgoing_connection(tmp_path: Path) -> None:
-    """The system gives a port of the usual range to any outgoing connection while its replica is away. The exit code
-    of an address that is taken says that no restart is worth the while.
+    """The kernel may give a stopped replica's port to an outgoing connection. Exiting with the code for a used address
+    would prevent a restart.
     """
     with socket.create_server(("127.0.0.1", 0)) as somebody, socket.socket() as outgoing:
         outgoing.bind(("127.0.0.1", 0))
@@ -165,7 +165,9 @@ def test_startup_waits_for_port_held_by_outgoing_connection(tmp_path: Path) -> N
             try:
                 assert process.stderr is not None
                 assert f"a connection of another program has port {port}" in process.stderr.readline()
-                outgoing.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))  # gone at once
+                outgoing.setsockopt(
+                    socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0)
+                )  # frees the port at once
                 outgoing.close()
                 assert any(f"at 127.0.0.1:{port}" in line for line in process.stderr)
                 process.send_signal(signal.SIGTERM)
@@ -184,26 +186,26 @@ def test_port_kept_by_outgoing_connection_is_reported(monkeypatch: pytest.Monkey
             listener.listen(parse(["--listen", address, "--memory"], {}))
 
 
-# --- readers that do not read, and descriptors that are not there
+# --- blocked readers and closed descriptors
 
 
 @pytest.fixture
 def stuck() -> Iterator[tuple[int, int]]:
-    """Both ends of a pipe that is full, since nobody reads it."""
+    """Both ends of a full pipe."""
     reading, writing = os.pipe()
     for end in (reading, writing):
         os.set_blocking(end, False)
     with contextlib.suppress(BlockingIOError):
         while True:
             os.write(writing, bytes(4096))
-    os.set_blocking(writing, True)  # as a supervisor's pipe is
+    os.set_blocking(writing, True)  # like a supervisor's pipe
     yield reading, writing
     os.close(reading)
     os.close(writing)
 
 
 def drained(reading: int) -> str:
-    """All that is in the pipe now, without what filled it."""
+    """The pipe's contents, without the bytes that filled it."""
     parts = []
     with contextlib.suppress(BlockingIOError):
         while part := os.read(reading, 65536):
@@ -213,7 +215,9 @@ def drained(reading: int) -> str:
 
 @contextlib.contextmanager
 def started(folder: Path, stderr: int, *options: str) -> Iterator[tuple[subprocess.Popen[str], str]]:
-    """A replica whose log goes there, and its address, once it is ready. It does not outlive the test."""
+    """Starts a replica that logs to that descriptor, and gives its address once it is ready. It is stopped after the
+    test.
+    """
     words = [sys.executable, "-m", "replicas.cli", "--listen", "127.0.0.1:0"]
     words += ["--secret-file", str(folder / "secret"), *options]
     environment = {**os.environ, "PYTHONPATH": str(ROOT)}
@@ -234,9 +238,7 @@ def started(folder: Path, stderr: int, *options: str) -> Iterator[tuple[subproce
 
 @pytest.mark.parametrize("as_json", [False, True])
 def test_blocked_log_reader_does_not_block_replica(stuck: tuple[int, int], tmp_path: Path, as_json: bool) -> None:
-    """A supervisor that hangs, a pager that was left open, a terminal that was stopped: the replica serves on, and its
-    log goes on when it is read again.
-    """
+    """The reader may be a hung supervisor, a pager or a stopped terminal. The log continues when it reads again."""
     reading, writing = stuck
     with started(tmp_path, writing, "--memory", *(["--log-json"] if as_json else [])) as (process, address):
         with Raw(address, secret_in(tmp_path / "secret"), Role.ADMIN) as operator:
@@ -251,7 +253,7 @@ def test_blocked_log_reader_does_not_block_replica(stuck: tuple[int, int], tmp_p
 
 
 def test_partially_written_log_line_is_completed_in_order() -> None:
-    """A full pipe takes a part of a line; the rest of it follows, and nothing comes in between."""
+    """A full pipe accepts only part of a line."""
     reading, writing = os.pipe()
     try:
         room = fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 4096)
@@ -267,7 +269,6 @@ def test_partially_written_log_line_is_completed_in_order() -> None:
 
 
 def test_log_reports_number_of_dropped_lines() -> None:
-    """Only so many lines wait for a reader who comes back."""
     reading, writing = os.pipe()
     try:
         fcntl.fcntl(writing, fcntl.F_SETPIPE_SZ, 4096)
@@ -291,7 +292,7 @@ def test_log_reports_number_of_dropped_lines() -> None:
 
 
 def test_unread_terminal_does_not_block_log_writer() -> None:
-    """It says that there is room as long as there is any, takes what fits of a line, and blocks for the rest."""
+    """A terminal reports that it is writable if there is any room, and then blocks on the rest of a line."""
     master, terminal = os.openpty()
     writer, line = _Writer(terminal, "utf-8"), "x" * 300 + "\n"
     try:
@@ -307,7 +308,9 @@ def test_unread_terminal_does_not_block_log_writer() -> None:
         until(lambda: os.read(master, 65536) and writer.write("read again\n"))
     finally:
         os.close(master)
-        until(lambda: not writer._waiting)  # or its thread would write the rest to the next owner of that descriptor
+        until(
+            lambda: not writer._waiting
+        )  # otherwise its thread would write the rest to the next owner of that descriptor
         os.close(terminal)
 
 
@@ -321,13 +324,13 @@ def test_startup_error_exits_despite_blocked_stderr(stuck: tuple[int, int]) -> N
 
 
 def listens(path: Path) -> bool:
-    """Whether anybody does. The file is there before that."""
+    """Whether the socket accepts connections. Its file exists earlier than that."""
     with socket.socket(socket.AF_UNIX) as client:
         return client.connect_ex(str(path)) == 0
 
 
 def test_closed_standard_descriptors_are_opened_on_devnull(tmp_path: Path) -> None:
-    """The interpreter and the C library write what they have to complain of to descriptor 2, whatever that is."""
+    """The interpreter and the C library write errors to descriptor 2, whichever file that is."""
     shell = 'exec 0<&- 1<&- 2<&-; exec "$0" -m replicas.cli --listen "unix:$1" --data-dir "$2"'
     tmp_path.chmod(0o700)
     address = tmp_path / "socket"
@@ -349,7 +352,7 @@ def test_closed_standard_descriptors_are_opened_on_devnull(tmp_path: Path) -> No
     ("place", "options", "code"), [("lifecycle.open_storage", "--memory", 0), ("offline._open", "--check .", 130)]
 )
 def test_server_sigint_exits_without_traceback(place: str, options: str, code: int) -> None:
-    """To read a large directory takes long enough for somebody to think better of it."""
+    """Reading a large data directory takes long enough for a user to press Ctrl-C."""
     program = (
         "import signal, sys; from replicas import cli;"
         "from replicas.daemon import lifecycle, offline;"
@@ -373,7 +376,7 @@ def test_status_command_sigint_exits_without_traceback() -> None:
     assert (result.returncode, result.stderr) == (130, "dthreading: interrupted\n")
 
 
-# --- answers that nobody can be given
+# --- output that cannot be written
 
 
 @pytest.fixture(scope="module")
@@ -383,7 +386,7 @@ def group() -> Iterator[Cluster]:
 
 
 def asked(cluster: Cluster, *command: str, output: str) -> subprocess.CompletedProcess[str]:
-    """What a shell makes of `dthreading ... > output`."""
+    """Runs `dthreading ... > output` in a shell."""
     words = [sys.executable, "-m", "dthreading.commands", *command]
     with Path(output).open("w") as file:
         return subprocess.run(
@@ -443,7 +446,7 @@ def test_check_output_write_error_is_one_line(tmp_path: Path) -> None:
 
 
 def test_recover_unsafe_with_closed_stdin_does_nothing(tmp_path: Path) -> None:
-    """A survivor is to be recovered from a script without a standard input."""
+    """A script may run the command without a standard input."""
     with Cluster(1, directory=tmp_path / "group") as cluster:
         (node,) = cluster.nodes
         node.kill()
@@ -463,7 +466,7 @@ def test_recover_unsafe_with_closed_stdin_does_nothing(tmp_path: Path) -> None:
 
 
 def test_offline_commands_leave_foreign_directory_untouched(tmp_path: Path) -> None:
-    """Not even a lock is left in one where no replica has ever been."""
+    """Not even a lock file is left behind."""
     for files in ((), ("thesis.tex",)):
         for name in files:
             (tmp_path / name).write_text("precious")
@@ -477,7 +480,7 @@ def test_offline_commands_leave_foreign_directory_untouched(tmp_path: Path) -> N
 
 @pytest.mark.parametrize("option", ["check", "data-dir", "secret-file", "recover-unsafe", "config"])
 def test_empty_path_option_is_refused(option: str, tmp_path: Path) -> None:
-    """`--check "$DIRECTORY"` in a script, where the variable is not set, started a replica."""
+    """Regression: `--check "$DIRECTORY"` with an unset variable started a replica."""
     more = ["--data-dir", str(tmp_path / "d")] if option not in {"data-dir", "check"} else []
     result = serve(*more, f"--{option}", "", "--listen", f"unix:{tmp_path}/s", folder=tmp_path)
     assert result.returncode == 2

@@ -25,12 +25,7 @@ PARKED = Parked()
 
 
 class Bench:
-    """One machine, its log, and who is to hear what.
-
-    Args:
-        machine: where to begin; a new one when left out.
-
-    """
+    """One machine, its log, and the messages for each session. Without `machine`, it starts with an empty one."""
 
     def __init__(self, machine: Machine | None = None) -> None:
         self.machine = machine or Machine()
@@ -68,7 +63,7 @@ class Bench:
 
 
 class Client:
-    """One session. `call` uses a new call slot each time unless it is told one, and returns the answer or PARKED."""
+    """One session. `call` returns the reply's value or PARKED, and uses a new call slot unless it is given one."""
 
     def __init__(self, bench: Bench, session: int, nonce: bytes) -> None:
         self.bench = bench
@@ -97,7 +92,7 @@ class Client:
         return self.outcome((call_slot, number))
 
     def again(self, handle: int, operation: str, *arguments: Any, call: tuple[int, int]) -> list[Any]:
-        """A copy of a call; what is said to it."""
+        """Sends a duplicate of a call, and returns the messages that answer it."""
         before = len(self.heard)
         self.bench.do(wire.Call(self.id, *call, handle, operation, arguments, False))
         return self.heard[before:]
@@ -117,7 +112,7 @@ class Client:
         return self.bench.heard.setdefault(self.id, [])
 
     def outcome(self, call: tuple[int, int]) -> Any:
-        """The answer that came to a call, raised if it is an error; PARKED when none did."""
+        """Returns the call's result or raises its error. Returns PARKED if there is no reply yet."""
         for message in reversed(self.heard):
             if isinstance(message, Reply) and (message.call_slot, message.number) == call:
                 if message.status == Status.ERROR:
@@ -128,7 +123,7 @@ class Client:
 
 
 class Handle:
-    """An attachment: `lock.acquire(True, 1)` is the call; `lock.last` names it."""
+    """An attached object: `lock.acquire(True, 1)` calls that operation."""
 
     def __init__(self, client: Client, number: int) -> None:
         self.client = client
@@ -138,7 +133,7 @@ class Handle:
         return lambda *arguments, **how: self.client.call(self.number, operation, *arguments, **how)
 
     def parked(self, operation: str, *arguments: Any) -> Any:
-        """A call that must wait; a function that gives its outcome."""
+        """Makes a call that must wait, and returns its `Pending`."""
         assert self.client.call(self.number, operation, *arguments) is PARKED
         return Pending(self.client, self.client.last)
 

@@ -38,8 +38,8 @@ OBJECTS: list[tuple[str, str, tuple[object, ...]]] = [
 
 
 class Chaos:
-    """Writes a log by trying it on a machine: what clients know (sessions, handles, fences) comes from its replies.
-    With `moves`, named objects also go to another namespace.
+    """Generates a random log against a machine, from whose replies it learns sessions, handles and fences. With
+    `moves`, named objects are also moved to another namespace.
     """
 
     def __init__(self, seed: int, *, moves: bool = False) -> None:
@@ -71,7 +71,7 @@ class Chaos:
         return entry
 
     def applied(self, entry: Entry, effects: Effects) -> None:
-        """What came of it."""
+        """Learns from the effects of an entry."""
         assert not effects.faults, effects.faults
 
     def _command(self) -> object:
@@ -130,15 +130,15 @@ class Chaos:
         return call
 
     def operation(self, kind: str) -> str:
-        """What is to be called at an object of that kind."""
+        """Chooses an operation for an object of that kind."""
         operation = self.random.choice(sorted(name for name, one in KINDS[kind].operations.items() if one.since == 1))
         if self.random.random() < 0.6:
             operation = {"Barrier": "wait", "Event": "wait"}.get(kind, operation)
         return operation
 
     def _taker(self, session: int) -> tuple[int, ...]:
-        """In which session it was taken, as far as is known."""
-        chance = self._takers  # so that all else is drawn as it was
+        """The session that took it, if known."""
+        chance = self._takers  # keeps the other random choices unchanged
         return () if chance.random() < 0.5 else (chance.choice([session, session, session - 1, session + 1, 0]),)
 
     def _arguments(self, session: int, meaning: object, operation: str) -> tuple[object, ...]:
@@ -189,7 +189,7 @@ class Chaos:
 
 
 def _check_usages(machine: Machine) -> None:
-    """What is counted where it changes is what a count from scratch finds."""
+    """Checks the incremental usage counts against a full recount."""
     counted: dict[str, list[int]] = {}
     putters: Counter[int] = Counter()
     for known in machine.registry.objects.values():
@@ -208,7 +208,7 @@ def _check_usages(machine: Machine) -> None:
 
 
 def _size(queue: SimpleQueue) -> int:
-    """Bytes of what is in it, of what waits for room, and of what would come back."""
+    """The bytes of queued items, of blocked puts, and of deliveries that may be requeued."""
     items = [item for _, _, item, _ in (*queue.store.peek(queue.size), *queue.postponed.peek(queue.size))]
     items += [waiter.payload[1] for waiter in queue.putters]
     items += [item for _, _, item, _ in queue.deliveries.kept()]
@@ -217,7 +217,7 @@ def _size(queue: SimpleQueue) -> int:
 
 
 def check(machine: Machine) -> None:
-    """The invariants of the whole state, from every field that says the same thing twice."""
+    """Checks the invariants of the whole state: all redundant fields must agree."""
     objects = machine.registry.objects
     standing: dict[tuple[int, int], Any] = {}
     for known in objects.values():

@@ -18,7 +18,7 @@ from tests.tracing import step_ratio
 
 
 def whole(machine: Machine) -> dict[int, bytes]:
-    """The digests of everything."""
+    """The digests of all parts of the state."""
     audit = log_commands.Audit(
         tuple((id, tuple(session.handles)) for id, session in machine.sessions.items()),
         tuple(machine.registry.numbers),
@@ -31,7 +31,7 @@ def whole(machine: Machine) -> dict[int, bytes]:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_restored_state_has_same_digests(seed: int) -> None:
-    """Else a replica that was restarted would be taken for one that is wrong."""
+    """Otherwise a restarted replica would be reported as corrupt."""
     chaos = Chaos(seed)
     rng = random.Random(seed)
     copy = Machine()
@@ -45,7 +45,7 @@ def test_restored_state_has_same_digests(seed: int) -> None:
 
 
 def rotten(bench: Bench) -> dict[str, Any]:
-    """By what is spoilt, something that spoils it; and a state in which there is all of it."""
+    """Functions that each corrupt one field, by description, and a state that has all those fields."""
     ann, bob = bench.open("ann"), bench.open("bob")
     lock = ann.attach("Lock", "lock")
     lock.acquire(True, 1)
@@ -85,7 +85,7 @@ def rotten(bench: Bench) -> dict[str, Any]:
 
 @pytest.mark.parametrize("what", rotten(Bench()))
 def test_corrupted_field_changes_digest_of_its_part(what: str) -> None:
-    """Each field of each part; and none but that part, but the head counts what there is."""
+    """Only that part's digest changes, except that the head also covers the counters."""
     bench = Bench()
     spoils = rotten(bench)
     before = whole(bench.machine)
@@ -109,7 +109,6 @@ def test_corrupted_field_changes_digest_of_its_part(what: str) -> None:
 
 
 def test_digest_covers_last_item_waiter_and_handle() -> None:
-    """The last of many items, the last who waits, and the last handle of a session: an image is digested to its end."""
     bench = Bench()
     ann = bench.open("ann")
     queue, lock = ann.attach("Queue", "queue", 0, False), ann.attach("Lock", "lock")
@@ -135,7 +134,7 @@ def test_digest_covers_last_item_waiter_and_handle() -> None:
 
 
 def test_audit_round_covers_whole_state_in_bounded_pieces() -> None:
-    """However many objects, sessions and attachments of one session there are, and while they come and go."""
+    """This holds for any number of objects, sessions and attachments, also while they change."""
     bench = Bench()
     crowd = bench.open("crowd")
     for number in range(3 * PIECE):
@@ -162,7 +161,7 @@ def test_audit_round_covers_whole_state_in_bounded_pieces() -> None:
 
 
 def test_audit_cost_is_independent_of_object_count() -> None:
-    """Sixteen times as many objects make the rounds longer, and no piece of them dearer."""
+    """Sixteen times as many objects make a round longer, but no piece of it more expensive."""
 
     def piece_among(count: int) -> Callable[[], None]:
         bench = Bench()
@@ -183,7 +182,6 @@ def test_audit_cost_is_independent_of_object_count() -> None:
 
 
 def test_sliced_digest_ignores_later_changes() -> None:
-    """The images are those of the audit's slot, whatever was applied since."""
     bench = Bench()
     ann = bench.open()
     queue = ann.attach("Queue", "q", 0, False)
@@ -206,8 +204,8 @@ def test_sliced_digest_ignores_later_changes() -> None:
 
 
 def test_digest_format_is_pinned() -> None:
-    """When this fails, an image has changed its shape: raise FORM, and write the new digests here. Else, while a group
-    is upgraded replica by replica, the first one that is new differs from the majority, and stops.
+    """If this fails, the digested data has changed shape: raise FORM, and record the new digests here. Otherwise,
+    during a rolling upgrade, the first upgraded replica would differ from the majority and stop.
     """
     bench = Bench()
     bench.leads()

@@ -45,7 +45,7 @@ def test_call_cost_is_independent_of_session_count() -> None:
 
 @pytest.mark.parametrize("kind", ["Lock", "Semaphore", "Condition", "Queue"])
 def test_call_cost_is_independent_of_waiter_count(kind: str) -> None:
-    """To hand over, to join the line and to leave its middle costs the same for ten as for ten thousand."""
+    """Handing over, joining the wait queue and leaving its middle cost the same for 10 waiters as for 10,000."""
 
     def turn_among(waiters: int) -> Callable[[], None]:
         bench = Bench()
@@ -93,7 +93,7 @@ def test_call_cost_is_independent_of_waiter_count(kind: str) -> None:
 
 
 def test_session_end_cost_is_independent_of_other_objects() -> None:
-    """Not what the others hold, nor what it once was attached to."""
+    """Neither other sessions' holds nor its own former attachments add to the cost."""
 
     def end_among(others: int) -> Callable[[], Any]:
         bench = Bench()
@@ -110,7 +110,7 @@ def test_session_end_cost_is_independent_of_other_objects() -> None:
 
 
 def test_snapshot_step_respects_its_budget() -> None:
-    """However much there is, a step does about what its budget says: one item may be large, a million are cut up."""
+    """A step stays near its budget: one large item may exceed it, but a million small ones are split."""
     bench = Bench()
     ann = bench.open()
     queue = ann.attach("Queue", "q", 0, False)

@@ -25,7 +25,7 @@ from tests.replicas.machine.harness import Bench, Client, Handle
 
 
 class Glass(Replicated):
-    """A user's class as it could be; it breaks where it is told to."""
+    """An object kind that raises an unexpected exception in a chosen method."""
 
     kind = "Glass"
 
@@ -93,7 +93,7 @@ def glass() -> Iterator[None]:
 
 
 class LoudBench(Bench):
-    """Keeps what objects raised instead of failing the test."""
+    """Collects the objects' exceptions instead of failing the test."""
 
     def __init__(self) -> None:
         super().__init__()
@@ -116,7 +116,6 @@ def bench() -> LoudBench:
 
 
 def test_custom_kind_supports_park_withdraw_and_undo(ann: Client) -> None:
-    """Parked, withdrawn by the default hook, answered, undone."""
     glass = ann.attach("Glass", "g")
     waiting = glass.parked("call", "", True)
     assert waiting.withdraw() is False
@@ -132,7 +131,7 @@ def test_custom_kind_supports_park_withdraw_and_undo(ann: Client) -> None:
 def test_fault_raises_internal_error_in_caller_and_waiters(
     bench: LoudBench, ann: Client, bob: Client, park: bool
 ) -> None:
-    """And the message has nothing in it that differs from replica to replica, such as the error's own text."""
+    """The message omits the exception's own text, which may differ between replicas."""
     glass, other = ann.attach("Glass", "g"), bob.attach("Glass", "g")
     waiting = other.parked("call", "", True)
     with pytest.raises(InternalError, match=r"Glass 'g' broke on the replicas \(ZeroDivisionError\)"):
@@ -148,7 +147,7 @@ def test_fault_raises_internal_error_in_caller_and_waiters(
 
 
 def breaking(bench: LoudBench, glass: Handle, where: str) -> None:
-    """Does what makes the hook `where` run."""
+    """Makes the hook `where` run."""
     client = glass.client
     match where:
         case "withdrawn":
@@ -171,7 +170,7 @@ def breaking(bench: LoudBench, glass: Handle, where: str) -> None:
 
 @pytest.mark.parametrize("where", ["withdrawn", "abandoned", "undo", "acknowledged", "session_ended"])
 def test_fault_in_hook_quarantines_object(bench: LoudBench, ann: Client, bob: Client, where: str) -> None:
-    """The session goes on (or ends) as if nothing had been; the object is in quarantine, also after a restore."""
+    """The session continues or ends as usual. The object stays quarantined, also after a restore."""
     glass, other = ann.attach("Glass", "g"), bob.attach("Glass", "g")
     waiting = other.parked("call", "", True)
     try:
@@ -186,14 +185,14 @@ def test_fault_in_hook_quarantines_object(bench: LoudBench, ann: Client, bob: Cl
         other.look()
     bob.close()
     ann.close()
-    assert bench.object("g").fault is not None  # for people to see, until somebody deletes it
+    assert bench.object("g").fault is not None  # visible to operators until it is deleted
     bench.do(log_commands.Delete("n", "g"))
     assert not bench.machine.registry.objects
     assert Machine.restore([bench.machine.dump()]).dump() == bench.machine.dump()
 
 
 def test_stored_error_does_not_accumulate_traceback(bench: LoudBench, ann: Client) -> None:
-    """A kept exception that is raised itself would collect the frames of every raise."""
+    """Raising the stored exception itself would add frames to it each time."""
     glass = ann.attach("Glass", "g")
     with pytest.raises(InternalError):
         glass.call("call", False)
@@ -208,7 +207,7 @@ def test_stored_error_does_not_accumulate_traceback(bench: LoudBench, ann: Clien
 
 
 def test_fault_in_read_returns_error_without_quarantine(bench: LoudBench, ann: Client) -> None:
-    """Only an entry of the log may quarantine: a read is answered by one replica alone."""
+    """Only a log entry may quarantine an object, because a read runs on one replica only."""
     glass = ann.attach("Glass", "g")
     glass.call("look", False)
     reply = bench.machine.read(wire.Call(ann.id, 9, 1, glass.number, "look", (), False))
@@ -224,14 +223,13 @@ def test_fault_in_constructor_raises_internal_error(bench: LoudBench, ann: Clien
 
 
 def test_memory_error_propagates_without_quarantine(bench: LoudBench, ann: Client) -> None:
-    """It is this process's trouble and no other replica's: it ends, with the entry unanswered."""
+    """Running out of memory is local to one replica, so its process must exit without answering the entry."""
     glass = ann.attach("Glass", "g")
     with pytest.raises(MemoryError):
         glass.call("memory", False)
 
 
 def test_quarantine_is_deterministic(bench: LoudBench) -> None:
-    """Two machines, one log, one quarantine."""
     counterpart = LoudBench()
     counterpart.leads()
     for one in (bench, counterpart):
@@ -245,14 +243,14 @@ def test_quarantine_is_deterministic(bench: LoudBench) -> None:
 
 
 def test_quarantined_lock_fails_condition_waiters(bench: LoudBench, ann: Client, bob: Client) -> None:
-    """Its waiters hear of it when they want it back; those in its line at once."""
+    """Waiters in the lock's queue fail at once, and the condition's waiters when they try to reacquire it."""
     locks = [one.attach("Lock", "l") for one in (ann, bob)]
     condition = ann.attach("Condition", "c", "n", "l", "Lock")
     locks[0].acquire(True, 1)
     waiting = condition.parked("wait", locks[0].number, 1, None)
     locks[1].acquire(True, 1)
     in_line = locks[0].parked("acquire", True, 1)
-    bench.object("l").fence = 10**9  # what should never be: the next grant trips over it
+    bench.object("l").fence = 10**9  # an invalid state, which makes the next grant raise
     with pytest.raises(InternalError):
         locks[1].release(None)
     with pytest.raises(InternalError):
@@ -264,7 +262,7 @@ def test_quarantined_lock_fails_condition_waiters(bench: LoudBench, ann: Client,
 
 
 def test_lock_fault_during_notify_fails_notified_waiter(bench: LoudBench, ann: Client, bob: Client) -> None:
-    """The waiter stands in no line at that moment, and must not be forgotten: it would wait for ever."""
+    """The waiter is in neither queue at that moment, and would otherwise wait forever."""
     locks = [one.attach("Lock", "l") for one in (ann, bob)]
     conditions = [one.attach("Condition", "c", "n", "l", "Lock") for one in (ann, bob)]
     locks[0].acquire(True, 1)

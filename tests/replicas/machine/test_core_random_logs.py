@@ -17,20 +17,20 @@ from replicas.machine.core import Effects, Machine
 from tests.replicas.machine.random_log import Chaos, check
 
 SEEDS = (*range(15), 53, 95, 104, 184, 264)
-"""Some that come first, and those that have found something."""
+"""The first few seeds, and those that have found a bug."""
 
 LENGTH = 1200
 
 
 def told(effects: Effects) -> object:
-    """All that an entry brought about, as it would be sent."""
+    """All effects of an entry, in encoded form."""
     replies = [(session, encode(message)) for session, message in effects.replies]
     return replies, list(effects.opened), list(effects.resumed), list(effects.ended), list(effects.idle)
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_invariants_hold_after_every_entry(seed: int) -> None:
-    """One owner a lock, every waiter in one queue and of a live session, nothing kept for nobody, fences that grow."""
+    """A lock has one owner, a waiter is in one queue and has a live session, nothing leaks, and fences increase."""
     chaos = Chaos(seed)
     fence = 0
     for _ in chaos.entries(LENGTH):
@@ -62,7 +62,6 @@ def test_random_logs_cover_all_waits_and_outcomes() -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_same_log_gives_same_replies_and_state(seed: int) -> None:
-    """Same log, same replies, same digest, same bytes of the whole state."""
     chaos = Chaos(seed)
     first, second = Machine(), Machine()
     for entry in chaos.entries(LENGTH):
@@ -73,10 +72,7 @@ def test_same_log_gives_same_replies_and_state(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_sliced_snapshot_holds_state_at_its_start(seed: int) -> None:
-    """Written a few bytes at a time while commands go on, it holds what the state was when it began: not a byte more.
-
-    This is what finds a change that nobody announced with `touch`.
-    """
+    """The snapshot is written a few bytes at a time while commands are applied. This detects a missing `touch`."""
     chance = random.Random(seed)
     entries = list(Chaos(seed, moves=seed % 2 == 1).entries(LENGTH))
     machine = Machine()
@@ -101,7 +97,7 @@ def test_sliced_snapshot_holds_state_at_its_start(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_restored_machine_behaves_like_original(seed: int) -> None:
-    """restore(dump(state)) gives the same replies to everything that follows, and the same bytes at the end."""
+    """It gives the same replies to all later entries, and the same final snapshot."""
     chance = random.Random(seed)
     entries = list(Chaos(seed, moves=seed % 2 == 1).entries(LENGTH))
     machine = Machine()
@@ -123,7 +119,6 @@ def test_restored_machine_behaves_like_original(seed: int) -> None:
 
 
 def test_truncated_snapshot_is_refused() -> None:
-    """At whatever byte it ends early."""
     chaos = Chaos(1)
     for _ in chaos.entries(200):
         pass
@@ -135,7 +130,7 @@ def test_truncated_snapshot_is_refused() -> None:
 
 
 def test_snapshot_of_unknown_format_is_refused() -> None:
-    """By name; and so is a record that this version does not know."""
+    """A record of an unknown type is refused as well."""
     whole = Machine().dump()
     length = int.from_bytes(whole[:4], "big")
     kind, _, *rest = unpack(whole[4 : 4 + length])

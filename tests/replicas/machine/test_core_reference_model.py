@@ -47,7 +47,7 @@ SCENES: Final[tuple[tuple[str, ...], ...]] = (
     ("redelivers", "simple"),
     ("stack", "priorities"),
 )
-"""What one log is about: so little that everybody is in everybody's way. In each ninth, everything."""
+"""The kinds of objects in one log: few, so that calls contend. Every ninth log has all kinds."""
 
 _OF_A_QUEUE: Final = ("get", "put", "put", "task_done")
 USUAL: Final[dict[str, tuple[str, ...]]] = {
@@ -64,28 +64,28 @@ USUAL: Final[dict[str, tuple[str, ...]]] = {
     "SimpleQueue": ("get", "put"),
 }
 LIFETIMES: Final = ((0, 0, 1, 2), (1, 1, 1, 1, 0), (2, 1))
-"""NAMED, AUTOMATIC, PRIVATE; the least of an object's attachments counts."""
+"""NAMED, AUTOMATIC, PRIVATE. An object gets the lowest value among its attachments."""
 
 SELDOM: Final = frozenset({"shutdown", "abort", "reset", "set_maxsize"})
 
 SNAPSHOT: Final = 0.02
-"""How often one is begun."""
+"""The probability of beginning a snapshot."""
 
 EVERYBODY_LEAVES: Final = 0.006
 LATE_RESET: Final = 0.02
-"""How often a Reset comes, perhaps one that was proposed long ago."""
+"""The probability of a Reset, which may have been proposed long before."""
 COPY: Final = 0.06
-"""How often something is said once more, perhaps long after it."""
+"""The probability of repeating a command, possibly an old one."""
 DELETED: Final = 0.02
-"""How often an object at which somebody waits is deleted."""
+"""The probability of deleting an object that has waiters."""
 DELETED_CROSSED: Final = 0.2
-"""The same while somebody stands in the line of another object than the one that he called."""
+"""The same while a waiter is in the queue of another object than the one it called."""
 POINTED: Final = 0.16
-"""How often something happens to one who waits, or has just been answered; each bound counts from the one before."""
+"""The probability of an event that concerns a waiting or just answered call. Each bound adds to the previous one."""
 
 
 class Users(Chaos):
-    """Chaos of which the reference knows what has to come of it, and that is judged by it, entry by entry."""
+    """A random log whose every entry is checked against the reference model."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
@@ -102,7 +102,7 @@ class Users(Chaos):
         self._chunks: list[bytes] = []
         self._since: list[Entry] = []
 
-    # --- what is done
+    # --- generating commands
 
     def _command(self) -> object:
         chance = self.random.random()
@@ -125,7 +125,7 @@ class Users(Chaos):
                 return command
 
     def _pointed(self) -> object | None:
-        """To somebody who waits, or whose answer may not have arrived, something happens."""
+        """An event that concerns a waiting call, or one whose reply may not have arrived."""
         call_slots = [
             (id, index, call_slot)
             for id, session in self.reference.sessions.items()
@@ -143,14 +143,14 @@ class Users(Chaos):
         return wire.Close(id) if chance < 0.27 else wire.Withdraw(id, index, call_slot.number, chance < 0.7)
 
     def operation(self, kind: str) -> str:
-        """Often what makes others wait or go on, and seldom what ends it all."""
+        """Prefers operations that block or wake others to those that end the object."""
         if self.random.random() < 0.6:
             return self.random.choice(USUAL[kind])
         operation = super().operation(kind)
         return operation if operation not in SELDOM or self.random.random() < 0.1 else USUAL[kind][0]
 
     def _arguments(self, session: int, meaning: object, operation: str) -> tuple[object, ...]:
-        # What is refused for its arguments alone is the business of other tests.
+        # Other tests cover calls with invalid arguments.
         chance = self.random
         if operation == "release" and "Semaphore" in getattr(meaning, "kind", ""):
             return (chance.choice([1, 1, 1, 2]),)
@@ -160,7 +160,7 @@ class Users(Chaos):
             return (chance.random() < 0.5,)
         return super()._arguments(session, meaning, operation)
 
-    # --- what comes of it
+    # --- checking effects
 
     def applied(self, entry: Entry, effects: Effects) -> None:
         assert not effects.faults, effects.faults
@@ -179,13 +179,13 @@ class Users(Chaos):
         self._exchange(entry)
 
     def _idle(self) -> dict[str, int]:
-        """Namespaces that nobody uses and that have something to be put back, with the slot of who came last."""
+        """The unused namespaces that have objects to reset, each with the slot of its last session."""
         used = {name for session in self.reference.sessions.values() for name in session.namespaces}
         left = [key for key, model in self.reference.objects.items() if model.lifetime == Lifetime.AUTOMATIC]
         return {name: self.reference.members[name] for name, _ in left if name not in used}
 
     def _exchange(self, entry: Entry) -> None:
-        """The state goes through a snapshot that is written while it changes, and goes on from that and the log."""
+        """Replaces the machine by a snapshot that was written while it changed, plus the log since then."""
         if self._writer is None:
             if self.random.random() < (0.3 if self.machine.idle_namespaces else SNAPSHOT):
                 self._writer, self._chunks, self._since = self.machine.snapshot(), [], []
@@ -203,8 +203,8 @@ class Users(Chaos):
 
 
 class Crowd(Users):
-    """All at one object, which soon ends with its users; what ends a queue or a barrier they do again and again, and a
-    replica that does not lead speaks for sessions and namespaces as a leader does.
+    """All sessions use one short-lived object. They often shut down a queue or break a barrier, and a replica that is
+    not the leader proposes expiries and resets.
     """
 
     def __init__(self, seed: int) -> None:
@@ -227,13 +227,13 @@ class Crowd(Users):
         arguments = super()._arguments(session, meaning, operation)
         if operation == "put":
             blocking, item, _, thread = arguments
-            return (blocking, item, self.random.randrange(2), thread)  # so that there are equals
+            return (blocking, item, self.random.randrange(2), thread)  # so that some priorities are equal
         return arguments
 
 
 class Deleted(Users):
-    """Objects are deleted under their users, and most of all those at which somebody waits. Every other log is about a
-    Condition and its lock: whoever waits at the one may stand at the other.
+    """Deletes objects that are in use, mostly those with waiters. Every other log is about a Condition and its lock,
+    since a waiter of one may be in the queue of the other.
     """
 
     def __init__(self, seed: int) -> None:
@@ -250,7 +250,7 @@ class Deleted(Users):
             name = owner.arguments[1] if elsewhere and self.random.random() < 0.7 else owner.key[1]
             return log_commands.Delete("n", name)
         if chance < 0.5:
-            # Or there would soon be nothing but handles that mean nothing.
+            # Otherwise all handles would soon be stale.
             for id, session in self.reference.sessions.items():
                 for handle, meant in session.handles.items():
                     if isinstance(meant, Model) and meant.gone:
@@ -258,7 +258,7 @@ class Deleted(Users):
         return self._of_a_holder() or super()._command()
 
     def _of_a_holder(self) -> wire.Call | None:
-        """Whoever holds the lock waits, or notifies: where all call at random the lines of a Condition are short."""
+        """The lock's holder waits or notifies. With purely random calls a Condition would have few waiters."""
         for model in self.reference.objects.values():
             if not isinstance(model, Condition):
                 continue
@@ -284,7 +284,7 @@ class Deleted(Users):
 
 
 class Coroutines(Users):
-    """Half of those who put, or come to a barrier, do so as coroutines do."""
+    """Half of the puts and barrier waits use the operations of coroutines."""
 
     def __init__(self, seed: int) -> None:
         super().__init__(seed)
@@ -305,7 +305,6 @@ class Coroutines(Users):
 
 @pytest.mark.parametrize("seed", range(12))
 def test_machine_matches_reference_with_asyncio_operations(seed: int) -> None:
-    """A put that is taken back and a party that leaves, among threads and through snapshots."""
     users = Coroutines(seed)
     for _ in users.entries(LENGTH):
         check(users.machine)
@@ -313,7 +312,6 @@ def test_machine_matches_reference_with_asyncio_operations(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(LOGS))
 def test_machine_matches_reference(seed: int) -> None:
-    """Whatever the log."""
     users = Users(seed)
     for _ in users.entries(LENGTH):
         check(users.machine)
@@ -321,7 +319,7 @@ def test_machine_matches_reference(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(LOGS))
 def test_machine_matches_reference_with_many_callers(seed: int) -> None:
-    """What it takes many of the same strange things for."""
+    """Some cases need many unusual events on one object."""
     users = Crowd(seed)
     for _ in users.entries(LENGTH):
         check(users.machine)
@@ -329,14 +327,13 @@ def test_machine_matches_reference_with_many_callers(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(LOGS))
 def test_machine_matches_reference_with_deletions(seed: int) -> None:
-    """An operator may do that at any time; nobody waits for what is no more."""
     users = Deleted(seed)
     for _ in users.entries(LENGTH):
         check(users.machine)
 
 
 def test_random_logs_cover_rare_cases() -> None:
-    """Or nothing would have been judged."""
+    """Otherwise the comparison with the reference would prove little."""
     seen: Counter[str] = Counter()
     for seed in range(len(SCENES) + 1):
         users = Users(seed)

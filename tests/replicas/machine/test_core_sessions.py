@@ -24,7 +24,7 @@ from tests.replicas.machine.harness import PARKED, Bench, Client
 
 
 def test_duplicate_open_returns_same_session(bench: Bench) -> None:
-    """An Open that was sent twice; and the second shows that the client is there, so it raises the lease epoch."""
+    """The duplicate shows that the client is alive, so it also raises the epoch."""
     opening = wire.Open(b"n", 10_000, "n", "label")
     first = list(bench.do(opening).opened)
     assert first == [(bench.machine.applied, b"n")]
@@ -41,7 +41,7 @@ def test_lease_duration_is_clamped(bench: Bench, asked: int, given: int) -> None
 
 
 def test_resume_raises_epoch_and_requires_nonce(bench: Bench, ann: Client) -> None:
-    """It raises the epoch. With a wrong nonce nothing happens to the session, and only the stranger may be told."""
+    """With a wrong nonce the session is unchanged, and only the sender is told."""
     assert list(bench.do(wire.Resume(ann.id, ann.nonce)).resumed) == [ann.id]
     assert bench.machine.sessions[ann.id].epoch == 2
     stranger = bench.do(wire.Resume(ann.id, b"wrong"))
@@ -64,13 +64,12 @@ def test_resume_raises_epoch_and_requires_nonce(bench: Bench, ann: Client) -> No
     ],
 )
 def test_command_for_unknown_session_returns_ended(bench: Bench, command: object) -> None:
-    """By apply only, and finally."""
     assert bench.do(command).replies == [(4711, Ended(4711))]
     assert not bench.machine.registry.objects
 
 
 def test_expire_requires_current_ballot_and_epoch(bench: Bench, ann: Client) -> None:
-    """Only by the ballot in force, and only if no Resume or Open was chosen since it was proposed."""
+    """An Expire is ignored if a Resume or Open was chosen after it was proposed."""
     known = bench.machine.sessions[ann.id]
     bench.leads(2, 3)
     bench.do(log_commands.Expire(ann.id, known.epoch, 1, 1))
@@ -85,7 +84,9 @@ def test_expire_requires_current_ballot_and_epoch(bench: Bench, ann: Client) -> 
 
 
 def test_ballot_in_force_never_decreases(bench: Bench, ann: Client) -> None:
-    """A later leader chooses again what an earlier one left, its LEADS among it; what that one proposed stays dead."""
+    """A later leader may repropose an earlier leader's LEADS entry. That must not make the earlier
+    ballot valid again.
+    """
     bench.leads(3, 1)
     bench.leads(2, 2)
     bench.do(log_commands.Expire(ann.id, 1, 2, 2))
@@ -103,7 +104,7 @@ def test_apply_ignores_ballot_of_entry(ann: Client, bench: Bench) -> None:
     assert counterpart.digest == bench.machine.digest
 
 
-# --- numbers ---------------------------------------------------------------------------------------------------------
+# --- call numbers -----------------------------------------------------------------------------------------------------
 
 
 def test_duplicate_call_is_answered_without_reapplying(ann: Client) -> None:
@@ -114,7 +115,7 @@ def test_duplicate_call_is_answered_without_reapplying(ann: Client) -> None:
 
 
 def test_duplicate_of_parked_call_returns_parked(ann: Client, bob: Client) -> None:
-    """Whether it asked to be told or not: after a reconnect silence would be ambiguous."""
+    """This holds even if the call did not ask to be told, because silence after a reconnect would be ambiguous."""
     bob.attach("Lock", "l").acquire(True, 1)
     lock = ann.attach("Lock", "l")
     waiting = lock.parked("acquire", True, 1)
@@ -125,7 +126,7 @@ def test_duplicate_of_parked_call_returns_parked(ann: Client, bob: Client) -> No
 
 
 def test_reply_to_parked_call_survives_reconnect(bench: Bench, ann: Client, bob: Client) -> None:
-    """The grant writes the answer into the waiter's call slot; whoever asks again, of whichever replica, gets it."""
+    """The grant stores the reply in the waiter's call slot, so any replica can answer a duplicate."""
     lock, other = ann.attach("Lock", "l"), bob.attach("Lock", "l")
     fence = lock.acquire(True, 1)
     waiting = other.parked("acquire", True, 1)
@@ -158,7 +159,7 @@ def test_old_call_numbers_are_ignored_and_gaps_allowed(bench: Bench, ann: Client
 
 
 def ends_alike(bench: Bench, ended: Client) -> bool:
-    """Whether a state that went through a snapshot says the same at that session's end, in the same order."""
+    """Whether a restored copy of the state gives the same replies, in the same order, when that session ends."""
     restored = Machine.restore([bench.machine.dump()])
     slot = bench.machine.applied
     effects = bench.expire(ended)
@@ -169,7 +170,7 @@ def ends_alike(bench: Bench, ended: Client) -> bool:
 
 
 def test_session_end_releases_holds_in_acquisition_order(bench: Bench, ann: Client, bob: Client) -> None:
-    """On a replica that was restarted, too: or its answers would be others, and it would be taken for a broken one."""
+    """A restored replica must use the same order, or it would be reported as corrupt."""
     older, younger = ann.attach("Lock", "older"), ann.attach("Lock", "younger")
     younger.acquire(True, 1)
     older.acquire(True, 1)
@@ -179,7 +180,7 @@ def test_session_end_releases_holds_in_acquisition_order(bench: Bench, ann: Clie
 
 
 def test_session_end_cancels_waits_in_start_order(bench: Bench, ann: Client, bob: Client) -> None:
-    """Whatever call slots they are on."""
+    """The order of their call slots does not matter."""
     for name, call_slot in (("b", 9), ("a", 3)):
         assert ann.attach("Barrier", name, 3).wait(False, call_slot=call_slot) is PARKED
     for name in ("a", "b"):
@@ -188,7 +189,7 @@ def test_session_end_cancels_waits_in_start_order(bench: Bench, ann: Client, bob
 
 
 def test_new_call_undoes_parked_call_in_same_slot(bench: Bench, ann: Client, bob: Client) -> None:
-    """Whoever waited there has gone: no ghost is granted later."""
+    """The earlier caller has gone, so its call must not be granted later."""
     fence = bob.attach("Lock", "l").acquire(True, 1)
     lock = ann.attach("Lock", "l")
     lock.parked("acquire", True, 1)
@@ -198,7 +199,7 @@ def test_new_call_undoes_parked_call_in_same_slot(bench: Bench, ann: Client, bob
 
 
 def test_withdraw_arriving_before_its_call_cancels_it(bench: Bench, ann: Client) -> None:
-    """It consumes the number, so the call that comes later is a copy of something that never happened."""
+    """The withdrawal consumes the call number, so the late call counts as a duplicate."""
     lock = ann.attach("Lock", "l")
     lock.locked(call_slot=0)
     for call_slot, number in ((0, 2), (7, 1)):
@@ -210,7 +211,7 @@ def test_withdraw_arriving_before_its_call_cancels_it(bench: Bench, ann: Client)
 
 
 def test_duplicate_withdraw_undoes_nothing_more(bench: Bench, ann: Client) -> None:
-    """The second finds nothing to give back; in between the lock may be somebody else's."""
+    """By the time the duplicate arrives, another session may hold the lock."""
     lock = ann.attach("Lock", "l")
     lock.acquire(True, 1, call_slot=0)
     taken = ann.last
@@ -223,7 +224,7 @@ def test_duplicate_withdraw_undoes_nothing_more(bench: Bench, ann: Client) -> No
 
 
 def test_acknowledged_reply_is_discarded(bench: Bench, ann: Client) -> None:
-    """A copy that comes after the acknowledgement is dropped: the client has said that it needs no answer."""
+    """A duplicate that arrives after the acknowledgement gets no reply."""
     queue = ann.attach("Queue", "q", 0, False)
     queue.put(True, b"x" * 1000)
     queue.get(True, call_slot=0)
@@ -239,7 +240,7 @@ def test_acknowledged_reply_is_discarded(bench: Bench, ann: Client) -> None:
 
 
 def test_read_does_not_change_state(bench: Bench, ann: Client) -> None:
-    """Answered from the state, with every error that apply would give; and the call slot never hears of it."""
+    """A read gives the same errors as a logged call, but does not use its call slot."""
     lock = ann.attach("Lock", "l")
     before = bench.machine.dump()
 
@@ -265,7 +266,7 @@ def configuration(epoch: int, **settings: int) -> Configuration:
 
 
 def test_limits_are_set_by_configuration_entries() -> None:
-    """An error that names the limit, and nothing has happened; a configuration entry raises it."""
+    """The error names the limit, and the refused command changes nothing."""
     bench = Bench(Machine(configuration(1, sessions_max=1, lanes_per_session_max=1, attachments_per_session_max=1)))
     ann = bench.open()
     rejected = bench.do(wire.Open(b"other", 1000, "n", ""))
@@ -288,7 +289,7 @@ def test_limits_are_set_by_configuration_entries() -> None:
 
 
 def test_duplicate_open_succeeds_at_session_limit() -> None:
-    """With that session it is full: whoever is turned away for it would be turned away for being there."""
+    """The session that reaches the limit must not be refused because of itself."""
     bench = Bench(Machine(configuration(1, sessions_max=1)))
     ann = bench.open()
     again = bench.do(wire.Open(ann.nonce, 10_000, "n", ""))
@@ -296,7 +297,6 @@ def test_duplicate_open_succeeds_at_session_limit() -> None:
 
 
 def test_configuration_entry_requires_next_epoch() -> None:
-    """A configuration entry that does not follow the epoch in force is a no-op."""
     machine = Machine(configuration(4))
     bench = Bench(machine)
     for epoch, limit in ((4, 1), (6, 2), (5, 3), (5, 4)):
@@ -310,13 +310,13 @@ def test_invalid_settings_give_default_limits() -> None:
 
 
 def test_unknown_machine_version_raises() -> None:
-    """Applying what it does not know would make this replica differ from the others."""
+    """Applying entries of an unknown version would make this replica diverge."""
     with pytest.raises(RuntimeError, match="upgrade"):
         Machine(configuration(1, machine_version=MACHINE_VERSION + 1))
 
 
 def test_fences_start_above_fence_floor() -> None:
-    """After a restore from a backup no token repeats."""
+    """This keeps fences unique after a restore from a backup."""
     bench = Bench(Machine(configuration(1, fence_floor=1000)))
     assert bench.open().attach("Lock", "l").acquire(True, 1) == 1001
     assert Machine.restore([bench.machine.dump()]).fence == 1001
@@ -329,7 +329,6 @@ def test_apply_rejects_noncontiguous_slot(bench: Bench) -> None:
 
 
 def test_undecodable_entry_is_a_no_op(bench: Bench) -> None:
-    """And nothing is what they do on every replica. An internal command is none of a client's."""
     before = bench.machine.dump()
     for value in (b"", b"\xc1", b"\x01", log_commands.codec.encode(log_commands.Delete("n", "x"))[:-1]):
         assert not bench.apply(value).replies
@@ -340,7 +339,6 @@ def test_undecodable_entry_is_a_no_op(bench: Bench) -> None:
 
 
 def test_prechecks_refuse_invalid_commands() -> None:
-    """What is not worth an entry of the log."""
     check = prechecks.refusal_reason
     assert check(wire.Call(1, 0, 1, 1, "acquire", (True, 1), False)) is None
     assert check(wire.Call(1, 0, 1, 1, "__class__", (), False)) == "type"
@@ -350,7 +348,7 @@ def test_prechecks_refuse_invalid_commands() -> None:
 
 
 def test_describe_lists_busy_objects_before_idle_ones(bench: Bench, ann: Client, bob: Client) -> None:
-    """An answer has so many rows only, and whoever asks wants to know what is held, and who waits for it."""
+    """The number of rows is limited, and operators care most about objects with holders or waiters."""
     for number in range(OBJECTS_LISTED_MAX):
         ann.attach("Event", f"idle {number}")
     ann.attach("Lock", "held").acquire(True, 7)
@@ -362,7 +360,6 @@ def test_describe_lists_busy_objects_before_idle_ones(bench: Bench, ann: Client,
 
 
 def test_describe_lists_holders_and_waiters(bench: Bench, ann: Client, bob: Client) -> None:
-    """Who holds, who waits, in which order; plain values that can be sent."""
     from dthreading.wire.codec import pack
 
     fence = ann.attach("Lock", "orders").acquire(True, 7)
@@ -383,7 +380,6 @@ def test_describe_lists_holders_and_waiters(bench: Bench, ann: Client, bob: Clie
 
 
 def test_describe_truncates_waiters_but_counts_all(bench: Bench, ann: Client, bob: Client) -> None:
-    """Or nobody would see how long a line has become."""
     ann.attach("Lock", "orders").acquire(True, 7)
     waiting = bob.attach("Lock", "orders")
     for thread in range(WAITERS_MAX + 1):
@@ -394,7 +390,7 @@ def test_describe_truncates_waiters_but_counts_all(bench: Bench, ann: Client, bo
 
 
 def test_describe_truncates_oversized_labels(bench: Bench) -> None:
-    """They stand at each holder and waiter: one that fills a frame, shown a thousand times, would take all memory."""
+    """A label is repeated for each holder and waiter, so one as long as a frame could exhaust memory."""
     client = bench.open(label="x" * 1_000_000, namespace="y" * 1_000_000)
     for number in range(20):
         client.attach("Lock", f"l{number}").acquire(True, 1)
@@ -403,7 +399,7 @@ def test_describe_truncates_oversized_labels(bench: Bench) -> None:
 
 
 def test_describe_converts_filter_to_string_once(bench: Bench, ann: Client) -> None:
-    """It may be as long as a frame, and there may be a hundred thousand objects."""
+    """The filter may be as long as a frame, and there may be a hundred thousand objects."""
     written: list[int] = []
 
     class Part:
@@ -418,7 +414,7 @@ def test_describe_converts_filter_to_string_once(bench: Bench, ann: Client) -> N
 
 
 def test_exported_snapshot_omits_session_nonces(bench: Bench, ann: Client) -> None:
-    """Whoever has a session's nonce may take it over; all else is as it was, however the bytes are cut."""
+    """A nonce allows taking over its session. Everything else is preserved, however the bytes are split."""
     ann.attach("Queue", "work", 0, False).put(True, b"x" * 5_000, None)
     whole, nonce = bench.machine.dump(), bench.machine.sessions[ann.id].nonce
     assert nonce in whole

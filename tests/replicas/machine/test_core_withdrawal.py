@@ -28,7 +28,6 @@ def free_again(handle: Handle, arguments: tuple[Any, ...]) -> bool:
 def test_withdraw_of_parked_acquire_leaves_wait_queue(
     ann: Client, bob: Client, kind: str, arguments: Any, call: Any, undo: bool
 ) -> None:
-    """It leaves the queue."""
     holding, other = ann.attach(kind, "x", *arguments), bob.attach(kind, "x", *arguments)
     holding.acquire(*call)
     held = ann.last
@@ -47,7 +46,7 @@ def test_withdraw_of_parked_acquire_leaves_wait_queue(
 def test_granted_acquire_survives_withdraw_but_not_undo(
     bench: Bench, ann: Client, bob: Client, kind: str, arguments: Any, call: Any
 ) -> None:
-    """Given back, the next in line is granted. Who asks for the outcome instead hears of the grant and keeps it."""
+    """An undo passes the lock to the next waiter. A plain withdrawal reports the grant and keeps it."""
     holding, other = ann.attach(kind, "x", *arguments), bob.attach(kind, "x", *arguments)
     answer = holding.acquire(*call)
     held = ann.last
@@ -64,7 +63,7 @@ def test_granted_acquire_survives_withdraw_but_not_undo(
 def test_session_end_passes_hold_to_another_session(
     bench: Bench, ann: Client, bob: Client, kind: str, arguments: Any, call: Any, how: str
 ) -> None:
-    """The old grant dies with the old session, which never gets its own second thread's turn; the next client does."""
+    """The lock skips a waiting thread of the ended session, and goes to the next client."""
     holding, other = ann.attach(kind, "x", *arguments), bob.attach(kind, "x", *arguments)
     holding.acquire(*call)
     second_call = (*call[:1], 2) if len(call) > 1 else call
@@ -78,7 +77,6 @@ def test_session_end_passes_hold_to_another_session(
 
 
 def test_waiter_of_ended_session_is_skipped(bench: Bench, ann: Client, bob: Client) -> None:
-    """Nor does it keep those behind it waiting."""
     carol = bench.open("carol")
     first, second, third = (one.attach("Lock", "x") for one in (ann, bob, carol))
     fence = first.acquire(True, 1)
@@ -106,14 +104,14 @@ class Waiting:
 
 
 def test_withdraw_of_parked_condition_wait_reacquires_lock(bench: Bench) -> None:
-    """Moves to the lock's queue and returns when it holds the lock: here at once, since it is free."""
+    """The waiter moves to the lock's queue and returns once it holds the lock, which is free here."""
     waiting = Waiting(bench)
     assert waiting.wait.withdraw()[0] is False
     assert bench.object("l").owner == waiting.ann.id
 
 
 def test_withdraw_of_granted_condition_wait_keeps_lock(bench: Bench) -> None:
-    """Kept, whether the caller waits for the outcome or not: it returns with the lock held."""
+    """This holds with or without undo: `wait` always returns with the lock held."""
     waiting = Waiting(bench)
     waiting.notify()
     answer = waiting.wait.outcome()
@@ -124,7 +122,7 @@ def test_withdraw_of_granted_condition_wait_keeps_lock(bench: Bench) -> None:
 
 
 def test_session_end_removes_condition_waiter(bench: Bench) -> None:
-    """Gone from both queues; and what it held again passes on."""
+    """The waiter leaves either queue, and a lock that it had reacquired is passed on."""
     waiting = Waiting(bench)
     bench.expire(waiting.ann)
     assert not bench.object("c").waiting
@@ -136,7 +134,7 @@ def test_session_end_removes_condition_waiter(bench: Bench) -> None:
 
 
 def test_queue_put_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: Client) -> None:
-    """Parked: leaves the queue, Full. Granted: kept. Parked when the session ends: nothing was put."""
+    """A withdrawn parked put raises Full, a completed one stays, and a parked one of an ended session adds nothing."""
     queue, other = ann.attach("Queue", "q", 1, False), bob.attach("Queue", "q", 1, False)
     assert queue.put(True, b"a") is None
     assert ann.withdraw(ann.last) is None
@@ -152,7 +150,7 @@ def test_queue_put_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: C
 
 
 def test_queue_get_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: Client) -> None:
-    """Parked: leaves, Empty. Granted: handed over; back to the head if the caller has gone, or its session."""
+    """A withdrawn parked get raises Empty. A delivered item is requeued on undo, or when the session ends."""
     queue, other = ann.attach("Queue", "q", 0, False), bob.attach("Queue", "q", 0, False)
     waiting = queue.parked("get", True)
     with pytest.raises(Empty):
@@ -172,7 +170,7 @@ def test_queue_get_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: C
 def test_semaphore_release_and_event_set_cannot_be_undone(
     bench: Bench, ann: Client, bob: Client, operation: Any
 ) -> None:
-    """Semaphore.release, Event.set: a withdraw changes nothing and hears the answer; nor does the session's end."""
+    """A withdrawal only repeats the reply, and the end of the session changes nothing either."""
     kind, arguments, name, call = operation
     assert ann.call(ann.attach(kind, "x", *arguments).number, name, *call) is None
     assert ann.withdraw(ann.last, undo=True) is None
@@ -189,7 +187,9 @@ def test_lock_release_cannot_be_undone(bench: Bench, ann: Client) -> None:
 
 
 def test_barrier_wait_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: Client) -> None:
-    """Parked: it breaks, as a timeout does. Granted: the index stands. The session ends: BrokenBarrierError for all."""
+    """Withdrawing a parked wait breaks the barrier, as does the end of its session. A completed wait
+    keeps its index.
+    """
     barrier, other = ann.attach("Barrier", "b", 2), bob.attach("Barrier", "b", 2)
     first = barrier.parked("wait", False)
     other.wait(False)
@@ -206,7 +206,6 @@ def test_barrier_wait_on_withdraw_and_session_end(bench: Bench, ann: Client, bob
 
 @pytest.mark.parametrize("undo", [False, True])
 def test_event_wait_on_withdraw_and_session_end(bench: Bench, ann: Client, bob: Client, undo: bool) -> None:
-    """Leaves, and takes nothing along."""
     event = ann.attach("Event", "e")
     waiting = event.parked("wait")
     if undo:

@@ -18,10 +18,10 @@ from tests.replicas.machine.harness import Bench, Client
 
 
 def test_snapshot_restores_priority_of_maximum_size(bench: Bench, ann: Client) -> None:
-    """A snapshot puts more around it than the call did, and no replica could start from one that it cannot read."""
+    """A snapshot record wraps the priority in more structure than the call did, and must still be readable."""
     queue = ann.attach("PriorityQueue", "q", 0, False)
     rows = ((0,) * 65_000,) * 16
-    elements = 8 + 3 + 17 + 16 * 65_000  # of the frame, the arguments, the priority, its first rows
+    elements = 8 + 3 + 17 + 16 * 65_000  # the headers of the frame, the arguments, the priority and its first rows
     priority = (*rows, (0,) * (ELEMENTS_PER_FRAME_MAX - elements))
     call = wire.Call(ann.id, 1, 1, queue.number, "put", (True, b"x", priority), False)
     assert decode(encode(call)) == call
@@ -34,7 +34,7 @@ def test_snapshot_restores_priority_of_maximum_size(bench: Bench, ann: Client) -
 
 
 def with_small_records(monkeypatch: pytest.MonkeyPatch) -> None:
-    """As if a record's array might have a thousandth of what it may."""
+    """Lowers the limit on a record's array length to a thousandth."""
     monkeypatch.setattr("dthreading.wire.codec.ELEMENTS_MAX", 65)
     monkeypatch.setattr("replicas.objects.kinds.condition.TOGETHER_MAX", 64, raising=False)
 
@@ -43,7 +43,7 @@ def with_small_records(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_snapshot_restores_unacknowledged_notifies_of_many_slots(
     bench: Bench, ann: Client, monkeypatch: pytest.MonkeyPatch, size: int
 ) -> None:
-    """A session may have more call slots than a record's array may have elements, and so may a group have sessions."""
+    """A session may have more call slots, and a group more sessions, than a record's array may have elements."""
     with_small_records(monkeypatch)
     lock = ann.attach("Lock", "l")
     condition = ann.attach("Condition", "c", "n", "l", "Lock")
@@ -83,7 +83,7 @@ def test_snapshot_restores_unacknowledged_notifies_of_many_sessions(
 
 
 def test_condition_loads_notifies_from_old_snapshot_format() -> None:
-    """They all stood in one record."""
+    """The old format stored all of them in one record."""
     condition = Condition(Machine(), "n", "l", "Lock")
     condition.load(((7, 1, 2), (8, 3)))
     assert condition.unacknowledged == {7: {1: None, 2: None}, 8: {3: None}}

@@ -19,7 +19,7 @@ from tests.replicas.machine.random_log import check
 
 
 def test_mismatch_error_names_both_kinds(bench: Bench, ann: Client, bob: Client) -> None:
-    """And is the answer to every call on that handle; the object itself is not touched."""
+    """Every call on that handle raises it, and the existing object is unaffected."""
     ann.attach("Semaphore", "s", 3)
     for kind, arguments in (("Semaphore", (5,)), ("Lock", ())):
         wrong = bob.attach(kind, "s", *arguments)
@@ -56,7 +56,7 @@ def test_attach_rejects_long_name_and_invalid_lifetime(bench: Bench, ann: Client
 
 
 def test_duplicate_attach_is_ignored(bench: Bench, ann: Client) -> None:
-    """Handles grow and are never reused: one at or below the highest is a copy, even when it was detached since."""
+    """Handles are never reused, so one at or below the highest is a duplicate, even after it was detached."""
     lock, other = ann.attach("Lock", "a"), ann.attach("Lock", "b")
     lock.detach()
     bench.do(wire.Attach(ann.id, lock.number, "n", "a", "Lock", (), 0, True))
@@ -77,7 +77,7 @@ def test_duplicate_detach_leaves_other_attachments(bench: Bench, ann: Client) ->
 
 
 def test_object_in_initial_state_is_dropped_when_unused(bench: Bench, ann: Client, bob: Client) -> None:
-    """It is dropped with its last attachment; fences go on growing under its name."""
+    """Fences keep increasing when the object is created again."""
     lock = ann.attach("Lock", "a")
     fence = lock.acquire(True, 1)
     lock.detach()
@@ -122,7 +122,7 @@ def test_drained_queue_is_dropped_when_unused(bench: Bench, ann: Client) -> None
 
 
 def test_detached_queue_is_dropped_at_last_acknowledgement(bench: Bench, ann: Client) -> None:
-    """Detached first, acknowledged then: that was all that kept it."""
+    """After the detach, only the unacknowledged item keeps the queue alive."""
     simple = ann.attach("SimpleQueue", "s")
     simple.put(True, b"x")
     simple.get(True)
@@ -137,7 +137,7 @@ def test_detached_queue_is_dropped_at_last_acknowledgement(bench: Bench, ann: Cl
 
 
 def test_private_object_is_dropped_with_last_attachment(bench: Bench, ann: Client, bob: Client) -> None:
-    """Whatever their state; and are never made anew."""
+    """It is dropped in any state, and is never created again."""
     event = ann.attach("Event", "p", lifetime=Lifetime.PRIVATE)
     event.set()
     shared = bob.attach("Event", "p", lifetime=Lifetime.PRIVATE, create=False)
@@ -151,10 +151,8 @@ def test_private_object_is_dropped_with_last_attachment(bench: Bench, ann: Clien
 
 
 def test_held_private_lock_is_dropped_on_detach(bench: Bench, ann: Client) -> None:
-    """Its holder let go of the proxy: nobody can ever ask for it again, and the session forgets it.
-
-    Whoever acquired it and has gone before the answer came hears that this is undone: its call slot waits for that
-    word, and the grant, said once more, would not be it.
+    """The holder has dropped its proxy, so the lock is unreachable and the session forgets it. An undo of its acquire
+    must be reported as undone: the call slot waits for that reply, and would ignore a repeated grant.
     """
     lock = ann.attach("Lock", "p", lifetime=Lifetime.PRIVATE)
     lock.acquire(True, 1)
@@ -181,7 +179,7 @@ def test_private_object_is_kept_while_it_has_waiters(bench: Bench, ann: Client) 
 
 
 def test_detached_condition_and_lock_are_kept_during_wait(bench: Bench, ann: Client) -> None:
-    """Detached while it waits: both are kept until it has the lock again."""
+    """Both are kept until the waiter has reacquired the lock."""
     lock = ann.attach("RLock", "l", lifetime=Lifetime.PRIVATE)
     condition = ann.attach("Condition", "c", "n", "l", "RLock", lifetime=Lifetime.PRIVATE)
     lock.acquire(True, 1)
@@ -194,7 +192,7 @@ def test_detached_condition_and_lock_are_kept_during_wait(bench: Bench, ann: Cli
 
 
 def test_longest_lifetime_wins(bench: Bench, ann: Client, bob: Client) -> None:
-    """Attached as automatic by one and by name by another, it lives as long as the longer of the two."""
+    """One session attaches it as automatic, and another by name."""
     ann.attach("Event", "x", lifetime=Lifetime.PRIVATE).set()
     bob.attach("Event", "x", lifetime=Lifetime.AUTOMATIC)
     assert bench.object("x").lifetime == Lifetime.AUTOMATIC
@@ -215,7 +213,7 @@ def reset(bench: Bench, namespace: str = "n", epoch: int | None = None) -> None:
 
 
 def test_automatic_objects_are_reset_after_namespace_goes_idle(bench: Bench, ann: Client, bob: Client) -> None:
-    """The second run of a program starts afresh; a run that overlaps it, or comes within the lease, does not."""
+    """A program's second run starts afresh, unless it overlaps the first or starts within one lease of it."""
     ann.attach("Event", "x", lifetime=Lifetime.AUTOMATIC).set()
     ann.attach("Event", "named").set()
     assert not ann.close().idle
@@ -245,7 +243,6 @@ def test_reset_from_deposed_leader_is_ignored(bench: Bench, ann: Client) -> None
 
 
 def test_attach_from_other_namespace_prevents_reset(bench: Bench, ann: Client) -> None:
-    """A session of another namespace keeps the objects alive that it has attached to."""
     foreign = bench.open("foreign", namespace="m")
     ann.attach("Event", "x", lifetime=Lifetime.AUTOMATIC).set()
     event = foreign.attach("Event", "x", lifetime=Lifetime.AUTOMATIC)
@@ -256,7 +253,6 @@ def test_attach_from_other_namespace_prevents_reset(bench: Bench, ann: Client) -
 
 
 def test_namespaces_are_isolated_and_dropped_when_empty(bench: Bench) -> None:
-    """Nothing is left of a namespace whose sessions left nothing, and what one holds is not seen from another."""
     ann, bob = bench.open(namespace="a"), bench.open(namespace="b")
     ann.attach("Lock", "x", namespace="a").acquire(True, 1)
     assert bob.attach("Lock", "x", namespace="b").acquire(False, 1)
@@ -270,7 +266,6 @@ def test_namespaces_are_isolated_and_dropped_when_empty(bench: Bench) -> None:
 
 
 def test_delete_fails_waiters_and_handles_and_frees_name(bench: Bench, ann: Client, bob: Client) -> None:
-    """Whoever waits is told, every old handle is dead, and the name is free for a new object."""
     lock = ann.attach("Lock", "x")
     fence = lock.acquire(True, 1)
     waiting = bob.attach("Lock", "x").parked("acquire", True, 1)
@@ -291,7 +286,7 @@ def test_delete_fails_waiters_and_handles_and_frees_name(bench: Bench, ann: Clie
 def test_delete_of_condition_or_its_lock_fails_waiters(
     bench: Bench, ann: Client, bob: Client, doomed: str, notified: bool
 ) -> None:
-    """Its lock, or itself, in whichever line its waiters stand: none of them waits for ever."""
+    """This holds in whichever of the two queues they wait."""
     locks = [one.attach("RLock", "l") for one in (ann, bob)]
     conditions = [one.attach("Condition", "c", "n", "l", "RLock") for one in (ann, bob)]
     locks[0].acquire(True, 1)
@@ -302,7 +297,7 @@ def test_delete_of_condition_or_its_lock_fails_waiters(
     bench.do(log_commands.Delete("n", doomed))
     if doomed == "l" and not notified:
         assert waiting.outcome() is PARKED
-        bob.attach("RLock", "l").acquire(True, 1)  # another lock of that name is another lock
+        bob.attach("RLock", "l").acquire(True, 1)  # a new lock with the same name is a different lock
         with pytest.raises(ObjectGone):
             waiting.withdraw()
     else:
@@ -317,8 +312,8 @@ def test_delete_of_condition_or_its_lock_fails_waiters(
 def test_delete_of_lock_with_notified_waiter_strands_no_waiter(
     bench: Bench, ann: Client, bob: Client, kind: str
 ) -> None:
-    """One notified waiter stands there and goes with it; the next one, who gets its notify, must not take its place in
-    a line that nobody will ever serve, and that no snapshot knows.
+    """The notified waiter fails with the lock. The next waiter inherits its notify, and must not join the queue of the
+    deleted lock, which is never served and is in no snapshot.
     """
     clients = (ann, bob, bench.open("cid"))
     locks = [one.attach(kind, "l") for one in clients]
@@ -341,7 +336,7 @@ def test_delete_of_lock_with_notified_waiter_strands_no_waiter(
 
 
 def test_attach_arriving_after_its_detach_is_ignored(bench: Bench, ann: Client) -> None:
-    """It was said on a connection of old that is still being read, and nobody would end it before the session ends."""
+    """The Attach came over an old connection. It would otherwise last until the session ends."""
     bench.do(wire.Detach(ann.id, 1))
     late = ann.attach("Lock", "l")
     assert late.number == 1
@@ -352,7 +347,7 @@ def test_attach_arriving_after_its_detach_is_ignored(bench: Bench, ann: Client) 
 
 
 def test_duplicate_of_refused_attach_is_ignored(bench: Bench, ann: Client) -> None:
-    """There may be room when it comes; but its Detach has been by then, and nobody would end it."""
+    """There may be room for the duplicate, but its Detach has passed, so it would last until the session ends."""
     bench.machine.set_limits(Limits(attachments_per_session_max=1).to_settings())
     first, second = ann.attach("Lock", "l"), ann.attach("Lock", "m")
     second.detach()
@@ -363,7 +358,7 @@ def test_duplicate_of_refused_attach_is_ignored(bench: Bench, ann: Client) -> No
 
 
 def test_name_and_label_limits_count_bytes() -> None:
-    """So it is on the wire and in the memory of all replicas, whatever the alphabet."""
+    """Bytes, not characters, determine the size on the wire and in memory."""
     judge = prechecks.refusal_reason
     name, label = "\u00e4" * (NAME_BYTES_MAX // 2), "\u00e4" * (LABEL_BYTES_MAX // 2)
     assert judge(wire.Open(b"n", 1000, name, label)) is None
@@ -377,7 +372,7 @@ def test_name_and_label_limits_count_bytes() -> None:
 
 
 def test_namespaces_per_session_are_limited(bench: Bench) -> None:
-    """It leaves none before it ends, so one that comes and goes would fill the memory of all replicas."""
+    """A session never leaves a namespace, so without a limit it could fill the memory of all replicas."""
     bench.machine.set_limits(Limits(attachments_per_session_max=3).to_settings())
     client = bench.open(namespace="own")
     for number in range(10):
@@ -391,7 +386,7 @@ def test_namespaces_per_session_are_limited(bench: Bench) -> None:
 
 
 def test_moved_object_keeps_state_and_waiters(bench: Bench, ann: Client, bob: Client) -> None:
-    """It is one object wherever it is looked for, with all that it had and who waits there; also when restored."""
+    """It is found under both namespaces, also after a restore."""
     ann.attach("Queue", "q", 0, False, namespace="script").put(True, b"item", None, 1)
     full = ann.attach("Lock", "l", namespace="script")
     full.acquire(True, 1)
@@ -410,7 +405,6 @@ def test_moved_object_keeps_state_and_waiters(bench: Bench, ann: Client, bob: Cl
 
 
 def test_object_moves_only_to_an_unused_name(bench: Bench, ann: Client) -> None:
-    """Nothing is lost, joined, or out of reach."""
     places = "one", "two", "project"
     for place in places:
         ann.attach("Semaphore", "s", 5, namespace=place).acquire(True, 1)
@@ -422,5 +416,5 @@ def test_object_moves_only_to_an_unused_name(bench: Bench, ann: Client) -> None:
     assert {place: bench.object("s", place) for place in before} == before
     bench.do(log_commands.Move("one", "s", "new"))
     bench.do(log_commands.Move("new", "s", "newer"))
-    bench.do(log_commands.Move("newer", "s", "one"))  # in a circle
+    bench.do(log_commands.Move("newer", "s", "one"))  # a cycle
     assert bench.machine.find("one", "s") is bench.object("s", "newer") is before["one"]

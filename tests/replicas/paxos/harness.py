@@ -35,7 +35,7 @@ def accept(
 
 
 def core(replica: int = 1, ids: Iterable[int] = (1, 2, 3), durable: Durable | None = None) -> Paxos:
-    """One replica alone; its rng is always the middle."""
+    """A single replica whose rng always returns 0.5."""
     return Paxos(
         replica=replica,
         configuration=configuration(ids),
@@ -47,7 +47,7 @@ def core(replica: int = 1, ids: Iterable[int] = (1, 2, 3), durable: Durable | No
 
 
 def settle(paxos: Paxos) -> list[tuple[int, PeerMessage]]:
-    """Take, sync and take until nothing is left to write; all that was sent."""
+    """Takes and syncs until there is nothing left to write. Returns all messages that were sent."""
     sent: list[tuple[int, PeerMessage]] = []
     while True:
         output = paxos.take()
@@ -83,7 +83,7 @@ class Node:
         )
 
     def restart(self, now_ms: int) -> None:
-        """A crash that loses every unsynced write, and a start from what is left."""
+        """Crashes, losing all unsynced writes, and starts again."""
         self.disk._unsynced.clear()
         self.waiting.clear()
         self.chosen.clear()
@@ -91,12 +91,12 @@ class Node:
 
     @property
     def values(self) -> list[bytes]:
-        """The commands that this replica has handed out."""
+        """The commands that this replica has delivered as chosen."""
         return [entry.value for entry in self.chosen if entry.kind == COMMAND]
 
 
 class Bench:
-    """Replicas 1 to n, and further ones that are not members yet."""
+    """Replicas 1 to n, followed by `learners` replicas that are not members yet."""
 
     def __init__(self, n: int = 3, *, learners: int = 0, durable: dict[int, Durable] | None = None) -> None:
         members = configuration(range(1, n + 1))
@@ -110,10 +110,10 @@ class Bench:
     def __getitem__(self, replica: int) -> Paxos:
         return self.nodes[replica].paxos
 
-    # --- one thing at a time
+    # --- single steps
 
     def take(self, replica: int) -> None:
-        """One take: what may leave now leaves, the rest waits for sync()."""
+        """Takes one output. Messages that must wait for the disk are held until `sync`."""
         node = self.nodes[replica]
         output = node.paxos.take()
         node.chosen += output.chosen
@@ -130,7 +130,7 @@ class Bench:
             self._send(replica, output.send_after_sync)
 
     def sync(self, replica: int) -> bool:
-        """The disk of this replica has everything it was given."""
+        """Completes all pending writes of this replica. Returns whether there were any."""
         node = self.nodes[replica]
         waiting, node.waiting = node.waiting, []
         batches = [batch for batch, _ in waiting if batch]
@@ -144,10 +144,10 @@ class Bench:
     def _send(self, source: int, messages: list[tuple[int, PeerMessage]]) -> None:
         self.flight += [(source, target, message) for target, message in messages]
 
-    # --- many things
+    # --- whole group
 
     def pump(self, wanted: Callable[[int, int, PeerMessage], bool] | None = None) -> None:
-        """Take, sync and deliver until nothing moves. What is cut off or not `wanted` is lost."""
+        """Takes, syncs and delivers until nothing is left. Messages on cut links or not `wanted` are lost."""
         moved = True
         while moved:
             moved = False
@@ -171,20 +171,20 @@ class Bench:
                     self.nodes[target].paxos.step(source, message)
 
     def tick(self, span_ms: int = 0, *replicas: int) -> None:
-        """Time passes, for these replicas or for all."""
+        """Advances the clock, and ticks these replicas, or all of them."""
         self.now_ms += span_ms
         for replica, node in self.nodes.items():
             if replica not in self.down and (not replicas or replica in replicas):
                 node.paxos.tick(self.now_ms)
 
     def run(self, span_ms: int) -> None:
-        """Time passes in small steps, with everything delivered."""
+        """Advances the clock in small steps, and delivers all messages."""
         for _ in range(span_ms // 20):
             self.tick(20)
             self.pump()
 
     def elect(self, replica: int) -> Paxos:
-        """Make that replica the ready leader, by its patience ending first."""
+        """Makes that replica the ready leader by ending its election timeout first."""
         paxos = self[replica]
         paxos._election.deadline_ms = self.now_ms
         self.tick(1)
@@ -193,28 +193,28 @@ class Bench:
         return paxos
 
     def isolate(self, *replicas: int) -> None:
-        """Cut all links between these and the others."""
+        """Cuts all links between these replicas and the others."""
         for a in self.nodes:
             for b in self.nodes:
                 if (a in replicas) != (b in replicas):
                     self.cut.add((a, b))
 
     def heal(self) -> None:
-        """All links work."""
+        """Restores all links."""
         self.cut.clear()
 
     def propose(self, replica: int, *values: bytes) -> list[int | None]:
-        """Propose there; nothing moves yet."""
+        """Proposes the values at that replica, without delivering anything."""
         return [self[replica].propose(value) for value in values]
 
     def leader(self) -> int:
-        """The one ready leader."""
+        """The id of the only ready leader."""
         leaders = [i for i, node in self.nodes.items() if i not in self.down and node.paxos.ready]
         assert len(leaders) == 1, leaders
         return leaders[0]
 
     def roles(self) -> dict[int, Role]:
-        """What everybody is."""
+        """The role of each replica."""
         return {i: node.paxos.role for i, node in self.nodes.items()}
 
 

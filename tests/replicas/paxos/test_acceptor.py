@@ -25,13 +25,13 @@ class Disk:
     def __init__(self) -> None:
         self.acceptor = Acceptor(Durable())
         self.batches: list[tuple[int, dict[int, Entry], Ballot]] = []
-        """Of each its number, what it writes, and the highest promise up to it."""
+        """For each batch: its number, its entries, and the highest promise so far."""
         self.written: dict[int, Entry] = {}
-        """What was written and not handed out."""
+        """Entries that are written but not sealed yet."""
         self.synced = 0
 
     def write(self, back: int) -> None:
-        """Some slot, up to `back` slots before the end of the log, is accepted anew."""
+        """Accepts a new value in a slot up to `back` slots before the end of the log."""
         log = self.acceptor.log
         slot = max(log.chosen + 1, log.last + 1 - back)
         if self.acceptor.promised == NO_BALLOT:
@@ -42,7 +42,7 @@ class Disk:
         self.written[slot] = entry
 
     def seal(self) -> None:
-        """The shell takes what there is."""
+        """Seals the pending records into a batch."""
         records, number = self.acceptor.seal(0)
         told = {record.slot: record for record in records if isinstance(record, Entry)}
         assert told == self.written, "each record is handed out, once"
@@ -60,11 +60,11 @@ class Disk:
             self.acceptor.synced(self.batches[self.synced - 1][0])
 
     def install(self, above: int) -> None:
-        """A snapshot comes from a peer: the batches that are under way stay so, and what they hold above it is kept."""
+        """Installs a peer's snapshot. Pending batches stay pending, and their entries above the snapshot are kept."""
         self.acceptor.restart(self.acceptor.log.chosen + 1 + above, 0)
 
     def check(self) -> None:
-        """Up to `durable`, and promised durably: just what is there."""
+        """Compares the durable slot and promise with the synced records."""
         on_disk: dict[int, Entry] = {}
         promised = NO_BALLOT
         for _, entries, ballot in self.batches[: self.synced]:
@@ -82,7 +82,7 @@ class Disk:
 @settings(derandomize=True, database=None, max_examples=300, deadline=None)
 @given(STEPS)
 def test_durable_slot_matches_synced_records(steps: list[tuple[str, int]]) -> None:
-    """Neither more, which would count what a crash loses, nor less in the end, which would stand still."""
+    """A higher slot would count entries that a crash loses, and a lower one would stall the log."""
     disk = Disk()
     for what, number in steps:
         match what:

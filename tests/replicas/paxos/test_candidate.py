@@ -25,17 +25,17 @@ def candidate(durable: Durable, ids: tuple[int, ...] = (1, 2, 3)):
 
 
 def proposed(paxos):
-    """What stands in the log above the floor, as (kind, value)."""
+    """The entries above the floor, as (kind, value)."""
     return [(e.kind, e.value) for e in paxos._log.span(paxos.chosen + 1, paxos._log.last)]
 
 
 def leads(slot: int, ballot: tuple[int, int]) -> Entry:
-    """The beginning of a ballot in force, as its own leader proposed it."""
+    """A LEADS entry as its own leader proposed it."""
     return Entry(slot, Ballot(*ballot), EntryKind.LEADS, encode_ballot(Ballot(*ballot)))
 
 
 def test_promise_is_sent_only_after_sync() -> None:
-    """Persistent before any message that depends on it: else a crash forgets a promise that a leader counts on."""
+    """Otherwise a crash could lose a promise that a leader relies on."""
     paxos = core()
     paxos.step(2, Prepare(Ballot(1, 2), 1, False))
     output = paxos.take()
@@ -45,7 +45,7 @@ def test_promise_is_sent_only_after_sync() -> None:
 
 
 def test_prepare_is_sent_only_after_own_promise_is_synced() -> None:
-    """Its promise is durable before Prepare leaves: a restarted leader must never use one ballot for two values."""
+    """Otherwise a restarted leader could use one ballot for two values."""
     paxos = core()
     paxos.tick(260)
     ballot = only(paxos.take().send_now, PreVote)[0].ballot
@@ -57,7 +57,7 @@ def test_prepare_is_sent_only_after_own_promise_is_synced() -> None:
 
 
 def test_own_promise_counts_only_after_sync() -> None:
-    """A candidate is an acceptor like the others: its vote before its sync would be an answer that can be forgotten."""
+    """A candidate is an acceptor like the others, and a crash could lose its unsynced promise."""
     paxos = core()
     paxos.tick(260)
     ballot = only(paxos.take().send_now, PreVote)[0].ballot
@@ -70,14 +70,13 @@ def test_own_promise_counts_only_after_sync() -> None:
 
 
 def test_lower_prepare_is_refused_with_promised_ballot() -> None:
-    """A refused Prepare answers Refuse(promised)."""
     paxos = core(durable=Durable(promised=Ballot(5, 3)))
     paxos.step(2, Prepare(Ballot(4, 2), 1, False))
     assert only(settle(paxos), Refuse) == [Refuse(Ballot(5, 3), 0)]
 
 
 def test_value_with_highest_ballot_is_reproposed() -> None:
-    """For each slot the new leader takes the value with the highest accepted ballot, and proposes it under its own."""
+    """The new leader proposes it under its own ballot."""
     old = Durable(promised=Ballot(3, 1), entries=(entry(1, (2, 2), b"mine"), entry(2, (3, 1), b"newest")))
     paxos, prepare = candidate(old)
     reports = (entry(1, (3, 3), b"newer"), entry(2, (1, 2), b"old"))
@@ -87,16 +86,15 @@ def test_value_with_highest_ballot_is_reproposed() -> None:
 
 
 def test_gap_in_promises_is_filled_with_noop() -> None:
-    """Else a no-op: the log is contiguous, and nothing was chosen there."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(3, (1, 2), b"x"),), 0, (), 0))
     assert proposed(paxos)[:3] == [(EntryKind.NOOP, b""), (EntryKind.NOOP, b""), (EntryKind.COMMAND, b"x")]
 
 
 def test_older_ballot_after_leads_entry_is_not_reproposed() -> None:
-    """A leader proposes LEADS behind all that may have been chosen before it. What stands behind that under an older
-    ballot was never chosen; proposed again, it would be chosen without what its own leader had proposed before it.
-    (Zab's "primary order": a call must not be applied when the attachment it follows is not.)
+    """A leader proposes LEADS after everything that may have been chosen before. A value of an older ballot after it
+    was never chosen, and reproposing it would apply it without its predecessors. (This is Zab's "primary order": a call
+    must not be applied without the attach before it.)
     """
     stale = (entry(1, (11, 1), b"call"), entry(2, (11, 1), b"attach"), entry(3, (11, 1), b"call on that"))
     paxos, prepare = candidate(Durable(promised=Ballot(12, 2), entries=stale))
@@ -111,7 +109,7 @@ def test_older_ballot_after_leads_entry_is_not_reproposed() -> None:
 
 
 def test_older_ballot_after_chosen_leads_entry_is_not_reproposed() -> None:
-    """The same when LEADS is known to be chosen: what it was chosen before is behind the floor."""
+    """Here the LEADS entry is below the floor."""
     ballot_in_force = leads(1, (12, 2))
     kept = (ballot_in_force, entry(2, (11, 1), b"call on what was lost"))
     paxos, prepare = candidate(Durable(promised=Ballot(12, 2), entries=kept, chosen=1))
@@ -121,7 +119,7 @@ def test_older_ballot_after_chosen_leads_entry_is_not_reproposed() -> None:
 
 
 def test_same_or_later_ballot_after_leads_entry_is_reproposed() -> None:
-    """Behind LEADS, and under its ballot or a later one, a value may have been chosen."""
+    """Such a value may have been chosen."""
     ballot_in_force = leads(1, (12, 2))
     kept = (ballot_in_force, entry(2, (12, 2), b"own"), entry(3, (13, 3), b"later"))
     paxos, prepare = candidate(Durable(promised=Ballot(13, 3), entries=kept))
@@ -130,8 +128,8 @@ def test_same_or_later_ballot_after_leads_entry_is_reproposed() -> None:
 
 
 def test_reproposed_leads_entry_keeps_its_original_ballot() -> None:
-    """A later leader has proposed that LEADS again and gone no further: what stands behind it was chosen under its own
-    ballot, perhaps, and that of the later leader says nothing about it.
+    """A later leader has reproposed only the LEADS entry. The values after it may have been chosen under the original
+    ballot, so the later ballot must not rule them out.
     """
     again = leads(1, (12, 2))._replace(ballot=Ballot(13, 3))
     paxos, prepare = candidate(Durable(promised=Ballot(13, 3), entries=(again, entry(2, (12, 2), b"own"))))
@@ -140,7 +138,7 @@ def test_reproposed_leads_entry_keeps_its_original_ballot() -> None:
 
 
 def test_promise_counts_only_after_last_page() -> None:
-    """Promises come in pages; a value on the second page may be the chosen one."""
+    """A value on the second page may be the chosen one."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2))
     assert paxos.role is Role.CANDIDATE
@@ -151,7 +149,7 @@ def test_promise_counts_only_after_last_page() -> None:
 
 
 def test_duplicate_or_stale_promise_page_is_ignored() -> None:
-    """Only the page that was asked for takes a vote on; a doubled first page must not stand for the last."""
+    """A duplicate of the first page must not count as the last."""
     paxos, prepare = candidate(Durable(), (1, 2, 3, 4, 5))
     page = Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2)
     paxos.step(2, page)
@@ -163,7 +161,6 @@ def test_duplicate_or_stale_promise_page_is_ignored() -> None:
 
 
 def test_acceptor_sends_promise_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No message grows with the log."""
     monkeypatch.setattr(log, "PAGE_ENTRIES", 2)
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"%d" % s) for s in range(1, 4)))
     paxos = core(durable=old)
@@ -178,7 +175,7 @@ def test_acceptor_sends_promise_in_pages(monkeypatch: pytest.MonkeyPatch) -> Non
 
 
 def test_promise_page_is_size_limited_but_never_empty() -> None:
-    """A single value above the limit still travels, alone."""
+    """A single value above the limit gets a page of its own."""
     big = bytes(limits.PAGE_BYTES + 1)
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), big) for s in (1, 2)))
     paxos = core(durable=old)
@@ -189,7 +186,7 @@ def test_promise_page_is_size_limited_but_never_empty() -> None:
 
 
 def test_promise_omits_entries_up_to_chosen_floor() -> None:
-    """At or below its floor the acceptor says "chosen": those slots may be gone from its entries."""
+    """The acceptor reports only its floor for those slots, which it may have truncated."""
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"%d" % s) for s in (1, 2, 3)), chosen=2)
     paxos = core(durable=old)
     paxos.step(2, Prepare(Ballot(2, 2), 1, False))
@@ -199,7 +196,6 @@ def test_promise_omits_entries_up_to_chosen_floor() -> None:
 
 
 def test_lagging_candidate_fetches_before_prepare() -> None:
-    """A candidate that lags fetches chosen entries first, best during pre-vote."""
     paxos = core()
     paxos.tick(260)
     ballot = only(paxos.take().send_now, PreVote)[0].ballot
@@ -210,7 +206,7 @@ def test_lagging_candidate_fetches_before_prepare() -> None:
 
 
 def test_candidate_behind_promised_floor_fetches_before_leading() -> None:
-    """A voter's floor says that slots are chosen whose values it did not send: a leader would fill them with no-ops."""
+    """The promise omits the chosen values, so a leader that lacked them would fill their slots with no-ops."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (), 3, (), 0))
     assert paxos.role is Role.CANDIDATE
@@ -218,9 +214,7 @@ def test_candidate_behind_promised_floor_fetches_before_leading() -> None:
 
 
 def test_promise_floor_is_taken_from_last_page() -> None:
-    """It may rise from page to page, and what lies between the two stands in no page: a leader would fill that with
-    no-ops.
-    """
+    """The floor may rise between pages. The slots that it passes are in no page, and would be filled with no-ops."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2))
     settle(paxos)
@@ -246,7 +240,6 @@ def test_lost_pre_vote_and_prepare_are_resent() -> None:
 
 
 def test_chosen_value_survives_leader_failure() -> None:
-    """The whole point: a chosen value is found by every later quorum."""
     bench = Bench(5)
     bench.elect(1)
     bench.propose(1, b"kept")
@@ -260,14 +253,13 @@ def test_chosen_value_survives_leader_failure() -> None:
 
 
 def test_promise_from_non_member_does_not_count() -> None:
-    """The proposer checks who is a voter: a learner's promise is no promise."""
     paxos, prepare = candidate(Durable())
     paxos.step(9, Promise(prepare.ballot, 1, (), 0, (), 0))
     assert paxos.role is Role.CANDIDATE
 
 
 def test_learner_answers_prepare_and_accept() -> None:
-    """A replica votes whether or not it knows that it is a voter: it may have missed the entry that made it one."""
+    """It may have missed the entry that made it a voter."""
     paxos = core(9, (1, 2, 3))
     assert paxos.role is Role.LEARNER
     paxos.step(1, Prepare(Ballot(4, 1), 1, False))
@@ -278,7 +270,7 @@ def test_learner_answers_prepare_and_accept() -> None:
 
 
 def test_phase_1_restarts_when_catch_up_crosses_configuration() -> None:
-    """If that crosses a configuration entry, phase 1 starts anew in the new epoch: other members vote there."""
+    """The new configuration has other voters."""
     from replicas.paxos.messages import Chosen
     from replicas.paxos.values import encode_configuration
 
@@ -292,7 +284,7 @@ def test_phase_1_restarts_when_catch_up_crosses_configuration() -> None:
 
 
 def test_repeated_promise_also_waits_for_sync() -> None:
-    """The second time it has nothing of its own to write, and what it says is on its way to the disk all the same."""
+    """The second Prepare writes nothing, but the promise that it reports is not durable yet."""
     paxos = core()
     paxos.step(2, Prepare(Ballot(5, 2), 1, transfer=False))
     batch = paxos.take().batch
@@ -308,7 +300,7 @@ def test_repeated_promise_also_waits_for_sync() -> None:
 
 
 def test_prepare_retry_requests_next_promise_page() -> None:
-    """A lost question for the second page is asked again as that: the first one would be a page that was there."""
+    """Asking for the first page again would only bring a duplicate."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2))
     settle(paxos)
@@ -320,7 +312,7 @@ def test_prepare_retry_requests_next_promise_page() -> None:
 
 
 def test_doubtful_slot_below_candidates_floor_is_ignored() -> None:
-    """Nobody is asked about it; and where it is not remembered for good, nobody else could ever lead."""
+    """The slot is chosen already. If it counted, it could block every election."""
     paxos, prepare = candidate(Durable(promised=Ballot(1, 2), entries=(entry(1, (1, 2), b"a"),), chosen=1))
     paxos.step(3, Promise(prepare.ballot, 2, (), 0, (1,), 0))
     assert paxos.role is Role.LEADER

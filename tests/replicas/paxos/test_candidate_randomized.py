@@ -20,13 +20,13 @@ REPLICAS = (1, 2, 3)
 BALLOTS = [Ballot(round_, replica) for round_ in (1, 2) for replica in REPLICAS]
 
 HISTORIES = 5000
-"""A second of them. With one of the bugs that this is for, every thousandth at least shows it."""
+"""About one second. Each of the targeted bugs shows in at least one history in a thousand."""
 
 STEPS = 16
 
 
 class Group:
-    """Three acceptors, what each ballot's leader proposed, and who has ever accepted it."""
+    """Three acceptors, the proposals of each ballot, and which acceptors have ever accepted them."""
 
     def __init__(self) -> None:
         self.acceptors = {replica: Acceptor(Durable()) for replica in REPLICAS}
@@ -36,14 +36,16 @@ class Group:
         self.chosen: dict[int, tuple[int, bytes]] = {}
 
     def promise(self, replica: int, ballot: Ballot) -> None:
-        """Durably, as all that is written here."""
+        """Promises the ballot. All writes in this model are durable at once."""
         acceptor = self.acceptors[replica]
         if ballot > acceptor.promised:
             acceptor.promise(ballot)
         acceptor.synced(acceptor.seal(0)[1])
 
     def lead(self, ballot: Ballot, voter: int, count: int) -> None:
-        """The ballot's owner asks `voter`, or everybody, and proposes what it finds, LEADS and some commands."""
+        """The ballot's owner asks `voter`, or all acceptors, and proposes what it finds, then LEADS and
+        some commands.
+        """
         own = ballot.replica
         voters = [other for other in REPLICAS if other != own and voter in {other, own}]
         if ballot in self.proposals or any(self.acceptors[one].promised >= ballot for one in (own, *voters)):
@@ -68,7 +70,7 @@ class Group:
         self.accept(ballot, own, len(found))
 
     def accept(self, ballot: Ballot, replica: int, count: int) -> None:
-        """The next few proposals of that ballot arrive, if it has a leader and nothing higher was promised."""
+        """Delivers the next few proposals of that ballot, if it has a leader and nothing higher was promised."""
         acceptor = self.acceptors[replica]
         if ballot not in self.proposals or acceptor.promised > ballot:
             return
@@ -80,7 +82,7 @@ class Group:
         self.promise(replica, ballot)
 
     def doubt(self, replica: int, slot: int) -> None:
-        """It starts again, and its disk cannot tell any more what it held in that slot."""
+        """Restarts the acceptor with that slot doubtful."""
         log = self.acceptors[replica].log
         if not 1 <= slot <= log.last or any(slot in acceptor.doubtful for acceptor in self.acceptors.values()):
             return
@@ -91,7 +93,7 @@ class Group:
         self.acceptors[replica] = Acceptor(Durable(promised=former.promised, entries=entries, doubtful=doubtful))
 
     def check(self) -> None:
-        """One value in a slot at most; and behind a LEADS nothing that an earlier leader has proposed by itself."""
+        """Checks that a slot has at most one chosen value, and that no earlier leader's value follows a LEADS entry."""
         for ballot, by in self.accepted.items():
             upto = sorted([0, 0, *by.values()])[-2]
             for entry in self.proposals[ballot][:upto]:
@@ -107,7 +109,7 @@ class Group:
                 ballot_in_force = max(ballot_in_force, proposer)
 
     def step(self, rng: random.Random) -> None:
-        """Something that can happen now: the lowest ballots first, or there would soon be nothing left to happen."""
+        """Performs one possible action. Low ballots are preferred, or the history would end too soon."""
         replica, count = rng.choice(REPLICAS), rng.randint(1, 4)
         kind = rng.choice(("lead", "lead", "accept", "accept", "accept", "doubt"))
         if kind == "lead":
@@ -121,7 +123,6 @@ class Group:
 
 
 def test_later_candidates_find_every_value_accepted_by_quorum() -> None:
-    """Also where the two ballots that a candidate finds in a slot, or around a LEADS, are of one round."""
     for seed in range(HISTORIES):
         rng = random.Random(seed)
         group = Group()

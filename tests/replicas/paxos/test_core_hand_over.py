@@ -9,7 +9,7 @@ from replicas.paxos.limits import WINDOW_ENTRIES
 from replicas.paxos.messages import Accepted, Fetch, TakeOver
 from tests.replicas.paxos.harness import TIMING, Bench, accept, configuration, core, only, settle
 
-# --- present(): before a change that would leave the group without a majority, the leader looks who is there ----------
+# --- present: the members that the leader can count on before a configuration change ----------------------------------
 
 
 def test_present_contains_members_heard_by_leader() -> None:
@@ -21,7 +21,7 @@ def test_present_contains_members_heard_by_leader() -> None:
 
 
 def test_member_silent_for_election_timeout_is_not_present() -> None:
-    """No sooner: one lost heartbeat is nothing. And it is again, as soon as it is heard again."""
+    """One lost heartbeat is not enough, and the member is present again as soon as it answers."""
     bench = Bench(5)
     paxos = bench.elect(1)
     bench.run(300)
@@ -36,7 +36,7 @@ def test_member_silent_for_election_timeout_is_not_present() -> None:
 
 
 def test_new_leader_counts_only_responders_as_present() -> None:
-    """What was known to its predecessor is not known to it: it must not take a dead member for one that is there."""
+    """It does not know what its predecessor heard, and must not count a dead member."""
     bench = Bench(5)
     bench.elect(1)
     bench.run(300)
@@ -52,7 +52,7 @@ def test_new_leader_counts_only_responders_as_present() -> None:
 
 
 def test_member_lagging_more_than_window_is_not_present() -> None:
-    """Its disk hangs, or it fetches what it has missed: it could not carry the group from now on."""
+    """Its disk hangs or it is catching up, so it cannot be part of a quorum yet."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.run(200)
@@ -68,11 +68,11 @@ def test_member_lagging_more_than_window_is_not_present() -> None:
     assert paxos.present() == {1, 2, 3}
 
 
-# --- hand_over(target): a leader that is to be removed lets one lead that stays ---------------------------------------
+# --- hand_over(target): a leader that is being removed passes leadership to a remaining member ------------------------
 
 
 def test_hand_over_transfers_to_named_target() -> None:
-    """Not to whoever has most: that one may be leaving, too."""
+    """The most advanced follower may be leaving too."""
     for target in (2, 3, 4, 5):
         bench = Bench(5)
         paxos = bench.elect(1)
@@ -85,7 +85,7 @@ def test_hand_over_transfers_to_named_target() -> None:
 
 
 def test_hand_over_waits_for_target_to_catch_up() -> None:
-    """Else its first deed would be to fetch what it lacks, and nobody would be served meanwhile."""
+    """Otherwise the group would be unavailable while the new leader catches up."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.run(200)
@@ -105,7 +105,7 @@ def test_hand_over_waits_for_target_to_catch_up() -> None:
 
 
 def test_hand_over_stops_waiting_after_election_timeout() -> None:
-    """After an election timeout it is told to take over as far as it is; and if it is gone, somebody else stands."""
+    """The target is then told to take over anyway. If it is gone, another replica is elected."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.run(200)
@@ -127,7 +127,7 @@ def test_hand_over_stops_waiting_after_election_timeout() -> None:
 
 
 def test_hand_over_to_learner_falls_back_to_follower() -> None:
-    """Whoever has most leads then: the operator's choice was out of date, and the leader has to go all the same."""
+    """The operator's choice is out of date, but the leader must still go, so the most advanced follower leads."""
     bench = Bench(3, learners=1)
     paxos = bench.elect(1)
     bench.run(200)
@@ -137,7 +137,7 @@ def test_hand_over_to_learner_falls_back_to_follower() -> None:
 
 
 def test_second_hand_over_does_not_change_target() -> None:
-    """Two that are told to take over would outbid each other."""
+    """Two targets would compete with each other."""
     bench = Bench(3)
     leader = bench.elect(1)
     bench.run(200)
@@ -148,7 +148,7 @@ def test_second_hand_over_does_not_change_target() -> None:
 
 
 def test_hand_over_proceeds_on_acknowledgement_without_tick() -> None:
-    """It waits for no tick: each millisecond is one in which nobody is served."""
+    """The group is unavailable during the hand-over, so it must not wait for a tick."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.run(200)
@@ -159,11 +159,11 @@ def test_hand_over_proceeds_on_acknowledgement_without_tick() -> None:
     assert only(settle(paxos), TakeOver)
 
 
-# --- guides: a learner's configuration may be long past, and all its members gone -------------------------------------
+# --- guides: all members of the configuration that a learner knows may be gone ----------------------------------------
 
 
 def asked(paxos: Paxos, times: int) -> list[int]:
-    """Whom it asks for entries, one heartbeat after the other."""
+    """The replicas that it asks for entries at successive heartbeats."""
     found: list[int] = []
     for number in range(1, times + 1):
         paxos.tick(number * TIMING.heartbeat_ms)
@@ -172,7 +172,7 @@ def asked(paxos: Paxos, times: int) -> list[int]:
 
 
 def test_learner_fetches_from_guides_and_members_in_turn() -> None:
-    """All in turn, and each once: the ones that are gone cost a heartbeat each."""
+    """Each is asked once per cycle, so an absent one costs one heartbeat."""
     paxos = core(9, (1, 2, 3))
     paxos.guides = (7, 3, 8)
     assert paxos.role is Role.LEARNER
@@ -190,7 +190,6 @@ def test_learner_fetches_from_updated_guides() -> None:
 
 
 def test_learner_fetches_only_from_leader_once_known() -> None:
-    """It is the one that has everything, and it is not asked by all members beside."""
     paxos = core(9, (1, 2, 3))
     paxos.guides = (7,)
     paxos.step(2, accept((3, 2), 1, beat=1))
@@ -199,14 +198,14 @@ def test_learner_fetches_only_from_leader_once_known() -> None:
 
 
 def test_voting_member_does_not_fetch_from_guides() -> None:
-    """It is told by its leader, or stands for election; what it may not do is to learn from whoever is there."""
+    """A member learns from its leader or becomes a candidate."""
     paxos = core(1, (1, 2, 3))
     paxos.guides = (7,)
     assert asked(paxos, 10) == []
 
 
 def test_learner_catches_up_from_guides_when_members_are_gone() -> None:
-    """And becomes a voter of a configuration of which it knew nobody."""
+    """It becomes a voter in a configuration of which it knew no member."""
     bench = Bench(1, learners=3)
     bench.elect(1)
     bench[1].reconfigure(configuration((1, 2, 3), 2))

@@ -14,7 +14,6 @@ from tests.replicas.paxos.harness import COMMAND, accept, configuration, core, e
 
 
 def test_non_increasing_promise_asserts() -> None:
-    """Asserted in production: promised never decreases."""
     acceptor = Acceptor(Durable(promised=Ballot(3, 1)))
     with pytest.raises(AssertionError):
         acceptor.promise(Ballot(2, 9))
@@ -23,7 +22,6 @@ def test_non_increasing_promise_asserts() -> None:
 
 
 def test_two_values_for_slot_and_ballot_in_log_asserts() -> None:
-    """Asserted in production: one value per (slot, ballot)."""
     log = Log(0, 0, [entry(1, (1, 2), b"a")])
     log.put(entry(1, (1, 2), b"a"))
     with pytest.raises(AssertionError, match="two values"):
@@ -33,7 +31,7 @@ def test_two_values_for_slot_and_ballot_in_log_asserts() -> None:
 
 
 def test_two_values_for_slot_and_ballot_in_promises_asserts() -> None:
-    """Two acceptors that report different values under one ballot: somebody's disk or code is broken."""
+    """Two acceptors report different values under one ballot, so one of them has a broken disk or code."""
     candidacy = Candidacy(
         replica=1, ballot=Ballot(5, 1), configuration=configuration((1, 2, 3)), from_slot=1, preparing=True
     )
@@ -43,7 +41,6 @@ def test_two_values_for_slot_and_ballot_in_promises_asserts() -> None:
 
 
 def test_two_values_for_slot_and_ballot_from_leader_asserts() -> None:
-    """A leader that sends a slot twice sends the same value."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a", b"b"))
     paxos.step(2, accept((1, 2), 1, b"a", b"b", b"c"))
@@ -52,7 +49,6 @@ def test_two_values_for_slot_and_ballot_from_leader_asserts() -> None:
 
 
 def test_changing_chosen_value_asserts() -> None:
-    """Asserted in production: a chosen value never changes, under whatever ballot."""
     log = Log(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
     log.choose(1)
     log.put(entry(1, (2, 3), b"a"))
@@ -62,7 +58,6 @@ def test_changing_chosen_value_asserts() -> None:
 
 
 def test_log_gap_or_write_below_snapshot_asserts() -> None:
-    """Asserted in production: the log is contiguous, and nothing is written below a snapshot."""
     log = Log(5, 0, [])
     with pytest.raises(AssertionError, match="gap"):
         log.put(entry(7, (1, 2), b"a"))
@@ -73,7 +68,6 @@ def test_log_gap_or_write_below_snapshot_asserts() -> None:
 
 
 def test_choosing_missing_slot_or_lowering_floor_asserts() -> None:
-    """The floor rises, over entries that are in the log."""
     log = Log(0, 0, [entry(1, (1, 2), b"a")])
     with pytest.raises(AssertionError):
         log.choose(2)
@@ -83,7 +77,7 @@ def test_choosing_missing_slot_or_lowering_floor_asserts() -> None:
 
 
 def test_hash_chain_covers_entries_but_not_ballots() -> None:
-    """Running hash chain: over slots, kinds and values. Replicas may hold one chosen value under different ballots."""
+    """Replicas may hold the same chosen value under different ballots."""
     base = entry(1, (1, 2), b"a")
     assert link(0, base) == link(0, base._replace(ballot=Ballot(7, 7)))
     others = (base._replace(value=b"b"), base._replace(kind=0), base._replace(slot=2))
@@ -93,7 +87,7 @@ def test_hash_chain_covers_entries_but_not_ballots() -> None:
 
 
 def test_heartbeat_with_mismatched_chain_asserts() -> None:
-    """Compared in heartbeats: somebody's log is not the group's, and going on would spread it."""
+    """One of the logs is corrupt, and continuing would spread the corruption."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
     settle(paxos)
@@ -105,7 +99,7 @@ def test_heartbeat_with_mismatched_chain_asserts() -> None:
 
 
 def test_chain_ahead_of_floor_is_checked_after_sync() -> None:
-    """The follower's disk may be behind when the leader tells."""
+    """The follower's disk may be behind when the heartbeat arrives."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
     output = paxos.take()
@@ -115,26 +109,24 @@ def test_chain_ahead_of_floor_is_checked_after_sync() -> None:
 
 
 def test_sync_of_unknown_batch_asserts() -> None:
-    """No ack before its sync: so no sync that nobody asked for."""
     with pytest.raises(AssertionError):
         Acceptor(Durable()).synced(1)
 
 
 def test_unknown_message_type_asserts() -> None:
-    """At the border it would have been refused."""
+    """The codec would have rejected it."""
     with pytest.raises(AssertionError):
         core().step(2, Entry(1, Ballot(1, 1), COMMAND, b""))
 
 
 def test_message_tags_are_unique_and_in_range() -> None:
-    """Tags 1 to 19 are consensus'."""
+    """Tags 1 to 19 are reserved for consensus."""
     assert len(set(MESSAGES.values())) == len(MESSAGES)
     assert all(0 < tag < 20 for tag in MESSAGES)
     assert MESSAGES[5] is Accept
 
 
 def test_prepare_from_non_owner_of_ballot_is_ignored() -> None:
-    """A ballot belongs to one replica, and nobody else stands for it."""
     paxos = core()
     paxos.step(3, Prepare(Ballot(4, 2), 1, False))
     assert not settle(paxos)
@@ -142,7 +134,6 @@ def test_prepare_from_non_owner_of_ballot_is_ignored() -> None:
 
 
 def test_forget_below_first_slot_is_noop() -> None:
-    """A snapshot's slot may be below what was forgotten already."""
     log = Log(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
     log.choose(2)
     log.forget(2)

@@ -14,12 +14,11 @@ CONFIGURATION = int(EntryKind.CONFIGURATION)
 
 
 def change(bench: Bench, leader: int, ids: tuple[int, ...]) -> int | None:
-    """Propose these members there."""
+    """Proposes a configuration with these members."""
     return bench[leader].reconfigure(configuration(ids, bench[leader].configuration.epoch + 1))
 
 
 def test_configuration_encoding_round_trips() -> None:
-    """It lives in the log, as bytes that consensus itself reads."""
     members = configuration((1, 2, 5), epoch=7)._replace(settings=b"limits", cluster="clüster")
     assert decode_configuration(encode_configuration(members)) == members
     with pytest.raises(AssertionError):
@@ -27,7 +26,7 @@ def test_configuration_encoding_round_trips() -> None:
 
 
 def test_no_proposals_beyond_unchosen_configuration() -> None:
-    """The leader proposes nothing beyond i until i is chosen: nobody knows yet which quorum those slots need."""
+    """Until the entry is chosen, the quorum for later slots is unknown."""
     bench = Bench(3, learners=2)
     paxos = bench.elect(1)
     slot = change(bench, 1, (1, 2, 3, 4, 5))
@@ -42,9 +41,8 @@ def test_no_proposals_beyond_unchosen_configuration() -> None:
 
 
 def test_new_configuration_starts_with_fresh_phase_1() -> None:
-    """The new configuration rules from i + 1: its members have promised nobody anything, so phase 1 runs anew in it.
-
-    A leader that went on with its old ballot could meet learners that have let another, lower ballot choose there.
+    """The new members have promised nothing yet. A leader that kept its ballot could overwrite values that a lower
+    ballot has chosen among them.
     """
     bench = Bench(3, learners=2)
     paxos = bench.elect(1)
@@ -62,7 +60,7 @@ def test_new_configuration_starts_with_fresh_phase_1() -> None:
 
 
 def test_new_epoch_requires_quorum_of_new_configuration() -> None:
-    """A quorum of the slot's own configuration: 1 to 3 were everybody, and are 3 of 6 now."""
+    """Replicas 1 to 3 were the whole group, and are now only three of six."""
     bench = Bench(3, learners=3)
     bench.elect(1)
     change(bench, 1, (1, 2, 3, 4, 5, 6))
@@ -78,7 +76,6 @@ def test_new_epoch_requires_quorum_of_new_configuration() -> None:
 
 
 def test_quorum_is_majority_for_even_group_sizes() -> None:
-    """Even sizes are legal: 2 of 2, 3 of 4."""
     assert [configuration(range(size)).quorum for size in (1, 2, 3, 4, 5, 6, 7)] == [1, 2, 2, 3, 3, 4, 4]
     bench = Bench(2)
     bench.elect(1)
@@ -89,7 +86,6 @@ def test_quorum_is_majority_for_even_group_sizes() -> None:
 
 
 def test_configuration_for_wrong_epoch_is_noop() -> None:
-    """It names the epoch that it changes; a late one, made for an earlier epoch, must change nothing."""
     paxos = core()
     late = encode_configuration(configuration((7, 8, 9), epoch=5))
     paxos.step(2, Accept(Ballot(1, 2), 1, 1, bytes([CONFIGURATION]), (late,), 0, 0, 0))
@@ -107,9 +103,7 @@ def _chain(value: bytes) -> int:
 
 
 def test_new_leader_stops_reproposing_at_configuration_entry() -> None:
-    """A new leader that re-chooses i runs a fresh phase 1 in the new configuration; what lies beyond i is of another
-    epoch.
-    """
+    """Later slots belong to the next epoch, and need a new phase 1."""
     found = encode_configuration(configuration((1, 2, 3, 4, 5), epoch=2))
     tail = (
         entry(1, (1, 2), b"a"),
@@ -134,7 +128,7 @@ def test_new_leader_stops_reproposing_at_configuration_entry() -> None:
 
 
 def test_new_leader_continues_past_configuration_of_wrong_epoch() -> None:
-    """It changes nothing, so nothing ends there: a leader that waited for its epoch would wait for ever."""
+    """The entry is a no-op, so a leader that waited for its epoch would wait forever."""
     late = Entry(2, Ballot(1, 2), CONFIGURATION, encode_configuration(configuration((7, 8, 9), epoch=1)))
     tail = (entry(1, (1, 2), b"a"), late, entry(3, (1, 2), b"behind"))
     bench = Bench(3, durable={1: Durable(promised=Ballot(1, 2), entries=tail, chosen=1)})
@@ -144,7 +138,7 @@ def test_new_leader_continues_past_configuration_of_wrong_epoch() -> None:
 
 
 def test_removed_leader_becomes_learner() -> None:
-    """It is a learner from then on, and the others find a leader."""
+    """The remaining members elect another leader."""
     bench = Bench(3)
     bench.elect(1)
     change(bench, 1, (2, 3))
@@ -157,7 +151,7 @@ def test_removed_leader_becomes_learner() -> None:
 
 
 def test_all_members_can_be_replaced_at_once() -> None:
-    """Even when no old member stays: learners hear of the entry by learning."""
+    """The new members fetch the configuration entry as learners."""
     bench = Bench(1, learners=2)
     bench.run(100)
     change(bench, 1, (2, 3))
@@ -167,7 +161,7 @@ def test_all_members_can_be_replaced_at_once() -> None:
 
 
 def test_removed_replica_becomes_learner_without_deposing_leader() -> None:
-    """It does not know yet, and asks for votes; the refusal tells it that there is more to know."""
+    """It asks for votes because it has not seen its removal, and the refusal makes it catch up."""
     bench = Bench(3)
     bench.elect(1)
     bench.isolate(3)
@@ -181,7 +175,7 @@ def test_removed_replica_becomes_learner_without_deposing_leader() -> None:
 
 
 def test_learner_never_becomes_candidate() -> None:
-    """A member of no configuration learns, page after page, and asks all members in turn."""
+    """It fetches pages from each member in rotation."""
     bench = Bench(3, learners=1)
     bench.elect(1)
     bench.propose(1, *[b"%d" % number for number in range(50)])
@@ -194,14 +188,12 @@ def test_learner_never_becomes_candidate() -> None:
 
 
 def test_learner_without_members_sends_nothing() -> None:
-    """Nothing breaks in a configuration without others."""
     paxos = core(9, ())
     paxos.tick(200)
     assert settle(paxos) == []
 
 
 def test_chosen_configuration_applies_after_restart() -> None:
-    """Entries that are known to be chosen are obeyed when they are read back."""
     value = encode_configuration(configuration((1, 2), epoch=2))
     durable = Durable(promised=Ballot(1, 2), entries=(Entry(1, Ballot(1, 2), CONFIGURATION, value),), chosen=1)
     assert core(3, durable=durable).role is Role.LEARNER

@@ -13,7 +13,7 @@ from tests.replicas.paxos.test_candidate import candidate
 
 
 def test_snapshot_install_keeps_promise_and_later_entries() -> None:
-    """What was accepted above the snapshot's slot may be chosen by this very acceptor's vote."""
+    """An entry above the snapshot's slot may have been chosen with this acceptor's vote."""
     entries = tuple(entry(slot, (3, 2), b"%d" % slot) for slot in range(1, 6))
     paxos = core(durable=Durable(promised=Ballot(3, 2), entries=entries))
     paxos.installed(3, configuration((1, 2, 3), epoch=4), 77, Ballot(2, 3))
@@ -29,7 +29,6 @@ def test_snapshot_install_keeps_promise_and_later_entries() -> None:
 
 
 def test_snapshot_install_beyond_log_empties_it() -> None:
-    """The log begins anew after the snapshot, without a gap."""
     paxos = core(durable=Durable(entries=(entry(1, (1, 2), b"a"),)))
     paxos.installed(9, configuration((1, 2, 3)), 5, Ballot(1, 2))
     assert (paxos._log.first, paxos.chosen) == (10, 9)
@@ -38,9 +37,8 @@ def test_snapshot_install_beyond_log_empties_it() -> None:
 
 
 def test_snapshot_install_raises_promise_to_snapshot_ballot() -> None:
-    """Its slots count as accepted from now on, which a leader with a ballot below their choosing must not hear.
-
-    The same hole as with fetched entries: leader 1 of (1, 1) wrote another value to slot 3, alone.
+    """The snapshot's slots count as accepted from now on, which must not be reported to a leader with a lower ballot.
+    Here leader 1 alone has written another value to slot 3 under ballot (1, 1).
     """
     paxos = core(3, durable=Durable(promised=Ballot(1, 1)))
     paxos.installed(3, configuration((1, 2, 3)), 7, Ballot(2, 2))
@@ -50,7 +48,6 @@ def test_snapshot_install_raises_promise_to_snapshot_ballot() -> None:
 
 
 def test_older_snapshot_is_ignored() -> None:
-    """It came late; the log is ahead of it."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.propose(1, b"a")
@@ -62,9 +59,6 @@ def test_older_snapshot_is_ignored() -> None:
 
 
 def test_entries_covered_by_snapshot_are_not_delivered() -> None:
-    """The machine is at the snapshot's slot: entries that it holds are not handed out again, whenever they were
-    chosen.
-    """
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a", b"b", b"c"))
     settle(paxos)
@@ -79,7 +73,7 @@ def test_entries_covered_by_snapshot_are_not_delivered() -> None:
 
 
 def test_leader_steps_down_on_newer_snapshot() -> None:
-    """A candidate asked for it, was elected meanwhile, and more was chosen than it has counted so far."""
+    """It requested the snapshot as a candidate and was elected meanwhile, but more was chosen than it knows."""
     bench = Bench(3)
     paxos = bench.elect(1)
     paxos.installed(100, configuration((1, 2, 3)), 5, Ballot(1, 2))
@@ -88,7 +82,7 @@ def test_leader_steps_down_on_newer_snapshot() -> None:
 
 
 def test_candidate_becomes_follower_on_snapshot_install() -> None:
-    """Another configuration may be in force there."""
+    """The snapshot may have another configuration."""
     paxos, _ = candidate(Durable())
     paxos.installed(5, configuration((1, 2, 3), epoch=2), 5, Ballot(0, 2))
     assert paxos.role is Role.FOLLOWER
@@ -104,16 +98,15 @@ def test_compact_verifies_chain_and_keeps_later_entries() -> None:
         paxos.compact(5, 0)
     third = paxos._log.chain_at(3)
     paxos.compact(3, third)
-    paxos.compact(2, 12345)  # forgotten already
+    paxos.compact(2, 12345)  # already truncated
     assert paxos._log.first == 4
     assert paxos._log.chain_at(3) == third
     assert paxos.chosen == 4
 
 
 def test_doubtful_slot_does_not_count_towards_quorum() -> None:
-    """For slots that its disk may have lost, its Promise says "unknown" and does not count for them.
-
-    Slot 1 was chosen by 2 and 3; 3 has lost it. With 1 and 3 alone nobody knows, so nobody may propose there.
+    """Slot 1 was chosen by replicas 2 and 3, and 3 has lost it. Replicas 1 and 3 alone must not propose
+    a value there.
     """
     paxos, prepare = candidate(Durable())
     paxos.step(3, Promise(prepare.ballot, 1, (), 0, (1,), 0))
@@ -124,7 +117,7 @@ def test_doubtful_slot_does_not_count_towards_quorum() -> None:
 
 
 def test_promise_lists_doubtful_slots() -> None:
-    """And never hands them out, though it once knew them to be chosen."""
+    """It does not deliver them either, although it once knew that they were chosen."""
     kept = (entry(1, (1, 2), b"a"), Entry(2, NO_BALLOT, int(EntryKind.NOOP), b""))
     paxos = core(durable=Durable(promised=Ballot(1, 2), entries=kept, chosen=2, doubtful=frozenset({2, 3})))
     assert [e.slot for e in paxos.take().chosen] == [1]
@@ -133,7 +126,6 @@ def test_promise_lists_doubtful_slots() -> None:
 
 
 def test_candidate_does_not_count_itself_for_doubtful_slots() -> None:
-    """It is an acceptor like the others."""
     lost = Durable(promised=Ballot(1, 2), entries=(entry(1, (1, 2), b"older"),), doubtful=frozenset({1}))
     paxos, prepare = candidate(lost)
     paxos.step(2, Promise(prepare.ballot, 1, (), 0, (), 0))
@@ -143,7 +135,6 @@ def test_candidate_does_not_count_itself_for_doubtful_slots() -> None:
 
 
 def test_doubtful_slot_is_cleared_when_accepted_or_learned() -> None:
-    """Until it has accepted or learned them anew."""
     lost = Durable(promised=Ballot(1, 2), doubtful=frozenset({1, 2, 3}))
     paxos = core(durable=lost)
     paxos.step(2, accept((1, 2), 1, b"a"))
@@ -155,7 +146,7 @@ def test_doubtful_slot_is_cleared_when_accepted_or_learned() -> None:
 
 
 def test_doubtful_slot_is_not_acknowledged_after_restart() -> None:
-    """What stands there is an older record; whether it was the last one is just what is in doubt."""
+    """The log holds an older record for that slot, which may not be the last one that was written."""
     stale = (entry(1, (2, 2), b"a"), entry(2, (2, 2), b"b"))
     paxos = core(durable=Durable(promised=Ballot(2, 2), entries=stale, doubtful=frozenset({2})))
     paxos.step(2, accept((2, 2), 3, beat=1))
@@ -182,7 +173,7 @@ def test_former_leader_acknowledges_floor_only_after_sync() -> None:
 
 
 def test_non_contiguous_chosen_page_is_ignored() -> None:
-    """It was asked for by an earlier life, or is known already, or leaves a gap."""
+    """The page was requested before a restart, is already known, or leaves a gap."""
     paxos = core()
     page = Chosen(3, bytes([COMMAND]), (b"c",), 3, Ballot(1, 2))
     paxos.step(2, page)
@@ -196,7 +187,7 @@ def test_non_contiguous_chosen_page_is_ignored() -> None:
 
 
 def test_chosen_page_with_higher_ballot_ends_candidacy() -> None:
-    """Learning raised the promise: this candidate's own ballot is below it now, and another attempt asks anew."""
+    """Learning the page raises the promise above the candidate's own ballot."""
     paxos, prepare = candidate(Durable())
     assert prepare.ballot == Ballot(1, 1)
     paxos.step(2, Promise(prepare.ballot, 1, (), 1, (), 0))
@@ -207,7 +198,7 @@ def test_chosen_page_with_higher_ballot_ends_candidacy() -> None:
 
 
 def test_satisfied_fetch_is_not_retried() -> None:
-    """What was fetched may have come another way in between."""
+    """The entries may have arrived another way meanwhile."""
     bench = Bench(3)
     bench.elect(1)
     bench.run(200)
@@ -218,9 +209,7 @@ def test_satisfied_fetch_is_not_retried() -> None:
 
 
 def test_leader_resends_slots_that_became_doubtful() -> None:
-    """An acknowledgement was true when it was given; a disk in doubt takes it back, and the leader has to fill the
-    slot.
-    """
+    """The follower had acknowledged the slot before its disk lost it."""
     bench = Bench(3)
     bench.elect(1)
     bench.propose(1, b"a", b"b")
@@ -235,7 +224,7 @@ def test_leader_resends_slots_that_became_doubtful() -> None:
 
 
 def test_long_catch_up_is_fetched_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each page asks for the next one at once, until the goal is reached."""
+    """Each page immediately triggers the request for the next."""
     from replicas.paxos import log
 
     monkeypatch.setattr(log, "PAGE_ENTRIES", 4)

@@ -14,7 +14,6 @@ from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, entry, on
 
 
 def test_acknowledgement_is_sent_only_after_sync() -> None:
-    """No ack before its sync."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
     output = paxos.take()
@@ -24,7 +23,7 @@ def test_acknowledgement_is_sent_only_after_sync() -> None:
 
 
 def test_heartbeat_reply_is_immediate_and_omits_unsynced_entries() -> None:
-    """Heartbeats and their answers never wait for a disk: else one slow sync costs the leadership."""
+    """Otherwise one slow sync could cost the leadership."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
     settle(paxos)
@@ -35,7 +34,7 @@ def test_heartbeat_reply_is_immediate_and_omits_unsynced_entries() -> None:
 
 
 def test_heartbeat_reply_at_new_ballot_waits_for_promise_sync() -> None:
-    """Following a ballot is promising it, and what others may count on is on disk first."""
+    """Following a ballot implies promising it, and a promise must be durable before it is reported."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
     output = paxos.take()
@@ -44,7 +43,6 @@ def test_heartbeat_reply_at_new_ballot_waits_for_promise_sync() -> None:
 
 
 def test_lower_accept_is_refused() -> None:
-    """A refused Accept answers Refuse(promised)."""
     paxos = core(durable=Durable(promised=Ballot(5, 3)))
     paxos.step(2, accept((4, 2), 1, b"a"))
     assert only(settle(paxos), Refuse) == [Refuse(Ballot(5, 3), 0)]
@@ -52,17 +50,14 @@ def test_lower_accept_is_refused() -> None:
 
 
 def test_accept_from_non_owner_of_ballot_is_ignored() -> None:
-    """A ballot belongs to one replica, and nobody else speaks for it."""
     paxos = core()
     paxos.step(3, accept((1, 2), 1, b"a"))
     assert not settle(paxos)
 
 
 def test_stale_entries_below_base_are_not_acknowledged_or_chosen() -> None:
-    """While its floor is below base - 1 it fetches: an old suffix may hold values that were never chosen.
-
-    Slots 1 to 3 hold what a deposed leader proposed to us alone. The new leader's base is 4 and its commit 3: raising
-    our floor to min(commit, last) would hand out three values that were never chosen, and acknowledging count them.
+    """Slots 1 to 3 hold values that a deposed leader sent only to this follower. The new leader's base is 4 and its
+    commit is 3, so the follower must fetch those slots instead of delivering or acknowledging its own.
     """
     junk = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"junk") for s in (1, 2, 3)))
     paxos = core(durable=junk)
@@ -89,7 +84,7 @@ def test_stale_entries_below_base_are_not_acknowledged_or_chosen() -> None:
 
 
 def test_floor_rises_only_over_entries_of_current_ballot() -> None:
-    """A follower raises its floor to min(commit, its upto): slot 2 is still another leader's here."""
+    """Slot 2 still holds another leader's value."""
     junk = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"junk") for s in (1, 2)))
     paxos = core(durable=junk)
     paxos.step(2, accept((2, 2), 1, b"a", commit=2))
@@ -102,7 +97,6 @@ def test_floor_rises_only_over_entries_of_current_ballot() -> None:
 
 
 def test_entries_after_gap_are_ignored() -> None:
-    """`upto` grows only by entries received at this ballot without a gap."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
     paxos.step(2, accept((1, 2), 3, b"c", beat=1))
@@ -112,7 +106,7 @@ def test_entries_after_gap_are_ignored() -> None:
 
 
 def test_old_or_short_accept_does_not_truncate_log() -> None:
-    """Never truncate: what this acceptor accepted may be chosen, whatever a delayed message says."""
+    """The accepted entries may be chosen, whatever a delayed message says."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a", b"b", b"c"))
     settle(paxos)
@@ -124,7 +118,7 @@ def test_old_or_short_accept_does_not_truncate_log() -> None:
 
 
 def test_chosen_slots_count_as_accepted_at_later_ballots() -> None:
-    """Slots at or below its own floor count as accepted at every later ballot: they are not sent again."""
+    """The leader therefore does not send them again."""
     known = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"%d" % s) for s in (1, 2, 3)), chosen=3)
     paxos = core(durable=known)
     paxos.step(2, accept((2, 2), 2, base=2, beat=1))
@@ -132,10 +126,8 @@ def test_chosen_slots_count_as_accepted_at_later_ballots() -> None:
 
 
 def test_chosen_slots_do_not_count_at_earlier_ballots() -> None:
-    """... at every *later* ballot. A deposed leader must not count them for the other value that it proposes there.
-
-    Leader 1 wrote `w` to slot 1 under (1, 1), alone. Others chose `v` there under (2, 2), and replica 3 learns that by
-    a page, having promised only (1, 1). If slot 1 then counted as accepted for leader 1, the two would choose `w`.
+    """Leader 1 alone wrote `w` to slot 1 under (1, 1). Others chose `v` under (2, 2), which replica 3 learns from a
+    page while it has promised only (1, 1). If it then acknowledged slot 1 to leader 1, the two would choose `w`.
     """
     paxos = core(3, durable=Durable(promised=Ballot(1, 1)))
     paxos.step(2, Chosen(1, bytes([COMMAND]), (b"v",), 1, Ballot(2, 2)))
@@ -148,10 +140,8 @@ def test_chosen_slots_do_not_count_at_earlier_ballots() -> None:
 
 
 def test_fetched_entry_does_not_lower_accepted_ballot() -> None:
-    """A fetched entry is recorded as if accepted at our promise, never under the older ballot that its sender had.
-
-    Replica 3 accepted `v` under (4, 2) and is one of the quorum that chose it. If a page overwrote that with a lower
-    ballot and the floor were lost in a crash, a later candidate could prefer an unchosen value of a ballot in between.
+    """Replica 3 accepted `v` under (4, 2) as part of the quorum that chose it. If a page overwrote that with a lower
+    ballot and a crash lost the floor, a later candidate could prefer an unchosen value of a ballot in between.
     """
     paxos = core(3, durable=Durable(promised=Ballot(4, 2), entries=(entry(1, (4, 2), b"v"),)))
     paxos.step(2, Chosen(1, bytes([COMMAND]), (b"v",), 1, Ballot(4, 2)))
@@ -159,7 +149,6 @@ def test_fetched_entry_does_not_lower_accepted_ballot() -> None:
 
 
 def test_quorum_counts_distinct_acceptors() -> None:
-    """A slot is chosen when a quorum of distinct replicas says so; one that says it five times is one."""
     bench = Bench(5)
     paxos = bench.elect(1)
     bench.propose(1, b"a")
@@ -174,7 +163,6 @@ def test_quorum_counts_distinct_acceptors() -> None:
 
 
 def test_acknowledgement_from_non_member_or_other_ballot_is_ignored() -> None:
-    """Of that slot's configuration, at this ballot."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.propose(1, b"a")
@@ -187,7 +175,6 @@ def test_acknowledgement_from_non_member_or_other_ballot_is_ignored() -> None:
 
 
 def test_follower_quorum_commits_without_leaders_sync() -> None:
-    """The leader need not gate a commit on its own disk, if a quorum of others has it."""
     bench = Bench(3)
     bench.elect(1)
     bench.nodes[1].holds_disk = True
@@ -198,7 +185,7 @@ def test_follower_quorum_commits_without_leaders_sync() -> None:
 
 
 def test_leader_does_not_count_itself_before_sync() -> None:
-    """It does not count itself before its own sync: with one follower that would be one copy, called two."""
+    """Otherwise a single durable copy would count as two."""
     bench = Bench(3)
     bench.elect(1)
     bench.down = {3}
@@ -212,7 +199,6 @@ def test_leader_does_not_count_itself_before_sync() -> None:
 
 
 def test_restarted_leader_uses_higher_ballot_and_recovers_writes() -> None:
-    """After a restart it proposes only above its durable promise, and learns what was chosen without its disk."""
     bench = Bench(3)
     paxos = bench.elect(1)
     ballot = paxos.ballot
@@ -229,7 +215,7 @@ def test_restarted_leader_uses_higher_ballot_and_recovers_writes() -> None:
 
 
 def test_lost_accept_is_resent() -> None:
-    """The answer to a heartbeat shows what the follower received; the leader goes on from there."""
+    """The reply to a heartbeat shows what the follower has received, and the leader continues from there."""
     bench = Bench(3)
     bench.elect(1)
     bench.cut = {(1, 2), (1, 3)}
@@ -244,7 +230,7 @@ def test_lost_accept_is_resent() -> None:
 
 
 def test_restarted_follower_resumes_from_its_durable_log() -> None:
-    """What it accepted at this ballot before the crash still counts; it is not asked for twice."""
+    """Entries that it accepted at this ballot before the crash are not sent again."""
     bench = Bench(3)
     bench.elect(1)
     bench.propose(1, b"a", b"b")
@@ -260,7 +246,7 @@ def test_restarted_follower_resumes_from_its_durable_log() -> None:
 
 
 def test_inform_sends_commit_to_follower_immediately() -> None:
-    """inform(): a client of that follower waits for what was proposed, and the next heartbeat may be far off."""
+    """A client of that follower waits for the entry, and the next heartbeat may be far off."""
     bench = Bench(3)
     bench.elect(1)
     bench.propose(1, b"a")
@@ -269,15 +255,15 @@ def test_inform_sends_commit_to_follower_immediately() -> None:
     bench.pump()
     assert bench.nodes[2].values == [b"a"]
     assert bench.nodes[3].values == []
-    bench[2].inform(3)  # no leader: nothing to tell
+    bench[2].inform(3)  # does nothing on a follower
 
 
 def test_sent_position_is_tracked_per_follower(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two of them lack the same, and one is sent nothing of it, for it has answered too little already."""
+    """Two followers lack the same entries, but one has too many unacknowledged pages to be sent more."""
     monkeypatch.setattr(leader_module, "PAGES_IN_FLIGHT", 2)
     bench = Bench(5)
     leader = bench.elect(1)
-    bench.cut = {(2, 1)}  # its acknowledgements do not come through
+    bench.cut = {(2, 1)}  # its acknowledgements are lost
     for value in (b"a", b"b"):
         bench.propose(1, value)
         bench.pump()
@@ -291,7 +277,7 @@ def test_sent_position_is_tracked_per_follower(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_followers_at_same_position_share_accept_message() -> None:
-    """So the shell encodes it once."""
+    """The daemon then encodes it only once."""
     bench = Bench(3)
     bench.elect(1)
     bench.propose(1, b"a", b"b")
@@ -302,7 +288,7 @@ def test_followers_at_same_position_share_accept_message() -> None:
 
 
 def test_proposal_window_limits_entries_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Pipelining under a limit; one value larger than the whole window still passes, alone."""
+    """A value larger than the whole window is still proposed, alone."""
     monkeypatch.setattr(leader_module, "WINDOW_ENTRIES", 3)
     monkeypatch.setattr(leader_module, "WINDOW_BYTES", 1000)
     bench = Bench(3)
@@ -333,7 +319,7 @@ def test_unsynced_entries_count_against_window(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_pages_in_flight_to_silent_follower_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a leader has under way to one follower is bounded; the rest goes in larger pages once it answers."""
+    """The remaining entries are sent in larger pages once the follower answers."""
     monkeypatch.setattr(leader_module, "PAGES_IN_FLIGHT", 2)
     bench = Bench(3)
     bench.elect(1)
@@ -348,7 +334,6 @@ def test_pages_in_flight_to_silent_follower_are_bounded(monkeypatch: pytest.Monk
 
 
 def test_long_backlog_is_sent_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
-    """No message grows with a follower's lag."""
     monkeypatch.setattr(log, "PAGE_ENTRIES", 2)
     monkeypatch.setattr(leader_module, "PAGE_ENTRIES", 2)
     bench = Bench(3)
@@ -366,7 +351,6 @@ def test_long_backlog_is_sent_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_follower_behind_truncated_log_fetches_snapshot() -> None:
-    """Catch-up by entries, or by a snapshot when the entries were truncated."""
     bench = Bench(3)
     bench.elect(1)
     bench.down = {3}
@@ -385,7 +369,7 @@ def test_follower_behind_truncated_log_fetches_snapshot() -> None:
 
 
 def test_stale_truncated_message_triggers_no_snapshot_fetch() -> None:
-    """A late word of somebody who has dropped them: to fetch it all for nothing could take minutes."""
+    """Fetching a snapshot needlessly could take minutes."""
     paxos = core()
     paxos.step(2, Chosen(1, bytes([COMMAND] * 3), (b"a", b"b", b"c"), 3, Ballot(1, 2)))
     for first_kept in (1, 4):
@@ -396,7 +380,7 @@ def test_stale_truncated_message_triggers_no_snapshot_fetch() -> None:
 
 
 def test_fetch_retries_are_rate_limited() -> None:
-    """Time passes in milliseconds, and each question is answered with a page."""
+    """The clock advances in milliseconds, and each request is answered with a page."""
     paxos = core()
     paxos.step(2, accept((1, 2), 9, base=9, commit=8, chain=1))
     assert only(settle(paxos), Fetch) == [Fetch(1)]
@@ -408,7 +392,7 @@ def test_fetch_retries_are_rate_limited() -> None:
 
 
 def test_snapshot_fetch_is_retried_until_installed() -> None:
-    """A shell that failed to fetch it just waits for the next word."""
+    """After a failed fetch the daemon simply waits for the next request."""
     bench = Bench(3)
     bench.elect(1)
     bench.down = {3}
@@ -423,7 +407,6 @@ def test_snapshot_fetch_is_retried_until_installed() -> None:
 
 
 def test_lost_fetch_is_retried() -> None:
-    """A lost page must not stop the catching up."""
     bench = Bench(3)
     bench.elect(1)
     bench.down = {3}
@@ -441,7 +424,7 @@ def test_lost_fetch_is_retried() -> None:
 
 
 def test_fetch_is_answered_with_chosen_page_or_truncated() -> None:
-    """Pages of chosen entries; a word when they are gone; nothing when there is nothing new."""
+    """A fetch beyond the chosen entries gets no reply."""
     paxos = core(durable=Durable(entries=tuple(entry(s, (1, 2), b"%d" % s) for s in (1, 2, 3)), chosen=2))
     paxos.step(3, Fetch(1))
     assert settle(paxos) == [(3, Chosen(1, bytes([COMMAND] * 2), (b"1", b"2"), 2, Ballot(0, 0)))]
@@ -456,7 +439,7 @@ def test_fetch_is_answered_with_chosen_page_or_truncated() -> None:
 
 
 def test_chosen_floor_is_persisted_with_other_records() -> None:
-    """A restarted replica knows its floor again, and no sync was spent on it."""
+    """It needs no sync of its own."""
     bench = Bench(3)
     bench.elect(1)
     for value in (b"a", b"b"):
@@ -489,7 +472,7 @@ def test_new_leader_is_not_ready_until_leads_entry_is_chosen() -> None:
 
 @pytest.mark.parametrize("older", [Ballot(3, 3), Ballot(5, 1)])
 def test_ballot_in_force_never_decreases(older: Ballot) -> None:
-    """An older LEADS that is proposed again behind a newer one takes nothing back: its Expires would rule again."""
+    """Otherwise reproposing an older LEADS entry would make that leader's Expire entries valid again."""
     from replicas.paxos.values import encode_ballot
 
     leads = int(EntryKind.LEADS)
@@ -503,7 +486,6 @@ def test_ballot_in_force_never_decreases(older: Ballot) -> None:
 
 
 def test_leader_ignores_late_replies_to_earlier_roles() -> None:
-    """Votes and pages for what this replica no longer is change nothing."""
     bench = Bench(3)
     paxos = bench.elect(1)
     before = paxos.chosen
@@ -519,7 +501,6 @@ def test_leader_ignores_late_replies_to_earlier_roles() -> None:
 
 
 def test_pre_vote_changes_no_state() -> None:
-    """It changes no state: nothing to persist, nothing promised."""
     paxos = core()
     paxos.step(2, PreVote(Ballot(7, 2)))
     output = paxos.take()
@@ -529,20 +510,19 @@ def test_pre_vote_changes_no_state() -> None:
 
 
 def test_reordered_acknowledgement_does_not_restart_catch_up() -> None:
-    """The network may reorder: what it has acknowledged at this ballot stands."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.propose(1, b"a")
     bench.pump()
     leadership = paxos._leadership
-    leadership.base += 1  # as if its first slot were the second one
+    leadership.base += 1  # as if the leader's base were slot 2
     paxos.step(2, Accepted(paxos.ballot, 0, 0, 0))
     assert not leadership.followers[2].catching_up
     assert leadership.followers[2].acked == paxos.chosen
 
 
 def test_heartbeats_in_one_iteration_are_coalesced() -> None:
-    """A round for reads and the heartbeat that is due anyway go out together."""
+    """A round for reads and a periodic heartbeat share one message."""
     bench = Bench(3)
     paxos = bench.elect(1)
     paxos._leadership.beat()
@@ -552,7 +532,7 @@ def test_heartbeats_in_one_iteration_are_coalesced() -> None:
 
 @pytest.mark.parametrize("late_ms", [40, 140, 260, 380])
 def test_lost_accept_is_resent_despite_slow_replies(late_ms: int) -> None:
-    """Also when several heartbeats have left before the first of them is answered."""
+    """Several heartbeats are sent before the first is answered."""
     bench = Bench(3)
     bench.elect(1)
     bench.cut = {(1, 2), (1, 3)}

@@ -24,7 +24,6 @@ from tests.replicas.paxos.harness import TIMING, Bench, accept, core, entry, onl
 
 
 def test_group_of_any_size_elects_one_leader() -> None:
-    """Of any legal size, the even ones too."""
     for size in (1, 2, 3, 4, 5, 7):
         bench = Bench(size)
         for replica, node in bench.nodes.items():
@@ -35,7 +34,7 @@ def test_group_of_any_size_elects_one_leader() -> None:
 
 
 def test_follower_with_live_leader_refuses_other_candidates() -> None:
-    """Else a replica that cannot hear the leader deposes it again and again."""
+    """Otherwise a replica that cannot hear the leader would depose it repeatedly."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
     settle(paxos)
@@ -47,7 +46,6 @@ def test_follower_with_live_leader_refuses_other_candidates() -> None:
 
 
 def test_leader_with_quorum_refuses_prepare() -> None:
-    """The leader refuses as its followers do, as long as it hears a quorum."""
     bench = Bench(3)
     paxos = bench.elect(1)
     paxos.step(3, Prepare(Ballot(9, 3), 1, False))
@@ -56,7 +54,7 @@ def test_leader_with_quorum_refuses_prepare() -> None:
 
 
 def test_follower_promises_higher_ballot_of_its_leader() -> None:
-    """It renews its ballot above one that it heard of; it needs its followers for that, and stays their leader."""
+    """The leader needs its followers' promises to renew its ballot above one that it has heard of."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
     settle(paxos)
@@ -67,7 +65,7 @@ def test_follower_promises_higher_ballot_of_its_leader() -> None:
 
 
 def test_transfer_prepare_overrides_live_leader() -> None:
-    """The leader itself asked for it."""
+    """The leader itself requested the transfer."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
     settle(paxos)
@@ -76,7 +74,7 @@ def test_transfer_prepare_overrides_live_leader() -> None:
 
 
 def test_follower_forgets_leader_after_election_timeout() -> None:
-    """Then others may lead, and the replica sends its clients on."""
+    """Another replica may then be elected, and clients are redirected."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
     settle(paxos)
@@ -90,7 +88,7 @@ def test_follower_forgets_leader_after_election_timeout() -> None:
 
 
 def test_replica_cut_off_from_leader_does_not_depose_it() -> None:
-    """Pre-vote and step-down together: the deaf replica stands for ever and changes no ballot; the leader stays."""
+    """The isolated replica keeps sending pre-votes, which change no ballot."""
     bench = Bench(3)
     paxos = bench.elect(1)
     ballot = paxos.ballot
@@ -103,7 +101,6 @@ def test_replica_cut_off_from_leader_does_not_depose_it() -> None:
 
 
 def test_leader_without_quorum_steps_down() -> None:
-    """A leader that hears no quorum for an election timeout steps down: it could serve nobody, and its clients wait."""
     bench = Bench(3)
     paxos = bench.elect(1)
     paxos.confirm("read")
@@ -118,7 +115,7 @@ def test_leader_without_quorum_steps_down() -> None:
 
 
 def test_leader_that_can_send_but_not_receive_steps_down() -> None:
-    """Its heartbeats keep the followers from voting, so nothing would ever be chosen again."""
+    """Otherwise its heartbeats would keep the followers from voting, and nothing would be chosen again."""
     bench = Bench(3)
     bench.elect(1)
     bench.cut = {(2, 1), (3, 1)}
@@ -127,7 +124,9 @@ def test_leader_that_can_send_but_not_receive_steps_down() -> None:
 
 
 def test_leader_without_heartbeat_replies_steps_down() -> None:
-    """Those may come on its own connections, when no follower reaches it any more: it could confirm no keepalive."""
+    """Acknowledgements may still arrive on its own connections, but it cannot confirm keepalives without
+    these replies.
+    """
     bench = Bench(3)
     bench.elect(1)
     for _ in range(200):
@@ -139,7 +138,7 @@ def test_leader_without_heartbeat_replies_steps_down() -> None:
 
 @pytest.mark.parametrize("rounds", [0, 6])
 def test_leader_renews_ballot_above_failed_candidacy(rounds: int) -> None:
-    """A leader that hears of a higher ballot from a member runs phase 1 above it, also above one of its own round."""
+    """This also holds for a higher ballot of the same round."""
     bench = Bench(3)
     old = bench.elect(1).ballot
     failed = Ballot(old.round + rounds, 3)
@@ -154,7 +153,6 @@ def test_leader_renews_ballot_above_failed_candidacy(rounds: int) -> None:
 
 
 def test_higher_ballot_from_non_member_is_ignored() -> None:
-    """Only a member of the leader's configuration can make it renew its ballot."""
     bench = Bench(3)
     paxos = bench.elect(1)
     ballot = paxos.ballot
@@ -165,7 +163,7 @@ def test_higher_ballot_from_non_member_is_ignored() -> None:
 
 
 def test_refused_pre_vote_is_retried_with_higher_ballot() -> None:
-    """A refused pre-vote answers Refuse(promised), and that is enough to do better at once."""
+    """The refusal carries the promised ballot, so the retry needs no timeout."""
     paxos = core()
     paxos.tick(260)
     settle(paxos)
@@ -174,7 +172,7 @@ def test_refused_pre_vote_is_retried_with_higher_ballot() -> None:
 
 
 def test_refused_candidate_catches_up() -> None:
-    """A replica that was removed, or missed much, finds out though nobody votes for it."""
+    """A replica that was removed or is far behind learns this even though it gets no votes."""
     bench = Bench(3)
     bench.elect(1)
     bench.isolate(3)
@@ -188,7 +186,6 @@ def test_refused_candidate_catches_up() -> None:
 
 
 def test_candidate_becomes_follower_on_heartbeat() -> None:
-    """A pre-vote changed nothing, so there is nothing to take back."""
     paxos = core(durable=Durable(promised=Ballot(3, 2)))
     paxos.tick(260)
     settle(paxos)
@@ -199,7 +196,7 @@ def test_candidate_becomes_follower_on_heartbeat() -> None:
 
 
 def test_simultaneous_candidates_elect_one_leader() -> None:
-    """Two replicas that stand at the same time: the higher ballot is promised, by the other one too."""
+    """Both end up promising the higher ballot."""
     bench = Bench(3)
     for replica in (1, 2):
         bench[replica]._election.deadline_ms = 0
@@ -209,7 +206,6 @@ def test_simultaneous_candidates_elect_one_leader() -> None:
 
 
 def test_failed_candidacy_retries_with_pre_vote() -> None:
-    """Nobody answered: the next attempt asks before it changes anything."""
     bench = Bench(3)
     bench.isolate(1)
     bench[1]._election.deadline_ms = 0
@@ -221,7 +217,7 @@ def test_failed_candidacy_retries_with_pre_vote() -> None:
 
 
 def test_group_elects_leader_after_failed_transfer() -> None:
-    """The target stood and got no quorum; the group finds a leader all the same."""
+    """The target becomes a candidate but gets no quorum."""
     bench = Bench(3)
     paxos = bench.elect(1)
     paxos.hand_over()
@@ -231,24 +227,23 @@ def test_group_elects_leader_after_failed_transfer() -> None:
     assert bench.leader() in {1, 2, 3}
 
 
-# --- handing over
+# --- hand-over
 
 
 def test_hand_over_waits_for_up_to_date_follower() -> None:
-    """SIGTERM: nothing new is proposed, and the next leader starts at once, without a timeout or a pre-vote."""
+    """The leader proposes nothing new, and its successor starts without a timeout or a pre-vote."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.propose(1, b"a")
     paxos.hand_over()
     assert paxos.propose(b"b") is None
-    paxos.hand_over()  # a second word changes nothing
+    paxos.hand_over()  # a second call changes nothing
     bench.pump()
     assert bench.leader() in {2, 3}
     assert all(value == [b"a"] for value in (bench.nodes[bench.leader()].values,))
 
 
 def test_hand_over_steps_down_after_timeout() -> None:
-    """A leader that has to go goes, with or without somebody to follow it."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.nodes[2].holds_disk = bench.nodes[3].holds_disk = True
@@ -262,7 +257,6 @@ def test_hand_over_steps_down_after_timeout() -> None:
 
 
 def test_hand_over_without_live_follower_only_steps_down() -> None:
-    """No follower was heard lately: nobody can be asked, so the leader only stops leading."""
     bench = Bench(3)
     paxos = bench.elect(1)
     for follower in paxos._leadership.followers.values():
@@ -276,17 +270,15 @@ def test_hand_over_without_live_follower_only_steps_down() -> None:
 
 
 def test_hand_over_in_single_replica_group_is_noop() -> None:
-    """It goes on until it is stopped."""
     bench = Bench(1)
     bench.run(100)
     bench[1].hand_over()
     assert bench[1].propose(b"a") is not None
-    core().hand_over()  # and a follower has nothing to hand over
+    core().hand_over()  # it does nothing on a follower either
 
 
 @pytest.mark.parametrize("old", [Ballot(2, 3), Ballot(3, 1)])
 def test_take_over_from_old_leader_is_ignored(old: Ballot) -> None:
-    """Only the leader that is followed can give its leadership away."""
     paxos = core()
     paxos.step(2, accept((3, 2), 1, beat=1))
     settle(paxos)
@@ -298,7 +290,7 @@ def test_take_over_from_old_leader_is_ignored(old: Ballot) -> None:
 
 
 def test_leader_with_hung_disk_hands_over() -> None:
-    """A hung disk hands leadership over: the leader still beats, so nobody else would ever take it."""
+    """It still sends heartbeats, so no follower would start an election."""
     bench = Bench(3)
     bench.elect(1)
     bench.nodes[1].holds_disk = True
@@ -312,7 +304,7 @@ def test_leader_with_hung_disk_hands_over() -> None:
 
 
 def test_replica_with_hung_disk_does_not_become_candidate() -> None:
-    """No promise of it can become durable; it leaves it to the others."""
+    """Its promise could never become durable."""
     bench = Bench(3)
     bench[1].step(2, accept((1, 2), 1, b"a"))
     bench.nodes[1].holds_disk = True
@@ -323,11 +315,11 @@ def test_replica_with_hung_disk_does_not_become_candidate() -> None:
     assert bench[1].role is Role.FOLLOWER
 
 
-# --- standing still
+# --- pauses
 
 
 def test_first_tick_after_pause_does_not_change_role() -> None:
-    """It was late, not the others: neither does the leader step down nor the follower stand at its first tick."""
+    """The silence was caused by its own pause, so a leader does not step down and a follower starts no election."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.now_ms += 10_000
@@ -339,7 +331,6 @@ def test_first_tick_after_pause_does_not_change_role() -> None:
 
 
 def test_tick_with_same_or_earlier_time_is_noop() -> None:
-    """tick() may be called at any time, any number of times."""
     bench = Bench(3)
     paxos = bench.elect(1)
     wake = paxos.wake_ms
@@ -350,7 +341,7 @@ def test_tick_with_same_or_earlier_time_is_noop() -> None:
 
 
 def test_wake_ms_is_set_for_every_role() -> None:
-    """An idle replica sleeps: heartbeats and timeouts only."""
+    """An idle replica wakes only for heartbeats and timeouts."""
     bench = Bench(3, learners=1)
     paxos = bench.elect(1)
     assert bench.now_ms < paxos.wake_ms <= bench.now_ms + 100
@@ -371,10 +362,7 @@ def test_wake_ms_is_set_for_every_role() -> None:
 
 
 def test_read_is_not_confirmed_by_earlier_heartbeat_round() -> None:
-    """A read is confirmed by a heartbeat round that *started after* it arrived.
-
-    The round of before may have passed its voters before another leader was elected and answered a write.
-    """
+    """Voters may have answered the earlier round before another leader was elected and completed a write."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.tick(110)
@@ -392,7 +380,7 @@ def test_read_is_not_confirmed_by_earlier_heartbeat_round() -> None:
 
 
 def test_read_is_not_confirmed_by_non_heartbeat_acknowledgement() -> None:
-    """It may have left before the round began, from one that has promised another leader since."""
+    """It may have been sent before the round began, by a follower that has since promised another leader."""
     bench = Bench(3)
     paxos = bench.elect(1)
     bench.propose(1, b"written")
@@ -407,7 +395,6 @@ def test_read_is_not_confirmed_by_non_heartbeat_acknowledgement() -> None:
 
 
 def test_one_heartbeat_round_confirms_all_pending_reads() -> None:
-    """So reads cost one message a round, however many there are."""
     bench = Bench(3)
     paxos = bench.elect(1)
     for token in range(5):
@@ -419,7 +406,6 @@ def test_one_heartbeat_round_confirms_all_pending_reads() -> None:
 
 
 def test_read_confirmation_counts_distinct_voters() -> None:
-    """One follower that answers twice is one voter."""
     bench = Bench(5)
     paxos = bench.elect(1)
     paxos.confirm("read")
@@ -432,7 +418,6 @@ def test_read_confirmation_counts_distinct_voters() -> None:
 
 
 def test_read_confirmation_does_not_wait_for_disk() -> None:
-    """Reads go on while every disk is slow."""
     bench = Bench(3)
     paxos = bench.elect(1)
     for node in bench.nodes.values():
@@ -445,7 +430,7 @@ def test_read_confirmation_does_not_wait_for_disk() -> None:
 
 
 def test_election_timeout_is_randomized_for_each_attempt() -> None:
-    """Two that have drawn alike would stand at the same moments for ever, and neither would be elected."""
+    """Otherwise two replicas with equal timeouts could collide in every election."""
     draws = iter([0.1, 0.2, 0.3, 0.4, 0.5])
     election = Election(TIMING, lambda: next(draws), 0)
     deadlines = []
@@ -458,7 +443,6 @@ def test_election_timeout_is_randomized_for_each_attempt() -> None:
 
 
 def test_pending_reads_fail_when_leader_is_deposed() -> None:
-    """Whoever asked is told, whether its round had begun or not, and asks elsewhere."""
     bench = Bench(3)
     paxos = bench.elect(1)
     paxos.confirm("begun")
@@ -470,9 +454,7 @@ def test_pending_reads_fail_when_leader_is_deposed() -> None:
 
 
 def test_pending_reads_fail_when_leader_renews_ballot() -> None:
-    """It may lead again at once; but its heartbeats are counted anew, so what waits for an old one would be answered
-    by one that says nothing, or block all who ask later.
-    """
+    """Heartbeat numbers restart with the new ballot, so an old round could be confirmed wrongly or block later ones."""
     bench = Bench(3)
     paxos = bench.elect(1)
     paxos.confirm("begun")
@@ -484,7 +466,7 @@ def test_pending_reads_fail_when_leader_renews_ballot() -> None:
 
 
 def test_deposed_leader_confirms_no_reads() -> None:
-    """No leader-lease reads: a leader cut off from the group does not know that it is one no longer."""
+    """An isolated leader does not know that it was deposed."""
     bench = Bench(3)
     old = bench.elect(1)
     bench.isolate(1)
@@ -501,7 +483,6 @@ def test_deposed_leader_confirms_no_reads() -> None:
 
 
 def test_single_replica_confirms_reads_alone() -> None:
-    """There is nobody else to ask."""
     bench = Bench(1)
     bench.run(60)
     assert bench[1].confirm("read")
@@ -510,7 +491,6 @@ def test_single_replica_confirms_reads_alone() -> None:
 
 
 def test_single_replica_leads_immediately_and_chooses_on_sync() -> None:
-    """A group of one: each proposal is chosen when it is on disk, not before."""
     paxos = core(1, (1,))
     paxos.tick(1)
     settle(paxos)
@@ -523,7 +503,7 @@ def test_single_replica_leads_immediately_and_chooses_on_sync() -> None:
 
 
 def test_single_replica_reproposes_its_log_after_restart() -> None:
-    """Its tail may have been chosen, so it proposes all of it again."""
+    """Its last entries may have been chosen."""
     durable = Durable(promised=Ballot(1, 1), entries=(entry(1, (1, 1), b"a"), entry(2, (1, 1), b"b")), chosen=1)
     paxos = core(1, (1,), durable)
     first = paxos.take()
@@ -538,7 +518,6 @@ def test_single_replica_reproposes_its_log_after_restart() -> None:
 
 
 def test_learner_ignores_take_over() -> None:
-    """A leader that mistook it for a voter asks in vain."""
     paxos = core(9, (1, 2, 3))
     paxos.step(2, accept((3, 2), 1, beat=1))
     settle(paxos)
@@ -548,7 +527,6 @@ def test_learner_ignores_take_over() -> None:
 
 
 def test_pre_vote_grant_from_non_member_is_ignored() -> None:
-    """The proposer checks who votes, in the pre-vote as well."""
     paxos = core()
     paxos.tick(260)
     ballot = only(paxos.take().send_now, PreVote)[0].ballot
@@ -557,7 +535,7 @@ def test_pre_vote_grant_from_non_member_is_ignored() -> None:
 
 
 def test_pre_vote_restarts_when_catch_up_raises_promise() -> None:
-    """What it asked for would not be above its own promise any more."""
+    """Its ballot is no longer above its own promise."""
     paxos = core()
     paxos.tick(260)
     ballot = only(paxos.take().send_now, PreVote)[0].ballot
@@ -568,7 +546,7 @@ def test_pre_vote_restarts_when_catch_up_raises_promise() -> None:
 
 
 def test_leader_ignores_refusal_at_its_own_ballot() -> None:
-    """A late answer to the pre-vote that it won: phase 1 once more would stop everybody for nothing."""
+    """This is a late reply to the pre-vote that it won. Repeating phase 1 would stall the group needlessly."""
     bench = Bench(3)
     leader = bench.elect(1)
     ballot = leader.ballot

@@ -19,14 +19,14 @@ from tests.replicas.paxos.harness import configuration, settle
 
 TIMING = Timing(heartbeat_ms=200, election_ms=600)
 RESENT_MS = 200
-"""TCP waits for so long at least, and for a round trip, before it sends again what was lost."""
+"""TCP waits at least this long, plus a round trip, before it retransmits."""
 HOUR_MS = 3_600_000
 DISTANCES_MS = [1, 10, 75]
-"""One way: three rooms, three zones, and as far as operations.md promises that nothing has to be set."""
+"""One-way latencies: between rooms, between zones, and the most that operations.md supports with the defaults."""
 
 
 class Far:
-    """Three replicas that nobody asks for anything."""
+    """Three idle replicas on slow links."""
 
     def __init__(self, one_way_ms: int, lose: float) -> None:
         self.one_way_ms = one_way_ms
@@ -49,13 +49,13 @@ class Far:
         self._sent = 0
 
     def run(self, span_ms: int) -> None:
-        """So long, or until there is another leader than before."""
+        """Runs for that long, or until the leader changes."""
         end_ms = self.now_ms + span_ms
         while self.now_ms < end_ms:
             self.step()
 
     def step(self) -> None:
-        """The next thing that happens."""
+        """Processes the next event."""
         wake_ms, woken = min((paxos.wake_ms, number) for number, paxos in self.replicas.items())
         if self._flight and self._flight[0][0] <= wake_ms:
             at_ms, _, source, target, message = heappop(self._flight)
@@ -80,7 +80,7 @@ class Far:
             heappush(self._flight, (at_ms, self._sent, source, target, message))
 
     def leader(self) -> int:
-        """Runs until there is one that can serve; who it is."""
+        """Runs until a leader is ready, and returns its id."""
         while not (ready := [number for number, paxos in self.replicas.items() if paxos.ready]):
             self.step()
         return ready[0]
@@ -97,7 +97,7 @@ def keeps_its_leader(one_way_ms: int, lose: float, span_ms: int) -> None:
 
 @pytest.mark.parametrize("one_way_ms", DISTANCES_MS)
 def test_idle_group_keeps_leader_despite_packet_loss(one_way_ms: int) -> None:
-    """Though each hundredth packet is lost, and all that follows on its connection waits for it."""
+    """One packet in a hundred is lost, and delays everything behind it on its connection."""
     keeps_its_leader(one_way_ms, 0.01, HOUR_MS // 4)
 
 
@@ -115,4 +115,4 @@ def test_dead_leader_is_replaced_within_two_seconds(one_way_ms: int) -> None:
         far.leader()
         assert far.now_ms - began_ms <= 2000
         far.replicas[died] = dead
-        far.run(2000)  # until it knows that it leads no more
+        far.run(2000)  # until it knows that it was deposed

@@ -21,12 +21,12 @@ TTL_MS = 10_000
 
 
 class Group:
-    """`size` replicas of which `lead(n)` makes one the leader."""
+    """A group of `size` replicas. `leader()` runs it until one of them leads."""
 
     def __init__(
         self, size: int = 3, timing: Timing | None = None, *, version: int = 0, on_demand: bool = False
     ) -> None:
-        """`version`: the machine version that it begins with; it goes on to the newest by itself."""
+        """`version` is the initial machine version, from which the group upgrades by itself."""
         members = tuple(Member(i, f"r{i}", b"%d" % i) for i in range(1, size + 1))
         configuration = Configuration(
             "test", 1, members, Limits(machine_version=version).to_settings() if version else b""
@@ -54,7 +54,7 @@ class Group:
         }
         self.cut: set[tuple[int, int]] = set()
         self.held: set[type] = set()
-        """Messages between replicas of these classes stay in `queue` until they are let go."""
+        """Peer messages of these classes stay in `queue` until their class is removed from this set."""
         self.queue: deque[tuple[int, int, Any]] = deque()
         self.outputs: dict[int, list[ReplicaOutput]] = {number: [] for number in self.replicas}
         self.said: dict[int, list[Any]] = {}
@@ -64,7 +64,7 @@ class Group:
     # --- members
 
     def ask(self, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
-        """An operator's query about members to one replica, and its answer."""
+        """Sends a `members.*` query to one replica, and returns the answer."""
         self._asked += 1
         self.say(number, -1, wire.Query(self._asked, f"members.{query_name}", arguments))
         answers = [message for message in self.said.get(-1, []) if isinstance(message, wire.Answer)]
@@ -72,7 +72,7 @@ class Group:
         return dict(answers[-1].value)
 
     def until_done(self, number: int, query_name: str, *arguments: Any) -> str:
-        """Asks until it is done; what it says."""
+        """Repeats the query until it is done, and returns its message."""
         for _ in range(500):
             answer = self.ask(number, query_name, *arguments)
             assert not answer.get("refused"), answer
@@ -82,7 +82,7 @@ class Group:
         raise AssertionError(answer)
 
     def join(self, name: str, *, replaces: str = "") -> int:
-        """A learner asks to be let in, and starts with what it is told; its id."""
+        """Admits and starts a learner, and returns its id."""
         incarnation = name.encode()
         for _ in range(500):
             answer = self.ask(self.leader(), "join", name, incarnation, replaces, 0)
@@ -95,7 +95,7 @@ class Group:
         return admission.replica
 
     def start(self, admission: Admission) -> None:
-        """A learner's process, with nothing on its disk but what it was told."""
+        """Starts a learner whose disk holds only its admission."""
         self.outputs.setdefault(admission.replica, [])
         self.replicas[admission.replica] = Replica(
             paxos=Paxos(
@@ -115,17 +115,17 @@ class Group:
         )
 
     def isolate(self, *numbers: int) -> None:
-        """Nothing of theirs arrives, and nothing reaches them."""
+        """Cuts all links to and from these replicas."""
         self.cut |= {pair for one in numbers for other in self.replicas for pair in ((one, other), (other, one))}
 
     def members(self, number: int) -> tuple[int, ...]:
-        """Who votes, as that replica knows it."""
+        """The voters, according to that replica."""
         return self.replicas[number].paxos.configuration.ids
 
     # --- time and messages
 
     def take(self, number: int) -> None:
-        """What this replica asks for is done; its disk is never slow."""
+        """Carries out this replica's output. Syncs complete at once."""
         replica = self.replicas[number]
         while True:
             output = replica.take()
@@ -142,7 +142,7 @@ class Group:
             replica.synced(output.batch)
 
     def settle(self) -> None:
-        """Everything that is on its way arrives, and whatever comes of it."""
+        """Delivers all messages in flight, and those that follow from them."""
         for number in self.replicas:
             self.take(number)
         while any(type(message) not in self.held for _, _, message in self.queue):
@@ -154,7 +154,7 @@ class Group:
                 self.take(target)
 
     def pass_ms(self, span_ms: int, *, step_ms: int = 20) -> None:
-        """Time passes in small steps, as it does where nobody is paused."""
+        """Advances the clock in steps small enough not to count as a pause."""
         for _ in range(0, span_ms, step_ms):
             self.now_ms += step_ms
             for replica in self.replicas.values():
@@ -162,7 +162,7 @@ class Group:
             self.settle()
 
     def leader(self) -> int:
-        """Let time pass until a leader serves; its number."""
+        """Advances the clock until a leader serves, and returns its id."""
         for _ in range(500):
             serving = [number for number, replica in self.replicas.items() if replica._leadership is not None]
             if serving:
@@ -173,19 +173,19 @@ class Group:
     # --- clients
 
     def say(self, number: int, connection: int, message: Any) -> None:
-        """A client on `connection` says something to a replica, and everything that follows from it happens."""
+        """Sends a client's message to a replica, and delivers everything that follows from it."""
         self.replicas[number].on_client_message(connection, message, codec.encode(message))
         self.settle()
 
     def open(self, number: int, connection: int) -> int:
-        """A session, opened there; its id."""
+        """Opens a session at that replica, and returns its id."""
         self.say(number, connection, wire.Open(b"nonce %d" % connection, TTL_MS, "test", "a test"))
         return next(message.session for message in self.said[connection] if isinstance(message, wire.Opened))
 
     def attach(self, number: int, connection: int, session: int, kind: str = "Lock", *arguments: Any) -> None:
-        """Handle 1 of the session means the object called "x"."""
+        """Attaches handle 1 of the session to the object "x"."""
         self.say(number, connection, wire.Attach(session, 1, "test", "x", kind, arguments, 0, True))
 
     def replies(self, connection: int) -> list[wire.Reply]:
-        """What calls were answered on that connection, so far."""
+        """The replies sent on that connection so far."""
         return [message for message in self.said.get(connection, []) if isinstance(message, wire.Reply)]

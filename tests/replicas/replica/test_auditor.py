@@ -16,7 +16,7 @@ from tests.replicas.replica.harness import Group
 
 
 class Grown(Group):
-    """One that has something in it: a lock called "x" that is held, and another one that is called often."""
+    """A group with some state: a held lock "x", and a second lock that is called often."""
 
     def __init__(self, size: int = 3) -> None:
         super().__init__(size)
@@ -33,25 +33,25 @@ class Grown(Group):
         self.say(self.chief, 7, wire.Attach(self.session, handle, "test", name, "Lock", (), 0, True))
 
     def call(self, handle: int, operation: str, *arguments: object) -> None:
-        """A call whose answer is there at once."""
+        """Makes a call that is answered at once."""
         self.number += 1
         before = len(self.replies(7))
         self.say(self.chief, 7, wire.Call(self.session, 1, self.number, handle, operation, arguments, False))
         assert len(self.replies(7)) == before + 1
 
     def use(self, times: int = 1) -> None:
-        """The other lock is called: something is applied, and nothing of what may be spoilt is touched."""
+        """Calls the second lock, so that entries are applied without touching the corrupted objects."""
         for _ in range(times):
             self.call(2, "acquire", True, 1)
             self.call(2, "release", None)
 
     def later(self, span_ms: int = AUDIT_MS + 500) -> None:
-        """There is an audit, and time to look at it."""
+        """Causes an audit, and lets it finish."""
         self.use()
         self.rest(span_ms)
 
     def rest(self, span_ms: int) -> None:
-        """Time passes, and the clients are heard of."""
+        """Advances the clock while the clients send keepalives."""
         for _ in range(0, span_ms, 500):
             for connection, (replica, session) in self.clients.items():
                 if connection not in self.disconnected:
@@ -62,7 +62,7 @@ class Grown(Group):
         return self.replicas[replica].machine.registry.objects["test", name]
 
     def outcomes(self) -> dict[int, str]:
-        """By replica, what was found against it by itself."""
+        """The corruption that each replica has found in its own state."""
         return {
             number: output.outcome for number, outputs in self.outputs.items() for output in outputs if output.outcome
         }
@@ -76,13 +76,13 @@ PIECE = 24
 
 @pytest.fixture
 def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An audit looks at so little that a few objects take several."""
+    """Makes audits so small that a few objects need several."""
     monkeypatch.setattr(auditor, "PIECE", PIECE)
     monkeypatch.setattr(auditor, "HUNT_PIECE", 2 * PIECE)
 
 
 def sent(group: Group) -> int:
-    """How many accounts were told so far, by all."""
+    """The number of digest messages that all replicas have sent."""
     return sum(
         isinstance(message, AuditDigests)
         for outputs in group.outputs.values()
@@ -94,7 +94,7 @@ def sent(group: Group) -> int:
 @pytest.mark.parametrize("size", [3, 5])
 @pytest.mark.parametrize("leads", [True, False])
 def test_audit_names_corrupt_replica_and_object(size: int, leads: bool) -> None:
-    """Although nobody has touched the object since, so that nothing it said was wrong yet."""
+    """The object is unused, so it has not given a wrong reply yet."""
     group = Grown(size)
     victim = group.chief if leads else group.chief % size + 1
     group.later()
@@ -116,7 +116,7 @@ def test_audit_names_corrupt_replica_and_object(size: int, leads: bool) -> None:
 
 
 def test_audit_names_corrupt_object_that_is_in_use() -> None:
-    """Its wrong answers differ as well, and it is still the object that is named first."""
+    """Its replies differ as well, but the report names the object first."""
     group = Grown()
     victim = group.chief % 3 + 1
     group.object(victim, "often").fence += 5  # type: ignore[attr-defined]
@@ -127,7 +127,7 @@ def test_audit_names_corrupt_object_that_is_in_use() -> None:
 
 @pytest.mark.usefixtures("small_pieces")
 def test_corruption_among_many_objects_is_found_within_a_round() -> None:
-    """A piece of them an audit, for each AUDIT_ENTRIES entries or AUDIT_MS."""
+    """Each audit covers some objects, and one runs every AUDIT_ENTRIES entries or AUDIT_MS."""
     group = Grown()
     for number in range(2 * PIECE):
         group.attach_to(10 + number, f"l{number}")
@@ -154,7 +154,7 @@ def test_busy_leader_audits_by_entry_count() -> None:
 
 
 def test_idle_or_single_member_group_does_not_audit() -> None:
-    """An idle group writes nothing to its disks; and a group of one has nobody to compare with."""
+    """An idle group writes nothing to its disks, and a single replica has no peer to compare with."""
     group = Grown()
     group.later()
     before, applied = sent(group), group.replicas[group.chief].machine.applied
@@ -167,7 +167,7 @@ def test_idle_or_single_member_group_does_not_audit() -> None:
 
 
 def test_two_differing_replicas_warn_and_continue() -> None:
-    """Both go on, and both say so, once: to stop either would end the group, and may end the one that is right."""
+    """Each warns once. Stopping either would stop the group, and might stop the correct one."""
     group = Grown(2)
     group.object(1).fence += 1  # type: ignore[attr-defined]
     for _ in range(3):
@@ -203,7 +203,7 @@ def test_three_differing_replicas_are_reported() -> None:
 
 
 def test_audit_finds_two_replicas_corrupt_in_different_objects() -> None:
-    """Part by part there is a majority against each of them."""
+    """For each part, a majority disagrees with the corrupt replica."""
     group = Grown(5)
     first, second, *_ = (number for number in group.replicas if number != group.chief)
     group.object(first).fence += 1  # type: ignore[attr-defined]
@@ -227,7 +227,7 @@ def test_learner_is_audited() -> None:
 
 
 def test_replica_with_other_digest_format_is_not_compared() -> None:
-    """While a group is upgraded replica by replica, old and new must not take each other for wrong."""
+    """Formats differ during a rolling upgrade."""
     group = Grown()
     other = group.chief % 3 + 1
     group.object(other).fence += 1  # type: ignore[attr-defined]
@@ -245,7 +245,7 @@ def test_replica_with_other_digest_format_is_not_compared() -> None:
 
 
 def test_replica_that_caught_up_is_not_marked_corrupt() -> None:
-    """What it missed it applies, audits included; of slots that nobody remembers there is nothing to say."""
+    """It also applies the audits that it missed, for which its peers no longer have digests."""
     group = Grown()
     away = group.chief % 3 + 1
     group.isolate(away)
@@ -260,7 +260,7 @@ def test_replica_that_caught_up_is_not_marked_corrupt() -> None:
 
 
 def test_peer_digests_arriving_before_own_are_kept() -> None:
-    """A follower that applies late hears of a slot before it has looked at it itself; later nobody says it again."""
+    """A lagging follower receives them before it applies the audit, and they are not sent again."""
     group = Grown()
     late = group.chief % 3 + 1
     for _ in range(KEPT + 1):
@@ -298,11 +298,11 @@ def test_corruption_mark_round_trips_and_rejects_other_records() -> None:
         assert CorruptionMark.decode(other) is None
 
 
-# --- an object that has done harm before its turn came ----------------------------------------------------------------
+# --- an object that gave a wrong reply before it was audited ----------------------------------------------------------
 
 
 def harmed(leads: bool) -> tuple[Grown, int]:
-    """Among so many objects that it takes several audits, one has answered wrongly in one replica; and that replica."""
+    """A group with enough objects for several audits, and a replica on which one of them has given a wrong reply."""
     group = Grown()
     for number in range(3 * PIECE):
         group.attach_to(10 + number, f"l{number}")
@@ -319,7 +319,7 @@ def harmed(leads: bool) -> tuple[Grown, int]:
 @pytest.mark.usefixtures("small_pieces")
 @pytest.mark.parametrize("leads", [True, False])
 def test_diverged_replica_refuses_clients_while_locating_object(leads: bool) -> None:
-    """That replica is known to be wrong long before the round comes by the object: until then it serves nobody."""
+    """The replica is known to be corrupt long before an audit reaches the object."""
     group, victim = harmed(leads)
     group.clients[9] = (victim, group.open(victim, 9))
     group.rest(AUDIT_MS + 500)
@@ -341,7 +341,7 @@ def test_diverged_replica_refuses_clients_while_locating_object(leads: bool) -> 
 
 @pytest.mark.usefixtures("small_pieces")
 def test_diverged_replica_is_marked_even_if_no_object_differs() -> None:
-    """The object has gone meanwhile: only the answers differ, for ever."""
+    """The object has been dropped, and only the digest of the replies still differs."""
     group, victim = harmed(leads=False)
     late = group.object(victim, "late")
     late.owner, late.count = None, 0  # type: ignore[attr-defined]

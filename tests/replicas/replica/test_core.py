@@ -15,20 +15,20 @@ from tests.replicas.replica.harness import TTL_MS, Group
 
 
 def other_than(leader: int, *more: int) -> int:
-    """A replica that is neither."""
+    """A replica that is none of these."""
     return next(number for number in (1, 2, 3) if number not in (leader, *more))
 
 
 def has_alive(group: Group, connection: int, beat: int) -> bool:
-    """Whether that keepalive was acknowledged there."""
+    """Whether that keepalive was acknowledged on that connection."""
     return any(isinstance(said, wire.Alive) and said.beat == beat for said in group.said.get(connection, []))
 
 
-# --- passing on
+# --- forwarding
 
 
 def test_call_through_follower_is_answered_by_follower() -> None:
-    """Clients work through any replica, and the one that holds the connection answers from its own apply."""
+    """The follower replies when it applies the entry itself."""
     group = Group()
     follower = other_than(group.leader())
     session = group.open(follower, 7)
@@ -38,7 +38,7 @@ def test_call_through_follower_is_answered_by_follower() -> None:
 
 
 def test_command_forwarded_to_dead_leader_is_resent() -> None:
-    """A follower keeps what it passed on until it has applied it, and passes it on again to every new leader."""
+    """A follower keeps a command until it has applied it, and forwards it to each new leader."""
     group = Group()
     leader = group.leader()
     follower = other_than(leader)
@@ -53,7 +53,7 @@ def test_command_forwarded_to_dead_leader_is_resent() -> None:
 
 
 def test_pending_commands_go_to_new_leader_immediately() -> None:
-    """Not only when the stream to it has run dry: a client behind a follower waits for the election and no longer."""
+    """A follower's client waits only for the election, not for the stream's retry timeout."""
     group = Group()
     leader = group.leader()
     follower = max(number for number in group.replicas if number != leader)
@@ -70,7 +70,7 @@ def test_pending_commands_go_to_new_leader_immediately() -> None:
 
 
 def test_lost_forward_is_retried() -> None:
-    """The link may lose it without anybody noticing: the follower asks again when apply has not seen it for long."""
+    """A link may lose it silently, so the follower resends a command that stays unapplied."""
     group = Group()
     follower = other_than(group.leader())
     session = group.open(follower, 7)
@@ -84,7 +84,7 @@ def test_lost_forward_is_retried() -> None:
 
 
 def test_forwarded_commands_stay_ordered_after_loss() -> None:
-    """The Attach is lost on the link and the Call is not: apply would not know the handle."""
+    """The Attach is lost and the Call is not. Applied first, the Call would have an unknown handle."""
     group = Group()
     leader = group.leader()
     follower = other_than(leader)
@@ -99,7 +99,7 @@ def test_forwarded_commands_stay_ordered_after_loss() -> None:
 
 
 def test_forwarding_gap_triggers_immediate_resend() -> None:
-    """The first call of a client that has lost an earlier word does not wait until the word is said again."""
+    """A call after a lost message does not wait for the retry timeout."""
     group = Group()
     leader = group.leader()
     follower = other_than(leader)
@@ -115,7 +115,7 @@ def test_forwarding_gap_triggers_immediate_resend() -> None:
 
 
 def test_duplicate_call_after_reconnect_is_applied_once() -> None:
-    """Sent to two replicas, across a reconnect: one grant, two answers."""
+    """The call is sent to two replicas, and gives one grant and two replies."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -130,7 +130,7 @@ def test_duplicate_call_after_reconnect_is_applied_once() -> None:
     assert group.replicas[leader].machine.fence == 1
 
 
-# --- who may speak for a session
+# --- which connection may use a session
 
 
 def test_call_for_another_session_disconnects_client() -> None:
@@ -144,7 +144,7 @@ def test_call_for_another_session_disconnects_client() -> None:
 
 
 def test_resume_with_wrong_nonce_is_rejected() -> None:
-    """The session's own client goes on; whoever guessed is told, and nobody else."""
+    """Only the sender is told, and the session's own client continues."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -158,7 +158,7 @@ def test_resume_with_wrong_nonce_is_rejected() -> None:
 
 @pytest.mark.parametrize("how", ["open", "resume"])
 def test_session_on_new_connection_drops_old_connection(how: str) -> None:
-    """A client whose Open was not answered in time says it again on a new connection, as others say their Resume."""
+    """A client repeats an unanswered Open on a new connection, just as it does a Resume."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -172,7 +172,7 @@ def test_session_on_new_connection_drops_old_connection(how: str) -> None:
 
 
 def test_lagging_follower_does_not_reject_new_session() -> None:
-    """A follower that lags must not call a session unknown that was just opened elsewhere."""
+    """The session was just opened at another replica."""
     group = Group()
     leader = group.leader()
     follower = other_than(leader)
@@ -231,13 +231,13 @@ def test_silent_session_expires_and_its_lock_passes_on() -> None:
 
 
 def test_keepalive_is_not_acknowledged_after_expiry_is_proposed() -> None:
-    """The client would believe in a lease that the log is about to end."""
+    """Otherwise the client would trust a lease that the log is about to end."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
     replica = group.replicas[leader]
     group.pass_ms(TTL_MS - 100)
-    # In one turn: the look at the leases finds this one over, and then its keepalive arrives after all.
+    # In one iteration, the lease is found to have run out, and then its keepalive arrives.
     replica.tick(group.now_ms + 110)
     group.say(leader, 7, wire.Keepalive(session, 1))
     assert not has_alive(group, 7, 1)
@@ -246,10 +246,7 @@ def test_keepalive_is_not_acknowledged_after_expiry_is_proposed() -> None:
 
 @pytest.mark.parametrize("dies", [False, True])
 def test_resume_chosen_before_expire_keeps_session(dies: bool) -> None:
-    """Resume raises the epoch; the Expire that names the old one is ignored, and the session is not doomed for ever.
-
-    Nor does it live for ever, if nothing more is heard of its client.
-    """
+    """Resume raises the epoch, so the Expire is ignored. The session still expires later if its client stays silent."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -261,7 +258,7 @@ def test_resume_chosen_before_expire_keeps_session(dies: bool) -> None:
     forwards = [held for held in group.queue if isinstance(held[2], Forward)]
     group.queue.clear()
     group.held = set()
-    # In one turn: the Resume arrives, and then the look at the leases finds this one over.
+    # In one iteration, the Resume arrives, and then the lease is found to have run out.
     replica.on_peer_message(follower, forwards[0][2])
     replica.tick(group.now_ms + 110)
     group.settle()
@@ -294,7 +291,6 @@ def test_new_leader_grants_full_lease() -> None:
 
 
 def test_expire_from_deposed_leader_is_ignored() -> None:
-    """Its Expire names a ballot that is not in force any more when it is chosen."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -314,7 +310,7 @@ def test_expire_from_deposed_leader_is_ignored() -> None:
 
 
 def test_leader_pause_does_not_expire_sessions() -> None:
-    """It was not listening: the pause is added to every deadline, and the sockets are drained first."""
+    """The pause is added to every deadline, and the sockets are drained first."""
     group = Group(size=1)
     leader = group.leader()
     session = group.open(leader, 7)
@@ -329,7 +325,7 @@ def test_leader_pause_does_not_expire_sessions() -> None:
 
 @pytest.mark.parametrize("heartbeat_ms", [100, 200, 500, 2_000])
 def test_idle_time_between_heartbeats_is_not_a_pause(heartbeat_ms: int) -> None:
-    """In an idle group nothing else wakes it: a lease runs on meanwhile, and ends when it has run out."""
+    """In an idle group only heartbeats wake the leader, and leases must still run out."""
     group = Group(size=1, timing=Timing(heartbeat_ms=heartbeat_ms, election_ms=3 * heartbeat_ms))
     leader = group.leader()
     replica = group.replicas[leader]
@@ -344,7 +340,7 @@ def test_idle_time_between_heartbeats_is_not_a_pause(heartbeat_ms: int) -> None:
 
 
 def test_leader_pause_does_not_reset_namespaces() -> None:
-    """Nor was anybody able to come back to it meanwhile."""
+    """No session could return to them during the pause."""
     group = Group(size=1)
     leader = group.leader()
     session = group.open(leader, 7)
@@ -362,7 +358,6 @@ def test_leader_pause_does_not_reset_namespaces() -> None:
 
 
 def test_keepalive_through_follower_needs_leader_confirmation() -> None:
-    """A keepalive through a follower is acknowledged by the leader's round, not by the follower's opinion."""
     group = Group()
     follower = other_than(group.leader())
     session = group.open(follower, 7)
@@ -381,7 +376,7 @@ def test_keepalive_through_follower_needs_leader_confirmation() -> None:
 
 
 def test_read_sees_earlier_write_of_its_session() -> None:
-    """Both came in one turn: the write is not applied yet when the read comes."""
+    """Both arrive in one iteration, so the write is not applied yet when the read arrives."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -395,7 +390,7 @@ def test_read_sees_earlier_write_of_its_session() -> None:
 
 
 def test_leader_without_quorum_answers_no_read() -> None:
-    """No leader-lease reads: a successor may have been elected, and the value changed."""
+    """A successor may have been elected, and the value changed."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -413,7 +408,7 @@ def test_leader_without_quorum_answers_no_read() -> None:
 @pytest.mark.parametrize("successor", ["known at once", "unknown"])
 @pytest.mark.parametrize("when", ["asked", "confirmed in that very turn", "confirmed too early"])
 def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> None:
-    """It goes through the log then. Its client has heard nothing of the leader's end and says it to nobody else."""
+    """The read goes through the log instead. Its client does not know of the change, and would not resend it."""
     group = Group()
     leader = group.leader()
     other = other_than(leader)
@@ -429,7 +424,7 @@ def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> 
     group.queue.clear()
     if when != "asked":
         for source, answer in answers:
-            replica.on_peer_message(source, answer._replace(upto=replica.paxos.chosen))  # their disks are not as fast
+            replica.on_peer_message(source, answer._replace(upto=replica.paxos.chosen))  # their disks are slower
     if when == "confirmed too early":
         group.take(leader)
         assert replica._leadership is not None
@@ -450,7 +445,7 @@ def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> 
 
 
 def test_pending_read_does_not_revive_closed_connection() -> None:
-    """It is given up with the leadership. Its client asks again elsewhere, and nobody would forget a link made anew."""
+    """The client repeats the read elsewhere. A recreated record of its connection would never be removed."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 5)
@@ -475,7 +470,7 @@ def test_reads_add_no_log_entries() -> None:
     assert group.replicas[leader].machine.applied == applied
 
 
-# --- the ends of connections and of leaders
+# --- disconnects and changes of leader
 
 
 def test_disconnect_ends_session_only_after_close_at_end() -> None:
@@ -515,7 +510,7 @@ def test_delete_is_answered_when_applied() -> None:
 
 
 def test_concurrent_identical_deletes_are_both_answered() -> None:
-    """Their commands are one and the same."""
+    """Both queries give the same command."""
     group = Group()
     leader = group.leader()
     for number in (1, 2):
@@ -526,7 +521,6 @@ def test_concurrent_identical_deletes_are_both_answered() -> None:
 
 
 def test_delete_reply_is_specific_to_namespace() -> None:
-    """Another one of the same name is another object, and its deletion says nothing about this one."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -547,7 +541,7 @@ def wire_bytes(message: wire.Message) -> bytes:
 
 
 def test_too_many_pending_commands_disconnect_client(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Up to the limit it is served as anybody; what it said before stays on its way."""
+    """The client is served up to the limit, and its earlier commands stay pending."""
     monkeypatch.setattr("replicas.replica.core.PENDING_PER_CONNECTION_MAX", 5)
     group = Group()
     leader = group.leader()

@@ -30,7 +30,7 @@ def _replica(durable: Durable, machine: Machine) -> Replica:
 
 
 def _becomes_leader(core: Replica) -> Entry:
-    """What it proposes first."""
+    """Elects the replica, and returns its first proposals."""
     core.tick(260)
     (ballot,) = {message.ballot for _, message in core.take().send_now if isinstance(message, PreVote)}
     core.on_peer_message(2, PreVoteGranted(ballot, 5))
@@ -40,7 +40,7 @@ def _becomes_leader(core: Replica) -> Entry:
 
 
 def test_start_from_snapshot_discards_entries_of_older_ballot() -> None:
-    """An old suffix on its disk stands behind the ballot in force's beginning, wherever that is kept."""
+    """The old entries follow a LEADS entry that is now only in the snapshot."""
     durable = Durable(
         promised=BALLOT_IN_FORCE, entries=(STALE,), snapshot_slot=5, configuration=CONFIGURATION, chosen=5
     )
@@ -48,7 +48,6 @@ def test_start_from_snapshot_discards_entries_of_older_ballot() -> None:
 
 
 def test_fetched_snapshot_discards_entries_of_older_ballot() -> None:
-    """The same for one that comes while it runs."""
     old = tuple(Entry(slot, Ballot(11, 1), EntryKind.COMMAND, b"old") for slot in range(1, 6))
     core = _replica(Durable(promised=Ballot(11, 1), entries=(*old, STALE)), Machine(CONFIGURATION))
     core.take()
@@ -58,7 +57,7 @@ def test_fetched_snapshot_discards_entries_of_older_ballot() -> None:
 
 
 def test_leader_does_not_serve_under_rival_ballot_of_same_round() -> None:
-    """Both stood at one moment, and the other one came no further than its LEADS."""
+    """Both replicas were candidates at once, and the rival proposed only its LEADS entry."""
     durable, other = Durable(promised=Ballot(11, 1)), Ballot(12, 1)
     paxos = Paxos(replica=3, configuration=CONFIGURATION, durable=durable, timing=Timing(), rng=lambda: 0.5, now_ms=0)
     core = Replica(paxos=paxos, machine=Machine(CONFIGURATION), namespace_term_ms=5_000, now_ms=0, life=0)

@@ -12,7 +12,7 @@ from tests.replicas.replica.harness import Group
 
 
 def clients(group: Group) -> dict[int, int]:
-    """One at each replica, on the connection of its number, attached to one event; their sessions."""
+    """Opens a session at each replica, on the connection with its number, and attaches all to one event."""
     sessions = {}
     for number in group.replicas:
         sessions[number] = group.open(number, number)
@@ -21,12 +21,12 @@ def clients(group: Group) -> dict[int, int]:
 
 
 def answers(group: Group, connection: int) -> dict[int, object]:
-    """By call slot."""
+    """The replies' values by call slot."""
     return {said.call_slot: said.value for said in group.said[connection] if isinstance(said, Reply)}
 
 
 def sets_and_asks(group: Group, number: int, session: int) -> None:
-    """In one breath, on two call slots: as a thread does whose former call was given up."""
+    """Sends both calls at once on two call slots, as a thread does after it has abandoned a call."""
     for call_slot, operation in enumerate(("set", "is_set")):
         call = wire.Call(session, call_slot, 1, 1, operation, (), False)
         group.replicas[number].on_client_message(number, call, codec.encode(call))
@@ -35,7 +35,7 @@ def sets_and_asks(group: Group, number: int, session: int) -> None:
 
 
 def successor(group: Group, former: int) -> int:
-    """Somebody else leads now."""
+    """Isolates the leader, and returns its successor."""
     group.isolate(former)
     for _ in range(500):
         for number, replica in group.replicas.items():
@@ -46,7 +46,7 @@ def successor(group: Group, former: int) -> int:
 
 
 def test_read_sees_first_write_under_new_leader() -> None:
-    """Nothing was proposed in it yet from which their slots could be counted."""
+    """The new leader has proposed no command yet from which the read's slot could be derived."""
     group = Group()
     leader = group.leader()
     sessions = clients(group)
@@ -56,7 +56,7 @@ def test_read_sees_first_write_under_new_leader() -> None:
 
 
 def test_read_does_not_wait_for_slots_of_earlier_leadership() -> None:
-    """What a deposed leader proposed of its own is nowhere; when it leads again nobody may ever come to those slots."""
+    """A deposed leader's proposals were lost. When it leads again, the log may never reach their slots."""
     group = Group()
     leader = group.leader()
     sessions = clients(group)
@@ -80,7 +80,7 @@ def test_read_does_not_wait_for_slots_of_earlier_leadership() -> None:
 
 
 def test_read_of_newly_kept_lock_waits_for_give_back() -> None:
-    """To the state a kept lock is held, though nobody may be inside."""
+    """In the replicated state a kept lock is held, even if no thread holds it."""
     group = Group(version=MACHINE_VERSION)
     leader = group.leader()
     session = group.open(leader, 1)

@@ -46,7 +46,7 @@ def test_open_in_forbidden_namespace_is_refused() -> None:
 
 
 def test_rights_still_apply_after_refusal() -> None:
-    """All of it may have come in one read, and be taken in before the connection is really closed."""
+    """Several messages may arrive in one read, and be handled before the connection is closed."""
     group = Group()
     leader = group.leader()
     replica = group.replicas[leader]
@@ -58,7 +58,6 @@ def test_rights_still_apply_after_refusal() -> None:
 
 
 def test_forbidden_attach_fails_only_calls_on_that_handle() -> None:
-    """The program's other locks go on."""
     group, leader, session = opened()
     group.say(leader, CONNECTION, attach(session, 1, "billing"))
     group.say(leader, CONNECTION, attach(session, 2, "orders-7"))
@@ -72,7 +71,7 @@ def test_forbidden_attach_fails_only_calls_on_that_handle() -> None:
 
 
 def test_resume_is_refused_if_grant_excludes_used_namespace() -> None:
-    """It was opened with the group's secret, and its program has a grant by now."""
+    """The session was opened with the group's secret, and its program now has a grant."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 1)

@@ -27,7 +27,7 @@ def follower_of(group: Group) -> tuple[int, int]:
 
 
 def leap(group: Group, to: int, state: tuple[int, bytes, int]) -> None:
-    """That replica has stored and loaded a snapshot of this state."""
+    """Installs a snapshot of this state at that replica."""
     replica = group.replicas[to]
     slot, dump, chain = state
     machine = Machine.restore([dump])
@@ -42,7 +42,7 @@ def state_of(group: Group, number: int) -> tuple[int, bytes, int]:
 
 
 def test_install_delivers_skipped_replies_and_session_ends() -> None:
-    """The entries themselves never pass by here, so nothing else would tell these clients."""
+    """The replica never applies the skipped entries, so nothing else would tell its clients."""
     group = Group()
     leader, behind = follower_of(group)
     holder, waiter, silent = group.open(leader, 5), group.open(behind, 6), group.open(behind, 7)
@@ -56,7 +56,7 @@ def test_install_delivers_skipped_replies_and_session_ends() -> None:
     (held,) = group.replies(5)
     group.say(leader, 5, wire.Call(holder, 0, 2, 1, "release", (held.value,), False))
     other = next(number for number in group.replicas if number not in (leader, behind))
-    # The waiting one lives on, by way of its keepalives; of the other nothing is heard for a lease.
+    # The waiter's keepalives keep it alive, while the other session is silent for a lease.
     for beat in range(1, 2 * TTL_MS // 1000):
         group.replicas[leader].on_peer_message(other, ConfirmKeepalive(waiter, beat))
         group.replicas[leader].on_peer_message(other, ConfirmKeepalive(holder, beat))
@@ -71,7 +71,7 @@ def test_install_delivers_skipped_replies_and_session_ends() -> None:
 
 
 def test_postponed_entries_are_applied_after_install() -> None:
-    """Consensus hands an entry out once: what a leap leaves out of those that were postponed, nobody brings again."""
+    """Consensus delivers each entry once, so postponed entries beyond the snapshot must be kept."""
     members = Configuration("test", 1, tuple(Member(i, f"r{i}", bytes([i])) for i in (1, 2, 3)), b"")
     ballot, noop, chain = Ballot(12, 2), int(EntryKind.NOOP), 0
     entries = tuple(Entry(slot, ballot, noop, b"") for slot in range(1, 5))
@@ -93,7 +93,6 @@ def test_postponed_entries_are_applied_after_install() -> None:
 
 
 def test_stale_snapshot_is_ignored() -> None:
-    """The state has gone on beyond it while it was on its way."""
     group = Group()
     leader, other = follower_of(group)
     group.open(leader, 5)
@@ -108,7 +107,7 @@ def test_stale_snapshot_is_ignored() -> None:
 
 
 def test_every_install_updates_peer_links() -> None:
-    """A restored roster counts its changes from the beginning, and is no less news for that."""
+    """A restored roster restarts its count of changes, which may then equal the last count seen."""
     group = Group()
     leader, behind = follower_of(group)
     group.pass_ms(1500)
@@ -121,7 +120,7 @@ def test_every_install_updates_peer_links() -> None:
 
 
 def test_install_at_removal_entry_does_not_complete_change() -> None:
-    """Only an entry beyond it does: the one that is to go may still have what the others lack."""
+    """Only a later entry completes it, because the removed replica may have entries that the others lack."""
     group = Group()
     leader, behind = follower_of(group)
     out = next(number for number in group.replicas if number not in (leader, behind))
@@ -157,7 +156,7 @@ def test_install_at_removal_entry_does_not_complete_change() -> None:
 
 
 def test_close_at_end_on_follower_ends_session_on_disconnect() -> None:
-    """Its replica says Close for it, by way of the leader."""
+    """The follower forwards a Close on the client's behalf."""
     group = Group()
     leader, other = follower_of(group)
     session = group.open(other, 5)
@@ -168,7 +167,7 @@ def test_close_at_end_on_follower_ends_session_on_disconnect() -> None:
 
 
 def test_new_leadership_rejects_forward_in_mid_stream() -> None:
-    """What it had taken of that stream and not proposed is forgotten: the rest would overtake it."""
+    """It has forgotten the unproposed part of that stream, which the rest would overtake."""
     group = Group()
     leader, other = follower_of(group)
     session = group.open(other, 5)
@@ -199,7 +198,7 @@ def test_new_leadership_rejects_forward_in_mid_stream() -> None:
 
 @pytest.mark.parametrize("silent", [False, True])
 def test_caught_up_but_silent_learner_is_not_promoted(silent: bool) -> None:
-    """It is as far as it was when it was heard last, and a group of it and one more would stand still."""
+    """Promoting a dead learner would stop a group of one."""
     group = Group(1)
     leader = group.leader()
     group.join("r2")
@@ -211,7 +210,7 @@ def test_caught_up_but_silent_learner_is_not_promoted(silent: bool) -> None:
 
 
 def test_admission_lists_current_member_addresses() -> None:
-    """Of those that the group was formed with nobody may be left."""
+    """All founding members may be gone."""
     group = Group(3)
     leader = group.leader()
     for _ in range(500):

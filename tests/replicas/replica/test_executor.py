@@ -85,7 +85,7 @@ def test_changed_source_for_same_version_is_refused_with_hint(tmp_path: Path) ->
 
 
 def test_group_upgrades_once_all_members_support_new_version() -> None:
-    """One that does not know it would end."""
+    """A member that does not support it would exit."""
     group = Group(version=1)
     group.held = {MemberQuery}
     leader = group.leader()
@@ -111,7 +111,7 @@ def test_on_demand_upgrade_precedes_first_call_that_needs_it(operation: str) -> 
 
 
 def test_replicas_adopt_leader_state_before_leaving_version_2() -> None:
-    """What they have made of its log depends on where their snapshots end."""
+    """In version 2, a replica's state depends on the slot of its last snapshot."""
     group = Group(version=CLASSES_SINCE)
     for number, replica in group.replicas.items():
         replica.machine.registry.made = 10 * number
@@ -121,7 +121,7 @@ def test_replicas_adopt_leader_state_before_leaving_version_2() -> None:
 
 
 class Boxes(Group):
-    """A group with one object, a client at its leader, and workers that run when they are told to."""
+    """A group with one object, a client at its leader, and workers that run only on request."""
 
     def __init__(self, folder: Path, text: str = TEXT) -> None:
         super().__init__(version=MACHINE_VERSION)
@@ -139,7 +139,7 @@ class Boxes(Group):
         self.say(self.at, connection, wire.Call(self.session, call_slot, 1, 1, operation, arguments, False))
 
     def hand(self) -> list[tuple[int, int]]:
-        """The workers hear what they were told; returns those that have something to do."""
+        """Delivers pending messages to the workers, and returns those that have work."""
         for number, outputs in self.outputs.items():
             for worker, message in [one for output in outputs[self._told[number] :] for one in output.to_workers]:
                 if message is None:
@@ -152,13 +152,13 @@ class Boxes(Group):
         return [which for which, worker in self.workers.items() if worker.due]
 
     def run(self) -> None:
-        """All that they have."""
+        """Runs the workers until they are idle."""
         while busy := self.hand():
             self.replicas[busy[0][0]].on_worker_message(busy[0][1], self.workers[busy[0]].take())
             self.settle()
 
     def answers(self, connection: int = 1) -> dict[int, Any]:
-        """By call slot."""
+        """The replies' values by call slot."""
         replies = [reply for reply in self.replies(connection) if reply.status != wire.Status.PARKED]
         return {reply.call_slot: reply.value[0] if reply.status else DATA.loads(reply.value) for reply in replies}
 
@@ -181,7 +181,7 @@ def test_batched_calls_take_one_entry_and_reads_none(boxes: Boxes) -> None:
 
 
 def test_read_waits_until_observed_writes_are_chosen(boxes: Boxes) -> None:
-    """The worker is ahead of the log, and what it has may never be."""
+    """The worker runs ahead of the log, and its state may never be chosen."""
     boxes.call(0, "call", "put", "a")
     boxes.call(1, "look", "all")
     boxes.held = {Accepted}
@@ -257,7 +257,7 @@ def test_time_is_monotonic_under_leader_with_slow_clock(boxes: Boxes) -> None:
 
 
 def test_session_in_grace_period_ends_before_worker_gets_call(tmp_path: Path) -> None:
-    """A worker would have that call before the log has the end."""
+    """Otherwise the worker would see the call before the session's end is in the log."""
     boxes = Boxes(tmp_path, SEATS)
     boxes.say(boxes.at, 7, wire.Open(marked(bytes(16), 5, 160), TTL_MS, "test", "a holder"))
     holder = next(said.session for said in boxes.said[7] if isinstance(said, wire.Opened))

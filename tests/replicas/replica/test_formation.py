@@ -23,7 +23,7 @@ class Directory:
 
 
 class Simulation:
-    """Replicas that form a group; any of them may die between any two of the steps that its output asks for."""
+    """Replicas that form a group. Any of them may crash between any two effects of its output."""
 
     def __init__(self, n: int = 3, addresses: dict[int, tuple[str, ...]] | None = None) -> None:
         self.addresses = {i: (addresses or {}).get(i, ADDRESSES[:n]) for i in range(1, n + 1)}
@@ -57,7 +57,7 @@ class Simulation:
         self.replicas.pop(replica, None)
 
     def _step(self, replica: int) -> bool:
-        """One effect of an output happens, unless this is where the replica dies."""
+        """Performs one effect of an output, unless the replica is to crash here."""
         self.steps_left -= 1
         if self.steps_left < 0 and self.dead is None:
             self.dead = replica
@@ -84,7 +84,7 @@ class Simulation:
             self.notices[i].append(output.notice)
 
     def _formed(self, i: int, configuration: Configuration) -> None:
-        """From here on it may vote: the configuration must be on every disk."""
+        """The replica may vote from now on, so the configuration must be on every disk."""
         self.formed[i] = configuration
         for directory in self.directories.values():
             assert directory.formation is not None, "somebody votes before it is durable on all"
@@ -120,7 +120,7 @@ def test_group_forms_with_ids_in_list_order(n: int) -> None:
 
 
 def test_group_does_not_form_while_a_member_is_silent() -> None:
-    """Only when *all* listed members answer that they are empty: the silent one may hold the group's past."""
+    """The silent member may hold the data of an existing group."""
     simulation = Simulation()
     simulation.start(1, 2)
     simulation.run()
@@ -132,7 +132,7 @@ def test_group_does_not_form_while_a_member_is_silent() -> None:
 
 @pytest.mark.parametrize("dies_at", range(24))
 def test_formation_survives_one_crash_at_any_step(dies_at: int) -> None:
-    """Survives the crash of any member between any two effects; nobody votes before all have it on disk."""
+    """No replica votes before all have the configuration on disk."""
     simulation = Simulation()
     simulation.steps_left = dies_at
     simulation.start()
@@ -146,7 +146,6 @@ def test_formation_survives_one_crash_at_any_step(dies_at: int) -> None:
 
 @pytest.mark.parametrize("dies_at", range(3, 24, 2))
 def test_formation_survives_crash_of_all_at_any_step(dies_at: int) -> None:
-    """Power fails in the middle of forming, for all at once."""
     simulation = Simulation()
     simulation.steps_left = dies_at
     simulation.start()
@@ -159,7 +158,6 @@ def test_formation_survives_crash_of_all_at_any_step(dies_at: int) -> None:
 
 
 def test_formation_tolerates_lost_duplicate_and_late_messages() -> None:
-    """Everything is said again until it is done, and saying it twice changes nothing."""
     for seed in range(30):
         rng = random.Random(seed)
         simulation = Simulation()
@@ -173,7 +171,7 @@ def test_formation_tolerates_lost_duplicate_and_late_messages() -> None:
 
 
 def test_empty_replica_never_votes_in_formed_group() -> None:
-    """It says in one sentence that its data is gone and that it is to be replaced under a new id."""
+    """It reports that its data is gone, and that it must be replaced under a new id."""
     simulation = Simulation()
     simulation.start()
     simulation.run()
@@ -190,7 +188,7 @@ def test_empty_replica_never_votes_in_formed_group() -> None:
 
 
 def test_wiped_first_member_does_not_form_second_group() -> None:
-    """Not even the one that draws up configurations: the others are not empty."""
+    """The first member proposes the configuration, but must not do so while the others have data."""
     simulation = Simulation()
     simulation.start()
     simulation.run()
@@ -202,7 +200,7 @@ def test_wiped_first_member_does_not_form_second_group() -> None:
 
 
 def test_data_loss_during_formation_is_reported() -> None:
-    """The group can never form then; the operator is told what to do."""
+    """The group can never form, so the operator is told what to do."""
     simulation = Simulation()
     simulation.start()
     simulation.now_ms += 50
@@ -223,7 +221,7 @@ def test_data_loss_during_formation_is_reported() -> None:
 
 
 def test_mismatched_member_lists_are_reported() -> None:
-    """One member was started with another list: nobody forms anything until the operator has repaired it."""
+    """No group forms until the operator has corrected the list."""
     simulation = Simulation(addresses={2: ("a:1", "b:1", "x:1")})
     simulation.start()
     simulation.run()
@@ -237,7 +235,6 @@ def test_mismatched_member_lists_are_reported() -> None:
 
 
 def test_member_list_changed_during_formation_is_reported() -> None:
-    """The member was restarted with another list while the group was being formed."""
     simulation = Simulation()
     simulation.addresses[3] = ("a:1", "x:1", "c:1")
     simulation.start(3)
@@ -254,7 +251,6 @@ def test_member_list_changed_during_formation_is_reported() -> None:
 
 
 def test_data_directory_of_another_group_is_reported() -> None:
-    """Two groups' directories mixed up: neither side believes the other."""
     simulation = Simulation()
     simulation.start()
     simulation.replicas[1].step(2, simulation.replicas[2]._status())
@@ -269,7 +265,6 @@ def test_data_directory_of_another_group_is_reported() -> None:
 
 
 def test_formed_replica_restarts_without_contacting_peers() -> None:
-    """Restarting a formed group needs no status; a replica votes from the start."""
     simulation = Simulation()
     simulation.start()
     simulation.run()
@@ -282,7 +277,7 @@ def test_formed_replica_restarts_without_contacting_peers() -> None:
 
 
 def test_replica_id_comes_from_directory_not_list_order() -> None:
-    """Ids go by incarnation: a list in another order must not make two replicas vote under one id."""
+    """A reordered list must not make two replicas vote under one id."""
     simulation = Simulation()
     simulation.start()
     simulation.run()
@@ -310,7 +305,6 @@ def test_replica_id_comes_from_directory_not_list_order() -> None:
 
 
 def test_status_from_non_member_or_self_is_ignored() -> None:
-    """Only listed members count, and nobody counts as itself."""
     simulation = Simulation(1)
     simulation.start()
     simulation.replicas[1].step(1, FormationStatus(0, ADDRESSES, b"", Configuration("", 0, (), b"")))
@@ -319,7 +313,6 @@ def test_status_from_non_member_or_self_is_ignored() -> None:
 
 
 def test_status_is_resent_at_fixed_interval() -> None:
-    """Often enough to start soon, and no more often."""
     simulation = Simulation()
     simulation.start(2)
     replica = simulation.replicas[2]

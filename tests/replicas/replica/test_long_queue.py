@@ -35,7 +35,7 @@ class Backlog(Group):
             self.say(self.chief, 1, wire.Call(self.session, 0, self.calls, 1, "put", arguments, False))
 
     def use_for(self, span_ms: int) -> None:
-        """Time passes, with a small put now and then."""
+        """Advances the clock, with a small put every second."""
         for _ in range(0, span_ms, 1000):
             self.say(self.chief, 1, wire.Keepalive(self.session, 1))
             self.put(1)

@@ -20,7 +20,7 @@ from replicas.replica.peer_messages import SnapshotPart, SnapshotRequest
 from replicas.replica.snapshot_policy import ENTRIES, INSTALL_MS, LOG_BYTES, PART_RETRY_MS, SnapshotFetch, SnapshotTaker
 from tests.replicas.replica.harness import Group
 
-# --- our own ----------------------------------------------------------------------------------------------------------
+# --- taking a snapshot ------------------------------------------------------------------------------------------------
 
 
 @pytest.mark.parametrize(("size", "count"), [(10, ENTRIES), (LOG_BYTES // 8, 8), (LOG_BYTES + 1, 1)])
@@ -47,7 +47,7 @@ def _filled(monkeypatch: pytest.MonkeyPatch) -> tuple[Group, int]:
 
 
 def test_snapshot_is_written_in_slices_while_commands_apply(monkeypatch: pytest.MonkeyPatch) -> None:
-    """And what was written is the state as it was at its beginning."""
+    """The snapshot holds the state as it was when writing began."""
     group, leader = _filled(monkeypatch)
     for number, outputs in group.outputs.items():
         works = [work for output in outputs for work in output.snapshot]
@@ -75,7 +75,7 @@ def test_snapshot_is_written_in_slices_while_commands_apply(monkeypatch: pytest.
 
 
 def test_snapshot_records_promised_ballot(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a new leader has chosen again stands below its own LEADS, chosen under a ballot that is not in force yet."""
+    """Entries that a new leader has reproposed precede its LEADS entry, so their ballot is not in force yet."""
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
     promised = Ballot(core.paxos.promised.round + 5, core.paxos.promised.replica)
@@ -112,7 +112,7 @@ def test_log_is_truncated_only_up_to_durable_snapshot(monkeypatch: pytest.Monkey
     core.snapshot_saved(second.slot, second.chain)
     assert core.paxos._log.first == second.slot + 1
     assert core.status()["snapshot"] == second.slot
-    core.snapshot_saved(first.slot, first.chain)  # the disk may tell late
+    core.snapshot_saved(first.slot, first.chain)  # the sync may be reported late
     assert core.paxos._log.first == second.slot + 1
     assert core.status()["snapshot"] == second.slot
 
@@ -132,7 +132,7 @@ def test_restart_cancels_snapshot_in_progress(monkeypatch: pytest.MonkeyPatch) -
     assert not cutting.busy, "what is in the other snapshot does not count"
 
 
-# --- a peer's ---------------------------------------------------------------------------------------------------------
+# --- fetching a peer's snapshot ---------------------------------------------------------------------------------------
 
 
 def part(slot: int, offset: int, data: bytes, *, last: bool = False, total: int = 0) -> SnapshotPart:
@@ -151,7 +151,7 @@ def test_fetch_requests_parts_sequentially() -> None:
 
 
 def test_fetch_restarts_after_part_timeout() -> None:
-    """And all begins anew: its peer may have another by now."""
+    """It starts from the first part, because the peer may have a newer snapshot by now."""
     fetching = SnapshotFetch()
     fetching.want(2, 0)
     fetching.on_part(2, part(50, 0, b"abc"), 10, 5)
@@ -184,7 +184,7 @@ def test_fetch_discards_noncontiguous_or_stale_part(wrong: SnapshotPart) -> None
 
 
 def test_fetch_assembles_one_snapshot_despite_loss_and_duplicates() -> None:
-    """Two peers, each with a new snapshot now and then; parts that get lost, come twice or late."""
+    """Two peers take new snapshots at random, and parts are lost, duplicated or delayed."""
     rng = random.Random(3)
     peers = {2: (40, rng.randbytes(40)), 3: (45, rng.randbytes(70))}
     fetching, now_ms, wholes = SnapshotFetch(), 0, 0

@@ -26,12 +26,12 @@ SMALL = st.integers(0, 3)
 
 
 class Clients:
-    """A client table, and what a plain list of what has happened says of it."""
+    """A client table, and a simple model of it."""
 
     def __init__(self) -> None:
         self.client_table = ClientTable()
         self.connections = list(range(1, 5))
-        """Those that are there; one that has ended is never heard of again."""
+        """The open connections. A closed one never sends again."""
         self.where: dict[int, int] = {}
         self.opening: dict[bytes, int] = {}
         self.pending: dict[bytes, int] = {}
@@ -43,7 +43,7 @@ class Clients:
         match word:
             case "opening":
                 client_table.opening(connection, nonce)
-                # A connection is for one session: what it has said last is what it waits for.
+                # A connection has one session, so only its last Open counts.
                 self.opening = {known: at for known, at in self.opening.items() if at != connection}
                 self.opening[nonce] = connection
             case "judged":
@@ -74,7 +74,7 @@ class Clients:
         self.where[session] = connection
 
     def check(self) -> None:
-        """Both say the same, and nothing is kept of a connection that has ended."""
+        """Checks that table and model agree, and that nothing is kept of closed connections."""
         client_table = self.client_table
         assert {session: client_table.connection(session) for session in client_table.sessions} == self.where
         assert client_table._connection_of_nonce == self.opening
@@ -87,7 +87,6 @@ class Clients:
 @quickly
 @given(histories(st.tuples(st.sampled_from(WORDS), SMALL, SMALL), 40))
 def test_client_table_matches_model(steps: list[tuple[str, int, int]]) -> None:
-    """Whatever comes, goes, comes back elsewhere and is said twice."""
     clients = Clients()
     for word, which, what in steps:
         clients.do(word, which, what)
@@ -97,7 +96,6 @@ def test_client_table_matches_model(steps: list[tuple[str, int, int]]) -> None:
 @quickly
 @given(histories(st.tuples(st.sampled_from(["say", "say", "begin", "restart", "lose", "apply"]), SMALL), 40))
 def test_forwarding_keeps_order_across_loss_and_restarts(steps: list[tuple[str, int]]) -> None:
-    """Of each life of a follower, whatever gets lost on the way, and however the lives before it ended."""
     streams, now_ms, said = Streams(), 1_000, 0
     client_table = ClientTable()
     forwarding = Forwarding(client_table, now_ms, now_ms)
@@ -134,7 +132,7 @@ def test_forwarding_keeps_order_across_loss_and_restarts(steps: list[tuple[str, 
 
 
 def part(slot: int, offset: int) -> SnapshotPart:
-    """Three bytes of a snapshot of nine."""
+    """Three bytes of a nine-byte snapshot."""
     known: dict[str, Any] = {"slot": slot, "offset": offset, "data": b"%03d" % slot, "total": 9, "last": offset == 6}
     return SnapshotPart(**{name: known.get(name, b"") for name in SnapshotPart._fields})
 
@@ -142,7 +140,7 @@ def part(slot: int, offset: int) -> SnapshotPart:
 @quickly
 @given(histories(st.tuples(st.sampled_from(["want", "answer", "answer", "stray", "newer", "late"]), SMALL), 40))
 def test_snapshot_fetch_keeps_contiguous_parts_of_one_snapshot(steps: list[tuple[str, int]]) -> None:
-    """Parts may come late, twice, and of another snapshot than was asked for."""
+    """Parts may be late, duplicated, or of another snapshot than the requested one."""
     fetching, now_ms, newest = SnapshotFetch(), 0, 10
     asked: list[SnapshotRequest] = []
     kept: tuple[int, int] | None = None
@@ -173,7 +171,7 @@ def test_snapshot_fetch_keeps_contiguous_parts_of_one_snapshot(steps: list[tuple
 
 
 def test_cleared_streams_reject_forward_in_mid_stream() -> None:
-    """What came before it may have been forgotten with the ballot in force before."""
+    """The earlier part of the stream may have been dropped with the previous leadership."""
     streams = Streams()
     assert streams.takes(2, Forward(7, 0, (b"a",)))
     streams.clear()

@@ -14,7 +14,7 @@ from replicas.storage import Identity, Recovered, SnapshotHeader, Storage
 from tests.faults.sim.core.disk import SimulatedDisk
 
 SEGMENT_BYTES = 16 * 512
-"""Small, so that a short run goes through many segments."""
+"""Small, so that a short run uses many segments."""
 
 INCARNATION = bytes(range(16))
 CONFIGURATION = Configuration("cluster", 1, (Member(1, "a:1", INCARNATION), Member(2, "b:2", b"i" * 16)), b"settings")
@@ -33,7 +33,7 @@ def open_storage(disk: SimulatedDisk) -> Storage:
 
 
 def reopen(disk: SimulatedDisk) -> Storage:
-    """As after kill -9."""
+    """Opens the directory again, as after SIGKILL."""
     disk.kill()
     return open_storage(disk)
 
@@ -51,7 +51,7 @@ def take_snapshot(storage: Storage, slot: int, contents: bytes = b"contents") ->
 
 
 class View(NamedTuple):
-    """What a replica would start from: all that must be the same before and after a restart."""
+    """The state that a replica starts from, which must be the same before and after a restart."""
 
     identity: Identity | None
     promised: Ballot
@@ -61,7 +61,7 @@ class View(NamedTuple):
 
 @dataclass(frozen=True)
 class Model:
-    """What storage was told, and what of it counts."""
+    """The expected contents of a storage."""
 
     identity: Identity | None = None
     promised: Ballot = NO_BALLOT
@@ -118,9 +118,7 @@ def view_of(storage: Storage) -> View:
 
 
 class Run:
-    """A random life of one storage. `before` is what it has acknowledged, `after` what it will have once this step
-    is done.
-    """
+    """A random workload. `before` is the acknowledged state, and `after` the state once the current step is done."""
 
     def __init__(self, disk: SimulatedDisk, rng: random.Random) -> None:
         self.disk = disk
@@ -180,7 +178,7 @@ class Run:
                 assert take_snapshot(self.storage, slot, contents).slot == slot
 
     def _receive(self) -> None:
-        """From a peer, which may be ahead of all that is accepted here."""
+        """Receives a peer's snapshot, which may be ahead of the log."""
         model, contents = self.before, self._bytes()
         slot = model.floor + self.rng.choice((1, 5, 50))
         source = formatted(SimulatedDisk(random.Random(0)))
@@ -203,8 +201,8 @@ class Run:
 
 
 class Beside(Run):
-    """The same while other threads do what they may in the midst of a sync: one gathers what is for the next batch, and
-    one brings a snapshot to its end. `meanwhile` is to be called before each operation of the disk.
+    """The same with other threads that act during a sync: one appends records for the next batch, and one finishes a
+    snapshot. `meanwhile` must be called before each disk operation.
     """
 
     def __init__(self, disk: SimulatedDisk, rng: random.Random) -> None:
@@ -212,7 +210,7 @@ class Beside(Run):
         self._gathered: list[Record] = []
         self._operations_until: int | None = None
         self.met = 0
-        """How often something was done in the midst of a sync."""
+        """How often another thread acted during a sync."""
 
     def meanwhile(self) -> None:
         if self._operations_until is None:

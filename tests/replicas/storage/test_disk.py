@@ -30,7 +30,7 @@ def open_directory(path: Path) -> Storage:
 
 
 def test_real_directory_is_private_locked_and_recovers_data(tmp_path: Path) -> None:
-    """Made with its parents, for its user only; locked; everything comes back."""
+    """Missing parent directories are created too."""
     path = tmp_path / "a" / "b"
     storage = open_directory(path)
     storage.format(INCARNATION)
@@ -50,10 +50,10 @@ def test_real_directory_is_private_locked_and_recovers_data(tmp_path: Path) -> N
 
 
 def test_snapshots_do_not_leak_file_descriptors(tmp_path: Path) -> None:
-    """The former one's file, kept open, would keep its space on the disk as well; and one day no file can be opened."""
+    """An open descriptor would also keep the replaced snapshot's disk space in use."""
     storage = open_directory(tmp_path)
     storage.format(INCARNATION)
-    gc.collect()  # what earlier tests have left open
+    gc.collect()  # close what earlier tests have left open
     used = []
     for slot in range(1, 5):
         storage.sync([accepted(slot)])
@@ -68,9 +68,7 @@ OPEN_MAX = 6
 
 
 def test_random_workload_on_real_directory_recovers_and_leaks_no_files(tmp_path: Path) -> None:
-    """The same workload that the crash tests run, with restarts, and with snapshots that are given up. Nothing that was
-    replaced, full or given up stays open: it would keep its space on the disk as well.
-    """
+    """This is the workload of the crash tests, with restarts and aborted snapshots."""
 
     class OnDirectory(Run):
         def reopen(self) -> None:
@@ -79,7 +77,7 @@ def test_random_workload_on_real_directory_recovers_and_leaks_no_files(tmp_path:
 
     rng = random.Random(3)
     run = OnDirectory(SimulatedDisk(rng), rng)
-    gc.collect()  # what earlier tests have left open
+    gc.collect()  # close what earlier tests have left open
     before = len([*Path("/dev/fd").iterdir()])
     run.storage = open_directory(tmp_path)
     for _ in range(10):
@@ -94,7 +92,6 @@ def test_random_workload_on_real_directory_recovers_and_leaks_no_files(tmp_path:
 
 
 def test_directory_is_locked_until_owning_process_exits(tmp_path: Path) -> None:
-    """And free again when that process has ended, however it did."""
     program = (
         "import sys; from replicas.storage.disk import Directory; from replicas.storage import Storage;"
         f"storage = Storage.open(Directory({str(tmp_path)!r})); print('open', flush=True); sys.stdin.read()"
@@ -112,7 +109,7 @@ def test_directory_is_locked_until_owning_process_exits(tmp_path: Path) -> None:
 
 
 def test_acknowledged_records_survive_sigkill(tmp_path: Path) -> None:
-    """Each number that the process printed, it had synced; it is killed wherever it happens to be."""
+    """The process prints each number after syncing it, and is killed at an arbitrary point."""
     program = (
         "from replicas.storage.disk import Directory; from replicas.storage import Storage;"
         "from tests.replicas.storage.harness import accepted, take_snapshot;"
@@ -163,14 +160,14 @@ def test_read_only_directory_is_refused(tmp_path: Path) -> None:
 
 @pytest.fixture(params=["direct", "cached"])
 def way(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> str:
-    """How batches of the log get to the disk."""
+    """Whether batches are written directly or through the page cache."""
     if request.param == "cached":
         monkeypatch.setattr(direct, "TRUSTED", frozenset())
     return str(request.param)
 
 
 def test_direct_and_cached_batches_are_read_back(tmp_path: Path, way: str) -> None:
-    """The cache has pages of the segment from when it was made; and large batches go through it."""
+    """The page cache still has the zeroed pages of the segment, and large batches go through it."""
     values = [bytes([number]) * (1 if number % 3 else 100_000) for number in range(1, 20)]
     storage = open_directory(tmp_path)
     storage.format(INCARNATION)
@@ -183,7 +180,7 @@ def test_direct_and_cached_batches_are_read_back(tmp_path: Path, way: str) -> No
 
 
 def test_direct_write_is_opened_with_sync_flag(tmp_path: Path) -> None:
-    """No test can cut the power; that the system was asked for it can be seen."""
+    """A test cannot cut the power, but it can check the flags."""
     with (tmp_path / "file").open("wb") as file:
         writer = direct.direct_writer(file.fileno())
         known = direct._file_system(os.fstat(file.fileno()).st_dev) in direct.TRUSTED
@@ -196,7 +193,7 @@ def test_direct_write_is_opened_with_sync_flag(tmp_path: Path) -> None:
 
 
 def test_direct_write_falls_back_to_cache_on_larger_sectors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It refuses ours, and is not asked again."""
+    """After the device has rejected one direct write, no more are tried."""
     sync = real._sync_file
     synced: list[int] = []
     path = tmp_path / "file"
@@ -224,8 +221,8 @@ def test_direct_write_falls_back_to_cache_on_larger_sectors(tmp_path: Path, monk
 
 
 def test_durable_write_is_followed_by_explicit_file_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """There are file systems that accept a write which asks to be durable and ignore that (9p, FUSE with direct_io): so
-    each batch of the log is followed by a sync of its file, where we do not know better.
+    """Some file systems (9p, FUSE with direct_io) accept O_DSYNC and ignore it, so batches on an untrusted file system
+    need an explicit sync.
     """
     monkeypatch.setattr(direct, "TRUSTED", frozenset())
     unsynced: set[int] = set()
@@ -250,7 +247,6 @@ def test_durable_write_is_followed_by_explicit_file_sync(tmp_path: Path, monkeyp
 
 
 def test_short_writes_are_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The system may write less than it was asked to; that is no error and no reason to lose the rest."""
     write = os.pwrite
     monkeypatch.setattr(os, "pwrite", lambda fd, data, at: write(fd, bytes(data)[:700], at))
     storage = open_directory(tmp_path)
@@ -265,7 +261,7 @@ def test_short_writes_are_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPa
 
 @pytest.mark.parametrize("code", [errno.EIO, errno.ENOSPC, errno.EDQUOT])
 def test_os_error_fails_storage_permanently(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, code: int) -> None:
-    """Whatever it is, and the next call does not reach the system."""
+    """Later calls fail without doing any I/O."""
     storage = open_directory(tmp_path)
     storage.format(INCARNATION)
     calls = []
@@ -316,7 +312,7 @@ def test_simulated_crash_keeps_synced_data_and_tears_the_rest() -> None:
 
 
 def test_simulated_crash_keeps_names_only_after_directory_sync() -> None:
-    """A rename happened or it did not; a file that was never in a synced directory may be gone with all it held."""
+    """A rename is atomic, and a file whose name was never synced may be lost entirely."""
     outcomes = set()
     for seed in range(60):
         disk = SimulatedDisk(random.Random(seed))
@@ -359,7 +355,6 @@ def test_simulated_power_cut_fails_all_later_operations() -> None:
 
 
 def test_simulated_crash_is_deterministic_for_a_seed() -> None:
-    """All luck is drawn from the generator handed in."""
     contents = []
     for _ in range(2):
         disk = SimulatedDisk(random.Random(77))

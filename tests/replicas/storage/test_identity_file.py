@@ -27,7 +27,7 @@ def put(disk: SimulatedDisk, name: str, data: bytes) -> None:
 
 
 def test_empty_directory_has_no_identity(disk: SimulatedDisk) -> None:
-    """Nothing is written and nothing drawn until somebody says which incarnation it is."""
+    """Opening it writes nothing."""
     storage = open_storage(disk)
     assert storage.identity is None
     assert storage.recovered.rot is None
@@ -49,7 +49,6 @@ def test_format_and_form_persist_identity(disk: SimulatedDisk) -> None:
 
 
 def test_identity_update_is_atomic_under_power_cut() -> None:
-    """A power cut while the identity is replaced leaves one of the two, whole."""
     found = set()
     for moment in range(6):
         for seed in range(40):
@@ -86,9 +85,7 @@ def test_refused_directory_is_not_left_locked(disk: SimulatedDisk) -> None:
 
 
 def test_unrelated_files_in_data_directory_are_ignored(disk: SimulatedDisk) -> None:
-    """Once it is ours, a stray file is not a reason to refuse service; nor are the system's own, or hidden ones,
-    before.
-    """
+    """Any other file is tolerated after formatting. Before that, only hidden and system files are."""
     put(disk, "lost+found", b"")
     put(disk, ".hidden", b"")
     storage = formatted(disk)

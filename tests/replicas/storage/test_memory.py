@@ -15,7 +15,6 @@ from tests.replicas.storage.harness import accepted
 
 @pytest.mark.parametrize(("real", "memory"), [(Storage, MemoryStorage), (SnapshotWriter, MemorySnapshotWriter)])
 def test_memory_storage_has_same_interface_as_storage(real: type, memory: type) -> None:
-    """Whoever holds one can hold the other: every public method is there, with the same parameters."""
     for name, method in inspect.getmembers(real, inspect.isfunction):
         if not name.startswith("_"):
             theirs = inspect.signature(getattr(memory, name)).parameters

@@ -13,24 +13,23 @@ from tests.replicas.storage.crashes.mutants import MUTANTS, Mutant, hunt
 from tests.replicas.storage.crashes.package_copy import Edit, load
 
 STATES_MAX = 3_000
-"""More would mean that a search has grown blind: each is caught after far fewer."""
+"""Each mutant is detected in far fewer states, so needing more means that a search has become weaker."""
 
 
 @pytest.mark.parametrize("mutant", MUTANTS, ids=[mutant.name for mutant in MUTANTS])
 def test_searches_detect_mutant(mutant: Mutant) -> None:
-    """And the run or the directory that it is tried on is one that the real package stands, as other tests say."""
+    """Other tests show that the unmodified package passes the same searches."""
     caught = hunt(mutant)
     assert caught is not None
     assert caught.states <= STATES_MAX
 
 
 def test_inapplicable_mutant_raises() -> None:
-    """The package has changed: the function must be looked for anew, or the test above would try the package itself."""
+    """Otherwise, after a change of the package, the test above would silently run unmodified code."""
     with pytest.raises(DoesNotApplyError, match="0 functions"):
         load("nothing", [Edit("WriteAheadLog.write", "skips", "no_such_name")])
 
 
 def test_package_copies_are_isolated() -> None:
-    """What is planted stays in its copy."""
     assert load("small") is load("small")
     assert load("small").Storage is not load("other").Storage

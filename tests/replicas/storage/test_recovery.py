@@ -25,11 +25,11 @@ from tests.replicas.storage.harness import (
 )
 
 SIMULATION_RUNS = 8
-"""What luck may make of one crash, tried so many times at each moment."""
+"""The number of random outcomes tried for a crash at each point."""
 
 
 def check(simulation: SimulatedDisk, run: Run) -> View:
-    """Opens what a crash left and compares; then goes on with it, since a recovered log must be one that can grow."""
+    """Recovers after a crash and compares the result. Then appends to the log, which must still be usable."""
     storage = open_storage(simulation)
     view = view_of(storage)
     assert view in (run.before.view(), run.after.view())
@@ -48,10 +48,8 @@ def check(simulation: SimulatedDisk, run: Run) -> View:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_power_cut_at_any_operation_keeps_acknowledged_records(seed: int) -> None:
-    """A power cut before or during any operation of the disk leaves what was acknowledged, or the whole step besides.
-
-    Each crash is tried in several simulations, which differ in what became of the sectors and names that were not
-    synced.
+    """The step in progress survives completely or not at all. Each crash is tried with several random outcomes for the
+    unsynced sectors and names.
     """
     disk = SimulatedDisk(random.Random(seed))
     run = Run(disk, random.Random(seed))
@@ -74,8 +72,8 @@ def test_power_cut_at_any_operation_keeps_acknowledged_records(seed: int) -> Non
 
 @pytest.mark.parametrize("seed", range(4))
 def test_power_cut_with_concurrent_threads_keeps_acknowledged_records(seed: int) -> None:
-    """A batch holds what was appended before its sync and nothing of what came while it was written; nor does a
-    snapshot that ends meanwhile take away what only the batch under way would hold.
+    """A batch holds only the records appended before its sync began, and a snapshot that finishes meanwhile drops
+    nothing that only the pending batch would hold.
     """
     disk = SimulatedDisk(random.Random(seed))
     run = Beside(disk, random.Random(seed))
@@ -95,7 +93,6 @@ def test_power_cut_with_concurrent_threads_keeps_acknowledged_records(seed: int)
 
 @pytest.mark.parametrize("seed", range(40))
 def test_crash_during_recovery_loses_nothing(seed: int) -> None:
-    """Mending can be cut short anywhere, any number of times, and loses nothing."""
     rng = random.Random(seed)
     disk = SimulatedDisk(rng)
     run = Run(disk, rng)
@@ -118,16 +115,15 @@ def test_crash_during_recovery_loses_nothing(seed: int) -> None:
 
 
 def test_recovery_after_kill_makes_unsynced_batch_durable() -> None:
-    """A process that ends between its write and the end of its sync leaves a batch that the next one reads.
-
-    Whatever the next one says because of it must outlive a power cut, so reading is not enough.
+    """A process killed between a write and its sync leaves a readable batch. The next process acts on that batch, so it
+    must sync it first.
     """
     disk = SimulatedDisk(random.Random(1))
     storage = formatted(disk)
-    disk.cut_power_after = 1  # the write; then the sync does not come to an end
+    disk.cut_power_after = 1  # the write completes, but the sync does not
     with pytest.raises(PowerCut):
         storage.sync([accepted(1)])
-    disk._off, disk.cut_power_after = False, None  # it was the process that ended, not the machine
+    disk._off, disk.cut_power_after = False, None  # only the process was killed, not the machine
     assert [told.slot for told in view_of(reopen(disk)).entries] == [1]
     for seed in range(30):
         simulation = disk.clone(random.Random(seed))
@@ -136,7 +132,7 @@ def test_recovery_after_kill_makes_unsynced_batch_durable() -> None:
 
 
 def test_failed_sync_is_fatal_and_not_retried() -> None:
-    """After EIO the system may believe that the pages are clean: a second sync would succeed and mean nothing."""
+    """After EIO the kernel may mark the pages clean, so a second sync would succeed without writing them."""
     disk = SimulatedDisk(random.Random(1))
     storage = formatted(disk)
     storage.sync([accepted(1)])
@@ -157,7 +153,7 @@ def test_failed_sync_is_fatal_and_not_retried() -> None:
 
 @pytest.mark.parametrize("seed", range(30))
 def test_recovery_after_failed_sync_returns_only_durable_data(seed: int) -> None:
-    """The system's cache may show a batch that the disk does not have; what is said because of it must be true."""
+    """The page cache may show a batch that the disk does not have."""
     disk = SimulatedDisk(random.Random(seed))
     storage = formatted(disk)
     disk.fail_after = 1
@@ -171,15 +167,14 @@ def test_recovery_after_failed_sync_returns_only_durable_data(seed: int) -> None
 
 @pytest.mark.parametrize("seed", range(20))
 def test_torn_tail_is_zeroed_again_after_failed_zeroing(seed: int) -> None:
-    """After that failure the cache shows zeros where the disk may still have the torn batch.
-
-    Believed, its sectors would come back behind a later batch, and a healthy log would look rotten.
+    """After the failure, the cache shows zeros where the disk may still have the torn batch. Its sectors could reappear
+    after a later batch, and make a healthy log look corrupt.
     """
     disk = SimulatedDisk(random.Random(seed))
     storage = formatted(disk)
     storage.sync([accepted(1, b"torn" * 700)])
     disk.kill()
-    disk.open("log-0000000001").write_durable(0, bytes(512))  # as if its first sector had never been reached
+    disk.open("log-0000000001").write_durable(0, bytes(512))  # as if its first sector had never been written
     disk.fail_after = 7  # the directory is synced, six sectors are zeroed; their sync fails
     with pytest.raises(StorageFailed):
         open_storage(disk)
@@ -193,9 +188,8 @@ def test_torn_tail_is_zeroed_again_after_failed_zeroing(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_segment_is_not_used_after_failed_enlargement(seed: int) -> None:
-    """Made ahead, too small for one batch, and the disk failed while it was enlarged: its size is not durable.
-
-    Used as it looked, the batch would be cut off by a power cut although it was acknowledged.
+    """The disk fails while a prepared segment is enlarged for a large batch, so its new size is not durable. If it were
+    used, a power cut could truncate an acknowledged batch.
     """
     disk = SimulatedDisk(random.Random(seed))
     storage = formatted(disk)
@@ -214,7 +208,6 @@ def test_segment_is_not_used_after_failed_enlargement(seed: int) -> None:
 
 @pytest.mark.parametrize("seed", [*range(20), 1015, 1017, 1044])
 def test_failed_write_or_sync_raises_storage_failed_and_loses_nothing(seed: int) -> None:
-    """Each write or sync may be the one that fails: StorageFailed comes out, and nothing is lost."""
     rng = random.Random(seed)
     disk = SimulatedDisk(rng)
     run = Run(disk, rng)
@@ -236,7 +229,7 @@ def test_failed_write_or_sync_raises_storage_failed_and_loses_nothing(seed: int)
 
 
 def test_full_disk_is_fatal_and_loses_nothing() -> None:
-    """ENOSPC is a failure like any other; with room made, the same directory opens with all that was acknowledged."""
+    """Once there is room again, the directory opens with all acknowledged records."""
     disk = SimulatedDisk(random.Random(1), capacity=60_000)
     run = Run(disk, random.Random(5))
     with pytest.raises(StorageFailed, match=r"No space left"):
@@ -250,7 +243,6 @@ def test_full_disk_is_fatal_and_loses_nothing() -> None:
 
 
 def test_open_raises_storage_failed_on_disk_error() -> None:
-    """An error of the disk while opening is no reason to guess."""
     disk = SimulatedDisk(random.Random(1))
     storage = formatted(disk)
     storage.sync([accepted(1)])
@@ -258,11 +250,11 @@ def test_open_raises_storage_failed_on_disk_error() -> None:
     disk.fail_after = 0
     with pytest.raises(StorageFailed, match=f"Errno {errno.EIO}"):
         open_storage(disk)
-    assert view_of(open_storage(disk)).entries == (accepted(1),)  # and the lock was let go of
+    assert view_of(open_storage(disk)).entries == (accepted(1),)  # the lock was released
 
 
 def test_format_is_atomic() -> None:
-    """A directory whose formatting was cut short is an empty one, and can be formatted."""
+    """A directory whose formatting was interrupted counts as empty, and can be formatted again."""
     outcomes = set()
     for moment in range(30):
         for seed in range(20):

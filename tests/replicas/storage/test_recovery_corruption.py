@@ -33,7 +33,7 @@ def simulation_of(disk: SimulatedDisk) -> SimulatedDisk:
 
 
 def last_batch(disk: SimulatedDisk, name: str = FIRST) -> tuple[int, int]:
-    """Where the last batch begins and ends, found by reading as anybody may."""
+    """The start and end of the last batch."""
     data, position, found = disk.contents(name), 0, (0, 0)
     while (batch := batches.read(data, position)) is not None:
         found = position, position + batch.header.sectors * SECTOR
@@ -43,10 +43,8 @@ def last_batch(disk: SimulatedDisk, name: str = FIRST) -> tuple[int, int]:
 
 @pytest.mark.parametrize("mask", [0x01, 0x80, 0xFF])
 def test_corrupt_log_byte_never_loses_records_silently(mask: int) -> None:
-    """Whichever byte is damaged, each acknowledged record is recovered, or is said to be doubtful, or rot is found.
-
-    Damage below the last batch is always rot, since a later mark says that it was durable; damage of the last one is
-    never taken for a torn tail; and what was promised is never forgotten.
+    """Each acknowledged record is recovered or marked doubtful, or corruption is reported. Damage before the last batch
+    is always corruption, damage in the last batch is never taken for a torn tail, and the promise is never lost.
     """
     disk, entries = small_log()
     start, end = last_batch(disk)
@@ -66,12 +64,11 @@ def test_corrupt_log_byte_never_loses_records_silently(mask: int) -> None:
             assert {told.slot for told in durable.entries} | durable.doubtful == entries.keys()
             assert len(durable.doubtful) < 3 or offset < start + SECTOR
         elif offset < end + SECTOR:
-            # The sector after the end is not that of any batch, and not unreached either: no power cut leaves that.
+            # The sector after the end is neither part of a batch nor blank, which no power cut can cause.
             assert recovered.rot is not None
 
 
 def test_corrupt_identity_or_snapshot_byte_is_detected_on_open() -> None:
-    """Damage of either is found when the directory is opened."""
     disk, _ = small_log()
     storage = reopen(disk)
     storage.form(b"formation")
@@ -91,7 +88,7 @@ def test_corrupt_identity_or_snapshot_byte_is_detected_on_open() -> None:
 
 @pytest.mark.parametrize("sectors", range(1, 4))
 def test_zeroed_sector_in_last_batch_is_torn_tail(sectors: int) -> None:
-    """A power cut leaves zeros; that batch was never acknowledged and is as if it had not been written."""
+    """A power cut leaves zeros, so the batch was never acknowledged and is discarded."""
     disk, entries = small_log()
     start, end = last_batch(disk)
     for first in range(start, end, SECTOR):
@@ -107,7 +104,7 @@ def test_zeroed_sector_in_last_batch_is_torn_tail(sectors: int) -> None:
 
 
 def test_corrupt_or_missing_older_segment_is_detected() -> None:
-    """Each batch of each segment is followed by a mark that says it was durable; so is each segment."""
+    """A later batch or segment proves that the earlier ones were durable."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 60):
@@ -127,7 +124,7 @@ def test_corrupt_or_missing_older_segment_is_detected() -> None:
 
 
 def test_zeroed_sector_before_last_batch_is_corruption() -> None:
-    """A sector may come back as zeros too; only over the last batch does that look like one never reached."""
+    """Only in the last batch does a zeroed sector look like one that was never written."""
     disk, _ = small_log()
     start, end = last_batch(disk)
     for at in range(0, end, SECTOR):
@@ -138,7 +135,7 @@ def test_zeroed_sector_before_last_batch_is_corruption() -> None:
 
 
 def test_segment_from_another_log_is_detected() -> None:
-    """The same place, the same numbers, every sector whole: only the chain tells that it belongs to somebody else."""
+    """Its name and batch numbers match and its sectors are intact, so only the hash chain differs."""
     disks = []
     for value in (b"ours" * 75, b"not!" * 75):
         disk = SimulatedDisk(random.Random(0))
@@ -157,7 +154,6 @@ def test_segment_from_another_log_is_detected() -> None:
 
 
 def test_identity_without_log_is_reported_as_loss() -> None:
-    """An identity without a log is a loss, not a new replica."""
     disk, _ = small_log()
     for name in [name for name in disk.names() if name.startswith("log")]:
         disk.remove(name)
@@ -165,7 +161,6 @@ def test_identity_without_log_is_reported_as_loss() -> None:
 
 
 def test_missing_oldest_segment_without_snapshot_is_detected() -> None:
-    """The log begins where slots are wanted that nobody has."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 60):
@@ -175,7 +170,7 @@ def test_missing_oldest_segment_without_snapshot_is_detected() -> None:
 
 
 def test_corrupt_storage_reports_corruption_and_refuses_writes() -> None:
-    """It may show who it is; it must not promise, accept, or change anything on its disk."""
+    """Its identity can still be read, but nothing on its disk may change."""
     disk, _ = small_log()
     disk.flip(FIRST, 100)
     before = {name: disk.contents(name) for name in disk.names()}
@@ -198,11 +193,11 @@ def test_corrupt_storage_reports_corruption_and_refuses_writes() -> None:
     assert before == {name: disk.contents(name) for name in disk.names()}
 
 
-# --- doubt ----------------------------------------------------------------------------------------------------------
+# --- doubtful slots ---------------------------------------------------------------------------------------------------
 
 
 def doubtful_log() -> tuple[SimulatedDisk, dict[int, Entry]]:
-    """The last batch is damaged in its second record: slot 4 cannot be read, and what stands behind it neither."""
+    """A log whose last batch is damaged in its second record, so that slot 4 and later ones cannot be read."""
     disk, entries = small_log()
     start, _ = last_batch(disk)
     disk.flip(FIRST, start + batches.STAMP_BYTES + batches.HEADER_BYTES + 200)
@@ -210,7 +205,7 @@ def doubtful_log() -> tuple[SimulatedDisk, dict[int, Entry]]:
 
 
 def test_damaged_last_batch_marks_slots_doubtful_and_keeps_promise() -> None:
-    """All sectors were written, so the batch may have been acknowledged: its slots are unknown, its promise is not."""
+    """All its sectors were written, so the batch may have been acknowledged."""
     disk, entries = doubtful_log()
     durable = reopen(disk).recovered.durable
     assert durable.doubtful == {4, 5}
@@ -219,7 +214,7 @@ def test_damaged_last_batch_marks_slots_doubtful_and_keeps_promise() -> None:
 
 
 def test_slot_stays_doubtful_until_accepted_again() -> None:
-    """It is written down, so neither a restart nor later batches turn it into rot or make it forgotten."""
+    """The doubt is recorded in the log, so a restart or later batches neither lose it nor turn it into corruption."""
     disk, entries = doubtful_log()
     for restart in range(3):
         durable = reopen(disk).recovered.durable
@@ -237,7 +232,6 @@ def test_slot_stays_doubtful_until_accepted_again() -> None:
 
 
 def test_snapshot_clears_doubtful_slots_it_covers() -> None:
-    """What a durable snapshot covers is known again."""
     disk, _ = doubtful_log()
     storage = reopen(disk)
     take_snapshot(storage, 4)
@@ -276,7 +270,7 @@ def test_doubtful_batch_repair_survives_power_cut() -> None:
 
 
 def test_corrupt_replacement_batch_is_detected() -> None:
-    """As the last batch it is simply made anew; with others behind it, it is rot."""
+    """If it is the last batch, it is written again. If others follow it, corruption is reported."""
     disk, _ = doubtful_log()
     storage = reopen(disk)
     second = "log-0000000002"
@@ -290,20 +284,20 @@ def test_corrupt_replacement_batch_is_detected() -> None:
 
 
 def test_doubtful_slot_leaves_no_gap_in_entries() -> None:
-    """Consensus wants its entries without a gap: an older record, or else a no-op under no ballot, stands there."""
+    """Consensus needs contiguous entries, so an older record or a no-op without a ballot is the placeholder."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     storage.sync([accepted(slot, b"old" * 50) for slot in range(1, 6)] + [ChosenTo(4)])
     storage.sync([accepted(slot, b"new" * 50, Ballot(2, 1)) for slot in (3, 4)])
     start, _ = last_batch(disk)
     disk.flip(FIRST, start + batches.STAMP_BYTES + batches.HEADER_BYTES + 20)
-    for _ in range(2):  # the second time the log itself says that they are in doubt
+    for _ in range(2):  # the second time, the doubt is read from the log
         storage = reopen(disk)
         durable = storage.recovered.durable
         assert durable.doubtful == {3, 4}
         assert [told.slot for told in durable.entries] == [1, 2, 3, 4, 5]
         assert durable.entries[2] == accepted(3, b"old" * 50)
-        assert durable.chosen == 2  # not 4: what was chosen in 3 and 4 is not to be had any more
+        assert durable.chosen == 2  # not 4, because the chosen values of slots 3 and 4 are lost
     take_snapshot(storage, 5)
     storage.sync([accepted(slot, b"x" * 150) for slot in (6, 7)])
     name = max(name for name in disk.names() if name.startswith("log-") and disk.contents(name).strip(b"\0"))
@@ -318,9 +312,7 @@ def test_doubtful_slot_leaves_no_gap_in_entries() -> None:
 
 
 def test_promise_survives_damage_at_either_end_of_batch() -> None:
-    """It stands at both ends of its batch, so damage at either leaves it; forgetting it could undo a choice of the
-    group.
-    """
+    """The promise is stored at both ends. Losing it could undo a chosen value."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     storage.sync([Promised(Ballot(7, 3))])
@@ -334,7 +326,7 @@ def test_promise_survives_damage_at_either_end_of_batch() -> None:
 
 
 def test_damage_at_both_ends_of_batch_is_corruption() -> None:
-    """Nobody can say what was promised, so nobody may promise."""
+    """The promise is lost, so the replica must not vote again."""
     disk, _ = small_log()
     start, end = last_batch(disk)
     disk.flip(FIRST, start + 50)
@@ -344,8 +336,8 @@ def test_damage_at_both_ends_of_batch_is_corruption() -> None:
 
 @pytest.mark.parametrize("byte", [b"\xa5", b"older"])
 def test_damaged_batch_followed_by_data_is_corruption(byte: bytes) -> None:
-    """Although nothing of it can be read, or an older batch's sector stands there by now: no power cut leaves that, and
-    what was acknowledged there is gone.
+    """Even unreadable data or an older batch's sector after it shows that acknowledged records are gone, since a power
+    cut leaves neither.
     """
     disk, _ = small_log()
     start, end = last_batch(disk)
@@ -357,7 +349,7 @@ def test_damaged_batch_followed_by_data_is_corruption(byte: bytes) -> None:
 
 
 def test_value_containing_log_bytes_is_not_parsed_as_batch() -> None:
-    """A user may put a log file into a queue. Torn, such a batch must not be mistaken for one that was durable."""
+    """A user may put a log file into a queue. If that batch is torn, its value must not look like a later batch."""
     disk, _ = small_log()
     forged = disk.contents(FIRST)[: last_batch(disk)[1]]
     for shift in range(0, batches.ROOM, 7):
@@ -369,16 +361,15 @@ def test_value_containing_log_bytes_is_not_parsed_as_batch() -> None:
         )
         assert reopen(simulation).recovered.rot is None
         simulation.kill()
-        simulation.open(FIRST).write(0, bytes(SECTOR))  # torn: its first sector was never reached
+        simulation.open(FIRST).write(0, bytes(SECTOR))  # torn: its first sector was never written
         recovered = Storage.open(simulation, segment_bytes=64 * SECTOR).recovered
         assert recovered.rot is None
         assert recovered.durable.entries == ()
 
 
 def test_random_sector_damage_never_loses_records_silently() -> None:
-    """Any handful of damaged sectors: an acknowledged record is there, doubtful, or covered by a report of rot.
-
-    Only zeros over the end of the log cannot be told from a batch that was never written; they are not drawn here.
+    """Each acknowledged record is recovered or marked doubtful, or corruption is reported. Zeros at the end of the log
+    are not tried, because they look like a batch that was never written.
     """
     disk, entries = small_log()
     _, end = last_batch(disk)
@@ -406,7 +397,7 @@ def segments(disk: SimulatedDisk) -> list[str]:
 
 
 def full_segments(disk: SimulatedDisk, storage: Storage) -> int:
-    """Two segments full of batches, and the beginning of a third; the last slot."""
+    """Fills two segments and begins a third. Returns the last slot."""
     slot = 0
     while len(segments(disk)) < 3:
         slot += 1
@@ -415,7 +406,7 @@ def full_segments(disk: SimulatedDisk, storage: Storage) -> int:
 
 
 def test_interrupted_drop_may_leave_replaced_segment_as_oldest() -> None:
-    """A doubtful batch opened its segment, so that segment has no beginning that can be read; nobody needs it."""
+    """That segment began with a doubtful batch, so its start is unreadable, but it is no longer needed."""
     cuts, oldest = 0, set()
     for moment in range(40):
         disk = SimulatedDisk(random.Random(moment))
@@ -441,7 +432,7 @@ def test_interrupted_drop_may_leave_replaced_segment_as_oldest() -> None:
 
 
 def test_misplaced_sector_in_replaced_batch_is_not_corruption() -> None:
-    """An older batch's sector has landed in the last one of a segment. Later that segment is the oldest of all."""
+    """An older batch's sector is written into the last batch of a segment, which later becomes the oldest."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     last = full_segments(disk, storage) + 1
@@ -450,7 +441,7 @@ def test_misplaced_sector_in_replaced_batch_is_not_corruption() -> None:
     start, end = last_batch(disk, name)
     contents = disk.contents(name)
     assert end - start >= 2 * SECTOR
-    for at in range(SECTOR):  # what the first batch of the segment has in its second sector
+    for at in range(SECTOR):  # the second sector of the segment's first batch
         disk.flip(name, start + SECTOR + at, contents[start + SECTOR + at] ^ contents[SECTOR + at])
     storage = reopen(disk)
     assert storage.recovered.durable.doubtful == {last}

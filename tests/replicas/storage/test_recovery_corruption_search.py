@@ -29,9 +29,8 @@ DIRECTORIES = int(os.environ.get("STORAGE_ROT") or 2)
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("number", range(DIRECTORIES))
 def test_corruption_of_any_byte_sector_or_file_is_detected_or_harmless(number: int) -> None:
-    """Each byte with one bit and with all bits flipped; each sector zeroed, or another's, or of an earlier life; each
-    file gone, cut short, or another's. What is not told changes nothing, or is one of the few things that no disk can
-    tell.
+    """Bits are flipped in each byte, each sector is zeroed or replaced, and each file is removed, truncated or
+    replaced. Unreported corruption must change nothing, or be one of the few undetectable cases.
     """
     story, files = corruption.settled(load("small"), 112 * number)
     search = corruption.RotSearch(load("small"), files)
@@ -47,7 +46,6 @@ def test_corruption_of_any_byte_sector_or_file_is_detected_or_harmless(number: i
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("number", range(4 * DIRECTORIES))
 def test_sector_and_file_corruption_is_detected_in_more_directories(number: int) -> None:
-    """More directories, and of each only its sectors and files."""
     story, files = corruption.settled(load("small"), 77 * number)
     search = corruption.RotSearch(load("small"), files)
     search.all(corruption.sectors(story, files, random.Random(number), misdirected=20))
@@ -55,17 +53,17 @@ def test_sector_and_file_corruption_is_detected_in_more_directories(number: int)
     assert not search.problems, "\n".join(search.problems[:5])
 
 
-# --- what was found ---------------------------------------------------------------------------------------------------
+# --- regressions ------------------------------------------------------------------------------------------------------
 
 
 def test_foreign_batch_at_start_of_oldest_segment_is_detected() -> None:
-    """A write that went astray: the log must not begin wherever a whole batch stands, or all before it is forgotten."""
+    """After a misdirected write, starting the log at any intact batch would lose everything before it."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 40):
         storage.sync([accepted(slot, b"v" * 300)])
     take_snapshot(storage, 20)
-    while True:  # until the newest segment opens with a batch of one sector, which writes no slot
+    while True:  # until the newest segment begins with a one-sector batch without entries
         storage.sync([Promised(Ballot(2, 1))])
         segments = [name for name in disk.names() if name.startswith("log-")]
         storage.sync([Promised(Ballot(2, 1))])
@@ -78,7 +76,7 @@ def test_foreign_batch_at_start_of_oldest_segment_is_detected() -> None:
 
 
 def test_own_last_batch_at_start_of_oldest_segment_is_detected() -> None:
-    """As before, but it is the segment's own; a segment may end early, so the log would go on in the next one."""
+    """A segment may end early, so the log would seem to continue in the next segment."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 40):
@@ -92,9 +90,7 @@ def test_own_last_batch_at_start_of_oldest_segment_is_detected() -> None:
 
 
 def test_repair_does_not_salvage_records_of_another_batch() -> None:
-    """A record vouches for itself, not for its place: in a sector that is another batch's, an older value of a slot may
-    stand, and it must not come back.
-    """
+    """A record's checksum does not cover its position, and another batch's sector may hold an older value of a slot."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     storage.sync([accepted(1, b"old"), accepted(2, b"v" * 600)])
@@ -113,14 +109,12 @@ def test_repair_does_not_salvage_records_of_another_batch() -> None:
 
 
 def test_missing_snapshot_is_detected_after_segments_were_dropped() -> None:
-    """Segments were dropped under it, and no slot above it was accepted: nothing in the log misses it, and yet it is
-    rot.
-    """
+    """No slot above the snapshot was accepted, so the log has no gap that would show the loss."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 40):
         storage.sync([accepted(slot, b"v" * 300)])
-    for _ in range(40):  # promises alone, into segments of their own
+    for _ in range(40):  # only promises, which fill segments of their own
         storage.sync([Promised(Ballot(2, 1))])
     take_snapshot(storage, 39)
     assert "log-0000000001" not in disk.names()
@@ -131,7 +125,6 @@ def test_missing_snapshot_is_detected_after_segments_were_dropped() -> None:
 
 
 def test_unreadable_promise_error_names_the_file() -> None:
-    """Whoever is to replace a disk wants to know where to look."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     storage.sync([accepted(1)])
@@ -139,14 +132,12 @@ def test_unreadable_promise_error_names_the_file() -> None:
     assert "log-0000000001" in (reopen(disk).recovered.rot or "")
 
 
-# --- what one disk cannot tell ----------------------------------------------------------------------------------------
+# --- undetectable cases -----------------------------------------------------------------------------------------------
 
 
 def test_rolled_back_directory_opens_as_its_earlier_state() -> None:
-    """A disk that was put back as a whole (a machine restored from its image) opens as what it was, and says nothing.
-
-    Nothing on one disk can tell it. What was promised and accepted since is forgotten, so such a replica must come back
-    under a new id; see the documents.
+    """One disk cannot show that it was restored from an image. Later promises and entries are lost, so such a replica
+    must rejoin under a new id, as the manual says.
     """
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
@@ -160,16 +151,15 @@ def test_rolled_back_directory_opens_as_its_earlier_state() -> None:
 
 
 def test_single_rolled_back_file_is_detected_if_others_contradict_it() -> None:
-    """Put back alone, an older segment does not fit its followers, and an older snapshot misses what was dropped.
-
-    The identity alone, and the newest segment alone, are as good as they were: nobody else on the disk knows them.
+    """An older segment does not match its successors, and an older snapshot lacks the dropped entries. A rollback of
+    only the identity or the newest segment is undetectable, since no other file refers to them.
     """
     told = [_put_back(*corruption.settled(load("small"), 50 * number)) for number in range(6)]
     assert sum(told) > 10
 
 
 def _put_back(story: Story, files: Files) -> int:
-    """How often it was told that one file is that of an earlier moment of the last life."""
+    """Rolls back each file to earlier points of the last process. Returns how often that was detected."""
     package, life, told = load("small"), story.lives[-1], 0
     newest = corruption.RotSearch(package, files).newest[0]
     _, now, _ = opened(package, files)
@@ -191,7 +181,7 @@ def _put_back(story: Story, files: Files) -> int:
 
 
 def test_emptied_directory_opens_without_identity() -> None:
-    """All files gone, the directory itself still there: it opens as new, and it is for the group to know its id."""
+    """Only the group can tell that this replica has lost its data."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     storage.sync([Promised(Ballot(3, 1)), accepted(1)])

@@ -23,16 +23,14 @@ from tests.replicas.storage.crashes.workload import Story
 STATES = int(os.environ.get("STORAGE_STATES") or 50_000)
 PARTS = 5
 KNOWN: set[bytes] = set()
-"""States that an earlier part has tried do not count again."""
+"""Shared by all parts of the search, so that no state counts twice."""
 
 
 @pytest.mark.timeout(120 + STATES // 100)
 @pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.deep) for part in range(1, PARTS))])
 def test_no_crash_state_loses_acknowledged_records(part: int) -> None:
-    """Each prefix of the operations, each subset of what no sync covers, torn sectors, and crashes while repairing.
-
-    Everything acknowledged is recovered exactly, nothing is invented, a torn tail is neither doubted nor called rot,
-    and what was recovered can be added to. Where a sector was torn inside, nothing is lost in silence.
+    """The search covers each prefix of the operations, subsets of the unsynced ones, torn sectors, and crashes during
+    recovery. oracle.py says which results are allowed.
     """
     search = Search(load("small"), len(KNOWN) + STATES // PARTS, known=KNOWN)
     failure = search.run(seed=part * 1_000_000)
@@ -43,7 +41,7 @@ def test_no_crash_state_loses_acknowledged_records(part: int) -> None:
 
 
 def test_workloads_cover_all_storage_operations() -> None:
-    """The search is worth what its runs are worth: each kind of operation, of file and of ending comes about in few."""
+    """A few workloads must already include each kind of operation, file and ending."""
     stories = [Story(load("small"), seed) for seed in range(20)]
     ops = [op for story in stories for life in story.lives for op in life.ops]
     assert all(story.ended_by is None for story in stories)
@@ -56,12 +54,12 @@ def test_workloads_cover_all_storage_operations() -> None:
     assert {"snapshot.new", "snapshot.received", "log.next"} <= removed
     assert sum(op.kind == "remove" and op.name.startswith("log-") for op in ops) > 20
     assert sum(len(story.lives) > 2 for story in stories) > 3
-    # Several files afloat at a time: a batch, and what another thread does meanwhile.
+    # Several files are unsynced at once: a batch, and the work of another thread.
     afloat = [life.afloat(prefix) for life in stories[0].lives + stories[1].lives for prefix in range(len(life.ops))]
     assert any(len({atom.op.name for atom in moment.atoms if atom.op.kind == "write"}) > 1 for moment in afloat)
 
 
-# --- the model of a crash ---------------------------------------------------------------------------------------------
+# --- the crash model --------------------------------------------------------------------------------------------------
 
 
 def left(disk: RecordingDisk) -> set[tuple[tuple[str, bytes], ...]]:
@@ -72,7 +70,6 @@ def left(disk: RecordingDisk) -> set[tuple[tuple[str, bytes], ...]]:
 
 
 def test_crash_model_unsynced_file_may_lose_name_size_or_sectors() -> None:
-    """Its name, its size and each of its sectors, each for itself."""
     disk = RecordingDisk()
     disk.create("a").write(0, b"x" * 512 + b"y" * 10)
     nothing, empty = (), (("a", b""),)
@@ -82,7 +79,6 @@ def test_crash_model_unsynced_file_may_lose_name_size_or_sectors() -> None:
 
 
 def test_crash_model_file_sync_covers_contents_but_not_name() -> None:
-    """After the file's sync the contents are sure, and only after the directory's the name is."""
     disk = RecordingDisk({"a": b"old"})
     file = disk.create("b")
     file.write(0, b"new")
@@ -109,7 +105,6 @@ def test_crash_model_truncation_is_independent_of_later_write() -> None:
 
 
 def test_crash_model_later_sync_does_not_cover_failed_sync() -> None:
-    """A later one succeeds and means nothing for what the earlier one could not write."""
     afloat = Afloat({"a": b"old"})
     for index, op in enumerate(
         (
@@ -124,7 +119,6 @@ def test_crash_model_later_sync_does_not_cover_failed_sync() -> None:
 
 
 def test_crash_model_tears_write_at_every_byte() -> None:
-    """When all of them are asked for."""
     disk = RecordingDisk({"a": bytes(512)})
     disk.open("a").write(0, bytes(range(1, 101)))
     afloat = Afloat(disk.base)
@@ -140,7 +134,7 @@ def test_crash_model_tears_write_at_every_byte() -> None:
 
 
 def test_crash_state_is_replayed_from_its_name() -> None:
-    """A failure of tonight is looked at tomorrow: the same files, and a listing that can be read."""
+    """The replay has the same files, and a readable listing."""
     package = load("small")
     life = Story(package, 5).lives[0]
     prefix = next(n for n, op in enumerate(life.ops) if op.kind == "sync range")

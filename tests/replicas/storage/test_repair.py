@@ -23,7 +23,7 @@ def segments(disk: SimulatedDisk) -> list[int]:
 
 
 def until(storage: Storage, disk: SimulatedDisk, segment: int, slot: int, value: bytes) -> int:
-    """Entries, each in its batch, until one stands in that segment; the last slot."""
+    """Syncs one entry per batch until one is written to that segment. Returns the last slot."""
     while segments(disk)[-1] < segment:
         slot += 1
         storage.sync([accepted(slot, value)])
@@ -31,7 +31,7 @@ def until(storage: Storage, disk: SimulatedDisk, segment: int, slot: int, value:
 
 
 def test_power_cut_during_segment_removal_leaves_no_gap() -> None:
-    """A gap between two is taken for a loss at the next start."""
+    """A gap between two segments would be reported as corruption at the next start."""
     left = set()
     for moment in range(12):
         for seed in range(8):
@@ -49,7 +49,7 @@ def test_power_cut_during_segment_removal_leaves_no_gap() -> None:
 
 
 def test_doubtful_batch_replacement_is_kept_until_snapshot_covers_it() -> None:
-    """What could be saved of it stands there alone, and so does the word that the rest is in doubt."""
+    """Only the replacement holds the salvaged records, and the record that the other slots are doubtful."""
     for covered in (0, 1, 2):
         disk = SimulatedDisk(random.Random(0))
         storage = formatted(disk)
@@ -62,7 +62,9 @@ def test_doubtful_batch_replacement_is_kept_until_snapshot_covers_it() -> None:
         doubtful = storage.recovered.durable.doubtful
         assert doubtful
         assert last + 1 not in doubtful
-        slot = until(storage, disk, segments(disk)[-1] + 3, last + 3, b"x" * 7_700)  # none fits beside what was saved
+        slot = until(
+            storage, disk, segments(disk)[-1] + 3, last + 3, b"x" * 7_700
+        )  # too large to fit beside the salvaged records
         take_snapshot(storage, last + covered)
         durable = reopen(disk).recovered.durable
         saved = Entry(last + 1, Ballot(1, 1), EntryKind.COMMAND, b"saved")
@@ -72,7 +74,7 @@ def test_doubtful_batch_replacement_is_kept_until_snapshot_covers_it() -> None:
 
 
 def test_batch_written_over_its_predecessor_is_corruption() -> None:
-    """A misdirected write has put the second of two onto the first: an entry that was in there alone must be missed."""
+    """A misdirected write puts the second batch over the first, whose entry is then lost."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     value = b"x" * 3_700

@@ -31,7 +31,7 @@ def storage(request: pytest.FixtureRequest, disk: SimulatedDisk) -> Storage | Me
 
 
 def test_snapshot_is_written_and_read_in_parts(storage: Storage | MemoryStorage) -> None:
-    """A peer reads it in parts of its own choosing, and knows the end by what is missing."""
+    """The reader chooses the size of the parts, and a short part marks the end."""
     contents = random.Random(1).randbytes(10_000)
     writer = storage.begin_snapshot(header(5))
     for offset in range(0, len(contents), 333):
@@ -49,7 +49,6 @@ def test_snapshot_is_written_and_read_in_parts(storage: Storage | MemoryStorage)
 
 
 def test_snapshot_received_from_peer_matches_source(storage: Storage | MemoryStorage) -> None:
-    """The header travels as bytes, the contents in parts; what is stored is what the peer has."""
     source = MemoryStorage()
     announced = take_snapshot(source, 7, b"contents" * 100)
     writer = storage.receive_snapshot(SnapshotHeader.decode(announced.encode()))
@@ -78,7 +77,7 @@ def write_all(writer: SnapshotWriter | MemorySnapshotWriter, contents: bytes) ->
 
 @pytest.mark.parametrize("damage", ["other bytes", "too short", "too long"])
 def test_corrupt_transfer_is_refused_and_keeps_previous_snapshot(storage: Storage | MemoryStorage, damage: str) -> None:
-    """That is the peer's fault or the network's, not the disk's: the process lives, and may fetch it again."""
+    """The local disk is not at fault, so the process continues and may fetch the snapshot again."""
     before = take_snapshot(storage, 3, b"before")
     announced = take_snapshot(MemoryStorage(), 7, b"contents")
     writer = storage.receive_snapshot(announced)
@@ -91,7 +90,7 @@ def test_corrupt_transfer_is_refused_and_keeps_previous_snapshot(storage: Storag
 
 
 def test_older_snapshot_does_not_replace_newer(storage: Storage | MemoryStorage) -> None:
-    """Our own was under way when a peer's newer one came in."""
+    """A peer's newer snapshot arrives while a local one is being written."""
     own = storage.begin_snapshot(header(5))
     own.write(b"own")
     announced = take_snapshot(MemoryStorage(), 9, b"received")
@@ -112,7 +111,6 @@ def test_malformed_header_raises_snapshot_damaged(damage: bytes) -> None:
 
 
 def test_header_decode_raises_only_snapshot_damaged() -> None:
-    """Bytes from a peer never raise anything else."""
     whole = header(5)._replace(size=3, checksum=b"c" * 16).encode()
     for offset in range(len(whole)):
         for mask in (0x01, 0x20, 0x80, 0xFF):
@@ -123,9 +121,6 @@ def test_header_decode_raises_only_snapshot_damaged() -> None:
 
 
 def test_install_keeps_promise_and_later_entries(disk: SimulatedDisk) -> None:
-    """A snapshot says what was chosen up to its slot; what this replica promised and accepted beyond it binds it
-    still.
-    """
     storage = formatted(disk)
     storage.sync([Promised(Ballot(4, 2)), *(accepted(slot) for slot in range(1, 9))])
     announced = take_snapshot(MemoryStorage(), 5, b"contents")
@@ -139,7 +134,7 @@ def test_install_keeps_promise_and_later_entries(disk: SimulatedDisk) -> None:
 
 
 def test_log_continues_after_installed_snapshot(disk: SimulatedDisk) -> None:
-    """A replica that was far behind has no entries between."""
+    """A replica that was far behind has no entries between its old log and the snapshot."""
     storage = formatted(disk)
     storage.sync([accepted(1), accepted(2)])
     take_snapshot(storage, 100)
@@ -148,7 +143,7 @@ def test_log_continues_after_installed_snapshot(disk: SimulatedDisk) -> None:
 
 
 def test_interrupted_transfer_can_be_restarted(disk: SimulatedDisk) -> None:
-    """By the peer's silence or by our own end: what is left of it is in nobody's way."""
+    """The peer falls silent, or this process ends. The leftovers do not obstruct the next transfer."""
     storage = formatted(disk)
     announced = take_snapshot(MemoryStorage(), 5, b"contents")
     storage.receive_snapshot(announced).write(b"cont")
@@ -163,7 +158,6 @@ def test_interrupted_transfer_can_be_restarted(disk: SimulatedDisk) -> None:
 
 
 def test_snapshot_io_is_limited_to_one_slice_per_step(disk: SimulatedDisk) -> None:
-    """No write, no step of finishing moves more than a slice, whatever the snapshot's size."""
     storage = formatted(disk)
     writer = storage.begin_snapshot(header(5))
     for _ in range(40):
@@ -178,7 +172,6 @@ def test_snapshot_io_is_limited_to_one_slice_per_step(disk: SimulatedDisk) -> No
 
 
 def test_snapshot_is_verified_before_replacing_previous_one(disk: SimulatedDisk) -> None:
-    """The snapshot is read back before it replaces anything, so the one before is still there."""
     storage = formatted(disk)
     take_snapshot(storage, 3, b"before")
     writer = storage.begin_snapshot(header(5))
@@ -193,7 +186,6 @@ def test_snapshot_is_verified_before_replacing_previous_one(disk: SimulatedDisk)
 
 
 def test_snapshot_replacement_is_atomic_under_power_cut() -> None:
-    """A power cut at every moment leaves one of the two, whole."""
     found = set()
     for moment in range(14):
         for seed in range(15):
@@ -211,7 +203,7 @@ def test_snapshot_replacement_is_atomic_under_power_cut() -> None:
 
 
 def test_recovered_entries_are_released_from_memory(disk: SimulatedDisk) -> None:
-    """What consensus has taken over is not kept twice for ever."""
+    """Consensus has its own copy of them."""
     storage = formatted(disk)
     storage.sync([accepted(slot) for slot in range(1, 100)])
     storage = reopen(disk)
@@ -221,10 +213,9 @@ def test_recovered_entries_are_released_from_memory(disk: SimulatedDisk) -> None
 
 
 def test_snapshot_promise_is_recovered_and_survives_next_snapshot() -> None:
-    """A replica that jumped to a snapshot must not hear a deposed leader about slots that the snapshot holds.
-
-    The promise that came with it may stand nowhere else when the power goes, so it is part of what becomes durable in
-    one piece with the snapshot; and a later snapshot of a peer that has promised less takes nothing back.
+    """After installing a snapshot, a replica must refuse a deposed leader. The promise that came with the snapshot may
+    be stored nowhere else, so it is part of the snapshot file, and a later snapshot with a lower promise does not lower
+    it.
     """
     disk = SimulatedDisk(random.Random(1))
     storage = Storage.open(disk, segment_bytes=64 * 1024)

@@ -22,9 +22,7 @@ from tests.replicas.storage.harness import formatted, take_snapshot
 
 @pytest.mark.parametrize("seed", range(3))
 def test_disk_error_at_any_operation_is_fatal_and_loses_nothing(seed: int) -> None:
-    """StorageFailed comes out; nothing more is acknowledged, or asked of the disk; after any crash all is found that
-    was acknowledged. A sync that failed covers nothing, whatever a later one says.
-    """
+    """Storage raises StorageFailed and does no more I/O, and all acknowledged records survive any later crash."""
     problems, states = every_failure(load("small"), seed)
     assert not problems, problems[0]
     assert states > 100
@@ -32,7 +30,7 @@ def test_disk_error_at_any_operation_is_fatal_and_loses_nothing(seed: int) -> No
 
 @pytest.mark.parametrize("what", ["Making the first files", "Beginning a snapshot", "Writing the log"])
 def test_disk_error_message_names_the_directory(what: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Of a machine's replicas and disks it is one that somebody has to look after."""
+    """A machine may have several replicas and disks."""
 
     def full(*_: object) -> None:
         raise OSError(28, "No space left on device")
@@ -52,7 +50,7 @@ def test_disk_error_message_names_the_directory(what: str, monkeypatch: pytest.M
 
 @pytest.mark.parametrize("under_way", ["the next segment", "a read of the snapshot"])
 def test_close_does_not_wait_for_hung_disk(under_way: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What a thread is in the middle of belongs to it; the process goes, and lets go of the directory by that."""
+    """Another thread is blocked in I/O. The process's exit releases the directory."""
     storage = formatted(SimulatedDisk(random.Random(1)))
     take_snapshot(storage, 1)
     inside, gate = threading.Event(), threading.Event()

@@ -34,7 +34,6 @@ def segments(disk: SimulatedDisk) -> list[str]:
 
 
 def test_batch_costs_one_write_and_one_sync() -> None:
-    """However many records it has: the price of a sync is paid once."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     before = disk.operations
@@ -46,7 +45,6 @@ def test_batch_costs_one_write_and_one_sync() -> None:
 
 
 def test_empty_sync_does_no_io() -> None:
-    """An idle replica leaves its disk alone."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     before = disk.operations
@@ -55,7 +53,7 @@ def test_empty_sync_does_no_io() -> None:
 
 
 def test_chosen_marker_is_written_with_next_batch() -> None:
-    """Nobody waits for it, so it makes no batch; the next one carries it."""
+    """Nothing waits for the marker, so it causes no batch of its own."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     storage.sync([accepted(1), accepted(2)])
@@ -70,7 +68,7 @@ def test_chosen_marker_is_written_with_next_batch() -> None:
 
 
 def test_latest_value_of_a_slot_wins() -> None:
-    """Within a batch, and from batch to batch."""
+    """This holds within a batch and across batches."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     storage.sync([accepted(1, b"a"), accepted(2, b"b"), accepted(1, b"c", Ballot(2, 2))])
@@ -81,7 +79,7 @@ def test_latest_value_of_a_slot_wins() -> None:
 
 
 def test_log_gap_and_lowered_promise_fail_assertions() -> None:
-    """A gap in the log, a promise that goes down, two syncs at a time: each would be silent loss later."""
+    """Either would lead to silent data loss later."""
     storage = formatted(SimulatedDisk(random.Random(0)))
     storage.sync([Promised(Ballot(3, 1))])
     with pytest.raises(AssertionError, match="gap"):
@@ -95,7 +93,6 @@ def test_log_gap_and_lowered_promise_fail_assertions() -> None:
 
 
 def test_concurrent_sync_is_refused_without_side_effects() -> None:
-    """It is refused, and harms neither the sync under way nor the next."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     under_way, go_on = threading.Event(), threading.Event()
@@ -126,7 +123,7 @@ def _copy(disk: SimulatedDisk) -> SimulatedDisk:
 
 
 def test_prepared_segment_needs_no_zeroing_during_sync() -> None:
-    """With `prepare` called now and then, the sync that changes segments is a write and a sync like any other."""
+    """If `prepare` is called regularly, the sync that changes segments costs the same as any other."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     before = disk.operations
@@ -147,7 +144,7 @@ def test_prepared_segment_needs_no_zeroing_during_sync() -> None:
 
 
 def test_next_segment_is_due_when_current_is_half_full() -> None:
-    """Once for each segment, and after a restart too: an idle group takes no second one."""
+    """This also holds after a restart, so an idle group does not allocate a second segment."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     assert not storage.segment_due
@@ -169,8 +166,8 @@ def test_next_segment_is_due_when_current_is_half_full() -> None:
 
 @pytest.mark.parametrize("first", ["prepare", "sync"])
 def test_segment_is_prepared_by_one_thread_at_a_time(first: str) -> None:
-    """Whoever comes in the middle of a slice waits for its end: a sync that needs the segment now, or who makes it
-    ahead. (The short wait here only lets a thread come to grief that does not wait.)
+    """A thread that arrives during a slice waits for its end. The short wait here only gives a thread that wrongly does
+    not wait the time to fail.
     """
     moments = 0
     for moment in itertools.count():
@@ -203,7 +200,7 @@ def test_segment_is_prepared_by_one_thread_at_a_time(first: str) -> None:
 
 
 def test_segment_is_zeroed_in_slices() -> None:
-    """No step zeroes more than a slice, and a sync that comes too early makes the rest itself."""
+    """A sync that needs the segment earlier zeroes the rest itself."""
     disk = SimulatedDisk(random.Random(0))
     storage = Storage.open(disk, segment_bytes=3 * ZEROING_SLICE_BYTES)
     storage.format(INCARNATION)
@@ -220,7 +217,7 @@ def test_segment_is_zeroed_in_slices() -> None:
 
 
 def test_format_operation_count_is_independent_of_segment_size() -> None:
-    """Each sync may take long on a busy disk, and whoever starts a replica waits for all of them."""
+    """Each sync may be slow on a busy disk, and starting a replica waits for all of them."""
     steps = []
     for slices in (1, 9):
         disk = SimulatedDisk(random.Random(0))
@@ -233,7 +230,6 @@ def test_format_operation_count_is_independent_of_segment_size() -> None:
 
 @pytest.mark.parametrize("prepared", [False, True])
 def test_oversized_batch_gets_its_own_segment(prepared: bool) -> None:
-    """A segment's size is no limit of what can be said."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     while prepared and storage.prepare():
@@ -245,7 +241,7 @@ def test_oversized_batch_gets_its_own_segment(prepared: bool) -> None:
 
 
 def test_prepared_segment_is_reused_after_restart() -> None:
-    """What was zeroed need not be zeroed again; what does not fit the size asked for now is made anew."""
+    """A prepared segment of the wrong size is made again."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     while storage.prepare():
@@ -261,7 +257,7 @@ def test_prepared_segment_is_reused_after_restart() -> None:
 
 
 def test_snapshot_drops_covered_segments_and_keeps_promise() -> None:
-    """Whatever was dropped, the newest batch says what was promised."""
+    """The newest batch always holds the promise."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     storage.sync([Promised(Ballot(9, 2))])
@@ -282,7 +278,6 @@ def test_snapshot_drops_covered_segments_and_keeps_promise() -> None:
 
 
 def test_interrupted_segment_drop_resumes_after_restart() -> None:
-    """A restart drops what the snapshot covers."""
     disk = SimulatedDisk(random.Random(0))
     storage = formatted(disk)
     for slot in range(1, 101):
@@ -298,7 +293,7 @@ def test_interrupted_segment_drop_resumes_after_restart() -> None:
 
 
 def test_memory_and_disk_stay_bounded_over_a_million_records() -> None:
-    """With a snapshot now and then, nothing grows: neither files, nor segments, nor what is kept in memory."""
+    """Snapshots are taken periodically."""
     disk = SimulatedDisk(random.Random(0))
     storage = Storage.open(disk, segment_bytes=256 * 1024)
     storage.format(INCARNATION)
@@ -320,7 +315,6 @@ def test_memory_and_disk_stay_bounded_over_a_million_records() -> None:
 
 
 def test_record_encoding_round_trip() -> None:
-    """Every kind, the empty value and large numbers."""
     stored = [
         Entry(1, Ballot(0, 0), 0, b""),
         Entry(2**63, Ballot(2**64 - 1, 2**64 - 1), 255, b"\0" * 700),
@@ -334,7 +328,6 @@ def test_record_encoding_round_trip() -> None:
 
 @pytest.mark.parametrize("length", [0, 1, 100, batches.ROOM, 2 * batches.ROOM, 5000])
 def test_batch_encoding_round_trip_at_sector_boundaries(length: int) -> None:
-    """Header, body and zeros at every length around a sector's end."""
     for extra in range(-2, 3):
         body = random.Random(length).randbytes(max(0, length + extra))
         sectors, chain = batches.encode(

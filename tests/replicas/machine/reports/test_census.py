@@ -28,7 +28,7 @@ def test_wait_queue_stall_time_resets_when_head_changes(bench: Bench, ann: Clien
 
 
 def test_census_skips_objects_removed_while_counting(bench: Bench, ann: Client) -> None:
-    """A count takes several turns, and the state goes on in between."""
+    """A count takes several loop iterations, and the state changes between them."""
     names = [str(number) for number in range(2 * SLICE)]
     handles = [ann.attach("Lock", name) for name in names]
     queue = ann.attach("Queue", "full", 0, False)

@@ -18,7 +18,7 @@ def client(version: int = 3) -> Client:
 
 @pytest.mark.parametrize("arguments", [(b"item", None, 1), ()])
 def test_offer_and_meet_are_unknown_before_version_3(arguments: tuple) -> None:
-    """Or the replicas of a group that is being upgraded would come apart."""
+    """Otherwise the replicas would diverge during a rolling upgrade."""
     ann = client(2)
     with pytest.raises(TypeError, match=r"^a Queue has no operation 'offer'$"):
         ann.attach("Queue", "queue", 0, False).offer(*arguments)
@@ -28,7 +28,6 @@ def test_offer_and_meet_are_unknown_before_version_3(arguments: tuple) -> None:
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
 def test_undo_of_offer_finds_item_in_any_block(kind: str) -> None:
-    """Wherever it stands, in whichever block."""
     ann, count = client(), 3 * stores.BLOCK_MAX
     queue, undone = ann.attach(kind, "queue", 0, False), []
     for number in range(count):

@@ -29,7 +29,7 @@ def all_broken(*waiting: object) -> bool:
 
 
 def test_barrier_releases_all_parties_with_their_indexes(bench: Bench) -> None:
-    """Three of three, and again: a barrier is used for many rounds."""
+    """The barrier can be used for several rounds."""
     parties = barriers(bench, 3)
     for _ in range(3):
         first, second = parties[0].parked("wait", False), parties[1].parked("wait", False)
@@ -40,7 +40,7 @@ def test_barrier_releases_all_parties_with_their_indexes(bench: Bench) -> None:
 
 
 def test_barrier_action_runs_in_one_party_while_others_wait(bench: Bench) -> None:
-    """And the barrier is still filling meanwhile."""
+    """The barrier counts as still filling during the action."""
     one, two, three = barriers(bench, 3)
     waiting = [one.parked("wait", True), two.parked("wait", True)]
     assert three.wait(True) == (2, True)
@@ -83,7 +83,7 @@ def test_barrier_breaks_when_action_fails(bench: Bench) -> None:
 
 @pytest.mark.parametrize("how", ["end", "undo"])
 def test_barrier_breaks_when_action_runner_leaves(bench: Bench, how: str) -> None:
-    """Nobody waits for an action that the dead were to run."""
+    """Otherwise the other parties would wait forever for the action."""
     one, two = barriers(bench, 2)
     waiting = one.parked("wait", False)
     two.wait(True)
@@ -97,7 +97,7 @@ def test_barrier_breaks_when_action_runner_leaves(bench: Bench, how: str) -> Non
 
 @pytest.mark.parametrize("how", ["timeout", "undo", "end", "abort", "reset"])
 def test_barrier_waiters_get_broken_barrier_error(bench: Bench, how: str) -> None:
-    """A timeout breaks it for all, the one whose time ran out too; after a reset it is as new."""
+    """A timeout breaks the barrier for all parties, including the one that timed out. A reset repairs it."""
     one, two, three, four = barriers(bench, 4)
     waiting, other = one.parked("wait", False), two.parked("wait", False)
     match how:
@@ -121,7 +121,7 @@ def test_barrier_waiters_get_broken_barrier_error(bench: Bench, how: str) -> Non
 
 
 def test_barrier_defers_calls_until_action_ends(bench: Bench) -> None:
-    """A timeout comes too late, an abort and a reset take their turn, a party of the next round is let in after."""
+    """A timeout has no effect by then. An abort, a reset and a party of the next round are handled afterwards."""
     one, two, three, four = barriers(bench, 2, 4)
     first = one.parked("wait", False)
     two.wait(True)
@@ -132,7 +132,7 @@ def test_barrier_defers_calls_until_action_ends(bench: Bench) -> None:
     fourth = four.parked("wait", False)
     two.action_done(True)
     assert first.outcome() == (0, False)
-    assert all_broken(third)  # let in, then broken by the abort that came after it
+    assert all_broken(third)  # admitted, then broken by the later abort
     assert (aborting.outcome(), resetting.outcome()) == (None, None)
     assert fourth.waits
     assert one.state() == (2, 1, False)
@@ -151,7 +151,7 @@ def test_barrier_timeout_during_action_breaks_next_round(bench: Bench) -> None:
 
 
 def test_barrier_deferred_caller_leaves_without_breaking_it(bench: Bench) -> None:
-    """It had not been let in."""
+    """It had not entered the barrier yet."""
     one, two, three, four = barriers(bench, 2, 4)
     one.parked("wait", False)
     two.wait(True)
@@ -177,7 +177,7 @@ def test_barrier_defers_calls_again_during_next_action(bench: Bench) -> None:
 
 
 def test_barrier_breaks_after_action_if_party_died_during_it(bench: Bench) -> None:
-    """Not before: else another round's action could run beside this one."""
+    """Breaking it earlier would let the next round's action run concurrently with this one."""
     one, two, three = barriers(bench, 3)
     first = one.parked("wait", False)
     two.parked("wait", False)
@@ -187,7 +187,7 @@ def test_barrier_breaks_after_action_if_party_died_during_it(bench: Bench) -> No
     with pytest.raises(BrokenBarrierError):
         three.action_done(True)
     assert all_broken(first)
-    # And the next round is another one.
+    # The next round is unaffected.
     one.reset()
     waiting = [one.parked("wait", False), one.parked("wait", False)]
     three.wait(True)
@@ -196,7 +196,6 @@ def test_barrier_breaks_after_action_if_party_died_during_it(bench: Bench) -> No
 
 
 def test_barrier_withdraw_after_release_keeps_index(bench: Bench) -> None:
-    """Withdrawn after the barrier was met: kept, and nobody else is disturbed."""
     one, two = barriers(bench, 2)
     first = one.parked("wait", False)
     two.wait(False)
@@ -207,7 +206,7 @@ def test_barrier_withdraw_after_release_keeps_index(bench: Bench) -> None:
 
 
 def test_barrier_undo_of_earlier_wait_leaves_action_running(bench: Bench) -> None:
-    """It is another thread's, and of a later round."""
+    """The running action belongs to another thread and a later round."""
     one, two = barriers(bench, 2)
     first = one.parked("wait", False)
     two.wait(False)
@@ -221,7 +220,7 @@ def test_barrier_undo_of_earlier_wait_leaves_action_running(bench: Bench) -> Non
 
 
 def test_barrier_with_zero_parties_blocks_and_with_one_passes(bench: Bench) -> None:
-    """Barrier(0), where the running Python allows it, waits for ever."""
+    """Barrier(0), on Python versions that allow it, blocks forever."""
     (one,) = barriers(bench, 0, 1)
     assert one.parked("wait", False).waits
     (single,) = [bench.open().attach("Barrier", "single", 1)]
@@ -244,7 +243,6 @@ def test_semaphore_acquire_and_release(ann: Client, bob: Client) -> None:
 
 
 def test_semaphore_invalid_release_raises_and_changes_nothing(ann: Client) -> None:
-    """They change nothing."""
     semaphore, bounded = ann.attach("Semaphore", "s", 1), ann.attach("BoundedSemaphore", "b", 2)
     with pytest.raises(ValueError, match="n must be one or more"):
         semaphore.release(0)
@@ -261,7 +259,7 @@ def test_semaphore_invalid_release_raises_and_changes_nothing(ann: Client) -> No
 def test_semaphore_permit_of_ended_session_is_not_released_twice(
     bench: Bench, ann: Client, bob: Client, kind: str
 ) -> None:
-    """Its taker has another session now, and comes to the end of its `with`: there would be one too many for ever."""
+    """The holder reaches the end of its `with` in a new session. A second release would add a permit for good."""
     semaphore, other = ann.attach(kind, "s", 2), bob.attach(kind, "s", 2)
     assert semaphore.acquire(True) is True
     assert other.release(1, ann.id) is None, "said in another session, while the taker's lives: it is given back for it"
@@ -279,7 +277,7 @@ def test_semaphore_permit_of_ended_session_is_not_released_twice(
 
 
 def test_counter_semaphore_release_counts_after_session_end(bench: Bench, ann: Client, bob: Client) -> None:
-    """Nothing came back with the session, so nothing is given twice."""
+    """Nothing was returned when the session ended, so nothing is counted twice."""
     counter, other = ann.attach("Semaphore", "s", 0), bob.attach("Semaphore", "s", 0)
     counter.release(1)
     assert counter.acquire(True) is True
@@ -290,7 +288,7 @@ def test_counter_semaphore_release_counts_after_session_end(bench: Bench, ann: C
 
 
 def test_semaphore_permits_return_at_session_end(bench: Bench, ann: Client, bob: Client) -> None:
-    """What it took less what it gave, to those who wait first."""
+    """The session's acquires minus its releases are returned, and waiters get them first."""
     semaphore, other = ann.attach("Semaphore", "s", 3), bob.attach("Semaphore", "s", 3)
     for _ in range(3):
         semaphore.acquire(True)
@@ -303,7 +301,7 @@ def test_semaphore_permits_return_at_session_end(bench: Bench, ann: Client, bob:
 
 
 def test_counter_semaphore_gets_nothing_back_at_session_end(bench: Bench, ann: Client, bob: Client) -> None:
-    """A producer gives what it never took: what a dead consumer took must not come back as something nobody made."""
+    """Once a producer has released without acquiring, returning a dead consumer's permits would invent items."""
     things, taking = ann.attach("Semaphore", "s", 0), bob.attach("Semaphore", "s", 0)
     things.release(3)
     taking.acquire(True)
@@ -313,7 +311,7 @@ def test_counter_semaphore_gets_nothing_back_at_session_end(bench: Bench, ann: C
 
 
 def test_semaphore_undo_returns_permit(ann: Client, bob: Client) -> None:
-    """Also where it counts things; but never beyond a bound that somebody else's release has filled."""
+    """This also holds for a counter, but the value never exceeds a bound that another release has reached."""
     semaphore = ann.attach("Semaphore", "s", 0)
     semaphore.release(1)
     semaphore.acquire(True)
@@ -330,7 +328,7 @@ def test_semaphore_undo_returns_permit(ann: Client, bob: Client) -> None:
 
 
 def test_semaphore_undo_after_release_does_not_make_it_a_counter(ann: Client, bob: Client) -> None:
-    """Another thread has released what the interrupted one took: what the dead have taken still comes back."""
+    """Another thread has released the interrupted thread's permit. Permits of ended sessions must still be returned."""
     bounded, other = ann.attach("BoundedSemaphore", "b", 1), bob.attach("BoundedSemaphore", "b", 1)
     bounded.acquire(True)
     taken = ann.last
@@ -349,7 +347,7 @@ def test_semaphore_undo_after_release_does_not_make_it_a_counter(ann: Client, bo
     histories(st.tuples(st.sampled_from(["acquire", "try", "release", "end"]), st.integers(0, 2)), 50),
 )
 def test_semaphore_matches_model(initial: int, steps: list[tuple[str, int]]) -> None:
-    """A number, a line, and each client's balance until one of them is a giver."""
+    """The model is a value, a list of waiters, and each client's balance until one releases more than it acquired."""
     bench = Bench()
     bench.leads()
     handles = [bench.open().attach("Semaphore", "s", initial) for _ in range(3)]
@@ -391,7 +389,6 @@ def test_semaphore_matches_model(initial: int, steps: list[tuple[str, int]]) -> 
 
 
 def test_event_set_wakes_waiters_despite_immediate_clear(ann: Client, bob: Client) -> None:
-    """Whoever waited when it was set is answered, even if it is cleared in the same breath."""
     event, other = ann.attach("Event", "e"), bob.attach("Event", "e")
     waiting = [other.parked("wait") for _ in range(3)]
     assert waiting[2].withdraw() is False

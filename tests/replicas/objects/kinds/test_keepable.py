@@ -23,7 +23,7 @@ def bench() -> Bench:
 
 
 def test_keep_requires_a_single_attached_session(ann: Client, bob: Client) -> None:
-    """Sessions count, not their attachments."""
+    """Several attachments of one session count as one."""
     lock, _, other = ann.attach("Lock", "a"), ann.attach("Lock", "a"), bob.attach("Lock", "a")
     assert lock.keep(TOKEN) is False
     other.detach()
@@ -40,7 +40,7 @@ def test_pending_keep_fails_when_another_session_attaches(ann: Client, bob: Clie
 
 
 def test_keep_fails_while_condition_has_waiters(ann: Client) -> None:
-    """So the keeper's `notify` has nothing to do."""
+    """This guarantees that `notify` has nothing to do while the lock is kept."""
     lock, told = ann.attach("Lock", "a"), ann.attach("Condition", "c", "n", "a", "Lock")
     fence = lock.acquire(True, 1)
     keeping = lock.parked("keep", TOKEN)
@@ -51,7 +51,7 @@ def test_keep_fails_while_condition_has_waiters(ann: Client) -> None:
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 @pytest.mark.parametrize("inside", [0, 5])
 def test_calls_on_kept_lock_wait_for_give_back(bench: Bench, ann: Client, bob: Client, kind: str, inside: int) -> None:
-    """Then they happen in their order: a try, a wait whose time is up, and a read all find a free lock free."""
+    """They then run in order: a non-blocking acquire, a timed-out acquire and a read all find the lock free."""
     lock = ann.attach(kind, "a")
     fence = lock.keep(TOKEN)
     other = bob.attach(kind, "a")
@@ -119,7 +119,7 @@ def test_pending_semaphore_keep_fails_with_waiter_behind_it(ann: Client) -> None
 
 
 def test_counter_semaphore_cannot_be_kept(ann: Client) -> None:
-    """Its permits would have to outlive the keeper."""
+    """Its permits would have to outlive the session that keeps it."""
     none, more = ann.attach("Semaphore", "none", 0), ann.attach("Semaphore", "more", 1)
     more.acquire(True)
     keeping = more.parked("keep", TOKEN)
@@ -150,7 +150,7 @@ def test_kept_semaphore_is_freed_at_session_end(bench: Bench, ann: Client, bob: 
 
 
 def test_release_of_kept_semaphore_is_not_answered_early(bench: Bench, ann: Client) -> None:
-    """The keeper has all permits by the state, and this may be one too many."""
+    """In the replicated state the keeping session has all permits, so this release may be an invalid one."""
     permits = ann.attach("BoundedSemaphore", "a", 3)
     permits.keep(TOKEN)
     assert bench.machine.predict_answer(Call(ann.id, 9, 1, permits.number, "release", (2, ann.id), True)) is None

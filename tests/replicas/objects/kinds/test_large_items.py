@@ -52,7 +52,7 @@ def test_large_item_is_requeued_until_getter_confirms_it() -> None:
 
 @pytest.mark.parametrize("redelivers", [False, True])
 def test_task_done_skips_item_still_being_fetched(redelivers: bool) -> None:
-    """Though it is the session's oldest, and whoever says so has taken nothing: a callback of a pool, say."""
+    """The item is the session's oldest, and the calling thread has taken none, like a callback of a pool."""
     bench = bench_of(3)
     queue = bench.open().attach("Queue", "q", 0, redelivers)
     queue.put(True, item_ref := send(queue, 1))
@@ -86,7 +86,7 @@ def test_unknown_reference_oversized_part_and_old_version_are_refused() -> None:
 
 @pytest.mark.parametrize("seed", range(40))
 def test_random_transfers_deliver_each_item_once(seed: int) -> None:
-    """Any step of any put or get, with ends of sessions, interrupts and snapshots between them."""
+    """Steps of puts and gets are interleaved with session ends, interrupts and snapshots."""
     rng, bench, redelivers = random.Random(seed), bench_of(3), seed % 2 == 1
     kind = rng.choice(("Queue", "LifoQueue", "PriorityQueue"))
     users = [bench.open().attach(kind, "q", 2, redelivers) for _ in range(3)]

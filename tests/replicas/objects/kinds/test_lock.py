@@ -15,7 +15,7 @@ from tests.replicas.machine.harness import PARKED, Bench, Client
 
 
 def test_acquire_returns_increasing_fences(ann: Client, bob: Client) -> None:
-    """Fences grow with every grant, of whatever lock."""
+    """All locks share one counter of fences."""
     first = ann.attach("Lock", "a").acquire(True, 1)
     other = bob.attach("Lock", "b").acquire(False, 1)
     assert 0 < first < other
@@ -31,7 +31,7 @@ def test_acquire_of_held_lock_fails_or_waits(ann: Client, bob: Client) -> None:
 
 
 def test_waiters_are_granted_in_fifo_order(bench: Bench, ann: Client) -> None:
-    """In the order of the log, across clients and threads."""
+    """The order is that of the log, across clients and threads."""
     lock = ann.attach("Lock", "a")
     fence = lock.acquire(True, 1)
     others = [bench.open(f"client {n}").attach("Lock", "a") for n in range(5)]
@@ -44,7 +44,7 @@ def test_waiters_are_granted_in_fifo_order(bench: Bench, ann: Client) -> None:
 
 
 def test_release_of_unheld_lock_raises_stdlib_error(ann: Client) -> None:
-    """The standard library's error, and its text."""
+    """The message is the standard library's too."""
     lock, rlock = ann.attach("Lock", "a"), ann.attach("RLock", "b")
     with pytest.raises(RuntimeError, match=_text_of(threading.Lock().release)):
         lock.release(None)
@@ -61,7 +61,7 @@ def _text_of(action: object) -> str:
 
 
 def test_release_without_fence_works_from_any_session(ann: Client, bob: Client) -> None:
-    """A process without a record of acquiring names no fence."""
+    """A process that has no record of acquiring the lock sends no fence."""
     ann.attach("Lock", "a").acquire(True, 1)
     lock = bob.attach("Lock", "a")
     lock.release(None)
@@ -69,13 +69,13 @@ def test_release_without_fence_works_from_any_session(ann: Client, bob: Client) 
 
 
 def test_release_with_stale_fence_raises_lock_lost(bench: Bench, ann: Client, bob: Client) -> None:
-    """Whoever lost the lock hears so, and the new holder keeps it, whichever way the old one was lost."""
+    """However the former holder lost the lock, the new holder keeps it."""
     fence = ann.attach("Lock", "a").acquire(True, 1)
     lock = bob.attach("Lock", "a")
     bench.expire(ann)
     again = bench.open("ann again").attach("Lock", "a")
     with pytest.raises(LockLost):
-        again.release(fence)  # nobody holds it, yet it is lost
+        again.release(fence)  # the lock is free, but this hold was still lost
     held = lock.acquire(True, 1)
     with pytest.raises(LockLost):
         again.release(fence)
@@ -83,7 +83,7 @@ def test_release_with_stale_fence_raises_lock_lost(bench: Bench, ann: Client, bo
 
 
 def test_double_release_raises_runtime_error_not_lock_lost(ann: Client) -> None:
-    """Two threads of one process release the same hold: the second is a programming error, not a loss."""
+    """Two threads of one process release the same hold, which is a programming error."""
     lock = ann.attach("Lock", "a")
     fence = lock.acquire(True, 1)
     lock.release(fence)
@@ -93,7 +93,7 @@ def test_double_release_raises_runtime_error_not_lock_lost(ann: Client) -> None:
 
 
 def test_rlock_is_owned_by_session_and_thread(ann: Client, bob: Client) -> None:
-    """Threads that share one proxy do not share its ownership; the same token in another process is somebody else."""
+    """Threads that share a proxy do not share ownership, nor do equal thread tokens of different sessions."""
     rlock, other = ann.attach("RLock", "a"), bob.attach("RLock", "a")
     fence, depth = rlock.acquire(True, 1)
     assert depth == 1
@@ -110,7 +110,7 @@ def test_rlock_is_owned_by_session_and_thread(ann: Client, bob: Client) -> None:
 
 
 def test_rlock_release_save_and_acquire_restore_keep_depth(ann: Client) -> None:
-    """The whole depth is given up and comes back, with a new fence."""
+    """The restored hold has a new fence."""
     rlock = ann.attach("RLock", "a")
     fence, _ = rlock.acquire(True, 1)
     rlock.acquire(True, 1)
@@ -134,7 +134,7 @@ def test_rlock_release_save_and_acquire_restore_keep_depth(ann: Client) -> None:
 def test_unknown_operation_or_bad_arguments_raise_type_error(
     ann: Client, operation: str, arguments: tuple[object, ...]
 ) -> None:
-    """Only declared operations, with arguments of the declared types; whatever is wrong is the caller's error alone."""
+    """The error goes to the caller, and the object is unaffected."""
     lock = ann.attach("Lock", "a")
     with pytest.raises(TypeError):
         ann.call(lock.number, operation, *arguments)
@@ -172,7 +172,7 @@ class Guarded:
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_condition_wait_releases_and_reacquires_lock(ann: Client, bob: Client, kind: str) -> None:
-    """wait is one command; the answer comes when the lock is held again, with its new fence."""
+    """`wait` is one command, and its reply carries the fence of the new hold."""
     a, b = Guarded(ann, kind), Guarded(bob, kind)
     old = a.acquire()
     waiting = a.wait()
@@ -187,7 +187,6 @@ def test_condition_wait_releases_and_reacquires_lock(ann: Client, bob: Client, k
 
 
 def test_condition_wait_restores_rlock_depth(ann: Client, bob: Client) -> None:
-    """Not just one level of an RLock."""
     a, b = Guarded(ann), Guarded(bob)
     for _ in range(3):
         a.acquire()
@@ -199,7 +198,6 @@ def test_condition_wait_restores_rlock_depth(ann: Client, bob: Client) -> None:
 
 
 def test_condition_wait_is_not_woken_by_lock_release(ann: Client, bob: Client) -> None:
-    """Another client's acquire and release notify nobody."""
     a, b = Guarded(ann), Guarded(bob)
     a.acquire()
     waiting = a.wait()
@@ -210,7 +208,7 @@ def test_condition_wait_is_not_woken_by_lock_release(ann: Client, bob: Client) -
 
 
 def test_condition_wait_and_notify_require_the_lock(ann: Client, bob: Client) -> None:
-    """For an RLock the very thread must hold it; for a Lock somebody must, as in the standard library."""
+    """As in the standard library, the calling thread must own an RLock, while a Lock only has to be locked."""
     a, b = Guarded(ann), Guarded(bob)
     for action, text in ((a.wait, "cannot wait on un-acquired lock"), (a.notify, "cannot notify on un-acquired lock")):
         with pytest.raises(RuntimeError, match=text):
@@ -251,7 +249,7 @@ def test_condition_call_with_wrong_lock_raises_object_mismatch(ann: Client) -> N
 
 
 def test_notify_wakes_n_waiters_in_fifo_order(bench: Bench, ann: Client) -> None:
-    """In the order they began to wait; n of them, all with -1, none with 0."""
+    """A count of -1 wakes all waiters, and 0 wakes none."""
     boss = Guarded(ann)
     others = [Guarded(bench.open(f"client {n}")) for n in range(5)]
     waiting = []
@@ -276,7 +274,7 @@ def test_notify_wakes_n_waiters_in_fifo_order(bench: Bench, ann: Client) -> None
 def test_every_unacknowledged_notify_passes_on_at_session_end(
     ann: Client, bob: Client, bench: Bench, heard: int
 ) -> None:
-    """As many as there were, when their session ends; but those that a thread has shown to have, another has not."""
+    """Notifies that a thread has acknowledged are not passed on."""
     boss, other, victim = Guarded(ann), Guarded(bob), Guarded(bench.open("victim"))
     waiting = []
     for thread in (1, 2, 3):
@@ -299,20 +297,19 @@ def test_every_unacknowledged_notify_passes_on_at_session_end(
 
 
 def test_condition_wait_timeout_reacquires_lock(ann: Client, bob: Client) -> None:
-    """The outcome of a timed out wait comes with the lock, and is: not notified."""
     a, b = Guarded(ann), Guarded(bob)
     a.acquire()
     waiting = a.wait()
     b.acquire()
     assert waiting.withdraw() is PARKED
-    b.notify()  # nobody waits to be notified any more
+    b.notify()  # no waiter is left to be notified
     b.release()
     assert waiting.outcome()[0] is False
     assert a.lock.holder()[0] == ann.id
 
 
 def test_notify_before_timeout_counts(ann: Client, bob: Client) -> None:
-    """Notified, then timed out in the line of the lock: it was notified."""
+    """The waiter was notified, and then timed out in the lock's queue."""
     a, b = Guarded(ann), Guarded(bob)
     a.acquire()
     waiting = a.wait()
@@ -325,7 +322,6 @@ def test_notify_before_timeout_counts(ann: Client, bob: Client) -> None:
 
 @pytest.mark.parametrize("how", ["expire", "close", "undo", "reuse"])
 def test_notify_passes_on_when_notified_waiter_leaves(bench: Bench, ann: Client, bob: Client, how: str) -> None:
-    """A notify is never spent on the dead."""
     boss, dying, heir = Guarded(bench.open("boss")), Guarded(ann), Guarded(bob)
     dying.acquire()
     doomed = dying.wait()
@@ -348,7 +344,6 @@ def test_notify_passes_on_when_notified_waiter_leaves(bench: Bench, ann: Client,
 
 
 def test_passed_on_notify_skips_waiters_of_ending_session(bench: Bench, ann: Client, bob: Client) -> None:
-    """Its second waiting thread is as dead as its first."""
     boss, dying, heir = Guarded(bench.open("boss")), Guarded(ann), Guarded(bob)
     dying.acquire(1)
     dying.wait(1)
@@ -376,7 +371,7 @@ STEPS = histories(
 @settings(max_examples=150, deadline=None)
 @given(STEPS, st.booleans())
 def test_lock_matches_model(steps: list[tuple[str, int, int]], reentrant: bool) -> None:
-    """A list of waiters and a holder with a depth: all that a lock is."""
+    """The model is a list of waiters, and a holder with a depth."""
     bench = Bench()
     bench.leads()
     kind = "RLock" if reentrant else "Lock"
@@ -450,7 +445,7 @@ def test_lock_matches_model(steps: list[tuple[str, int, int]], reentrant: bool) 
 
 
 def test_unacknowledged_notify_passes_on_after_lock_was_granted(bench: Bench, ann: Client, bob: Client) -> None:
-    """Its waiter may have been dead for most of a lease when it was notified, and holds the lock all the same."""
+    """The waiter's process may have died before the notify, and its session still gets the lock."""
     boss, victim, other = Guarded(bench.open("boss")), Guarded(ann), Guarded(bob)
     victim.acquire()
     waiting = victim.wait()

@@ -39,7 +39,6 @@ def drain(queue: Handle) -> str:
 
 
 def test_fifo_lifo_and_priority_order(ann: Client) -> None:
-    """First in first out, last in first out, smallest first."""
     fifo, lifo = ann.attach("Queue", "f", 0, False), ann.attach("LifoQueue", "l", 0, False)
     simple, smallest = ann.attach("SimpleQueue", "s"), ann.attach("PriorityQueue", "p", 0, False)
     for item, priority in zip("abcd", (3, 1, 2, 1), strict=True):
@@ -70,7 +69,7 @@ def test_waiting_getters_and_putters_are_served_in_order(bench: Bench, ann: Clie
 
 
 def test_withdrawn_put_and_get_raise_full_and_empty(ann: Client) -> None:
-    """Full and Empty are the outcomes; once granted they stand."""
+    """A put or get that has already completed is not affected."""
     queue = queue_of(ann, 1)
     getting = queue.parked("get", True)
     with pytest.raises(Empty):
@@ -121,7 +120,7 @@ def test_join_returns_after_last_task_done(ann: Client, bob: Client) -> None:
 
 
 def test_join_raises_tasks_lost_when_getter_session_ends(bench: Bench, ann: Client, bob: Client) -> None:
-    """Taken and not done by one who died: nobody waits for that. What its client never acknowledged is not lost."""
+    """Tasks of a dead getter are lost, unless its client never acknowledged the items."""
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a", "b", "c")
     for _ in range(3):
@@ -149,7 +148,7 @@ def test_task_done_by_another_session_is_not_lost(bench: Bench, ann: Client, bob
 
 @pytest.mark.parametrize("redeliver", [False, True])
 def test_unacknowledged_items_are_requeued_at_head(bench: Bench, ann: Client, bob: Client, redeliver: bool) -> None:
-    """In the order they were handed out, before what was behind them, and to a getter who waits already."""
+    """They keep their order, and a getter that is already waiting receives them."""
     queue, other = queue_of(ann, 0, redeliver), queue_of(bob, 0, redeliver)
     put(queue, "a", "b", "c", "d")
     other.get(True)
@@ -176,7 +175,7 @@ def test_requeued_items_keep_their_position(bench: Bench, ann: Client, bob: Clie
 
 
 def test_directly_delivered_item_is_requeued_before_equal_priorities(bench: Bench, ann: Client, bob: Client) -> None:
-    """Also what never stood in the queue, since its getter was there first, has its place among equal priorities."""
+    """An item that went straight to a waiting getter also has a position among equal priorities."""
     queue = queue_of(ann, kind="PriorityQueue")
     getting = queue_of(bob, kind="PriorityQueue").parked("get", True)
     for item in "cba":
@@ -188,7 +187,7 @@ def test_directly_delivered_item_is_requeued_before_equal_priorities(bench: Benc
 
 @pytest.mark.parametrize("how", ["reuse", "acknowledge", "task_done"])
 def test_acknowledged_item_is_not_requeued(bench: Bench, ann: Client, bob: Client, how: str) -> None:
-    """By the call slot's next call, by saying so, or by reporting the task done."""
+    """An item is acknowledged explicitly, by the next call on its call slot, or by `task_done`."""
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a")
     other.get(True, call_slot=0)
@@ -205,7 +204,7 @@ def test_acknowledged_item_is_not_requeued(bench: Bench, ann: Client, bob: Clien
 
 
 def test_redelivery_requeues_unfinished_tasks(bench: Bench, ann: Client, bob: Client) -> None:
-    """What was taken and not done goes back to the head; what was done does not, by the thread that took it."""
+    """`task_done` ends a task of the calling thread. The other tasks go back to the head."""
     queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
     put(queue, "a", "b", "c")
     for thread in (1, 2, 3):
@@ -223,7 +222,7 @@ def test_redelivery_requeues_unfinished_tasks(bench: Bench, ann: Client, bob: Cl
 def test_task_of_ended_session_is_not_counted_done_twice(
     bench: Bench, ann: Client, bob: Client, redeliver: bool
 ) -> None:
-    """Its taker has another session now: the count would be one too low, and a join end too early."""
+    """The getter has a new session. Counting the task again would end a `join` too early."""
     queue, other = queue_of(ann, redeliver=redeliver), queue_of(bob, redeliver=redeliver)
     for item in (b"one", b"two"):
         queue.put(True, item)
@@ -245,7 +244,7 @@ def test_task_of_ended_session_is_not_counted_done_twice(
 
 
 def test_redelivery_skips_task_done_by_another_session(bench: Bench, ann: Client, bob: Client) -> None:
-    """Which task it was nobody can say: the oldest is taken for it."""
+    """The queue cannot know which task is meant, and assumes the oldest."""
     queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
     put(queue, "a", "b")
     other.get(True, 1, call_slot=0)
@@ -256,7 +255,7 @@ def test_redelivery_skips_task_done_by_another_session(bench: Bench, ann: Client
 
 
 def test_undo_of_get_after_task_done_for_older_item(ann: Client, bob: Client) -> None:
-    """That one is done, and says nothing of the item that nobody has received."""
+    """That `task_done` does not acknowledge the item that was never received."""
     queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
     put(queue, "a", "b")
     queue.get(True, 7, call_slot=0)
@@ -269,7 +268,6 @@ def test_undo_of_get_after_task_done_for_older_item(ann: Client, bob: Client) ->
 
 
 def test_undo_of_get_requeues_item(ann: Client, bob: Client) -> None:
-    """The caller has gone: its item is the next one's again."""
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a", "b")
     other.get(True)
@@ -287,7 +285,6 @@ def test_undo_of_get_requeues_item(ann: Client, bob: Client) -> None:
 
 
 def test_shutdown_refuses_puts_and_allows_draining(ann: Client, bob: Client) -> None:
-    """No puts from now on; gets until it is empty."""
     queue, other = queue_of(ann, 1), queue_of(bob, 1)
     put(queue, "a")
     putting = other.parked("put", True, b"b")
@@ -305,7 +302,7 @@ def test_shutdown_refuses_puts_and_allows_draining(ann: Client, bob: Client) -> 
 
 
 def test_immediate_shutdown_discards_items(bench: Bench, ann: Client, bob: Client) -> None:
-    """What is in it is thrown away and counts as done, and so does what comes back later."""
+    """Discarded items count as done, and so do items that would be requeued later."""
     queue, other = queue_of(ann), queue_of(bob)
     put(queue, "a", "b", "c")
     other.get(True)
@@ -314,7 +311,7 @@ def test_immediate_shutdown_discards_items(bench: Bench, ann: Client, bob: Clien
     assert joining.outcome() is PARKED
     with pytest.raises(ShutDown):
         queue.get(True)
-    queue.shutdown(False)  # nor does that bring anything back
+    queue.shutdown(False)  # this requeues nothing either
     bench.expire(bob)
     assert joining.outcome() is True
     assert queue.state() == (0, 0, 0, True)
@@ -347,7 +344,7 @@ def test_priority_must_be_a_plain_value(ann: Client) -> None:
 
 
 def test_put_with_incomparable_priority_raises(ann: Client) -> None:
-    """And is not left in the queue; a parked putter hears it when its turn comes, and the next one is served."""
+    """The item is not queued. A parked putter gets the error when there is room, and the next putter is served."""
     queue = queue_of(ann, 2, kind="PriorityQueue")
     queue.put(True, b"a", 1)
     with pytest.raises(TypeError, match="cannot be compared"):
@@ -364,7 +361,7 @@ def test_put_with_incomparable_priority_raises(ann: Client) -> None:
 
 
 def test_incomparable_tuple_priority_fails_put_not_get(ann: Client) -> None:
-    """A heap would compare (2, "a") with (2, 5) only when (1, ...) is popped, and then in a getter's call."""
+    """A heap would compare (2, "a") with (2, 5) only when (1, ...) is popped, and so fail a getter's call."""
     queue = queue_of(ann, kind="PriorityQueue")
     queue.put(True, b"first", (1, "x"))
     queue.put(True, b"second", (2, "a"))
@@ -379,7 +376,7 @@ PRIORITIES = st.integers(-(10**25), 10**25) | st.integers(0, 3) | st.floats(allo
 @settings(max_examples=100, deadline=None)
 @given(histories(st.none() | PRIORITIES | st.tuples(st.integers(0, 2), st.integers(0, 2)), 80))
 def test_sorted_store_matches_heapq(priorities: list[Any]) -> None:
-    """None pops. Ties are first come, first served; a TypeError leaves everything as it was."""
+    """None stands for a pop. Ties are served in order of arrival, and a TypeError changes nothing."""
     store, heap = Sorted(), []
     for serial, priority in enumerate(priorities):
         if priority is None:
@@ -418,7 +415,7 @@ def test_sorted_store_keeps_order_across_blocks() -> None:
 
 
 def test_requeued_incomparable_item_goes_to_head() -> None:
-    """Between its going and its coming the queue may have been filled with what it cannot be compared with."""
+    """While it was out, the queue may have been filled with priorities that it cannot be compared with."""
     store = Sorted()
     store.append((1, 1, b"number"))
     number = store.pop()
@@ -439,7 +436,7 @@ STEPS = histories(
 @settings(max_examples=150, deadline=None)
 @given(STEPS, st.sampled_from(["Queue", "SimpleQueue"]), st.integers(0, 2))
 def test_queue_matches_model(steps: list[tuple[str, int]], kind: str, maxsize: int) -> None:
-    """A deque, putters and getters in line, and for each client the answers it has not acknowledged."""
+    """The model is a deque, lists of waiting putters and getters, and each client's unacknowledged replies."""
     bench = Bench()
     bench.leads()
     arguments = (maxsize, False) if kind == "Queue" else ()

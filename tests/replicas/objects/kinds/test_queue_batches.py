@@ -66,7 +66,7 @@ def test_waiting_getters_share_batch_equally() -> None:
 
 @pytest.mark.parametrize(("version", "has_arrived", "first"), [(4, True, b"b"), (4, False, b"a"), (3, True, b"a")])
 def test_only_received_items_count_as_returned(version: int, has_arrived: bool, first: bytes) -> None:
-    """And only from version 4 on: replicas of version 3 would disagree."""
+    """Returns are counted only from version 4 on, because replicas of version 3 would diverge."""
     bench = bench_of(version)
     queue = bench.open().attach("Queue", "q", 0, True)
     queue.put(False, b"a")

@@ -80,7 +80,7 @@ def test_dump_runs_ignores_later_changes(cls: type[Store]) -> None:
 
 
 def history_of_sorted(seed: int) -> list[Any]:
-    """All that a store answers to random calls. Now and then a priority has another shape, or cannot be compared."""
+    """A store's results for random calls. Some priorities have another shape, or cannot be compared."""
     rng, store = random.Random(seed), Sorted()
     seen: list[Any] = []
     images = []

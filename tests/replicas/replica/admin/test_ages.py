@@ -9,7 +9,7 @@ YEAR_MS = 365 * 86_400_000
 
 
 def test_age_is_bounded_by_adjacent_samples() -> None:
-    """What was there before the first one is at least as old as that."""
+    """Anything older than the first sample is at least as old as that sample."""
     ages = Ages()
     ages.due_ms = 1_000
     for now_ms, fence in (1_000, 5), (2_000, 5), (3_000, 8), (4_000, 8):
@@ -23,12 +23,12 @@ def test_age_is_bounded_by_adjacent_samples() -> None:
 
 
 def test_age_range_widens_for_entries_applied_during_catch_up() -> None:
-    """It hears nothing for a minute, or finds that it lacks entries, and takes them in."""
+    """The replica hears nothing for a minute, or finds that it lacks entries, and then applies them."""
     ages = Ages()
     ages.sample(10, 1, 10, 1_000)
-    ages.sample(10, 1, 50, 2_000)  # others are further
+    ages.sample(10, 1, 50, 2_000)  # other replicas are ahead
     ages.sample(40, 4, 50, 3_000)
-    ages.sample(40, 4, 50, 60_000)  # it has heard no leader for long
+    ages.sample(40, 4, 50, 60_000)  # it has not heard a leader for a long time
     ages.sample(50, 5, 50, 61_000)
     age = ages.of_fence(4, 62_000)
     assert age == (1_000, 60_000)
@@ -36,11 +36,13 @@ def test_age_range_widens_for_entries_applied_during_catch_up() -> None:
 
 
 def test_samples_stay_bounded_and_accurate_over_years() -> None:
-    """Of a group that grants something every second."""
+    """The group grants a lock every second."""
     ages, now_ms, step = Ages(), 0, 0
     while now_ms < 2 * YEAR_MS:
         step += 1
-        now_ms += LOOK_MS if step < 5_000 else max(LOOK_MS, now_ms // 2_000)  # as seldom as still makes old ones thin
+        now_ms += (
+            LOOK_MS if step < 5_000 else max(LOOK_MS, now_ms // 2_000)
+        )  # the longest interval that still thins out old samples
         ages.due_ms = now_ms
         ages.sample(step, now_ms, 0, now_ms)
         assert len(ages._samples) <= SAMPLES_MAX

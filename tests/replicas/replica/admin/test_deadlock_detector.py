@@ -22,7 +22,9 @@ HOUR_MS = 3_600_000
 
 
 class Client:
-    """Each thread has a call slot of its own number, and says of every call that waits that it has no timeout."""
+    """A client whose threads each use the call slot of their number, and report every parked call as
+    having no timeout.
+    """
 
     def __init__(self, group: Group, at: int, namespace: str = "test", *, old: bool = False) -> None:
         self.group, self.at, self.namespace = group, at, namespace
@@ -44,7 +46,7 @@ class Client:
         return [message for message in self.group.said[self.connection] if type(message) is kind]
 
     def call(self, thread: int, name: str, operation: str, *arguments: Any) -> wire.Call:
-        """`name` is "namespace/name"; one that is a number is a semaphore with so many permits."""
+        """`name` is "namespace/name". A numeric name stands for a semaphore with that many permits."""
         if name not in self.handles:
             self.handles[name] = handle = len(self.handles) + 1
             namespace, _, own = name.rpartition("/")
@@ -54,14 +56,14 @@ class Client:
         return wire.Call(self.session, thread, number, self.handles[name], operation, arguments, False)
 
     def takes(self, *names: str, thread: int = 1) -> None:
-        """One after the other; for the last it may have to wait."""
+        """Acquires the objects in order. The last one may block."""
         for name in names:
             answers = len(self.heard(wire.Reply))
             self.say(self.call(thread, name, "acquire", True, thread))
             self.taken.setdefault(name, []).extend([thread] * (len(self.heard(wire.Reply)) - answers))
 
     def answer(self) -> None:
-        """Every probe that has come."""
+        """Answers all probes that have arrived."""
         for probe in self.heard(wire.Probe)[self._answered :]:
             self._answered += 1
             takers = tuple((number, thread, 1) for number, _, name in probe.objects for thread in self.taken[name])
@@ -78,7 +80,7 @@ def look(group: Group, *clients: Client, seconds: int = 3) -> None:
 
 
 def sizes(group: Group) -> list[list[int]]:
-    """Of the deadlocks that each replica shows."""
+    """The sizes of the deadlocks that each replica lists."""
     return [[one["size"] for one in replica.status()["deadlocks"]] for replica in group.replicas.values()]
 
 
@@ -97,7 +99,7 @@ def group() -> Group:
 
 
 def test_all_replicas_detect_deadlock_and_report_it_once(group: Group) -> None:
-    """Who only waits behind it is not in it."""
+    """A thread that only waits behind the deadlock is not part of it."""
     first, second, behind = Client(group, 2), Client(group, 3), Client(group, 1)
     crossed(first, second)
     behind.takes("c", "a")
@@ -130,7 +132,7 @@ def test_youngest_opted_in_waiter_raises(group: Group) -> None:
 
 
 def test_resolved_deadlock_is_not_listed(group: Group) -> None:
-    """A third has released a Lock, and a fourth has it now. No look is needed for that."""
+    """A third session releases one of the locks and a fourth acquires it. The list changes without a new search."""
     first, second, other = Client(group, 1), Client(group, 1), Client(group, 1)
     first.takes("a")
     second.takes("b")
@@ -144,7 +146,7 @@ def test_resolved_deadlock_is_not_listed(group: Group) -> None:
 
 
 def test_isolated_replica_stops_listing_deadlock(group: Group) -> None:
-    """It cannot know whether it is over, whatever its clients say."""
+    """It cannot know whether the deadlock still exists."""
     first, second = Client(group, 3), Client(group, 3)
     crossed(first, second)
     look(group, first, second)
@@ -168,7 +170,7 @@ def test_semaphore_deadlock_requires_all_holders_blocked(group: Group) -> None:
 
 
 def test_cycle_that_depends_on_another_deadlock_is_not_reported(group: Group) -> None:
-    """One permit is with a thread that waits for itself: that one alone is to raise."""
+    """One permit is held by a thread that waits for itself, and only that thread should raise."""
     wants, first, second = Client(group, 1), Client(group, 1), Client(group, 1)
     wants.takes("a")
     first.takes("2", "a")
@@ -179,7 +181,7 @@ def test_cycle_that_depends_on_another_deadlock_is_not_reported(group: Group) ->
 
 
 def test_report_hides_namespaces_outside_client_rights(group: Group) -> None:
-    """Neither of a program there, nor of an object."""
+    """Both programs and objects of those namespaces are hidden."""
     group.replicas[1].set_client_rights(1, Rights("client", ("test",), "the grant 7"))
     limited, foreign, near = Client(group, 1), Client(group, 2, "billing"), Client(group, 3)
     for client, name in ((limited, "a"), (foreign, "billing/secret"), (near, "c")):
@@ -214,7 +216,7 @@ def test_old_clients_get_no_deadlock_messages(group: Group) -> None:
 
 
 def test_possibly_old_replicas_get_no_blocked_messages() -> None:
-    """Each finds those among its own clients."""
+    """Each replica then finds only deadlocks among its own clients."""
     group = Group()
     group.leader()
     first, second = Client(group, 2), Client(group, 2)
@@ -235,7 +237,7 @@ def test_advancing_wait_queue_triggers_no_probe(group: Group) -> None:
 
 
 def test_detection_skips_mere_waiters_and_works_in_slices(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Counted in looks at waiters: none for who merely stands in line, and a bounded number in each turn."""
+    """Work is counted in examined waiters: none for those that hold nothing, and a bounded number per iteration."""
     group = Group(1, version=MACHINE_VERSION)
     replica = group.replicas[group.leader()]
     many, crowd = Client(group, 1), Client(group, 1)

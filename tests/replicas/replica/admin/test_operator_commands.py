@@ -14,7 +14,7 @@ HOLDER, FOLLOWER, OPERATOR = 1, 2, 9
 
 
 def holder(group: Group, number: int, connection: int, kind: str) -> tuple[int, int]:
-    """A client that asks for the lock, twice if it may: its session, and what it has heard."""
+    """Opens a client that acquires the lock, twice if it is reentrant. Returns its session and the reply."""
     session = group.open(number, connection)
     group.attach(number, connection, session, kind)
     for call in range(1, 3 if kind == "RLock" else 2):
@@ -34,7 +34,9 @@ def answers(group: Group) -> dict[int, object]:
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_forced_release_frees_named_hold_once(kind: str) -> None:
-    """Asked twice at once, of another replica than its holder uses. Whoever is next has it, and keeps it."""
+    """The request is sent twice at once, to another replica than the holder's. The next waiter gets and
+    keeps the lock.
+    """
     group = Group()
     leader = group.leader()
     asked = next(number for number in group.replicas if number != leader)
@@ -47,7 +49,7 @@ def test_forced_release_frees_named_hold_once(kind: str) -> None:
         group.replicas[asked].on_client_message(OPERATOR, query, b"")
     group.settle()
     assert answers(group) == {1: True, 2: True}
-    group.pass_ms(500)  # a follower hears of the last one with the next heartbeat
+    group.pass_ms(500)  # followers learn of the last entry with the next heartbeat
     assert [lock(group, number).owner for number in group.replicas] == [second] * 3
     group.say(asked, OPERATOR, wire.Query(3, "release", ("test", "x", fence, "somebody")))
     assert answers(group)[3] is True, "that hold is no more"
@@ -62,7 +64,7 @@ def test_forced_release_frees_named_hold_once(kind: str) -> None:
 
 
 def test_forced_release_of_older_hold_after_newer_one() -> None:
-    """What is said for a session has numbers that grow, whatever the fences are."""
+    """The call numbers used on the session's behalf must increase, in whatever order the fences come."""
     group = Group()
     leader = group.leader()
     session, _ = holder(group, leader, HOLDER, "Lock")
@@ -85,7 +87,7 @@ def test_malformed_release_query_raises_protocol_error(words: tuple[object, ...]
 
 
 def test_forced_release_leaves_lock_of_detached_holder() -> None:
-    """Its program has dropped the lock while it held it."""
+    """The program has dropped its proxy while it held the lock."""
     group = Group()
     leader = group.leader()
     session, _ = holder(group, leader, HOLDER, "Lock")
@@ -100,10 +102,10 @@ def test_forced_release_leaves_lock_of_detached_holder() -> None:
 
 
 def test_leader_reports_hold_age_and_silent_sessions() -> None:
-    """The holder says nothing more; he who waits does, and is there for as long."""
+    """The holder falls silent, while the waiter keeps sending keepalives."""
     group = Group()
     leader = group.leader()
-    group.pass_ms(1_100)  # what was there before the first look may be older
+    group.pass_ms(1_100)  # anything from before the first sample may be older
     holder(group, leader, HOLDER, "Lock")
     second, _ = holder(group, leader, FOLLOWER, "Lock")
     for beat in range(1, 7):

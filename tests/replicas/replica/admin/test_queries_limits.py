@@ -22,7 +22,7 @@ OPERATOR = 9
 
 
 class Measured(deque[tuple[int, int, Any]]):
-    """Notes how long what replicas say to each other is."""
+    """Records the sizes of the messages between replicas."""
 
     longest = 0
 
@@ -40,7 +40,7 @@ def group() -> Group:
 
 
 def asked(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
-    """An operator's query to that replica, and its answer."""
+    """Sends an operator's query to that replica, and returns the answer."""
     group.say(number, OPERATOR, wire.Query(1, query_name, arguments))
     group.pass_ms(100)
     answer = group.said[OPERATOR].pop()
@@ -56,7 +56,7 @@ def asked(group: Group, number: int, query_name: str, *arguments: Any) -> dict[s
 def test_oversized_member_arguments_are_refused_before_the_log(
     group: Group, query_name: str, before: tuple[str, ...], address: str, incarnation: bytes, after: tuple[Any, ...]
 ) -> None:
-    """Each learner's stand in the roster of every replica, in each snapshot, and in all that is said about members."""
+    """A learner's address and incarnation are stored in every roster and snapshot, and appear in every member list."""
     for number in group.replicas:
         answer = asked(group, number, f"members.{query_name}", *before, address, incarnation, *after)
         assert answer["refused"]
@@ -70,13 +70,13 @@ def test_oversized_member_arguments_are_refused_before_the_log(
 def test_leader_reply_to_forwarded_query_fits_a_frame(
     group: Group, query_name: str, arguments: tuple[Any, ...]
 ) -> None:
-    """Or it would end, and the next leader as well when it is asked again."""
+    """Otherwise the leader would crash, and so would its successor when the query is repeated."""
     follower = next(number for number in group.replicas if number != group.leader())
     assert asked(group, follower, query_name, *arguments)["refused"]
 
 
 def test_member_list_larger_than_a_frame_is_reported_as_too_long(group: Group) -> None:
-    """A log of old may hold learners with addresses of any length."""
+    """An old log may hold learners with addresses of any length."""
     leader = group.leader()
     follower = next(number for number in group.replicas if number != leader)
     for replica in group.replicas.values():
@@ -88,7 +88,7 @@ def test_member_list_larger_than_a_frame_is_reported_as_too_long(group: Group) -
 
 
 def test_links_to_peers_with_unassigned_ids_are_limited() -> None:
-    """Any id that is not given yet is believed, and there are 2**63 of them."""
+    """Any unassigned id is accepted, and there are 2**63 of them."""
     replica = Group(1).replicas[1]
     known = replica.known_peers
     for number in range(100, 100 + 3 * MET_MAX):
@@ -101,7 +101,7 @@ def test_links_to_peers_with_unassigned_ids_are_limited() -> None:
 
 
 def test_concurrent_identical_deletes_are_both_answered(group: Group) -> None:
-    """Their commands are one and the same, which the second one's connection speaks for, if it is there still."""
+    """Both queries give the same command, which belongs to the second connection if that is still open."""
     for number in group.replicas:
         for leaves in (False, True):
             for connection in (20, 21):

@@ -12,7 +12,7 @@ from tests.replicas.replica.harness import TTL_MS, Group
 
 @pytest.fixture(params=["leader", "follower"])
 def here(request: pytest.FixtureRequest) -> tuple[Group, int, int]:
-    """A group, a replica of it, and the session of a client there that has taken the one item of a queue."""
+    """A group, one of its replicas, and the session of a client there that has taken the only item of a queue."""
     group = Group()
     leader = group.leader()
     number = leader if request.param == "leader" else next(one for one in group.replicas if one != leader)
@@ -25,7 +25,7 @@ def here(request: pytest.FixtureRequest) -> tuple[Group, int, int]:
 
 
 def items(group: Group) -> int:
-    """How many are in the queue, once the session has ended."""
+    """The number of items in the queue after the session has ended."""
     group.pass_ms(TTL_MS + 1_000, step_ms=100)
     machine = group.replicas[group.leader()].machine
     assert not machine.sessions
@@ -38,8 +38,8 @@ def applied(group: Group) -> int:
 
 @pytest.mark.parametrize("said", [True, False])
 def test_only_unacknowledged_item_is_requeued_at_session_end(here: tuple[Group, int, int], said: bool) -> None:
-    """Its taker's process ends at once, and says no more. Who never says so, as a released client, is served as before:
-    the item may not have arrived, so it comes back.
+    """The getter's process exits at once. Without an acknowledgement, which released clients never send, the item may
+    not have arrived, so it is requeued.
     """
     group, number, session = here
     if said:
@@ -60,7 +60,7 @@ def test_acknowledgement_is_logged_after_a_short_delay(here: tuple[Group, int, i
 
 @pytest.mark.parametrize("last", ["Close", "CloseAtEnd", "Keepalive"])
 def test_acknowledgement_is_flushed_before_close_or_keepalive(here: tuple[Group, int, int], last: str) -> None:
-    """The end of a session gives back what has not arrived; behind a keepalive the client forgets what it said."""
+    """Closing requeues unacknowledged items, and after a keepalive the client forgets its acknowledgements."""
     group, number, session = here
     group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
     group.say(number, 7, wire.Keepalive(session, 1) if last == "Keepalive" else getattr(wire, last)(session))
@@ -96,7 +96,7 @@ def test_acknowledgements_of_one_client_share_one_entry(here: tuple[Group, int, 
 
 
 def test_undo_after_acknowledgement_requeues_item(here: tuple[Group, int, int]) -> None:
-    """Ctrl-C, between the word and the line that uses the item."""
+    """Ctrl-C may arrive between the acknowledgement and the line that uses the item."""
     group, number, session = here
     group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
     group.say(number, 7, wire.Withdraw(session, 0, 1, True))

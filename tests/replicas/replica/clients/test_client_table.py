@@ -17,7 +17,7 @@ def test_pending_commands_stay_ordered_until_applied() -> None:
 
 
 def test_duplicate_pending_command_moves_to_newest_connection() -> None:
-    """A client that came back sends the same bytes; they are proposed once, and answered where it is now."""
+    """A reconnected client sends the same bytes, which are proposed once and answered on the new connection."""
     client_table = ClientTable()
     client_table.add(b"resume", 1)
     assert not client_table.add(b"resume", 2)
@@ -44,7 +44,7 @@ def test_open_is_answered_on_newest_connection() -> None:
 
 
 def test_old_disconnect_keeps_open_of_newer_connection() -> None:
-    """A client that has come back elsewhere says the same Open, and its former connection ends at any time."""
+    """A reconnected client repeats its Open, and its old connection may end at any time."""
     client_table = ClientTable()
     client_table.opening(1, b"n")
     client_table.opening(2, b"n")
@@ -53,7 +53,7 @@ def test_old_disconnect_keeps_open_of_newer_connection() -> None:
 
 
 def test_disconnect_drops_pending_opens() -> None:
-    """Whatever it has said before: bound to a session, it would be a connection for ever."""
+    """Otherwise the closed connection could be bound to a session and never be removed."""
     client_table = ClientTable()
     client_table.opening(1, b"first")
     client_table.opening(1, b"second")

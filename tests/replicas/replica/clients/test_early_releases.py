@@ -38,7 +38,7 @@ class Two(Group):
         return wire.Call(self.sessions[who], self.call_slots, 1, handle, operation, arguments, tell)
 
     def call(self, who: int, operation: str, *arguments: Any, **more: Any) -> list[tuple[int, Any]]:
-        """What is heard of it while no time passes."""
+        """Makes a call, and returns the replies that arrive without the clock advancing."""
         call = self.words(who, operation, *arguments, **more)
         self.say(self.at[who], who, call)
         return self.heard(who, call.call_slot)
@@ -97,7 +97,7 @@ def test_release_with_waiter_is_proposed_immediately() -> None:
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_lock_handover_takes_one_sync(kind: str) -> None:
-    """Whoever has released it asks again at once, before the log has his release."""
+    """The releasing client acquires again at once, before its release is in the log."""
     two = Two(kind)
     two.call(BOB, "acquire", True, 1)
     two.call(BOB, "acquire", True, 2)
@@ -115,7 +115,7 @@ def test_lock_handover_takes_one_sync(kind: str) -> None:
 
 
 def handed_on() -> tuple[Two, int]:
-    """Bob has the lock, and Ann waits for it again; the call slot of her release."""
+    """Hands the lock to Bob while Ann waits for it again. Returns the call slot of her release."""
     two = Two()
     two.call(BOB, "acquire", True, 1)
     two.call(ANN, "acquire", True, 2)
@@ -196,7 +196,7 @@ def test_read_after_early_reply_sees_lock_free(bob_follows: bool) -> None:
 
 @pytest.mark.parametrize("is_cut_off", [False, True])
 def test_locks_query_sees_early_release_unless_leader_is_isolated(is_cut_off: bool) -> None:
-    """One that has lost its majority says what it has."""
+    """A leader without a quorum answers from the state that it has."""
     two = Two()
     two.release()
     if is_cut_off:
@@ -217,7 +217,7 @@ def test_hand_over_flushes_delayed_release() -> None:
 
 
 def test_client_without_opt_in_gets_only_final_reply() -> None:
-    """As those of earlier releases."""
+    """Released clients do not opt in."""
     two = Two()
     assert two.call(ANN, "release", two.fence) == [DONE]
 
@@ -246,7 +246,7 @@ def test_follower_sends_no_early_reply() -> None:
 def test_release_without_own_hold_gets_no_early_reply(
     kind: tuple[Any, ...], who: int, arguments: tuple[Any, ...], status: Status
 ) -> None:
-    """It may be refused, or be a signal that the end of its session would not give."""
+    """Such a release may fail, or may be a signal that the end of its session would not send."""
     two = Two(*kind)
     if "Semaphore" in kind[0] and len(arguments) == 2:
         arguments = (arguments[0], two.sessions[arguments[1]])
@@ -294,14 +294,14 @@ def test_duplicate_release_is_not_delayed_twice() -> None:
 
 
 def test_second_release_of_same_hold_gets_error_not_early_reply() -> None:
-    """It is to get its RuntimeError, and `on_lost` no false alarm."""
+    """The caller must get its RuntimeError, and `on_lost` must not be called."""
     two = Two()
     assert two.release() == [EARLY]
     assert two.release() == [(Status.ERROR, ("runtime", "release unlocked lock", ()))]
 
 
 def test_duplicate_inner_rlock_release_gets_no_early_reply() -> None:
-    """The state is the one behind it, in which a release would leave no level."""
+    """The duplicate is checked against the state after the original, in which it looks like the outermost release."""
     two = Two("RLock")
     two.call(ANN, "acquire", True, 1)
     inner = two.words(ANN, "release", two.fence, 1, tell=True)

@@ -15,7 +15,7 @@ from replicas.replica.peer_messages import Forward, Missed, codec
 
 
 def passing(bodies: list[bytes]) -> tuple[ClientTable, Forwarding]:
-    """A follower whose clients have said all that, to a leader that it knows."""
+    """A follower with a known leader and these pending commands."""
     client_table = ClientTable()
     forwarding = Forwarding(client_table, 0, 0)
     forwarding.begin(0)
@@ -79,7 +79,7 @@ def test_stalled_stream_restarts_with_all_pending_commands() -> None:
 
 
 def test_stream_id_increases_across_restarts() -> None:
-    """Whatever its clock says: that begins anew when the machine does."""
+    """The id cannot rely on the monotonic clock, which restarts with the machine."""
     before = Forwarding(ClientTable(), 0, 1_000)
     for now_ms in (5, 5, 6):
         before.begin(now_ms)
@@ -91,7 +91,7 @@ def test_stream_id_increases_across_restarts() -> None:
 
 
 def test_leader_accepts_stream_without_gaps_or_duplicates() -> None:
-    """Whatever gets lost: what is taken of a stream is a beginning of it."""
+    """Whatever is lost, the leader accepts a prefix of the stream."""
     rng = random.Random(7)
     streams, taken = Streams(), dict[tuple[int, int], list[int]]()
     for stream in range(200):
@@ -140,7 +140,7 @@ def test_stream_restarts_once_after_gap() -> None:
 
 
 def test_stream_restarts_after_gap_with_nothing_pending() -> None:
-    """Or the next command would come after it, too."""
+    """Otherwise the next command would follow the gap and be rejected too."""
     client_table, forwarding = passing([b"one"])
     (lost,) = forwarding.take()
     assert forwarding.applied(b"one", 1)[0] == 1

@@ -39,14 +39,16 @@ class Two:
         self.say(connection, wire.Attach(self.sessions[connection], handle, "test", name, kind, arguments, 0, True))
 
     def call(self, connection: int, call_slot: int, handle: int, operation: str, *arguments: Any) -> Any:
-        """The answer; None: it waits, or answers nothing."""
+        """Returns the reply's value, or None if the call is parked."""
         number = self.numbers[connection, call_slot] = self.numbers.get((connection, call_slot), 0) + 1
         before = len(self.group.replies(connection))
         call = wire.Call(self.sessions[connection], call_slot, number, handle, operation, arguments, False)
         slot = self.core.machine.applied
         self.say(connection, call)
         if operation == "acquire":
-            self.group.pass_ms(HOLD_MS, step_ms=HOLD_MS)  # one that joins a line is in no hurry
+            self.group.pass_ms(
+                HOLD_MS, step_ms=HOLD_MS
+            )  # a call that only joins a wait queue is proposed after a delay
         replies = self.group.replies(connection)[before:]
         refused = [reply for reply in replies if reply.status == wire.Status.ERROR and reply.value[0] == "limit"]
         if refused:
@@ -91,7 +93,7 @@ def test_namespace_byte_quota_refuses_put_but_allows_get() -> None:
 
 
 def test_session_byte_quota_does_not_affect_other_sessions() -> None:
-    """Each item counts for who has put it, wherever it goes, until somebody takes it."""
+    """An item counts for the session that put it until it is taken."""
     two = Two(queued_bytes_per_session_max=100)
     for connection in (ANN, BOB):
         two.attach(connection, 1, "x", "Queue", 0, False)
@@ -105,7 +107,7 @@ def test_session_byte_quota_does_not_affect_other_sessions() -> None:
 
 
 def test_blocked_put_counts_toward_byte_quota() -> None:
-    """The replicas keep it as they keep those that are in."""
+    """The replicas store its item like a queued one."""
     two = Two(queued_bytes_per_session_max=100)
     two.attach(ANN, 1, "x", "Queue", 1, False)
     for call_slot, size in ((1, 1), (2, 99)):
@@ -116,7 +118,7 @@ def test_blocked_put_counts_toward_byte_quota() -> None:
 
 
 def test_redeliverable_item_counts_until_task_done() -> None:
-    """Who forgets task_done() does not fill the replicas' memory."""
+    """Otherwise a program that forgets task_done() could fill the replicas' memory."""
     two = Two(queued_bytes_per_session_max=100)
     two.attach(ANN, 1, "x", "Queue", 0, True)
     assert two.call(ANN, 1, 1, "put", True, bytes(100)) is None
@@ -172,7 +174,7 @@ def test_call_rate_quota_resets_each_second_and_exempts_release() -> None:
 
 
 def test_call_resent_after_resume_is_not_refused() -> None:
-    """The first copy may have been granted the lock: its caller must hear of that, not of a limit."""
+    """The original call may have been granted the lock, and its caller must be told that."""
     two = Two(calls_per_second_and_session_max=0)
     two.attach(ANN, 1, "x", "Lock")
     nonce = b"nonce %d" % ANN
@@ -187,7 +189,7 @@ def test_call_resent_after_resume_is_not_refused() -> None:
 
 
 def test_refused_call_still_acknowledges_previous_item() -> None:
-    """A client counts on it. Else the item would go back when its session ends, and be handed out twice."""
+    """Otherwise the item would be requeued when the session ends, and be delivered twice."""
     two = Two(queued_bytes_per_namespace_max=10)
     for connection in (ANN, BOB):
         two.attach(connection, 1, "x", "SimpleQueue")

@@ -33,7 +33,7 @@ def test_renew_never_shortens_deadline() -> None:
 
 
 def test_extend_all_postpones_existing_deadlines() -> None:
-    """A leader that was paused has not been listening: every deadline moves on by the pause."""
+    """A paused leader could not hear keepalives, so every deadline moves by the length of the pause."""
     leases: Leases[int] = Leases()
     leases.renew(1, heard_ms=0, term_ms=100)
     leases.extend_all(1000)
@@ -57,7 +57,6 @@ def test_dropped_lease_does_not_hide_new_shorter_one() -> None:
     histories(st.tuples(st.integers(0, 5), st.integers(0, 50), st.integers(1, 60), st.sampled_from("rdsq")), 80),
 )
 def test_leases_match_dict_model(steps: list[tuple[int, int, int, str]]) -> None:
-    """The lazy heap must tell the same story as a dictionary that is searched from end to end."""
     leases: Leases[int] = Leases()
     plain: dict[int, int] = {}
     now = slept = 0
@@ -84,12 +83,12 @@ def test_leases_match_dict_model(steps: list[tuple[int, int, int, str]]) -> None
 
 
 def test_simultaneous_expiries_are_batched() -> None:
-    """As after a site's power cut. Only so many are ended by one look, and who is heard of before its turn lives on."""
+    """Many leases run out together after a power cut at a site. A session that is heard before its batch survives."""
     group = Group(size=1)
     leader = group.leader()
     replica = group.replicas[leader]
     sessions = [group.open(leader, connection) for connection in range(2 * ENDED_AT_ONCE + 50)]
-    # From one moment on, as under a new leader.
+    # All leases start at the same time, as under a new leader.
     replica._leadership = leadership = LeaderTasks(
         replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard
     )
@@ -106,7 +105,9 @@ def test_simultaneous_expiries_are_batched() -> None:
 
 
 def test_leader_reads_keepalives_after_pause_before_expiring() -> None:
-    """Not even one that had run out when it fell asleep, and was not looked at: the keepalive may lie in a socket."""
+    """Even a lease that ran out just before the pause is not expired at once: its keepalive may be in a
+    socket buffer.
+    """
     group = Group(size=1)
     leader = group.leader()
     replica = group.replicas[leader]
@@ -120,7 +121,7 @@ def test_leader_reads_keepalives_after_pause_before_expiring() -> None:
 
 
 def test_idle_namespace_resets_are_batched() -> None:
-    """They go idle together as well, when the sessions of a site end."""
+    """Many namespaces go idle together when the sessions of a site end."""
     group = Group(size=1)
     leader = group.leader()
     replica = group.replicas[leader]
@@ -139,7 +140,7 @@ def test_idle_namespace_resets_are_batched() -> None:
 
 
 def test_session_silent_for_half_its_lease_counts_as_endangered() -> None:
-    """For metrics. Whoever is heard of again is not, and nobody is for what the leader slept through."""
+    """The count is a metric. A keepalive resets it, and a pause of the leader does not raise it."""
     group = Group(size=1)
     leader = group.leader()
     replica = group.replicas[leader]

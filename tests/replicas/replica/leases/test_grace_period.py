@@ -24,14 +24,14 @@ class Clients:
         self.group.say(self.leader, 7, wire.Call(self.holder, 0, 1, 1, "acquire", (True, 1), False))
 
     def opens(self, connection: int, *, at: int = 0, namespace: str = "test", **whose: int) -> int:
-        """A session: of the holder's process and program, but for what is said."""
+        """Opens a session of the holder's process and program, unless `whose` says otherwise."""
         own = marked(b"%08d" % connection, whose.get("began", 5), whose.get("stack", 160))
         opening = wire.Open(nonce(own, b"elsewhere", whose.get("pid", 1)), TTL_MS, namespace, "a test")
         self.group.say(at or self.leader, connection, opening)
         return next(said.session for said in self.group.said[connection] if isinstance(said, wire.Opened))
 
     def leases_pass(self, *living: tuple[int, int, int]) -> None:
-        """Two of them. Only these are heard of: (replica, connection, session)."""
+        """Lets two leases pass, with keepalives only from `living`: (replica, connection, session)."""
         for beat in range(1, 5):
             self.group.pass_ms(TTL_MS // 2, step_ms=100)
             for at, connection, session in living:
@@ -62,7 +62,7 @@ def test_silent_holder_keeps_session_while_uncontended() -> None:
 def test_grace_period_ends_on_another_sessions_call(
     at: str, known: str, operation: str, arguments: tuple, answer: object
 ) -> None:
-    """Even who does not wait: nobody can tell that the session was spared."""
+    """This includes calls that do not wait, so that no client can observe the grace period."""
     clients = Clients()
     group = clients.group
     replica = clients.leader if at == "the leader" else clients.leader % 3 + 1
@@ -135,7 +135,7 @@ def test_open_from_cloned_machine_does_not_end_connected_session(where: str) -> 
 
 @pytest.mark.parametrize(("operation", "arguments", "lives"), [("locked", (), True), ("acquire", (True, 1), False)])
 def test_read_of_kept_lock_does_not_end_other_holds(operation: str, arguments: tuple, lives: bool) -> None:
-    """A caller that wants the lock does, or a stopped keeper would block it for a day."""
+    """An acquire does end the session, or a stopped process would block the lock for a day."""
     clients = Clients(version=3)
     group, leader = clients.group, clients.leader
     group.say(leader, 7, wire.Attach(clients.holder, 2, "test", "kept", "Lock", (), 0, True))

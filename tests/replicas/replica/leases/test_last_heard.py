@@ -13,7 +13,7 @@ from tests.replicas.replica.harness import TTL_MS, Group
 
 
 def _succeeds(group: Group) -> int:
-    """The leader hands over; the next one."""
+    """Makes the leader hand over, and returns its successor."""
     former = group.leader()
     group.replicas[former].hand_over()
     group.settle()
@@ -23,7 +23,7 @@ def _succeeds(group: Group) -> int:
 
 
 class Log:
-    """Entries applied one by one, as a follower does, with a look at the clock after each."""
+    """Applies entries one by one, as a follower does, and reads the clock after each."""
 
     def __init__(self) -> None:
         self.machine = Machine()
@@ -47,7 +47,7 @@ class Log:
 
 
 def test_silent_session_expires_despite_leader_changes() -> None:
-    """Leaders change four times a lease, and a session that nobody has heard of ends all the same."""
+    """The leader changes four times per lease."""
     group = Group()
     session = group.open(group.leader(), 1)
     began_ms = group.now_ms
@@ -73,7 +73,7 @@ def test_live_session_survives_leader_changes() -> None:
 
 
 def test_new_leader_logs_session_before_acknowledging_keepalive() -> None:
-    """Not even when a majority has confirmed that it leads."""
+    """A quorum's confirmation of its leadership is not enough."""
     group = Group()
     session = group.open(group.leader(), 1)
     leader = _succeeds(group)
@@ -91,7 +91,7 @@ def test_new_leader_logs_session_before_acknowledging_keepalive() -> None:
 
 
 def test_heard_session_gets_full_lease_from_leader_change() -> None:
-    """And nobody else."""
+    """Other sessions keep their deadlines."""
     log = Log()
     log.leads(1, 0)
     session = log.opens()
@@ -105,7 +105,7 @@ def test_heard_session_gets_full_lease_from_leader_change() -> None:
 
 
 def test_leader_without_reports_counts_as_hearing_all_sessions() -> None:
-    """As those of version 0.1.0; and what a former leader said too late does not count for it."""
+    """Leaders of version 0.1.0 log no reports. A former leader's late report does not count as one."""
     log = Log()
     log.leads(1, 0)
     session = log.opens()
@@ -116,7 +116,7 @@ def test_leader_without_reports_counts_as_hearing_all_sessions() -> None:
 
 
 def test_starting_replica_treats_all_sessions_as_heard() -> None:
-    """What the leader in force said before the snapshot is not in it."""
+    """A snapshot does not include the current leader's earlier reports."""
     log = Log()
     log.leads(1, 0)
     session = log.opens()
@@ -129,7 +129,7 @@ def test_starting_replica_treats_all_sessions_as_heard() -> None:
 
 
 def test_leader_change_is_never_timestamped_too_early() -> None:
-    """A replica that was stopped hears of it before it looks at its clock again."""
+    """A paused replica may learn of the change before it reads its clock again."""
     group = Group()
     session = group.open(group.leader(), 1)
     _succeeds(group)

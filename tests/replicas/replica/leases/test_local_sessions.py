@@ -20,7 +20,7 @@ PROCESS = 4711
 
 
 class Machine:
-    """Three replicas, of which one is where the clients are: a follower."""
+    """Three replicas, with the clients on the machine of one follower."""
 
     def __init__(self) -> None:
         self.group = Group()
@@ -31,13 +31,13 @@ class Machine:
         self.group.settle()
 
     def opens(self, at: int, connection: int = 7, home: bytes = HOME) -> int:
-        """A client of this machine opens a session at that replica."""
+        """Opens a session of a local process at that replica."""
         own = nonce(b"%016d" % connection, home, PROCESS)
         self.group.say(at, connection, wire.Open(own, TTL_MS, "test", "a test"))
         return next(said.session for said in self.group.said[connection] if isinstance(said, wire.Opened))
 
     def takes_an_item(self, at: int, session: int) -> None:
-        """Its client has got the only item there is, and said so to its replica, which holds the word."""
+        """The client gets the only item and acknowledges it. Its replica has not logged the acknowledgement yet."""
         self.group.attach(at, 7, session, "SimpleQueue")
         self.group.say(at, 7, wire.Call(session, 1, 1, 1, "put", (False, b"item", None, 1), False))
         self.group.say(at, 7, wire.Call(session, 0, 1, 1, "get", (False, 1), False))
@@ -48,7 +48,7 @@ class Machine:
         self.group.settle()
 
     def dies(self, session: int) -> None:
-        """As this machine's kernel says."""
+        """Reports the process's exit, as the kernel would."""
         self.core.process_ended(session)
         self.group.settle()
 
@@ -57,13 +57,13 @@ class Machine:
 
     @property
     def items(self) -> int:
-        """How many are in the queue."""
+        """The number of items in the queue."""
         objects = self.group.replicas[self.leader].machine.registry.objects
         return sum(queue.summary()["size"] for queue in objects.values())
 
     @property
     def watched(self) -> dict[int, int]:
-        """What the shell was told last of each session."""
+        """The last watch request for each session."""
         told: dict[int, int] = {}
         for output in self.group.outputs[self.here]:
             told |= output.processes
@@ -72,7 +72,7 @@ class Machine:
 
 @pytest.mark.parametrize("first", ["the connection", "the process"])
 def test_process_death_ends_session_and_keeps_acknowledgements(first: str) -> None:
-    """In whatever order the kernel tells of the two."""
+    """The kernel may report the exit and the closed connection in either order."""
     machine = Machine()
     session = machine.opens(machine.here)
     machine.takes_an_item(machine.here, session)
@@ -91,7 +91,7 @@ def test_process_death_ends_session_and_keeps_acknowledgements(first: str) -> No
 
 
 def test_session_end_waits_for_commands_at_another_replica() -> None:
-    """The client was connected there; the word that its item has arrived comes late."""
+    """The client was connected to that replica, and its acknowledgement arrives late."""
     machine = Machine()
     session = machine.opens(machine.other)
     machine.takes_an_item(machine.other, session)
@@ -105,7 +105,6 @@ def test_session_end_waits_for_commands_at_another_replica() -> None:
 
 
 def test_stale_session_end_after_resume_elsewhere_is_ignored() -> None:
-    """What it says of the session's end is of the time before, and counts for nothing."""
     machine = Machine()
     session = machine.opens(machine.here)
     machine.disconnects(machine.here)
@@ -123,7 +122,7 @@ def test_stale_session_end_after_resume_elsewhere_is_ignored() -> None:
 
 
 def test_inherited_socket_delays_session_end_only_briefly() -> None:
-    """The connection does not end with the process."""
+    """A child keeps the connection open after the process has exited."""
     machine = Machine()
     session = machine.opens(machine.here)
     machine.takes_an_item(machine.here, session)
@@ -134,7 +133,7 @@ def test_inherited_socket_delays_session_end_only_briefly() -> None:
 
 
 def test_session_end_is_proposed_again_after_leader_change() -> None:
-    """What was proposed for one leader counts for nothing under the next, and is said again."""
+    """A proposal that names the former leader's ballot is ignored."""
     machine = Machine()
     session = machine.opens(machine.here)
     machine.disconnects(machine.here)
@@ -151,7 +150,7 @@ def test_session_end_is_proposed_again_after_leader_change() -> None:
 
 @pytest.mark.parametrize("home", [b"", b"a machine 2", b"a machine"])
 def test_remote_process_is_not_watched(home: bytes) -> None:
-    """Another machine, another container, or nobody knows: a client of version 0.1.0."""
+    """The process is on another machine, in another container, or unknown because its client is of version 0.1.0."""
     machine = Machine()
     session = machine.opens(machine.here, home=home)
     assert machine.watched == {}
@@ -162,7 +161,6 @@ def test_remote_process_is_not_watched(home: bytes) -> None:
 
 
 def test_starting_replica_watches_existing_sessions() -> None:
-    """It knows them from its snapshot, or its log."""
     machine = Machine()
     session = machine.opens(machine.other)
     third = machine.group.replicas[machine.other]
@@ -172,7 +170,6 @@ def test_starting_replica_watches_existing_sessions() -> None:
 
 
 def test_process_in_rejects_malformed_nonce() -> None:
-    """Whatever somebody else writes there."""
     fresh = bytes(16)
     assert process_in(nonce(fresh, HOME, PROCESS), HOME) == PROCESS
     strange = (b"", b"short", fresh, fresh + HOME, fresh + HOME + b"/", fresh + HOME + b"/-1", fresh + HOME + b"/1x")

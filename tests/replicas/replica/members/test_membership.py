@@ -28,7 +28,7 @@ from tests.replicas.replica.harness import Group
 
 
 def group(size: int) -> tuple[Group, int]:
-    """One with a leader, which has heard everybody."""
+    """A group whose leader has heard from all members, and that leader."""
     made = Group(size)
     leader = made.leader()
     made.pass_ms(1500)
@@ -51,7 +51,7 @@ def test_learner_is_promoted_to_member() -> None:
 
 
 def test_two_added_learners_are_promoted_in_one_entry() -> None:
-    """A group of two would stand still with either of them; so nobody comes in until both are near."""
+    """A group of two tolerates no failure, so neither learner is promoted until both have caught up."""
     made, leader = group(1)
     made.join("r2")
     made.ask(leader, "add", "r2", b"r2")
@@ -65,7 +65,7 @@ def test_two_added_learners_are_promoted_in_one_entry() -> None:
 
 
 def test_absent_learner_delays_promotion_for_a_limited_time() -> None:
-    """Its machine may have died just then, and its operator gone home: the others are not to wait for ever."""
+    """Its machine may have died, and the other learners must not wait forever."""
     made, leader = group(1)
     made.join("r2")
     made.ask(leader, "add", "r3", b"r3")
@@ -125,7 +125,7 @@ def test_lagging_learner_is_not_promoted() -> None:
 
 
 def test_learner_that_falls_behind_is_no_longer_caught_up() -> None:
-    """It may have to wait for others while the log goes on."""
+    """It may have to wait for other learners while the log grows."""
     made, leader = group(1)
     core = made.replicas[leader]
     two = made.join("r2")
@@ -146,7 +146,7 @@ def test_learner_that_falls_behind_is_no_longer_caught_up() -> None:
 
 
 def test_learner_loading_snapshot_is_not_caught_up() -> None:
-    """What it loads may be large, and it acknowledges nothing before that is done."""
+    """The snapshot may be large, and the learner acknowledges nothing until it is loaded."""
     made, leader = group(1)
     two = made.join("r2")
     made.pass_ms(200)
@@ -160,7 +160,6 @@ def test_learner_loading_snapshot_is_not_caught_up() -> None:
 
 
 def test_learner_progress_shows_total_rate_and_time_left() -> None:
-    """An operator waits for it, and wants to know how long."""
     learner = LearnerProgress(Learning(0, 0), 1000)
     learner.heard(Learning(0, 2_000_000, 12_000_000), 2000)
     assert learner.describe(90_000) == "fetches a snapshot: 2.0 of 12.0 MB, 2.0 MB a second, about 6 s left"
@@ -187,7 +186,7 @@ def test_snapshot_fetch_reports_bytes_received() -> None:
 
 
 def test_follower_forwards_member_query_to_leader() -> None:
-    """It carries the query to the leader; one that hears no leader says so."""
+    """A follower without a leader answers with the list of servers."""
     made, leader = group(3)
     follower = next(number for number in made.replicas if number != leader)
     answer = made.ask(follower, "list")
@@ -208,7 +207,7 @@ def test_malformed_member_query_raises_protocol_error() -> None:
 
 
 def test_new_leader_continues_pending_add() -> None:
-    """The request is in the log, so it does not die with whoever took it."""
+    """The request is in the log, so it outlives the leader that received it."""
     made, leader = group(3)
     made.ask(leader, "add", "r4", b"r4")
     four = made.join("r4")
@@ -232,7 +231,6 @@ def test_add_beyond_seven_members_is_refused() -> None:
 
 
 def test_learners_count_toward_member_limit() -> None:
-    """Each was admitted while there was room, and all of them would come in."""
     made, leader = group(6)
     assert not made.ask(leader, "add", "r7", b"r7").get("refused")
     said = made.ask(leader, "add", "r8", b"r8")
@@ -242,7 +240,7 @@ def test_learners_count_toward_member_limit() -> None:
 
 @pytest.mark.parametrize("side_by_side", [True, False])
 def test_concurrent_adds_cannot_exceed_member_limit(side_by_side: bool) -> None:
-    """Two operators, and neither request was in the log when the other one came: there was room for each."""
+    """There was room for each request, because neither was in the log when the other arrived."""
     made, leader = group(6)
     for name in ("r7", "r8"):
         query = wire.Query(1, "members.add", (name, name.encode()))
@@ -291,7 +289,7 @@ def test_new_leader_defers_remove_until_reachability_is_known() -> None:
     made, leader = group(3)
     made.until_done(leader, "transfer", str(leader % 3 + 1), 0)
     new = made.leader()
-    made.isolate(new)  # it has not heard any answer to a heartbeat of its own yet, as far as it can tell
+    made.isolate(new)  # so that it has no replies to its own heartbeats
     core = made.replicas[new]
     for follower in core.paxos._leadership.followers.values():  # type: ignore[union-attr]
         follower.beat = 0
@@ -302,7 +300,6 @@ def test_new_leader_defers_remove_until_reachability_is_known() -> None:
 
 @pytest.mark.parametrize("whose", ["leader", "follower", "only"])
 def test_replace_swaps_member_in_one_entry(whose: str) -> None:
-    """In one entry, so the group is never smaller or larger for it."""
     made, leader = group(1 if whose == "only" else 3)
     old = leader if whose != "follower" else leader % 3 + 1
     new = made.join("new", replaces=str(old))
@@ -314,7 +311,7 @@ def test_replace_swaps_member_in_one_entry(whose: str) -> None:
 
 
 def test_leader_does_not_hand_over_to_member_being_replaced() -> None:
-    """They would pass it to and fro, each being the first that the other finds, and nobody would make the change."""
+    """Otherwise the two would pass the leadership back and forth, and neither would make the change."""
     made, leader = group(3)
     other = leader % 3 + 1
     made.join("a", replaces=str(leader))
@@ -331,7 +328,7 @@ def test_leader_does_not_hand_over_to_member_being_replaced() -> None:
 
 
 def test_replace_works_after_learner_was_promoted() -> None:
-    """It became a member by itself; then somebody says whose place was meant for it."""
+    """The learner becomes a member by itself before an operator says which member it replaces."""
     made, leader = group(3)
     old = leader % 3 + 1
     new = made.join("new")
@@ -348,7 +345,7 @@ def test_replace_works_after_learner_was_promoted() -> None:
 
 
 def test_replace_chosen_just_after_promotion_proceeds() -> None:
-    """The request was on its way when the learner became a member; nobody is told that it cannot be done."""
+    """The request was in flight when the learner became a member."""
     made, leader = group(3)
     old = leader % 3 + 1
     new = made.join("new")
@@ -362,7 +359,7 @@ def test_replace_chosen_just_after_promotion_proceeds() -> None:
 
 
 def test_member_is_replaced_only_once() -> None:
-    """Two operators at once: the second is told who comes. If both were heard in one moment, one comes first."""
+    """The second request is refused and names the first learner. If both reach the log, the first one wins."""
     made, leader = group(3)
     old = leader % 3 + 1
     first = made.ask(leader, "replace", str(old), "a", b"a")
@@ -381,7 +378,7 @@ def test_member_is_replaced_only_once() -> None:
 
 
 def test_admitted_learner_gets_id_despite_wrong_replace_target() -> None:
-    """A typo in its `--replace`, and then an operator names it: it is awaited, so it must not wait itself."""
+    """Its `--replace` has a typo, but an operator adds it. The group waits for it, so it must get its id."""
     made, leader = group(3)
     assert "there is no replica r99" in made.ask(leader, "join", "new", b"new", "r99", 0)["say"]
     made.ask(leader, "add", "new", b"new")
@@ -422,7 +419,7 @@ def test_remove_dismisses_learner() -> None:
 
 @pytest.mark.parametrize("by", ["an operator", "another directory at its address"])
 def test_learner_with_pending_dismissal_is_not_promoted(by: str) -> None:
-    """It would be told that it was removed, and end; and then be a member that never votes."""
+    """It would exit on hearing of its removal, and leave a member that never votes."""
     made, leader = group(3)
     new = made.join("new")
     made.pass_ms(PARTNER_MS - 200)
@@ -438,7 +435,7 @@ def test_learner_with_pending_dismissal_is_not_promoted(by: str) -> None:
 
 
 def test_reused_address_resolves_to_current_member() -> None:
-    """The one whose place was taken listened there too, and is gone: by that address nobody means it."""
+    """The replaced member had the same address."""
     made, leader = group(3)
     old = leader % 3 + 1
     new = made.join(f"r{old}", replaces=str(old))
@@ -473,7 +470,7 @@ def test_transfer_moves_leadership_to_target() -> None:
 
 
 def test_former_leader_does_not_claim_to_lead_after_transfer() -> None:
-    """Two operators' queries may arrive in one turn, and after the first it has stood back already."""
+    """Two queries may arrive in one loop iteration, and the leader has stepped down after the first."""
     made, leader = group(3)
     other = leader % 3 + 1
     core = made.replicas[leader]
@@ -523,7 +520,6 @@ def test_learner_redirects_clients() -> None:
 
 
 def test_replica_serves_clients_only_while_a_member() -> None:
-    """What a replica is may be otherwise from one entry to the next; its clients hear of it from nobody else."""
     made, _ = group(1)
     two = made.join("r2")
     made.pass_ms(2 * PARTNER_MS)
@@ -538,7 +534,7 @@ def test_replica_serves_clients_only_while_a_member() -> None:
 def test_learner_joins_after_all_founders_have_left(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """Wherever in the log its way is interrupted: those that it was told of are known there from the first slot on."""
+    """The learner keeps asking the members that it was told of, wherever in the log its catch-up is interrupted."""
     monkeypatch.setattr(log, "PAGE_ENTRIES", 1)
     monkeypatch.setattr(reconfiguration, "NEAR_ENTRIES", 0)
     made, _ = group(1)
@@ -556,14 +552,14 @@ def test_learner_joins_after_all_founders_have_left(
             source, _, page = made.queue[0]
             learner.on_peer_message(source, page)
             made.take(three)
-        made.queue.clear()  # its next query gets lost, and it has to think of somebody to ask
+        made.queue.clear()  # its next request is lost, so it must choose whom to ask again
     assert learner.paxos.configuration.ids == (two, three)
 
 
 def test_learner_joins_when_only_a_former_learner_remains(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It was away since the other one was still as new as itself: what it knows of members is all past."""
+    """It was cut off while the other replica was still a learner, so all members that it knows are gone."""
     monkeypatch.setattr(reconfiguration, "NEAR_ENTRIES", 0)
     made, _ = group(1)
     two, three = made.join("r2", replaces="1"), made.join("r3")
@@ -582,7 +578,7 @@ def test_learner_joins_when_only_a_former_learner_remains(
 
 
 def test_removed_replica_is_told_only_after_change_completes() -> None:
-    """Until a majority of the new members has all that was decided, they may have it from the removed one alone."""
+    """Until a majority of the new members has all chosen entries, the removed replica may be their only source."""
     made, _ = group(1)
     two = made.join("r2", replaces="1")
     core = made.replicas[two]
@@ -635,7 +631,7 @@ def test_roster_assigns_unique_ids_and_survives_snapshot() -> None:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_roster_never_reuses_id_under_random_changes(seed: int) -> None:
-    """An id that somebody has left would let two replicas vote as one."""
+    """A reused id would let two replicas vote as one."""
     chance = random.Random(seed)
     roster = Roster(Configuration("c", 1, (Member(1, "a", b"1"), Member(2, "b", b"2")), b""))
     owners: dict[int, bytes] = {}
@@ -681,7 +677,7 @@ def test_admission_round_trips_and_rejects_formation_records() -> None:
 
 
 def test_newly_accepted_peer_triggers_link_update() -> None:
-    """Nothing else comes of its introduction; and without a turn nobody would dial it."""
+    """The introduction causes no other work, so without `due` the peer would never be dialed."""
     made, leader = group(3)
     core = made.replicas[leader]
     assert not core.due

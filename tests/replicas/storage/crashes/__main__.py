@@ -50,7 +50,7 @@ def _crashes(states: int, seed: int, torn: float) -> int:
     began = time.process_time()
     search = Search(load("small"), states, torn)
     failure = None
-    with contextlib.suppress(KeyboardInterrupt):  # whoever stops it wants to know how far it came
+    with contextlib.suppress(KeyboardInterrupt):  # report the progress when interrupted
         failure = search.run(seed)
     for kind, count in sorted(search.counts.items()):
         print(f"{count:10,}  {kind}")

@@ -33,7 +33,7 @@ ONE_BIT: Final = "one bit"
 ALL_BITS: Final = "all bits"
 LOG: Final = re.compile(r"log-\d{10}")
 GO_ON_EVERY: Final = 5
-"""Of the damages that leave slots in doubt, so many have these slots written again, as consensus does."""
+"""For one in this many corruptions that leave doubtful slots, the slots are written again, as consensus would."""
 
 NAMES_A_FILE: Final = re.compile(
     r"log-\d{10}|identity|snapshot|its log is gone|has format version|slot \d+ is missing from its log"
@@ -41,7 +41,7 @@ NAMES_A_FILE: Final = re.compile(
 
 
 class Damaged(NamedTuple):
-    """One damage: what was done, to which bytes of which file, and what is found instead of it."""
+    """One corruption: its kind, the affected bytes of which file, and the resulting contents."""
 
     what: str
     name: str
@@ -54,7 +54,9 @@ class Damaged(NamedTuple):
 
 
 def settled(package: ModuleType, seed: int, *, segments: int = 3) -> tuple[Story, Files]:
-    """What the first story from this seed on leaves that ends with a snapshot, an identity and so many segments."""
+    """The first workload from this seed on that ends with a snapshot, an identity and that many segments, and its
+    files.
+    """
     while True:
         story, files, used = _left_by(package, seed)
         if used >= segments and "snapshot" in files and _end_of_log(package, files)[2]:
@@ -63,8 +65,8 @@ def settled(package: ModuleType, seed: int, *, segments: int = 3) -> tuple[Story
 
 
 def bare(package: ModuleType, seed: int) -> Files:
-    """What the first story from this seed on leaves whose log holds no slot at all any more: without its snapshot it
-    would look like that of a replica which has only promised something.
+    """The first workload from this seed on whose log ends up without entries, and its files. Without its snapshot, it
+    would look like a replica that has only made a promise.
     """
     while True:
         _, files, _ = _left_by(package, seed)
@@ -76,7 +78,7 @@ def bare(package: ModuleType, seed: int) -> Files:
 
 
 def _left_by(package: ModuleType, seed: int) -> tuple[Story, Files, int]:
-    """A story, the files that it leaves, and how many segments of its log hold something."""
+    """A workload, the files that it leaves, and the number of its non-empty segments."""
     story = Story(package, seed)
     life = story.lives[-1]
     afloat = life.afloat(len(life.ops))
@@ -86,7 +88,7 @@ def _left_by(package: ModuleType, seed: int) -> tuple[Story, Files, int]:
 
 @dataclass
 class RotSearch:
-    """`told` counts what came of it, by damage. `problems` are what storage did not stand."""
+    """`told` counts the outcomes by kind of corruption, and `problems` lists those that storage handled wrongly."""
 
     package: ModuleType
     files: Files
@@ -132,7 +134,7 @@ class RotSearch:
             self._problem(damage, f"{brief(outcome)}\n  {objection}")
 
     def _goes_on(self, files: Files, outcome: Outcome) -> str | None:
-        """Slots in doubt are learned again, and then nothing is in doubt any more, and nothing else has changed."""
+        """Writes the doubtful slots again, and checks that none stays doubtful and nothing else has changed."""
         disk = RecordingDisk(files)
         storage = self.package.Storage.open(disk, segment_bytes=SEGMENT_BYTES)
         ballot = Ballot(outcome.view.promised.round + 1, 1)
@@ -158,7 +160,7 @@ class RotSearch:
         without_chosen = outcome._replace(chosen=0)
         if without_chosen == self.truth._replace(chosen=0):
             if in_newest:
-                return "saved", None  # every record of it vouches for itself, and is written anew
+                return "saved", None  # each record has its own checksum, and is rewritten
             return "harmless", "the damaged bytes count, and nothing is said" if self._is_used(damage) else None
         if in_newest and without_chosen in self._as_if_never_written(damage):
             return "as if never written", None
@@ -171,14 +173,14 @@ class RotSearch:
         return "changed", "what was acknowledged is changed or lost, and nothing is said"
 
     def _as_if_never_written(self, damage: Damaged) -> list[Outcome]:
-        """What may be said after a damage that leaves the newest batch as it was before it was written, or in part."""
+        """The outcomes allowed if a corruption makes the newest batch look wholly or partly unwritten."""
         if damage.what in ("gone", "cut short"):
             return self.earlier
         return self.earlier[:1] if damage.what == "stale" or _is_zeroed(damage) else []
 
     def _adds(self, outcome: Outcome) -> bool:
-        """A batch that was lost with the power, unacknowledged, comes back behind the newest: the chain fits, and it
-        was ours. Nothing that is known is lost by it.
+        """Whether an unacknowledged batch that a power cut lost has reappeared after the newest one. That is harmless,
+        because its chain fits and nothing is lost.
         """
         known = {entry.slot: entry for entry in self.truth.view.entries}
         found = {entry.slot: entry for entry in outcome.view.entries}
@@ -187,7 +189,7 @@ class RotSearch:
         return same and kept and outcome.view.promised >= self.truth.view.promised and not outcome.doubtful
 
     def _holds_all(self, outcome: Outcome) -> bool:
-        """Without its snapshot: whether the log still tells all of it from the first slot on, and the promise."""
+        """Whether the log alone, without the snapshot, has all entries from the first slot on, and the promise."""
         first = [entry.slot for entry in outcome.view.entries[:1]]
         last = outcome.view.entries[len(outcome.view.entries) - len(self.truth.view.entries) :]
         return first == [1] and last == self.truth.view.entries and outcome.view.promised == self.truth.view.promised
@@ -204,24 +206,24 @@ class RotSearch:
         return f"slots {sorted(wrong)} are changed or lost, and not doubted" if wrong else None
 
     def _is_used(self, damage: Damaged) -> bool:
-        """Whether what is stored stands in these bytes."""
+        """Whether these bytes hold stored data."""
         if damage.name in ("identity", "snapshot"):
             return True
         if not LOG.fullmatch(damage.name):
             return False
         if damage.what == "gone" and damage.name == min(name for name in self.files if LOG.fullmatch(name)):
-            return False  # nothing was missed, so all of it was covered by the snapshot: it was to be dropped
+            return False  # nothing was missed, so the snapshot covered the whole segment
         return damage.start < _used(self.package, self.files[damage.name])
 
     def _problem(self, damage: Damaged, what: str) -> None:
         self.problems.append(f"{damage}\n  {what}")
 
 
-# --- the damages ------------------------------------------------------------------------------------------------------
+# --- the corruptions --------------------------------------------------------------------------------------------------
 
 
 def flips(files: Files, patterns: tuple[str, ...] = (ONE_BIT, ALL_BITS), every: int = 1) -> Iterator[Damaged]:
-    """Each byte of each file."""
+    """Flips bits in each byte of each file."""
     for name, data in sorted(files.items()):
         for offset in range(0, len(data), every):
             for pattern in patterns:
@@ -231,7 +233,7 @@ def flips(files: Files, patterns: tuple[str, ...] = (ONE_BIT, ALL_BITS), every: 
 
 
 def sectors(story: Story, files: Files, rng: random.Random, misdirected: int = 12) -> Iterator[Damaged]:
-    """Each sector zeroed, holding what belongs to another, holding what it held in an earlier life."""
+    """Replaces each sector by zeros, by another sector, and by its own earlier contents."""
     places = [(name, at) for name, data in sorted(files.items()) for at in range(0, len(data), SECTOR)]
     former = _former_sectors(story)
     for name, at in places:
@@ -248,7 +250,7 @@ def sectors(story: Story, files: Files, rng: random.Random, misdirected: int = 1
 
 
 def wholes(files: Files) -> Iterator[Damaged]:
-    """Each file gone, emptied, cut short at each sector, or exchanged for another."""
+    """Removes, empties, truncates at each sector, and swaps each file."""
     for name, data in sorted(files.items()):
         yield Damaged("gone", name, 0, len(data), {other: files[other] for other in files if other != name})
         for at in range(0, len(data), SECTOR):
@@ -289,7 +291,7 @@ def _used(package: ModuleType, data: bytes) -> int:
 
 
 def _end_of_log(package: ModuleType, files: Files) -> tuple[str, int, int]:
-    """Where the newest batch stands: the file, its beginning and its end."""
+    """The file, start and end of the newest batch."""
     batches = package.store.read_log.__globals__["batches"]
     newest, place = 0, ("", 0, 0)
     for name in sorted(name for name in files if LOG.fullmatch(name)):

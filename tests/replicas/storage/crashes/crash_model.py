@@ -19,15 +19,14 @@ __all__ = ["Afloat", "Atom", "Damage"]
 
 
 class Atom(NamedTuple):
-    """One operation that no sync covers yet. What survives of it is a mask of its `pieces`: sectors, or just 1.
-
-    The bit above them, for a write, means the size that it gave its file.
+    """One operation that no sync covers yet. A mask over its `pieces` says which of them survive. For a write the
+    pieces are sectors, and the next higher bit stands for the file's new size.
     """
 
     index: int
     op: Op
     pieces: tuple[tuple[int, int], ...]
-    """Where each begins and ends in the file; one that means nothing where the operation is no write."""
+    """The start and end of each piece in the file. An operation that is not a write has one dummy piece."""
     stuck: bool = False
     """Its sync failed, so no later one covers it."""
 
@@ -41,9 +40,7 @@ class Atom(NamedTuple):
 
 
 class Damage(NamedTuple):
-    """Other bytes than were written, in one piece of one atom: what a disk leaves that does not keep its sectors
-    whole.
-    """
+    """Wrong bytes in one piece of one atom, as left by a disk whose sectors are not atomic."""
 
     atom: int
     piece: int
@@ -52,16 +49,16 @@ class Damage(NamedTuple):
 
 
 class Afloat:
-    """What is durable after so many operations, and what is not. `base` is what was durable before the first."""
+    """The durable and the unsynced data after some operations. `base` is what was durable before the first."""
 
     def __init__(self, base: Mapping[str, bytes]) -> None:
-        # Numbered as the recorder does it.
+        # Numbered in the same way as by the recorder.
         self.names = {name: number for number, name in enumerate(sorted(base), 1)}
         self.contents = {number: base[name] for name, number in self.names.items()}
         self.atoms: list[Atom] = []
 
     def apply(self, index: int, op: Op) -> None:
-        """The next operation has been asked for, and answered unless it is the last."""
+        """Adds the next operation. All but the last one have completed."""
         if op.kind in CHANGES:
             pieces = _pieces(op.offset, len(op.data)) if op.kind == "write" else ((0, 0),)
             self.atoms.append(Atom(index, op, pieces))
@@ -76,7 +73,7 @@ class Afloat:
             self.atoms = rest
 
     def after(self, masks: tuple[int, ...], damage: Damage | None = None) -> Files:
-        """The directory if exactly this survives of what is afloat."""
+        """The directory after a crash that exactly these unsynced pieces survive."""
         names, contents = self._fold(self.atoms, masks, damage)
         return {name: contents.get(number, b"") for name, number in names.items()}
 
@@ -95,7 +92,7 @@ class Afloat:
                 case "remove":
                     names.pop(op.name, None)
                 case "rename":
-                    if names.get(op.name) == op.inode:  # else what it would rename was never there
+                    if names.get(op.name) == op.inode:  # otherwise the file to rename never existed
                         del names[op.name]
                         names[op.new] = op.inode
                 case _:
@@ -108,7 +105,7 @@ class Afloat:
         return names, contents
 
     def _sync_range(self, op: Op) -> None:
-        """That range is durable, whoever wrote it; of older writes only what lies beside it is still afloat."""
+        """Makes that range durable. Only the parts of older writes outside it stay unsynced."""
         durable = bytearray(self.contents.get(op.inode, b""))
         durable.extend(bytes(max(0, op.offset - len(durable))))
         durable[op.offset : op.offset + len(op.data)] = op.data

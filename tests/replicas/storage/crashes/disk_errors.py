@@ -20,11 +20,13 @@ from tests.replicas.storage.crashes.workload import Story
 __all__ = ["every_failure"]
 
 CHANGING: Final = ("write", "create", "truncate", "rename")
-"""What can ask for room, so that ENOSPC may be the answer."""
+"""The operations that may need space, and so can fail with ENOSPC."""
 
 
 def every_failure(package: ModuleType, seed: int, steps: int = 24) -> tuple[list[str], int]:
-    """What went wrong, and in how many states. Each operation of the story's first life fails once, in each way."""
+    """Fails each operation of the workload's first process in each way. Returns the problems and the
+    number of states.
+    """
     problems: list[str] = []
     tried = 0
     whole = Story(package, seed, steps, only_one_life=True)
@@ -63,7 +65,7 @@ def _after(package: ModuleType, story: Story) -> tuple[str | None, int]:
 
 
 def _goes_on(package: ModuleType, story: Story) -> str | None:
-    """Why it must not be trusted: it did something after the disk had failed."""
+    """Describes any I/O that storage did after the disk had failed."""
     storage, ops = story.storage, len(story.disk.ops)
     header = package.SnapshotHeader(10_000, None, 0, b"", Ballot(0, 0))
     attempts = {

@@ -17,13 +17,13 @@ from tests.replicas.storage.crashes.search import Search
 __all__ = ["MUTANTS", "Caught", "Mutant", "hunt"]
 
 STATES_MAX: Final = 20_000
-"""After so many states of a search a bug counts as missed by it."""
+"""A mutant counts as missed after this many states."""
 
 SEED: Final = 3
-"""Where the hunt begins."""
+"""The first seed of a search."""
 
 BARE_SEED: Final = 332
-"""Where the hunt for a directory begins whose log holds nothing but promises: of it whole files are taken away."""
+"""The first seed of the search for a directory whose log holds only promises, from which whole files are removed."""
 
 SEEDS: Final = {
     "segments are dropped before the snapshot is in place": 1,
@@ -39,11 +39,11 @@ SEEDS: Final = {
     "the last segment is dropped, too": 1,
     "a doubtful slot counts as chosen": 16,
 }
-"""And elsewhere for those that show only in some runs, so that continuous integration need not wait for them."""
+"""Other first seeds for mutants that only some workloads detect, to keep CI fast."""
 
 
 class Mutant(NamedTuple):
-    """A mistake. `by` is the search that is to find it first: crashes, rot, or failing disks."""
+    """One injected bug. `by` names the search that should detect it."""
 
     name: str
     by: str
@@ -51,7 +51,7 @@ class Mutant(NamedTuple):
 
 
 class Caught(NamedTuple):
-    """How a mutant was found."""
+    """How a mutant was detected."""
 
     name: str
     by: str
@@ -202,7 +202,7 @@ MUTANTS: Final = (
 
 
 def hunt(mutant: Mutant) -> Caught | None:
-    """Runs the search that is to find it. None when it was missed."""
+    """Runs the search that should detect the mutant. Returns None if it does not."""
     package = load(f"planted_{MUTANTS.index(mutant)}", mutant.edits)
     if mutant.by == "crashes":
         tried = 0
@@ -229,7 +229,7 @@ def _hunt_rot(mutant: Mutant, package: object) -> Caught | None:
     for seed in range(first, first + 3):
         story, files = corruption.settled(
             load("small"), seed
-        )  # the copy that writes is sound: it is the reading that is not
+        )  # the directory is written by the unmodified package, and read by the mutant
         search = corruption.RotSearch(package, files)  # type: ignore[arg-type]
         few = corruption.flips(files, (corruption.ONE_BIT,), every=37)
         for damages in (corruption.sectors(story, files, random.Random(seed), 4), corruption.wholes(files), few):

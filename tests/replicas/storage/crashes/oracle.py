@@ -18,12 +18,12 @@ __all__ = ["Allowed", "Outcome", "brief", "chain_at"]
 
 
 def chain_at(slot: int) -> int:
-    """Any number that a snapshot of that slot, and of no other, carries."""
+    """An arbitrary chain value that is unique to that slot."""
     return slot * 0x1_0000_0001 + 7
 
 
 class Outcome(NamedTuple):
-    """What opening a directory came to. `refused` and `rot` are sentences; where either is, nothing else counts."""
+    """The result of opening a directory. If it was refused or found corrupt, only that message counts."""
 
     refused: str | None = None
     rot: str | None = None
@@ -63,7 +63,7 @@ class Outcome(NamedTuple):
 
 
 class Allowed:
-    """The judge at one moment. `lawful`: no sector was torn, in this crash or one before it."""
+    """The outcomes allowed at one point. `lawful` means that no sector was torn, in this crash or an earlier one."""
 
     __slots__ = ("_chosen", "_doubtful", "_exactly", "_views", "key", "lawful")
 
@@ -76,7 +76,7 @@ class Allowed:
         self.key: object = (self._views, self._chosen)
 
     def torn(self) -> Allowed:
-        """The same moment, but a sector is torn."""
+        """The outcomes allowed at the same point if a sector is torn."""
         other = Allowed(())
         other._views, other._chosen, other._doubtful = self._views, self._chosen, self._doubtful
         other.lawful = False
@@ -84,7 +84,7 @@ class Allowed:
         return other
 
     def said(self, outcome: Outcome) -> Allowed:
-        """Somebody may have acted on this outcome, so no later one may differ."""
+        """Allows only this outcome from now on, since a replica may have acted on it."""
         other = Allowed(())
         other._views, other._chosen, other._doubtful = (outcome.view,), outcome.chosen, outcome.doubtful
         other._exactly = outcome
@@ -93,7 +93,7 @@ class Allowed:
         return other
 
     def objection(self, outcome: Outcome) -> str | None:
-        """Why this must not be what storage says, or nothing."""
+        """Why this outcome is not allowed, if it is not."""
         if not self.lawful and outcome.told is not None:
             return None
         if self._exactly is not None:
@@ -118,9 +118,7 @@ class Allowed:
         return None
 
     def _lost(self, view: View, outcome: Outcome) -> str | None:
-        """What is missing from, or invented in, this outcome, if this view is the truth. Doubtful slots are not
-        known.
-        """
+        """What this outcome lacks or invents compared with the view, ignoring doubtful slots."""
         said = outcome.view
         if (said.identity, said.snapshot) != (view.identity, view.snapshot):
             return "the identity or the snapshot is neither the old nor the new one"
@@ -138,7 +136,7 @@ class Allowed:
 
 
 def brief(outcome: Outcome) -> str:
-    """On one line."""
+    """Describes an outcome in one line."""
     if outcome.told is not None:
         return f"{'refused' if outcome.refused else 'rot'}: {outcome.told}"
     identity, promised, snapshot, entries = outcome.view

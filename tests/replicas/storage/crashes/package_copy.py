@@ -23,11 +23,11 @@ from tests.faults.mutants.catalogue import spoil
 __all__ = ["SEGMENT_BYTES", "Edit", "load"]
 
 SEGMENT_BYTES: Final = 8 * 512
-"""The smallest that storage takes: a short run goes through many segments."""
+"""The smallest size that storage accepts, so that a short run uses many segments."""
 
 
 class Edit(NamedTuple):
-    """A function of the package, and its fault as tests/faults/mutants/mutations.py describes it."""
+    """A function of the package, and its mutation as tests/faults/mutants/mutations.py describes it."""
 
     function: str
     fault: str

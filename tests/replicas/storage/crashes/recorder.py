@@ -18,18 +18,18 @@ from replicas.storage.files import StorageLocked
 __all__ = ["CHANGES", "Files", "Inode", "Killed", "Op", "RecordedFile", "RecordingDisk"]
 
 Files = dict[str, bytes]
-"""A whole directory, as a machine finds it when it starts. Contents are shared between states, so they never change."""
+"""A whole directory as it is after a reboot. States share the contents, so these are immutable."""
 
 CHANGES: Final = frozenset({"create", "truncate", "write", "rename", "remove"})
-"""What a crash can undo until a sync covers it. The other kinds are the syncs."""
+"""The operations that a crash can undo until a sync covers them. All others are syncs."""
 
 
 class Killed(BaseException):
-    """kill -9: nobody in the process can catch this and go on."""
+    """Stands for SIGKILL, which the code under test cannot catch."""
 
 
 class Op(NamedTuple):
-    """One operation. `failed` marks an answer of EIO or ENOSPC: the caller was told, what the disk did is unknown."""
+    """One operation. If it `failed` with EIO or ENOSPC, its effect on the disk is unknown."""
 
     kind: str
     inode: int
@@ -56,7 +56,7 @@ class Op(NamedTuple):
 
 @dataclass(slots=True, eq=False)
 class Inode:
-    """One file as the system shows it. `number` is its name for ever, since names come and go."""
+    """One file as the kernel shows it. `number` identifies it across renames."""
 
     number: int
     name: str
@@ -113,17 +113,17 @@ class RecordedFile:
 
 @dataclass(slots=True, eq=False)
 class RecordingDisk:
-    """Implements `replicas.storage.Disk`. `base` is what stood there, durably, before the first operation."""
+    """Implements `replicas.storage.Disk`. `base` holds the durable files before the first operation."""
 
     base: Mapping[str, bytes] = field(default_factory=dict)
     ops: list[Op] = field(default_factory=list)
     fail_at: int | None = None
-    """The operation with this index is answered by `fail_with`, once."""
+    """The operation with this index fails with `fail_with`, once."""
     fail_with: int = errno.EIO
     kill_at: int | None = None
-    """Before the operation with this index the process ends."""
+    """The process is killed before the operation with this index."""
     kill_before: str | None = None
-    """Before the next operation of this kind the process ends."""
+    """The process is killed before the next operation of this kind."""
     during: Callable[[], None] | None = None
     """Called, once, between the next durable write and its sync."""
     life: int = 0
@@ -180,23 +180,23 @@ class RecordingDisk:
     def close(self) -> None:
         self._locked = False
 
-    # --- for whoever plays fate -------------------------------------------------------------------------------------
+    # --- fault injection ----------------------------------------------------------------------------------------------
 
     def kill(self) -> None:
-        """kill -9: the process is gone, what it asked of the system is not."""
+        """Kills the process. Its completed system calls keep their effect."""
         self.life += 1
         self._locked = False
         self.during = self.kill_at = self.kill_before = None
 
     def files(self) -> Files:
-        """What the system shows now."""
+        """The files as the kernel shows them now."""
         return {name: bytes(inode.data) for name, inode in self.inodes.items()}
 
     def record(self, op: Op) -> None:
         if op.kind == self.kill_before or (self.kill_at is not None and len(self.ops) >= self.kill_at):
             raise Killed
         if self.fail_at is not None and len(self.ops) >= self.fail_at:
-            self.fail_at = None  # once: whoever asks again is told that all is well
+            self.fail_at = None  # only once: a retry succeeds
             self.ops.append(op._replace(failed=True))
             raise OSError(self.fail_with, "The disk was told to fail")
         self.ops.append(op)

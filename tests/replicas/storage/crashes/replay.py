@@ -18,7 +18,7 @@ __all__ = ["replay", "state_of"]
 
 
 def replay(package: ModuleType, name: str) -> str:
-    """What led to the state of this name, what a power cut left, and what storage says of it."""
+    """Describes the operations that led to the named state, what survived the power cut, and the result of recovery."""
     if ":" not in name:
         story = Story(package, int(name))
         return f"run {name} itself ended by {story.ended_by!r}"
@@ -52,7 +52,7 @@ def replay(package: ModuleType, name: str) -> str:
 
 
 def state_of(package: ModuleType, name: str) -> Files:
-    """The files of a state of the run itself."""
+    """The files of a crash state of the workload itself, not of a recovery."""
     seed, life_number, prefix, number = name.split(":")
     afloat = Story(package, int(seed)).lives[int(life_number)].afloat(int(prefix))
     return _numbered(afloat, f"{seed}:{life_number}:{prefix}", number, states.THOROUGH).files

@@ -29,22 +29,22 @@ from tests.replicas.storage.harness import INCARNATION
 __all__ = ["Failure", "Search", "opened"]
 
 DEPTH_MAX: Final = 3
-"""Crashes while recovering from a crash while recovering: deeper ones lead back to states already seen."""
+"""The depth of crashes during recovery. Deeper ones only lead to states that were already seen."""
 
 TORN_SHARE: Final = 0.01
-"""Of the cuts inside a sector, so many are tried where nobody asks for more: there are two for each byte written."""
+"""The default fraction of the cuts inside a sector to try. There are two for each byte written."""
 
 REPAIR_EVERY: Final = 16
-"""Of torn states, and of states found while repairing, so many have their own repairing crashed. All others have."""
+"""Recovery is crashed for one in this many torn states and states found during recovery, and for all other states."""
 
 GO_ON_EVERY: Final = 16
-"""Of the states whose opening repairs nothing, so many are also added to. All others are."""
+"""The log is extended for one in this many states that need no repair, and for all other states."""
 
 LATER: Final = Ballot(1000, 1)
 
 
 class Failure(NamedTuple):
-    """A state that storage did not stand, its name, and how many distinct ones had been tried before."""
+    """A state that storage handled wrongly, its name, and the number of distinct states tried before it."""
 
     name: str
     objection: str
@@ -56,29 +56,31 @@ class Failure(NamedTuple):
 
 
 class Enough(Exception):
-    """So many states were asked for."""
+    """The requested number of states has been tried."""
 
 
 @dataclass
 class Search:
-    """`counts` is of distinct states, by how they came about. Stops at the first failure, or when all is tried."""
+    """`counts` has the distinct states by origin. The search stops at the first failure, or when it has
+    tried enough.
+    """
 
     package: ModuleType
     states: int
     torn_share: float = TORN_SHARE
     broad: bool = False
-    """Whole sectors only, and no crashes while repairing: more stories for the same time."""
+    """Tries only whole sectors and no crashes during recovery, to cover more workloads in the same time."""
     counts: Counter[str] = field(default_factory=Counter)
     stories: int = 0
     openings: int = 0
     failure: Failure | None = None
     known: set[bytes] = field(default_factory=set)
-    """The digests of all states so far; several searches may share them, so that none counts twice."""
+    """The digests of all states so far. Several searches may share them, so that no state counts twice."""
     _repaired: set[bytes] = field(default_factory=set)
     _judged: set[tuple[bytes, object]] = field(default_factory=set)
 
     def run(self, seed: int) -> Failure | None:
-        """Stories from this seed on, until there are enough states."""
+        """Searches the workloads from this seed on, until enough states have been tried."""
         with contextlib.suppress(Enough):
             while self.failure is None:
                 self.story(seed)
@@ -109,7 +111,7 @@ class Search:
         return len(self.known)
 
     def _moment(self, afloat: Afloat, allowed: Allowed, name: str, depth: int) -> None:
-        """All crashes that are tried at one moment."""
+        """Tries the crash states of one point in a workload."""
         kind = "mending, " if depth else ""
         rng = random.Random(name)
         for number, state in enumerate(states.lawful(afloat, rng, states.FEW if depth else None)):
@@ -141,7 +143,7 @@ class Search:
                 self._fail(name, "it changed files although it refused or found rot", brief(outcome))
             return
         mends = _is_repairing(disk, files)
-        deepest = DEPTH_MAX if allowed.lawful else 1  # a torn sector is enough; what comes of it may end in whole ones
+        deepest = DEPTH_MAX if allowed.lawful else 1  # one torn sector is enough, so later crashes keep sectors whole
         often = 1 if allowed.lawful and not depth else REPAIR_EVERY
         if mends and not self.broad and depth < deepest and digest[0] % often == 0 and digest not in self._repaired:
             self._repaired.add(digest)
@@ -150,7 +152,7 @@ class Search:
             self._goes_on(disk, storage, outcome, name)
 
     def _repairing(self, ops: list[Op], files: Files, allowed: Allowed, name: str, depth: int) -> None:
-        """A crash at each moment of the opening. Whatever it says then, it says again."""
+        """Crashes at each point of the recovery, and checks that the next recovery gives an allowed result."""
         afloat = Afloat(files)
         for prefix, op in enumerate(ops, 1):
             afloat.apply(prefix - 1, op)
@@ -158,7 +160,7 @@ class Search:
                 self._moment(afloat, allowed, f"{name}/{prefix}", depth + 1)
 
     def _goes_on(self, disk: RecordingDisk, storage: object, outcome: Outcome, name: str) -> None:
-        """What was recovered can be added to, and that is durable."""
+        """Checks that the recovered log can be extended durably."""
         try:
             after = go_on(storage, outcome)
         except Exception as error:
@@ -194,7 +196,7 @@ def opened(package: ModuleType, files: Files) -> tuple[RecordingDisk, Outcome | 
 
 
 def go_on(storage: object, outcome: Outcome) -> Outcome:
-    """Formats what is nobody's, accepts the next slot under a higher promise, and says what must be found then."""
+    """Formats the directory if needed, accepts the next slot under a higher promise, and returns the expected state."""
     view = outcome.view
     if view.identity is None:
         storage.format(INCARNATION)  # type: ignore[attr-defined]
@@ -212,7 +214,7 @@ def go_on(storage: object, outcome: Outcome) -> Outcome:
 
 
 def digest_of(files: Files) -> bytes:
-    """Files' contents are shared between states, and so are their digests."""
+    """The digest of a state. Digests of file contents are cached, since states share them."""
     parts = []
     for name in sorted(files):
         data = files[name]
@@ -229,12 +231,12 @@ _digests: Final[dict[bytes, bytes]] = {}
 
 
 def _is_worth_it(ops: list[Op], prefix: int) -> bool:
-    """Whether more is afloat now than at the next moment: else all crashes of this moment are also crashes of that."""
+    """Whether this point has crash states that the next point does not have."""
     return prefix == len(ops) or ops[prefix].kind not in CHANGES or ops[prefix].failed
 
 
 def _is_repairing(disk: RecordingDisk, files: Files) -> bool:
-    """Whether opening did more than to write once more what stood there."""
+    """Whether opening did more than rewrite existing data."""
     return any(
         op.kind in ("create", "truncate", "rename", "remove")
         or (op.kind == "write" and files.get(op.name, b"")[op.offset : op.offset + len(op.data)] != op.data)
@@ -243,6 +245,6 @@ def _is_repairing(disk: RecordingDisk, files: Files) -> bool:
 
 
 def _damages(before: Files, after: Files) -> bool:
-    """Whether anything but what lies aside is another now."""
+    """Whether any file other than a temporary one has changed."""
     asides = ("identity.new", "log.next", "snapshot.new", "snapshot.received")
     return {n: d for n, d in before.items() if n not in asides} != {n: d for n, d in after.items() if n not in asides}

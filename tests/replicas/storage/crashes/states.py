@@ -22,7 +22,9 @@ __all__ = ["FEW", "THOROUGH", "CrashState", "Limits", "lawful", "listing", "torn
 
 
 class Limits(NamedTuple):
-    """Up to so many operations afloat, and sectors of one write, every subset is tried; else so many are drawn."""
+    """Every subset is tried up to this many unsynced operations or sectors of a write. Beyond that, a
+    sample is drawn.
+    """
 
     operations: int
     sectors: int
@@ -31,14 +33,14 @@ class Limits(NamedTuple):
 
 THOROUGH: Final = Limits(8, 8, 48)
 FEW: Final = Limits(3, 3, 3)
-"""While repairing: most of what can happen there can happen to each of very many states."""
+"""Lower limits for crashes during recovery, which are tried for very many states."""
 
 FILLS: Final = ("garbage", "ones", "zeros", "garbage in its second half", "garbage in its first half")
 
 
 class CrashState(NamedTuple):
-    """What is found when the machine comes back: `masks` of what was afloat survived. `damage` only where it is
-    torn.
+    """A directory after a crash. `masks` says which unsynced pieces survived, and `damage` is set if a
+    sector is torn.
     """
 
     masks: tuple[int, ...]
@@ -47,7 +49,7 @@ class CrashState(NamedTuple):
 
 
 def lawful(afloat: Afloat, rng: random.Random, limits: Limits | None = None) -> Iterator[CrashState]:
-    """Each set of survivors once. Those of whole operations come first, since most mistakes show there."""
+    """Yields each set of surviving pieces once. Sets of whole operations come first, since most bugs show there."""
     atoms, limits = afloat.atoms, limits or THOROUGH
     seen: set[tuple[int, ...]] = set()
     parts = _of_operations(atoms, rng, limits), _of_sectors(atoms, rng, limits), _mixed(atoms, rng, limits)
@@ -58,9 +60,8 @@ def lawful(afloat: Afloat, rng: random.Random, limits: Limits | None = None) -> 
 
 
 def torn(afloat: Afloat, rng: random.Random, cuts_share: float, fills_share: float) -> Iterator[tuple[int, CrashState]]:
-    """Each write that is afloat, torn inside each of its sectors: cut at a byte, or filled with something else.
-
-    Of the cuts and of the fills about these shares. With each comes its number among all, whatever the shares are.
+    """Tears each sector of each unsynced write: cuts it at a byte, or fills it with other data. The arguments give the
+    fractions of cuts and fills to try. Each state is yielded with a number that does not depend on them.
     """
     atoms = afloat.atoms
     first = 0
@@ -89,7 +90,7 @@ def torn(afloat: Afloat, rng: random.Random, cuts_share: float, fills_share: flo
 
 
 def listing(afloat: Afloat, state: CrashState) -> list[str]:
-    """What was afloat, and what the power cut left of it, one line each."""
+    """One line for each unsynced operation, with what survived of it."""
     lines = []
     for position, (atom, mask) in enumerate(zip(afloat.atoms, state.masks, strict=True)):
         if mask == 0:
@@ -106,7 +107,7 @@ def listing(afloat: Afloat, state: CrashState) -> list[str]:
     return lines
 
 
-# --- of whole sectors -------------------------------------------------------------------------------------------------
+# --- whole sectors ----------------------------------------------------------------------------------------------------
 
 
 def _of_operations(atoms: list[Atom], rng: random.Random, limits: Limits) -> Iterator[tuple[int, ...]]:
@@ -129,7 +130,7 @@ def _of_operations(atoms: list[Atom], rng: random.Random, limits: Limits) -> Ite
 
 
 def _of_sectors(atoms: list[Atom], rng: random.Random, limits: Limits) -> Iterator[tuple[int, ...]]:
-    """One write in parts; of the other operations all, those before it, those after it, or none."""
+    """Parts of one write survive, with all other operations, those before it, those after it, or none."""
     whole = tuple(atom.all for atom in atoms)
     nothing = (0,) * len(atoms)
     for position, atom in enumerate(atoms):
@@ -162,13 +163,13 @@ def _masks(atom: Atom, rng: random.Random, limits: Limits) -> Iterator[int]:
 
 
 def _mixed(atoms: list[Atom], rng: random.Random, limits: Limits) -> Iterator[tuple[int, ...]]:
-    """Several writes in parts at a time."""
+    """Parts of several writes survive."""
     if sum(atom.op.kind == "write" for atom in atoms) > 1:
         for _ in range(limits.sample):
             yield tuple(rng.choice((0, atom.all, rng.randint(0, atom.all), atom.size_only)) for atom in atoms)
 
 
-# --- inside sectors ---------------------------------------------------------------------------------------------------
+# --- torn sectors -----------------------------------------------------------------------------------------------------
 
 
 def _few(rng: random.Random, numbers: range, share: float) -> list[int]:
@@ -190,7 +191,7 @@ def _tear(number: int, written: bytes, before: bytes) -> tuple[bytes, str]:
         case "ones":
             data = b"\xff" * length
         case "zeros":
-            # Over something else these cannot be told from a sector that was never reached: see rot.py.
+            # Over older data these look like a sector that was never written: see corruption.py.
             data = before if before.strip(b"\0") else bytes(length)
         case "garbage in its second half":
             data = written[: length // 2] + garbage[length // 2 :]
@@ -200,7 +201,7 @@ def _tear(number: int, written: bytes, before: bytes) -> tuple[bytes, str]:
 
 
 def _contexts(atoms: list[Atom], position: int, piece: int) -> Iterator[tuple[int, ...]]:
-    """All else survived; or nothing that came after this sector."""
+    """Either everything else survives, or nothing after this sector does."""
     whole = tuple(atom.all for atom in atoms)
     yield whole
     earlier = (1 << (piece + 1)) - 1

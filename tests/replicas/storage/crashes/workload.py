@@ -30,21 +30,20 @@ __all__ = ["Life", "Story", "Transition"]
 Transition = Callable[[Model], Model]
 
 SIZES: Final = (0, 10, 10, 60, 100, 250, 700, 1100, 2600, 5000)
-"""Of values and contents: within a sector, over several, and larger than a segment."""
+"""The sizes of values and snapshots: within a sector, over several, and larger than a segment."""
 
 
 @dataclass
 class Life:
-    """One recording: from `base`, these operations. `marks` say from which of them on what may be found."""
+    """The recording of one process: its operations from `base` on. `marks` give the allowed states at each point."""
 
     base: Files
     ops: list[Op]
     marks: list[tuple[int, tuple[Model, ...]]] = field(default_factory=list)
 
     def allowed(self, prefix: int) -> tuple[Model, ...]:
-        """What may be found after a crash when `prefix` operations had been asked for.
-
-        Where several things hold at that moment, the strictest: nothing was asked of the disk in between.
+        """The states allowed after a crash once `prefix` operations have begun. If several marks have no operation
+        between them, the strictest applies.
         """
         here = [models for at, models in self.marks if at == prefix]
         if not here:
@@ -59,9 +58,8 @@ class Life:
 
 
 class Story:
-    """`package` is the storage package, or a copy of it. `lives` is what came of it.
-
-    With `fail_at` the disk fails at that operation of the first life, and the story ends there.
+    """A workload on `package`, the storage package or a copy of it. `lives` has its recordings. With `fail_at`, the
+    disk fails at that operation of the first process, and the workload ends there.
     """
 
     def __init__(
@@ -93,11 +91,11 @@ class Story:
         except Exception as error:
             self.ended_by = error
 
-    # --- what may be found ----------------------------------------------------------------------------------------
+    # --- allowed states -----------------------------------------------------------------------------------------------
 
     @contextmanager
     def step(self, transition: Transition) -> Iterator[None]:
-        """What is done inside becomes true as a whole, and is acknowledged at the end."""
+        """A step that takes effect atomically, and is acknowledged at its end."""
         self._begin(transition)
         yield
         self._end(transition)
@@ -122,7 +120,7 @@ class Story:
         self.lives.append(Life(base, self.disk.ops))
 
     def open(self) -> None:
-        """Opens the directory; whichever of the allowed was found is acknowledged from then on."""
+        """Opens the directory. The recovered state counts as acknowledged from then on."""
         if not self.lives[-1].marks:
             self._mark()
         self.was_opening = True
@@ -146,7 +144,7 @@ class Story:
             with self.step(lambda model: replace(model, identity=Identity(INCARNATION, None))):
                 self.storage.format(INCARNATION)
 
-    # --- what happens ---------------------------------------------------------------------------------------------
+    # --- actions ------------------------------------------------------------------------------------------------------
 
     def _next(self) -> None:
         kinds = (self.batch, self.snapshot, self.receive, self.form, self.prepare, self.kill, self.crash)
@@ -157,7 +155,7 @@ class Story:
             self._open_again()
 
     def batch(self) -> None:
-        """Records of every kind, in one sync; at times with another thread's work, or the end, in the middle of it."""
+        """Syncs records of every kind. Sometimes another thread works, or the process is killed, during the sync."""
         model, records = self.model, []
         for _ in range(self.rng.choice((1, 1, 2, 3, 6))):
             records.append(self._record(model))
@@ -184,7 +182,7 @@ class Story:
 
     def _bytes(self) -> bytes:
         size = self.rng.choice(SIZES)
-        # With long zeros, as values have them: a sector of nothing but zeros must not be taken for an unreached one.
+        # Values may contain long runs of zeros, which must not be taken for unwritten sectors.
         return self.rng.randbytes(size) if self.rng.random() < 0.8 else bytes(size)
 
     def prepare(self) -> None:
@@ -192,7 +190,7 @@ class Story:
             self.storage.prepare()
 
     def snapshot(self) -> None:
-        """A part of making our own: it is begun, written, finished slice by slice, and batches come in between."""
+        """One step of taking a snapshot: beginning, writing or finishing it. Batches are synced between the steps."""
         if self._cutting is None:
             if self.model.last > self.model.floor:
                 self._cutting = self._cut(self.rng.randint(self.model.floor + 1, self.model.last), self._bytes())
@@ -219,28 +217,28 @@ class Story:
 
         def becomes(model: Model) -> Model:
             if model.floor >= slot:
-                return model  # a newer one came from a peer meanwhile
+                return model  # a newer one was received meanwhile
             return model.snapshotted(slot, contents, header.promised)
 
         return writer, contents[300:], becomes, slot
 
     def receive(self) -> None:
-        """From a peer, which may be ahead of all that is accepted here, and have promised more; or be cut off."""
+        """Receives a peer's snapshot, which may be ahead of the log, carry a higher promise, or be interrupted."""
         model, contents = self.model, self._bytes()
         slot = model.floor + self.rng.choice((1, 5, 50))
         if self._cutting is not None:
-            # As consensus does: what it learns is beyond what it has applied, so beyond any snapshot of its own.
+            # As in consensus, a received snapshot is newer than the applied state, and so than any local snapshot.
             slot += self._cutting[3]
         promised = Ballot(model.promised.round + self.rng.choice((-1, 0, 3)), self.rng.randint(1, 3))
         promised = promised if promised.round >= 0 else model.promised
         header = self._header(slot, promised)._replace(size=len(contents), checksum=self._checksum(contents))
         match self.rng.randrange(4):
-            case 0:  # cut off, and left behind or given up
+            case 0:  # interrupted, and either abandoned or aborted
                 writer = self.storage.receive_snapshot(header)
                 writer.write(contents[: len(contents) // 2])
                 if self.rng.random() < 0.5:
                     writer.abort()
-            case 1 if contents:  # damaged on its way
+            case 1 if contents:  # corrupted in transit
                 writer = self.storage.receive_snapshot(header)
                 writer.write(bytes(len(contents) - 1) + b"\1")
                 self._is_refused(writer)
@@ -272,9 +270,7 @@ class Story:
             self.storage.form(identity.formation)
 
     def kill(self) -> None:
-        """The process ends, now or at one of the next operations; another opens the same directory on the same
-        machine.
-        """
+        """Kills the process, now or at one of the next operations, and opens the directory again without a reboot."""
         match self.rng.randrange(4):
             case 0:
                 self._open_again()
@@ -290,7 +286,7 @@ class Story:
         self.open()
 
     def crash(self) -> None:
-        """The machine ends, at one of the last moments; another life begins on what was left."""
+        """Cuts the power at one of the last operations, and starts again from what survived."""
         if self._only_one_life:
             return
         life = self.lives[-1]
