@@ -11,7 +11,8 @@ from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Reply, Status
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
-from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
+from replicas.objects.machine_limits import Limits
+from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_ballot
 
 
 class Parked:
@@ -158,3 +159,16 @@ class Pending:
 
     def withdraw(self, *, undo: bool = False) -> Any:
         return self.client.withdraw(self.call, undo=undo)
+
+
+def bench_of(version: int) -> Bench:
+    """A machine of that version, with a leader."""
+    bench = Bench()
+    bench.machine.set_limits(Limits(machine_version=version).to_settings())
+    bench.leads()
+    return bench
+
+
+def client_of(version: int = 3) -> Client:
+    """The only client of a new machine of that version."""
+    return Bench(Machine(Configuration("c", 0, (), Limits(machine_version=version).to_settings()))).open()

@@ -9,13 +9,11 @@ import pytest
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import messages as wire
-from dthreading.wire.codec import decode, encode
-from dthreading.wire.limits import OBJECTS_LISTED_MAX, SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN
-from dthreading.wire.messages import Answer, Ended, Reply, Status
-from replicas.machine import log_commands, prechecks
+from dthreading.wire.codec import decode
+from dthreading.wire.limits import SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN
+from dthreading.wire.messages import Ended, Reply, Status
+from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.machine.reports.inspection import WAITERS_MAX
-from replicas.machine.snapshot import without_secrets
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, encode_configuration
 from tests.replicas.machine.harness import PARKED, Bench, Client
@@ -336,92 +334,3 @@ def test_undecodable_entry_is_a_no_op(bench: Bench) -> None:
     assert len(bench.machine.dump()) == len(before)
     with pytest.raises(ProtocolError):
         decode(log_commands.codec.encode(log_commands.Expire(1, 1, 1, 1)))
-
-
-def test_prechecks_refuse_invalid_commands() -> None:
-    check = prechecks.refusal_reason
-    assert check(wire.Call(1, 0, 1, 1, "acquire", (True, 1), False)) is None
-    assert check(wire.Call(1, 0, 1, 1, "__class__", (), False)) == "type"
-    assert check(wire.Call(1, 0, 1, 1, "acquire", (1,) * 17, False)) == "limit"
-    assert check(wire.Attach(1, 1, "n", "x" * 2000, "Lock", (), 0, True)) == "limit"
-    assert check(wire.Close(1)) is None
-
-
-def test_describe_lists_busy_objects_before_idle_ones(bench: Bench, ann: Client, bob: Client) -> None:
-    """The number of rows is limited, and operators care most about objects with holders or waiters."""
-    for number in range(OBJECTS_LISTED_MAX):
-        ann.attach("Event", f"idle {number}")
-    ann.attach("Lock", "held").acquire(True, 7)
-    bob.attach("Event", "awaited").parked("wait")
-    told = bench.machine.describe("locks")
-    assert [row["name"] for row in told[:3]] == ["awaited", "held", "idle 0"]
-    assert len(told) == OBJECTS_LISTED_MAX
-    assert len(bench.machine.describe("locks", ("idle",))) == OBJECTS_LISTED_MAX
-
-
-def test_describe_lists_holders_and_waiters(bench: Bench, ann: Client, bob: Client) -> None:
-    from dthreading.wire.codec import pack
-
-    fence = ann.attach("Lock", "orders").acquire(True, 7)
-    bob.attach("Lock", "orders").parked("acquire", True, 8)
-    bob.attach("Event", "other")
-    ((lock,), everything) = bench.machine.describe("locks", ("ord",)), bench.machine.describe("locks")
-    assert lock["holders"] == [{"session": ann.id, "label": "ann", "fence": fence}]
-    assert [waiter["label"] for waiter in lock["waiters"]] == ["bob"]
-    assert (lock["fence"], lock["thread"], lock["waiting"]) == (fence, 7, 1)
-    assert len(everything) == 2
-    assert [one["waits"] for one in bench.machine.describe("sessions")] == [[], ["Lock orders"]]
-    status = bench.machine.describe("status")
-    assert (status["sessions"], status["objects"], status["waiting"]) == (2, 2, 1)
-    for question in ("locks", "sessions", "status"):
-        assert pack(bench.machine.describe(question, ()))
-    with pytest.raises(KeyError):
-        bench.machine.describe("meaning of life")
-
-
-def test_describe_truncates_waiters_but_counts_all(bench: Bench, ann: Client, bob: Client) -> None:
-    ann.attach("Lock", "orders").acquire(True, 7)
-    waiting = bob.attach("Lock", "orders")
-    for thread in range(WAITERS_MAX + 1):
-        waiting.parked("acquire", True, thread)
-    (told,) = bench.machine.describe("locks")
-    assert [waiter["thread"] for waiter in told["waiters"]] == [*range(WAITERS_MAX)]
-    assert told["waiting"] == bench.machine.describe("status")["waiting"] == WAITERS_MAX + 1
-
-
-def test_describe_truncates_oversized_labels(bench: Bench) -> None:
-    """A label is repeated for each holder and waiter, so one as long as a frame could exhaust memory."""
-    client = bench.open(label="x" * 1_000_000, namespace="y" * 1_000_000)
-    for number in range(20):
-        client.attach("Lock", f"l{number}").acquire(True, 1)
-    for question in ("locks", "sessions"):
-        assert len(encode(Answer(1, bench.machine.describe(question)))) < 100_000
-
-
-def test_describe_converts_filter_to_string_once(bench: Bench, ann: Client) -> None:
-    """The filter may be as long as a frame, and there may be a hundred thousand objects."""
-    written: list[int] = []
-
-    class Part:
-        def __str__(self) -> str:
-            written.append(1)
-            return "l1"
-
-    for number in range(20):
-        ann.attach("Lock", f"l{number}").acquire(True, 1)
-    assert len(bench.machine.describe("locks", (Part(),))) == 11
-    assert len(written) == 1
-
-
-def test_exported_snapshot_omits_session_nonces(bench: Bench, ann: Client) -> None:
-    """A nonce allows taking over its session. Everything else is preserved, however the bytes are split."""
-    ann.attach("Queue", "work", 0, False).put(True, b"x" * 5_000, None)
-    whole, nonce = bench.machine.dump(), bench.machine.sessions[ann.id].nonce
-    assert nonce in whole
-    for step in 3, 1_000, len(whole):
-        parts = (whole[start : start + step] for start in range(0, len(whole), step))
-        told = b"".join(without_secrets(parts))
-        assert nonce not in told
-        again = Machine.restore([told])
-        again.sessions[ann.id].nonce = nonce
-        assert again.dump() == whole

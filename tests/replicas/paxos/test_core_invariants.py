@@ -7,8 +7,8 @@ import pytest
 
 from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.candidate import Candidacy
-from replicas.paxos.log import Log, link
-from replicas.paxos.messages import MESSAGES, Accept, Prepare, Promise
+from replicas.paxos.log import link
+from replicas.paxos.messages import Prepare, Promise
 from replicas.paxos.values import Ballot, Durable, Entry
 from tests.replicas.paxos.harness import COMMAND, accept, configuration, core, entry, settle
 
@@ -19,15 +19,6 @@ def test_non_increasing_promise_asserts() -> None:
         acceptor.promise(Ballot(2, 9))
     with pytest.raises(AssertionError):
         acceptor.promise(Ballot(3, 1))
-
-
-def test_two_values_for_slot_and_ballot_in_log_asserts() -> None:
-    log = Log(0, 0, [entry(1, (1, 2), b"a")])
-    log.put(entry(1, (1, 2), b"a"))
-    with pytest.raises(AssertionError, match="two values"):
-        log.put(entry(1, (1, 2), b"b"))
-    with pytest.raises(AssertionError, match="two kinds"):
-        log.put(entry(1, (1, 2), b"a")._replace(kind=0))
 
 
 def test_two_values_for_slot_and_ballot_in_promises_asserts() -> None:
@@ -46,44 +37,6 @@ def test_two_values_for_slot_and_ballot_from_leader_asserts() -> None:
     paxos.step(2, accept((1, 2), 1, b"a", b"b", b"c"))
     with pytest.raises(AssertionError, match="two values"):
         paxos.step(2, accept((1, 2), 1, b"a", b"X", b"c"))
-
-
-def test_changing_chosen_value_asserts() -> None:
-    log = Log(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
-    log.choose(1)
-    log.put(entry(1, (2, 3), b"a"))
-    log.put(entry(2, (2, 3), b"x"))
-    with pytest.raises(AssertionError, match="two values"):
-        log.put(entry(1, (3, 3), b"x"))
-
-
-def test_log_gap_or_write_below_snapshot_asserts() -> None:
-    log = Log(5, 0, [])
-    with pytest.raises(AssertionError, match="gap"):
-        log.put(entry(7, (1, 2), b"a"))
-    with pytest.raises(AssertionError, match="snapshot"):
-        log.put(entry(5, (1, 2), b"a"))
-    with pytest.raises(AssertionError):
-        log.get(6)
-
-
-def test_choosing_missing_slot_or_lowering_floor_asserts() -> None:
-    log = Log(0, 0, [entry(1, (1, 2), b"a")])
-    with pytest.raises(AssertionError):
-        log.choose(2)
-    log.choose(1)
-    with pytest.raises(AssertionError):
-        log.choose(0)
-
-
-def test_hash_chain_covers_entries_but_not_ballots() -> None:
-    """Replicas may hold the same chosen value under different ballots."""
-    base = entry(1, (1, 2), b"a")
-    assert link(0, base) == link(0, base._replace(ballot=Ballot(7, 7)))
-    others = (base._replace(value=b"b"), base._replace(kind=0), base._replace(slot=2))
-    assert len({link(0, other) for other in (base, *others)}) == 4
-    follow = entry(2, (1, 2), b"same")
-    assert link(link(0, base), follow) != link(link(0, others[0]), follow), "a difference never heals"
 
 
 def test_heartbeat_with_mismatched_chain_asserts() -> None:
@@ -119,23 +72,8 @@ def test_unknown_message_type_asserts() -> None:
         core().step(2, Entry(1, Ballot(1, 1), COMMAND, b""))
 
 
-def test_message_tags_are_unique_and_in_range() -> None:
-    """Tags 1 to 19 are reserved for consensus."""
-    assert len(set(MESSAGES.values())) == len(MESSAGES)
-    assert all(0 < tag < 20 for tag in MESSAGES)
-    assert MESSAGES[5] is Accept
-
-
 def test_prepare_from_non_owner_of_ballot_is_ignored() -> None:
     paxos = core()
     paxos.step(3, Prepare(Ballot(4, 2), 1, False))
     assert not settle(paxos)
     assert paxos.promised == Ballot(0, 0)
-
-
-def test_forget_below_first_slot_is_noop() -> None:
-    log = Log(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
-    log.choose(2)
-    log.forget(2)
-    log.forget(1)
-    assert (log.first, log.last, log.chosen) == (3, 2, 2)

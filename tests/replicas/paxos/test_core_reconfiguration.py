@@ -7,7 +7,7 @@ import pytest
 
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Promise
-from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, decode_configuration, encode_configuration
+from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, encode_configuration
 from tests.replicas.paxos.harness import Bench, accept, configuration, core, entry, settle
 
 CONFIGURATION = int(EntryKind.CONFIGURATION)
@@ -16,13 +16,6 @@ CONFIGURATION = int(EntryKind.CONFIGURATION)
 def change(bench: Bench, leader: int, ids: tuple[int, ...]) -> int | None:
     """Proposes a configuration with these members."""
     return bench[leader].reconfigure(configuration(ids, bench[leader].configuration.epoch + 1))
-
-
-def test_configuration_encoding_round_trips() -> None:
-    members = configuration((1, 2, 5), epoch=7)._replace(settings=b"limits", cluster="clüster")
-    assert decode_configuration(encode_configuration(members)) == members
-    with pytest.raises(AssertionError):
-        decode_configuration(encode_configuration(members)[:-1])
 
 
 def test_no_proposals_beyond_unchosen_configuration() -> None:

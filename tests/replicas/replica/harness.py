@@ -189,3 +189,8 @@ class Group:
     def replies(self, connection: int) -> list[wire.Reply]:
         """The replies sent on that connection so far."""
         return [message for message in self.said.get(connection, []) if isinstance(message, wire.Reply)]
+
+
+def other_than(leader: int, *more: int) -> int:
+    """A replica that is none of these."""
+    return next(number for number in (1, 2, 3) if number not in (leader, *more))

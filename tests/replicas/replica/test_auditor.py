@@ -10,8 +10,7 @@ from replicas.machine.audit import FORM, HEAD
 from replicas.objects.base import Replicated
 from replicas.replica import auditor
 from replicas.replica.auditor import AUDIT_ENTRIES, AUDIT_MS, KEPT, PATIENCE_MS, compare
-from replicas.replica.corruption_mark import CorruptionMark
-from replicas.replica.peer_messages import AuditDigests, codec
+from replicas.replica.peer_messages import AuditDigests
 from tests.replicas.replica.harness import Group
 
 
@@ -282,20 +281,6 @@ def test_compare_works_per_part_and_counts_only_members() -> None:
     assert compare((1, 2, 3), {1: same, 2: same, 9: other}) == ({9: [2]}, []), "a newcomer"
     assert compare((1, 2, 3), {1: same, 8: other, 9: other}) == ({}, [2]), "newcomers decide nothing"
     assert compare((1, 2, 3), {1: same, 2: other, 3: third}) == ({}, [2])
-
-
-def test_digest_message_is_validated_on_decode() -> None:
-    account = AuditDigests(7, FORM, bytes(32))
-    assert codec.decode(codec.encode(account)) == account
-    with pytest.raises(Exception, match="31 bytes of parts"):
-        codec.decode(codec.encode(account._replace(parts=bytes(31))))
-
-
-def test_corruption_mark_round_trips_and_rejects_other_records() -> None:
-    mark = CorruptionMark("It is wrong.", b"\x02what it was")
-    assert CorruptionMark.decode(mark.encode()) == mark
-    for other in (None, b"", b"\x00", b"\x02...", b"\x80..."):
-        assert CorruptionMark.decode(other) is None
 
 
 # --- an object that gave a wrong reply before it was audited ----------------------------------------------------------

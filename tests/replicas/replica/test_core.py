@@ -5,18 +5,13 @@ from __future__ import annotations
 
 import pytest
 
+from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from replicas.paxos import messages as paxos
 from replicas.paxos.consensus import Timing
-from replicas.paxos.values import Ballot
 from replicas.replica.clients.forwarding import RETRY_MS
 from replicas.replica.peer_messages import ConfirmKeepalive, Forward, KeepaliveConfirmed
-from tests.replicas.replica.harness import TTL_MS, Group
-
-
-def other_than(leader: int, *more: int) -> int:
-    """A replica that is none of these."""
-    return next(number for number in (1, 2, 3) if number not in (leader, *more))
+from tests.replicas.replica.harness import TTL_MS, Group, other_than
 
 
 def has_alive(group: Group, connection: int, beat: int) -> bool:
@@ -372,104 +367,6 @@ def test_keepalive_through_follower_needs_leader_confirmation() -> None:
     assert has_alive(group, 7, 1)
 
 
-# --- reads
-
-
-def test_read_sees_earlier_write_of_its_session() -> None:
-    """Both arrive in one iteration, so the write is not applied yet when the read arrives."""
-    group = Group()
-    leader = group.leader()
-    session = group.open(leader, 7)
-    group.attach(leader, 7, session, "Event")
-    replica = group.replicas[leader]
-    for number, operation in ((1, "set"), (2, "is_set")):
-        call = wire.Call(session, number, 1, 1, operation, (), False)
-        replica.on_client_message(7, call, wire_bytes(call))
-    group.settle()
-    assert {reply.call_slot: reply.value for reply in group.replies(7)} == {1: None, 2: True}
-
-
-def test_leader_without_quorum_answers_no_read() -> None:
-    """A successor may have been elected, and the value changed."""
-    group = Group()
-    leader = group.leader()
-    session = group.open(leader, 7)
-    group.attach(leader, 7, session, "Event")
-    for other in group.replicas:
-        group.cut |= {(leader, other), (other, leader)}
-    group.say(leader, 7, wire.Call(session, 1, 1, 1, "is_set", (), False))
-    group.pass_ms(2_000)
-    assert group.replies(7) == []
-    group.cut.clear()
-    group.pass_ms(3_000)
-    assert [reply.value for reply in group.replies(7)] == [False]
-
-
-@pytest.mark.parametrize("successor", ["known at once", "unknown"])
-@pytest.mark.parametrize("when", ["asked", "confirmed in that very turn", "confirmed too early"])
-def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> None:
-    """The read goes through the log instead. Its client does not know of the change, and would not resend it."""
-    group = Group()
-    leader = group.leader()
-    other = other_than(leader)
-    session = group.open(leader, 7)
-    group.attach(leader, 7, session, "Event")
-    replica = group.replicas[leader]
-    group.held = {paxos.Accepted}
-    for call_slot, operation in ((1, "set"), (2, "is_set")):
-        call = wire.Call(session, call_slot, 1, 1, operation, (), False)
-        replica.on_client_message(7, call, wire_bytes(call))
-    group.settle()
-    answers = [(source, message) for source, _, message in group.queue]
-    group.queue.clear()
-    if when != "asked":
-        for source, answer in answers:
-            replica.on_peer_message(source, answer._replace(upto=replica.paxos.chosen))  # their disks are slower
-    if when == "confirmed too early":
-        group.take(leader)
-        assert replica._leadership is not None
-        assert replica._leadership._waiting
-    chosen, higher = replica.paxos.chosen, Ballot(replica.paxos.ballot.round + 1, other)
-    if successor == "unknown":
-        replica.on_peer_message(other, paxos.Refuse(higher, 0))
-    else:
-        replica.on_peer_message(
-            other, paxos.Accept(higher, chosen + 1, chosen + 1, b"", (), chosen, replica.paxos.chain, 0)
-        )
-    assert replica._leadership is None
-    assert replica.paxos.leader == (None if successor == "unknown" else other)
-    group.held = set()
-    group.settle()
-    group.pass_ms(5_000)
-    assert {reply.call_slot: reply.value for reply in group.replies(7)} == {1: None, 2: True}
-
-
-def test_pending_read_does_not_revive_closed_connection() -> None:
-    """The client repeats the read elsewhere. A recreated record of its connection would never be removed."""
-    group = Group()
-    leader = group.leader()
-    session = group.open(leader, 5)
-    group.attach(leader, 5, session)
-    group.isolate(leader)
-    group.say(leader, 5, wire.Call(session, 0, 1, 1, "locked", (), False))
-    group.replicas[leader].client_gone(5)
-    group.pass_ms(5_000)
-    assert not group.replicas[leader].paxos.leads
-    assert group.replicas[leader].clients.connections == ()
-
-
-def test_reads_add_no_log_entries() -> None:
-    group = Group()
-    leader = group.leader()
-    session = group.open(leader, 7)
-    group.attach(leader, 7, session, "Event")
-    applied = group.replicas[leader].machine.applied
-    for number in range(1, 20):
-        group.say(leader, 7, wire.Call(session, 1, number, 1, "is_set", (), False))
-    assert len(group.replies(7)) == 19
-    assert group.replicas[leader].machine.applied == applied
-
-
 # --- disconnects and changes of leader
 
 
@@ -515,7 +412,7 @@ def test_concurrent_identical_deletes_are_both_answered() -> None:
     leader = group.leader()
     for number in (1, 2):
         query = wire.Query(number, "delete", ("test", "x"))
-        group.replicas[leader].on_client_message(9, query, wire_bytes(query))
+        group.replicas[leader].on_client_message(9, query, codec.encode(query))
     group.settle()
     assert group.said[9] == [wire.Answer(1, False), wire.Answer(2, False)]
 
@@ -527,17 +424,10 @@ def test_delete_reply_is_specific_to_namespace() -> None:
     group.attach(leader, 7, session)
     for connection, namespace in ((8, "test"), (9, "other")):
         query = wire.Query(1, "delete", (namespace, "x"))
-        group.replicas[leader].on_client_message(connection, query, wire_bytes(query))
+        group.replicas[leader].on_client_message(connection, query, codec.encode(query))
     group.settle()
     assert group.said[8] == [wire.Answer(1, True)]
     assert group.said[9] == [wire.Answer(1, False)]
-
-
-def wire_bytes(message: wire.Message) -> bytes:
-    """The frame body of a message."""
-    from dthreading.wire import codec
-
-    return codec.encode(message)
 
 
 def test_too_many_pending_commands_disconnect_client(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""User classes on the leader: adding them to the log, running their calls in workers, and upgrading the group."""
+"""Users' classes on the leader: running their calls in workers, and upgrading the group for them."""
 
 from __future__ import annotations
 
@@ -21,17 +21,8 @@ from replicas.replica.executor import IDLE_MS
 from replicas.replica.peer_messages import MemberQuery
 from tests.replicas.classes.harness import module_of
 from tests.replicas.replica.harness import TTL_MS, Group
+from tests.replicas.replica.user_classes import TEXT, ask, until_done
 
-TEXT = """
-import time
-from dthreading.objects import reads
-
-class Box:
-    def __init__(self): self.items = []
-    def put(self, item): self.items.append(item); return time.time()
-    @reads
-    def all(self): return self.items
-"""
 SEATS = """
 from dthreading.objects import caller, left
 
@@ -45,43 +36,6 @@ class Box:
         if self.owner == who: self.owner = None
 """
 DATA = Data({})
-
-
-def ask(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
-    group.say(number, -1, wire.Query(1, f"objects.{query_name}", arguments))
-    return dict([message for message in group.said[-1] if isinstance(message, wire.Answer)][-1].value)
-
-
-def until_done(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
-    for _ in range(100):
-        answer = ask(group, number, query_name, *arguments)
-        if answer["done"] or answer.get("refused"):
-            return answer
-        group.pass_ms(20)
-    raise AssertionError(answer)
-
-
-def test_class_is_added_listed_and_removed_on_all_replicas(tmp_path: Path) -> None:
-    program = pack(module_of(TEXT, tmp_path).Box).program
-    group = Group(version=1)
-    leader = group.leader()
-    assert until_done(group, leader, "add", "", 1, program.encode(), False, 1, 2, 3)["done"]
-    group.pass_ms(500)
-    for replica in group.replicas.values():
-        assert [name for _, name in replica.machine.classes.definitions] == [program.name]
-    (row,) = ask(group, leader, "list")["classes"]
-    assert row == {"name": program.name, "version": 1, "namespace": "", "objects": 0}
-    assert until_done(group, leader, "remove", "", program.name)["done"]
-    assert ask(group, leader, "list")["classes"] == []
-
-
-def test_changed_source_for_same_version_is_refused_with_hint(tmp_path: Path) -> None:
-    program = pack(module_of(TEXT, tmp_path).Box).program
-    other = program._replace(parts=(*program.parts, *program.parts))
-    group = Group(1, version=1)
-    leader = group.leader()
-    assert until_done(group, leader, "add", "", 1, program.encode(), False)["done"]
-    assert "@replicated(version=2)" in until_done(group, leader, "add", "", 1, other.encode(), False)["say"]
 
 
 def test_group_upgrades_once_all_members_support_new_version() -> None:

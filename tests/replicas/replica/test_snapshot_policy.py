@@ -219,3 +219,15 @@ def test_fetch_assembles_one_snapshot_despite_loss_and_duplicates() -> None:
                     wholes += 1
                     fetching.done()
     assert wholes > 100
+
+
+def test_snapshot_fetch_reports_bytes_received() -> None:
+    fetching = SnapshotFetch()
+    assert fetching.received == (0, 0)
+    fetching.want(1, 1000)
+    assert fetching.received == (0, 0)
+    fetching.on_part(1, SnapshotPart(7, b"", 0, bytes(10), False, 25), 0, 1000)
+    fetching.on_part(1, SnapshotPart(7, b"", 10, bytes(10), False, 25), 0, 1000)
+    assert fetching.received == (20, 25)
+    fetching.done()
+    assert fetching.received == (0, 0)

@@ -4,7 +4,6 @@
 from __future__ import annotations
 
 import errno
-import fcntl
 import gc
 import os
 import random
@@ -177,47 +176,6 @@ def test_direct_and_cached_batches_are_read_back(tmp_path: Path, way: str) -> No
     storage = open_directory(tmp_path)
     assert view_of(storage).entries == tuple(accepted(number, value) for number, value in enumerate(values, 1))
     storage.close()
-
-
-def test_direct_write_is_opened_with_sync_flag(tmp_path: Path) -> None:
-    """A test cannot cut the power, but it can check the flags."""
-    with (tmp_path / "file").open("wb") as file:
-        writer = direct.direct_writer(file.fileno())
-        known = direct._file_system(os.fstat(file.fileno()).st_dev) in direct.TRUSTED
-        assert (writer._descriptor >= 0) is known
-        if known:
-            flags = fcntl.fcntl(writer._descriptor, fcntl.F_GETFL)
-            assert flags & os.O_DSYNC
-            assert flags & os.O_DIRECT
-        writer.close()
-
-
-def test_direct_write_falls_back_to_cache_on_larger_sectors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """After the device has rejected one direct write, no more are tried."""
-    sync = real._sync_file
-    synced: list[int] = []
-    path = tmp_path / "file"
-    path.write_bytes(bytes(4096))
-    second = os.open(path, os.O_WRONLY)
-    writer = direct.DirectWriter(second)
-    monkeypatch.setattr(real, "direct_writer", lambda _: writer)
-    monkeypatch.setattr(real, "_sync_file", lambda descriptor: (synced.append(descriptor), sync(descriptor)))
-    write = os.pwrite
-
-    def refused(descriptor: int, data: bytes, at: int) -> int:
-        if descriptor == second:
-            raise OSError(errno.EINVAL, os.strerror(errno.EINVAL))
-        return write(descriptor, data, at)
-
-    monkeypatch.setattr(os, "pwrite", refused)
-    file = Directory(tmp_path).open("file")
-    for number in range(2):
-        file.write_durable(number * SECTOR, b"x" * SECTOR)
-    assert len(synced) == 2
-    assert path.read_bytes() == b"x" * 2 * SECTOR + bytes(4096 - 2 * SECTOR)
-    with pytest.raises(OSError, match="Bad file descriptor"):
-        os.fstat(second)
-    file.close()
 
 
 def test_durable_write_is_followed_by_explicit_file_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,9 +11,7 @@ import threading
 import pytest
 
 from replicas.paxos.values import Ballot, ChosenTo, Entry, Promised
-from replicas.storage import Storage, StorageFailed, batches
-from replicas.storage.files import SECTOR
-from replicas.storage.records import Doubtful, decode_all, encode_doubtful, encode_entry
+from replicas.storage import Storage, StorageFailed
 from replicas.storage.segments import ZEROING_SLICE_BYTES
 from tests.faults.sim.core.disk import SimulatedDisk
 from tests.replicas.storage.harness import (
@@ -312,44 +310,6 @@ def test_memory_and_disk_stay_bounded_over_a_million_records() -> None:
 
 
 # --- bytes ------------------------------------------------------------------------------------------------------------
-
-
-def test_record_encoding_round_trip() -> None:
-    stored = [
-        Entry(1, Ballot(0, 0), 0, b""),
-        Entry(2**63, Ballot(2**64 - 1, 2**64 - 1), 255, b"\0" * 700),
-        Doubtful(3, 2**40),
-        Entry(4, Ballot(1, 2), 3, bytes(range(256))),
-    ]
-    encoded = [encode_doubtful(one) if isinstance(one, Doubtful) else encode_entry(one) for one in stored]
-    assert list(decode_all(b"".join(encoded))) == stored
-    assert list(decode_all(b"".join(encoded)[:-1])) == stored[:-1]
-
-
-@pytest.mark.parametrize("length", [0, 1, 100, batches.ROOM, 2 * batches.ROOM, 5000])
-def test_batch_encoding_round_trip_at_sector_boundaries(length: int) -> None:
-    for extra in range(-2, 3):
-        body = random.Random(length).randbytes(max(0, length + extra))
-        sectors, chain = batches.encode(
-            body,
-            batches.sectors_for(len(body)),
-            number=7,
-            segment=3,
-            promised=(4, 5),
-            chosen=6,
-            first=1,
-            last=9,
-            previous=b"p" * 16,
-        )
-        assert len(sectors) == batches.sectors_for(len(body)) * SECTOR
-        assert len(sectors) % SECTOR == 0
-        batch = batches.read(b"\1" * SECTOR + sectors + bytes(SECTOR), SECTOR)
-        assert batch is not None
-        assert batch.body == body
-        assert batch.header == batches.Header(
-            7, 6, 3, len(sectors) // SECTOR, len(body), (4, 5), 6, 1, 9, b"p" * 16, chain
-        )
-        assert all(batches.stamp_at(sectors, at) == 7 for at in range(0, len(sectors), SECTOR))
 
 
 def test_sync_after_close_raises() -> None:

@@ -15,8 +15,8 @@ from dthreading.wire.limits import KEY_BYTES_MAX, PART_BYTES
 from replicas.machine.core import Machine
 from replicas.objects.kinds import container
 from replicas.objects.machine_limits import Limits
+from tests.replicas.machine.harness import client_of
 from tests.replicas.machine.random_log import check
-from tests.replicas.objects.kinds.test_asyncio_operations import client
 from tests.replicas.replica.clients.test_quotas import ANN, BOB, Two
 
 ITEM_REF = item_ref_of(bytes(16))
@@ -24,12 +24,12 @@ ITEM_REF = item_ref_of(bytes(16))
 
 def test_kind_is_unknown_in_older_machine_version() -> None:
     with pytest.raises(TypeError, match="no kind of object"):
-        client(3).attach("Dict", "x").size()
+        client_of(3).attach("Dict", "x").size()
 
 
 @pytest.mark.parametrize(("initial", "stays"), [((), False), (((pack_strings([b"key", b"value"]),),), True)])
 def test_emptied_container_is_dropped_unless_it_had_initial_content(initial: tuple[Any, ...], stays: bool) -> None:
-    ann = client(4)
+    ann = client_of(4)
     shared = ann.attach("Dict", "x", *initial)
     shared.store(b"key", b"other", None)
     shared.cut(None, None)
@@ -38,7 +38,7 @@ def test_emptied_container_is_dropped_unless_it_had_initial_content(initial: tup
 
 
 def test_versions_do_not_repeat_after_container_is_dropped() -> None:
-    ann, versions = client(4), []
+    ann, versions = client_of(4), []
     for _ in range(2):
         shared = ann.attach("Dict", "x")
         versions.append(shared.store(b"key", b"value", None)[1][-1])
@@ -48,7 +48,7 @@ def test_versions_do_not_repeat_after_container_is_dropped() -> None:
 
 
 def test_late_initial_content_wakes_waiter() -> None:
-    ann = client(4)
+    ann = client_of(4)
     waiting = ann.attach("Dict", "x").parked("changed", b"key", 0, 1)
     ann.attach("Dict", "x", (pack_strings([b"key", b"value"]),))
     assert waiting.outcome() is True
@@ -72,7 +72,7 @@ def test_refused_write_changes_nothing(
     monkeypatch: pytest.MonkeyPatch, kind: str, operation: str, arguments: tuple[Any, ...], error: type[Exception]
 ) -> None:
     monkeypatch.setattr(container, "ENTRIES_MAX", 3)
-    shared = client(4).attach(kind, "x", (pack_strings([b"key", b"value"]),))
+    shared = client_of(4).attach(kind, "x", (pack_strings([b"key", b"value"]),))
     before = shared.rows(None, None, 0, True)
     with pytest.raises(error):
         getattr(shared, operation)(*arguments)
@@ -81,13 +81,13 @@ def test_refused_write_changes_nothing(
 
 def test_page_ends_at_its_byte_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(container, "PAGE_BYTES_MAX", 300)
-    shared = client(4).attach("List", "x", (pack_strings([bytes(100)] * 3),))
+    shared = client_of(4).attach("List", "x", (pack_strings([bytes(100)] * 3),))
     *_, strings, order = shared.rows(None, None, 0, True)
     assert (len(unpack_strings(strings, 6)), order) == (4, None)
 
 
 def test_snapshot_keeps_large_values_parts_and_waiters() -> None:
-    ann = client(4)
+    ann = client_of(4)
     shared = ann.attach("Dict", "x")
     shared.store(b"large", value := bytes(range(256)) * (PART_BYTES // 100), None)
     shared.stage(ITEM_REF, 0, b"part")
@@ -104,7 +104,7 @@ def test_snapshot_keeps_large_values_parts_and_waiters() -> None:
 
 
 def test_parts_end_with_their_session() -> None:
-    ann = client(4)
+    ann = client_of(4)
     ann.attach("Dict", "x").stage(ITEM_REF, 0, b"part")
     with pytest.raises(OutcomeUnknown):
         (bob := ann.bench.open()).attach("Dict", "x").store(b"key", ITEM_REF, None)

@@ -13,16 +13,8 @@ from dthreading.errors import LimitExceeded, LockLost, OutcomeUnknown, ShutDown
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import PART_BYTES
 from replicas.machine.core import Machine
-from replicas.objects.machine_limits import Limits
-from tests.replicas.machine.harness import Bench, Handle
+from tests.replicas.machine.harness import Handle, bench_of
 from tests.replicas.machine.random_log import check
-
-
-def bench_of(version: int) -> Bench:
-    bench = Bench()
-    bench.machine.set_limits(Limits(machine_version=version).to_settings())
-    bench.leads()
-    return bench
 
 
 def send(queue: Handle, number: int) -> bytes:

@@ -11,9 +11,8 @@ from dthreading.errors import LimitExceeded
 from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, cut, joined, sizes_of
 from dthreading.wire.kinds.item_refs import item_ref_of
 from replicas.machine.core import Machine
-from tests.replicas.machine.harness import Handle
+from tests.replicas.machine.harness import Handle, bench_of
 from tests.replicas.machine.random_log import check
-from tests.replicas.objects.kinds.test_large_items import bench_of
 
 THREAD, BLOCK = 1, 2
 

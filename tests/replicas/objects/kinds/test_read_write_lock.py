@@ -7,18 +7,18 @@ import pytest
 
 from dthreading.errors import LimitExceeded, LockLost
 from replicas.objects.kinds import read_write_lock
-from tests.replicas.objects.kinds.test_asyncio_operations import client
+from tests.replicas.machine.harness import client_of
 
 READS, WRITES = False, True
 
 
 def test_kind_is_unknown_in_older_machine_version() -> None:
     with pytest.raises(TypeError, match=r"^'ReadWriteLock' is no kind of object that these replicas know$"):
-        client(2).attach("ReadWriteLock", "x").state()
+        client_of(2).attach("ReadWriteLock", "x").state()
 
 
 def test_release_of_another_sessions_hold_raises_lock_lost() -> None:
-    ann = client()
+    ann = client_of()
     fence = ann.attach("ReadWriteLock", "x").acquire(True, 1, WRITES)
     with pytest.raises(LockLost):
         ann.bench.open().attach("ReadWriteLock", "x").release(fence)
@@ -26,7 +26,7 @@ def test_release_of_another_sessions_hold_raises_lock_lost() -> None:
 
 def test_holds_per_session_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(read_write_lock, "HOLDS_MAX", 2)
-    ann = client()
+    ann = client_of()
     lock = ann.attach("ReadWriteLock", "x")
     assert lock.acquire(True, 1, READS) < lock.acquire(True, 2, READS)
     with pytest.raises(LimitExceeded, match="HOLDS_MAX"):
@@ -35,7 +35,7 @@ def test_holds_per_session_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_reader_is_blocked_by_queued_writer_and_writer_by_holders() -> None:
-    ann = client()
+    ann = client_of()
     lock = ann.attach("ReadWriteLock", "x")
     fences = [lock.acquire(True, thread, READS) for thread in (1, 2)]
     for thread, writes in (3, WRITES), (4, READS), (5, READS):

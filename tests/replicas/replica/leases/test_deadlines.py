@@ -6,11 +6,8 @@ from __future__ import annotations
 from hypothesis import given
 from hypothesis import strategies as st
 
-from dthreading.wire import messages as wire
 from replicas.replica.leases.deadlines import Leases
-from replicas.replica.leases.leader_tasks import ENDED_AT_ONCE, LeaderTasks, PendingKeepalive
 from tests.histories import histories
-from tests.replicas.replica.harness import TTL_MS, Group
 
 ALL = 1000
 
@@ -80,76 +77,3 @@ def test_leases_match_dict_model(steps: list[tuple[int, int, int, str]]) -> None
             for other in found:
                 del plain[other]
         assert leases._deadlines.keys() == plain.keys()
-
-
-def test_simultaneous_expiries_are_batched() -> None:
-    """Many leases run out together after a power cut at a site. A session that is heard before its batch survives."""
-    group = Group(size=1)
-    leader = group.leader()
-    replica = group.replicas[leader]
-    sessions = [group.open(leader, connection) for connection in range(2 * ENDED_AT_ONCE + 50)]
-    # All leases start at the same time, as under a new leader.
-    replica._leadership = leadership = LeaderTasks(
-        replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard
-    )
-    late = group.now_ms + TTL_MS
-    assert leadership.expired(late - 1, 0) == []
-    assert len(leadership.expired(late, 0)) == ENDED_AT_ONCE
-    living = [session for session in sessions if leadership.serves(session)][::2]
-    for session in living:
-        assert leadership.heard(PendingKeepalive(None, session, 1, late))
-    rest = 2 * ENDED_AT_ONCE + 50 - ENDED_AT_ONCE - len(living)
-    ended = [len(leadership.expired(late + 20 * look, 0)) for look in range(1, 4)]
-    assert ended == [rest, 0, 0]
-    assert all(map(leadership.serves, living))
-
-
-def test_leader_reads_keepalives_after_pause_before_expiring() -> None:
-    """Even a lease that ran out just before the pause is not expired at once: its keepalive may be in a
-    socket buffer.
-    """
-    group = Group(size=1)
-    leader = group.leader()
-    replica = group.replicas[leader]
-    heard, silent = group.open(leader, 1), group.open(leader, 2)
-    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
-    woken = group.now_ms + TTL_MS + 10 + 60_000
-    assert leadership.expired(woken, 60_000) == []
-    assert leadership.heard(PendingKeepalive(None, heard, 1, woken))
-    assert len(leadership.expired(woken + 20, 0)) == 1
-    assert (leadership.serves(heard), leadership.serves(silent)) == (True, False)
-
-
-def test_idle_namespace_resets_are_batched() -> None:
-    """Many namespaces go idle together when the sessions of a site end."""
-    group = Group(size=1)
-    leader = group.leader()
-    replica = group.replicas[leader]
-    for connection in range(ENDED_AT_ONCE + 1):
-        group.say(leader, connection, wire.Open(b"nonce %d" % connection, TTL_MS, f"program {connection}", "a test"))
-        (session,) = [said.session for said in group.said[connection] if isinstance(said, wire.Opened)]
-        automatic = int(wire.Lifetime.AUTOMATIC)
-        group.say(
-            leader, connection, wire.Attach(session, 1, f"program {connection}", "e", "Event", (), automatic, True)
-        )
-        group.say(leader, connection, wire.Call(session, 0, 1, 1, "set", (), False))
-        group.say(leader, connection, wire.Close(session))
-    assert len(replica.machine.idle_namespaces) == ENDED_AT_ONCE + 1
-    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
-    assert [len(leadership.expired(group.now_ms + look, 0)) for look in range(3)] == [ENDED_AT_ONCE, 1, 0]
-
-
-def test_session_silent_for_half_its_lease_counts_as_endangered() -> None:
-    """The count is a metric. A keepalive resets it, and a pause of the leader does not raise it."""
-    group = Group(size=1)
-    leader = group.leader()
-    replica = group.replicas[leader]
-    heard, silent = group.open(leader, 1), group.open(leader, 2)
-    leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
-    half = group.now_ms + TTL_MS // 2
-    assert leadership.count_in_jeopardy((heard, silent), half) == 0
-    assert leadership.count_in_jeopardy((heard, silent), half + 1) == 2
-    assert leadership.heard(PendingKeepalive(None, heard, 1, half))
-    assert leadership.count_in_jeopardy((heard, silent), half + 1) == 1
-    leadership.expired(half + 60_000, 60_000)
-    assert leadership.count_in_jeopardy((heard, silent), half + 60_000) == 0

@@ -1,49 +1,15 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Session expiry: the grace period of a silent session, and ending a session after exec()."""
+"""The grace period: a silent session keeps its holds until another session needs them."""
 
 from __future__ import annotations
 
 import pytest
 
-from dthreading._system.nonces import marked, nonce
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
 from replicas.replica.leases import grace_period
-from tests.replicas.replica.harness import TTL_MS, Group
-
-
-class Clients:
-    """A group, and a holder of the lock "x" on connection 7 of its leader."""
-
-    def __init__(self, version: int = 0) -> None:
-        self.group = Group(version=version)
-        self.leader = self.group.leader()
-        self.core = self.group.replicas[self.leader]
-        self.holder = self.opens(7)
-        self.group.attach(self.leader, 7, self.holder)
-        self.group.say(self.leader, 7, wire.Call(self.holder, 0, 1, 1, "acquire", (True, 1), False))
-
-    def opens(self, connection: int, *, at: int = 0, namespace: str = "test", **whose: int) -> int:
-        """Opens a session of the holder's process and program, unless `whose` says otherwise."""
-        own = marked(b"%08d" % connection, whose.get("began", 5), whose.get("stack", 160))
-        opening = wire.Open(nonce(own, b"elsewhere", whose.get("pid", 1)), TTL_MS, namespace, "a test")
-        self.group.say(at or self.leader, connection, opening)
-        return next(said.session for said in self.group.said[connection] if isinstance(said, wire.Opened))
-
-    def leases_pass(self, *living: tuple[int, int, int]) -> None:
-        """Lets two leases pass, with keepalives only from `living`: (replica, connection, session)."""
-        for beat in range(1, 5):
-            self.group.pass_ms(TTL_MS // 2, step_ms=100)
-            for at, connection, session in living:
-                self.group.say(at, connection, wire.Keepalive(session, beat))
-
-    def disconnects(self) -> None:
-        self.core.client_gone(7)
-        self.group.settle()
-
-    @property
-    def lives(self) -> bool:
-        return self.holder in self.core.machine.sessions
+from tests.replicas.replica.harness import TTL_MS
+from tests.replicas.replica.leases.harness import Clients
 
 
 def test_silent_holder_keeps_session_while_uncontended() -> None:
@@ -96,41 +62,6 @@ def test_ineligible_session_gets_no_grace_period(why: str, monkeypatch: pytest.M
         monkeypatch.setattr(grace_period, "GRACE_PERIOD_MS_MAX", TTL_MS // 2)
     clients.leases_pass((clients.leader, 8, other))
     assert not clients.lives
-
-
-def test_open_after_exec_ends_previous_session() -> None:
-    clients = Clients()
-    clients.disconnects()
-    clients.opens(8, stack=320)
-    assert not clients.lives
-
-
-@pytest.mark.parametrize(
-    "who", ["the same program", "another process", "a process of its number", "another namespace", "a late one"]
-)
-def test_unrelated_open_does_not_end_session(who: str) -> None:
-    """The holder is between two connections."""
-    clients = Clients()
-    clients.disconnects()
-    clients.opens(
-        6 if who == "a late one" else 8,
-        stack=160 if who == "the same program" else 320,
-        pid=2 if who == "another process" else 1,
-        began=6 if who == "a process of its number" else 5,
-        namespace="other" if who == "another namespace" else "test",
-    )
-    assert clients.lives
-
-
-@pytest.mark.parametrize("where", ["here", "elsewhere"])
-def test_open_from_cloned_machine_does_not_end_connected_session(where: str) -> None:
-    clients = Clients()
-    if where == "elsewhere":
-        clients.disconnects()
-        resume = wire.Resume(clients.holder, clients.core.machine.sessions[clients.holder].nonce)
-        clients.group.say(clients.leader % 3 + 1, 70, resume)
-    clients.opens(8, stack=320)
-    assert clients.lives
 
 
 @pytest.mark.parametrize(("operation", "arguments", "lives"), [("locked", (), True), ("acquire", (True, 1), False)])

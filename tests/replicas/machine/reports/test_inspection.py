@@ -1,0 +1,78 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The answers to operators' queries about objects, sessions and totals."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.wire.codec import encode
+from dthreading.wire.limits import OBJECTS_LISTED_MAX
+from dthreading.wire.messages import Answer
+from replicas.machine.reports.inspection import WAITERS_MAX
+from tests.replicas.machine.harness import Bench, Client
+
+
+def test_describe_lists_busy_objects_before_idle_ones(bench: Bench, ann: Client, bob: Client) -> None:
+    """The number of rows is limited, and operators care most about objects with holders or waiters."""
+    for number in range(OBJECTS_LISTED_MAX):
+        ann.attach("Event", f"idle {number}")
+    ann.attach("Lock", "held").acquire(True, 7)
+    bob.attach("Event", "awaited").parked("wait")
+    told = bench.machine.describe("locks")
+    assert [row["name"] for row in told[:3]] == ["awaited", "held", "idle 0"]
+    assert len(told) == OBJECTS_LISTED_MAX
+    assert len(bench.machine.describe("locks", ("idle",))) == OBJECTS_LISTED_MAX
+
+
+def test_describe_lists_holders_and_waiters(bench: Bench, ann: Client, bob: Client) -> None:
+    from dthreading.wire.codec import pack
+
+    fence = ann.attach("Lock", "orders").acquire(True, 7)
+    bob.attach("Lock", "orders").parked("acquire", True, 8)
+    bob.attach("Event", "other")
+    ((lock,), everything) = bench.machine.describe("locks", ("ord",)), bench.machine.describe("locks")
+    assert lock["holders"] == [{"session": ann.id, "label": "ann", "fence": fence}]
+    assert [waiter["label"] for waiter in lock["waiters"]] == ["bob"]
+    assert (lock["fence"], lock["thread"], lock["waiting"]) == (fence, 7, 1)
+    assert len(everything) == 2
+    assert [one["waits"] for one in bench.machine.describe("sessions")] == [[], ["Lock orders"]]
+    status = bench.machine.describe("status")
+    assert (status["sessions"], status["objects"], status["waiting"]) == (2, 2, 1)
+    for question in ("locks", "sessions", "status"):
+        assert pack(bench.machine.describe(question, ()))
+    with pytest.raises(KeyError):
+        bench.machine.describe("meaning of life")
+
+
+def test_describe_truncates_waiters_but_counts_all(bench: Bench, ann: Client, bob: Client) -> None:
+    ann.attach("Lock", "orders").acquire(True, 7)
+    waiting = bob.attach("Lock", "orders")
+    for thread in range(WAITERS_MAX + 1):
+        waiting.parked("acquire", True, thread)
+    (told,) = bench.machine.describe("locks")
+    assert [waiter["thread"] for waiter in told["waiters"]] == [*range(WAITERS_MAX)]
+    assert told["waiting"] == bench.machine.describe("status")["waiting"] == WAITERS_MAX + 1
+
+
+def test_describe_truncates_oversized_labels(bench: Bench) -> None:
+    """A label is repeated for each holder and waiter, so one as long as a frame could exhaust memory."""
+    client = bench.open(label="x" * 1_000_000, namespace="y" * 1_000_000)
+    for number in range(20):
+        client.attach("Lock", f"l{number}").acquire(True, 1)
+    for question in ("locks", "sessions"):
+        assert len(encode(Answer(1, bench.machine.describe(question)))) < 100_000
+
+
+def test_describe_converts_filter_to_string_once(bench: Bench, ann: Client) -> None:
+    """The filter may be as long as a frame, and there may be a hundred thousand objects."""
+    written: list[int] = []
+
+    class Part:
+        def __str__(self) -> str:
+            written.append(1)
+            return "l1"
+
+    for number in range(20):
+        ann.attach("Lock", f"l{number}").acquire(True, 1)
+    assert len(bench.machine.describe("locks", (Part(),))) == 11
+    assert len(written) == 1

@@ -1,0 +1,46 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a session stores for a handle whose `Attach` was refused."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading.wire.kinds.resizing import RESIZE_SINCE
+from dthreading.wire.messages import Attach
+from replicas.machine.refused_handles import ARGUMENTS_KEPT_MAX, attach_to_retry, stored_refusal
+from replicas.objects.base import Refused
+
+
+def attach(*arguments: Any) -> Attach:
+    return Attach(1, 2, "n", "x", "Queue", arguments, 0, True)
+
+
+@pytest.mark.parametrize("arguments", [(), (5, False), ("n", "lock", "RLock")])
+def test_mismatch_keeps_attach_for_retry(arguments: tuple[Any, ...]) -> None:
+    stored = stored_refusal(Refused("mismatch", "it is a Lock"), attach(*arguments), RESIZE_SINCE)
+    assert (stored.code, stored.message) == ("mismatch", "it is a Lock")
+    assert attach_to_retry(stored) == attach(*arguments)
+
+
+@pytest.mark.parametrize(
+    ("code", "arguments", "version"),
+    [
+        pytest.param("limit", (), RESIZE_SINCE, id="other error"),
+        pytest.param("mismatch", (), RESIZE_SINCE - 1, id="old machine version"),
+        pytest.param("mismatch", (1,) * (ARGUMENTS_KEPT_MAX + 1), RESIZE_SINCE, id="too many arguments"),
+        pytest.param("mismatch", ("shop.Cart", b"arguments"), RESIZE_SINCE, id="user object"),
+        pytest.param("mismatch", ((b"content",),), RESIZE_SINCE, id="container"),
+    ],
+)
+def test_other_refusal_is_copied_and_not_retried(code: str, arguments: tuple[Any, ...], version: int) -> None:
+    refusal = Refused(code, "no")
+    stored = stored_refusal(refusal, attach(*arguments), version)
+    assert stored is not refusal
+    assert stored.value == refusal.value
+    assert attach_to_retry(stored) is None
+
+
+def test_details_of_other_error_are_not_read_as_attach() -> None:
+    assert attach_to_retry(Refused("class_mismatch", "outdated", True)) is None

@@ -1,0 +1,172 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Items that a queue has delivered: acknowledgements, unfinished tasks, and requeueing when a getter goes away."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import LockLost, TasksLost
+from tests.replicas.machine.harness import PARKED, Bench, Client
+from tests.replicas.objects.kinds.harness import drain, put, queue_of
+
+
+def test_join_raises_tasks_lost_when_getter_session_ends(bench: Bench, ann: Client, bob: Client) -> None:
+    """Tasks of a dead getter are lost, unless its client never acknowledged the items."""
+    queue, other = queue_of(ann), queue_of(bob)
+    put(queue, "a", "b", "c")
+    for _ in range(3):
+        other.get(True, call_slot=0)
+    joining = queue.parked("join")
+    bench.expire(bob)
+    with pytest.raises(TasksLost) as caught:
+        joining.outcome()
+    assert caught.value.count == 2
+    assert queue.state() == (1, 0, 1, False)
+    assert drain(queue) == "c"
+
+
+def test_task_done_by_another_session_is_not_lost(bench: Bench, ann: Client, bob: Client) -> None:
+    queue, other = queue_of(ann), queue_of(bob)
+    put(queue, "a", "b")
+    other.get(True, call_slot=0)
+    bob.acknowledge(bob.last)
+    queue.task_done()
+    joining = queue.parked("join")
+    bench.expire(bob)
+    assert joining.outcome() is PARKED
+    assert queue.state()[2] == 1
+
+
+@pytest.mark.parametrize("redeliver", [False, True])
+def test_unacknowledged_items_are_requeued_at_head(bench: Bench, ann: Client, bob: Client, redeliver: bool) -> None:
+    """They keep their order, and a getter that is already waiting receives them."""
+    queue, other = queue_of(ann, 0, redeliver), queue_of(bob, 0, redeliver)
+    put(queue, "a", "b", "c", "d")
+    other.get(True)
+    other.get(True)
+    bench.expire(bob)
+    assert drain(queue) == "abcd"
+    third = queue_of(bench.open(), 0, redeliver)
+    put(queue, "e")
+    third.get(True)
+    getting = queue.parked("get", True)
+    third.client.close()
+    assert getting.outcome() == b"e"
+
+
+@pytest.mark.parametrize("kind", ["LifoQueue", "PriorityQueue"])
+def test_requeued_items_keep_their_position(bench: Bench, ann: Client, bob: Client, kind: str) -> None:
+    queue, other = queue_of(ann, kind=kind), queue_of(bob, kind=kind)
+    for item in "abcd":
+        queue.put(True, item.encode(), 1)
+    other.get(True)
+    other.get(True)
+    bench.expire(bob)
+    assert drain(queue) == ("dcba" if kind == "LifoQueue" else "abcd")
+
+
+def test_directly_delivered_item_is_requeued_before_equal_priorities(bench: Bench, ann: Client, bob: Client) -> None:
+    """An item that went straight to a waiting getter also has a position among equal priorities."""
+    queue = queue_of(ann, kind="PriorityQueue")
+    getting = queue_of(bob, kind="PriorityQueue").parked("get", True)
+    for item in "cba":
+        queue.put(True, item.encode(), 1)
+    assert getting.outcome() == b"c"
+    bench.expire(bob)
+    assert drain(queue) == "cba"
+
+
+@pytest.mark.parametrize("how", ["reuse", "acknowledge", "task_done"])
+def test_acknowledged_item_is_not_requeued(bench: Bench, ann: Client, bob: Client, how: str) -> None:
+    """An item is acknowledged explicitly, by the next call on its call slot, or by `task_done`."""
+    queue, other = queue_of(ann), queue_of(bob)
+    put(queue, "a")
+    other.get(True, call_slot=0)
+    match how:
+        case "reuse":
+            other.qsize(call_slot=0)
+        case "acknowledge":
+            bob.acknowledge(bob.last)
+        case _:
+            other.task_done(call_slot=1)
+    bench.expire(bob)
+    assert drain(queue) == ""
+    assert queue.state()[2] == 0
+
+
+def test_redelivery_requeues_unfinished_tasks(bench: Bench, ann: Client, bob: Client) -> None:
+    """`task_done` ends a task of the calling thread. The other tasks go back to the head."""
+    queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
+    put(queue, "a", "b", "c")
+    for thread in (1, 2, 3):
+        other.get(True, thread, call_slot=thread)
+        bob.acknowledge(bob.last)
+    other.task_done(2)
+    joining = queue.parked("join")
+    bench.expire(bob)
+    assert joining.outcome() is PARKED
+    assert drain(queue) == "ac"
+    assert queue.state()[2] == 2
+
+
+@pytest.mark.parametrize("redeliver", [True, False])
+def test_task_of_ended_session_is_not_counted_done_twice(
+    bench: Bench, ann: Client, bob: Client, redeliver: bool
+) -> None:
+    """The getter has a new session. Counting the task again would end a `join` too early."""
+    queue, other = queue_of(ann, redeliver=redeliver), queue_of(bob, redeliver=redeliver)
+    for item in (b"one", b"two"):
+        queue.put(True, item)
+    assert queue.get(True, 7) == b"one"
+    assert other.task_done(7, ann.id) is None, "said in another session, while the taker's lives"
+    assert other.state()[2] == 1
+    assert queue.get(True, 7) == b"two"
+    ann.acknowledge(ann.last)
+    bench.expire(ann)
+    other.put(True, b"three")
+    unfinished = other.state()[2]
+    assert unfinished == 1 + redeliver
+    with pytest.raises(LockLost, match=f"session {ann.id}"):
+        other.task_done(7, ann.id)
+    assert other.state()[2] == unfinished
+    other.get(True, 7)
+    other.task_done(7, bob.id)
+    assert other.state()[2] == unfinished - 1
+
+
+def test_redelivery_skips_task_done_by_another_session(bench: Bench, ann: Client, bob: Client) -> None:
+    """The queue cannot know which task is meant, and assumes the oldest."""
+    queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
+    put(queue, "a", "b")
+    other.get(True, 1, call_slot=0)
+    other.get(True, 1, call_slot=0)
+    queue.task_done()
+    bench.expire(bob)
+    assert drain(queue) == "b"
+
+
+def test_undo_of_get_after_task_done_for_older_item(ann: Client, bob: Client) -> None:
+    """That `task_done` does not acknowledge the item that was never received."""
+    queue, other = queue_of(ann, 0, True), queue_of(bob, 0, True)
+    put(queue, "a", "b")
+    queue.get(True, 7, call_slot=0)
+    queue.get(True, 7, call_slot=0)
+    got = ann.last
+    queue.task_done(7, call_slot=1)
+    with pytest.raises(RuntimeError):
+        ann.withdraw(got, undo=True)
+    assert other.get(False) == b"b"
+
+
+def test_undo_of_get_requeues_item(ann: Client, bob: Client) -> None:
+    queue, other = queue_of(ann), queue_of(bob)
+    put(queue, "a", "b")
+    other.get(True)
+    with pytest.raises(RuntimeError):
+        bob.withdraw(bob.last, undo=True)
+    assert drain(queue) == "ab"
+    getting = other.parked("get", True)
+    with pytest.raises(RuntimeError):
+        getting.withdraw(undo=True)
+    put(queue, "c")
+    assert drain(queue) == "c"

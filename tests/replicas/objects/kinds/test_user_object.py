@@ -1,0 +1,137 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The replicated side of a user's object: which `Ran` entries take effect, and what they change."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading.errors import ClassMismatch
+from dthreading.wire.classes.program import Program
+from replicas.classes.worker_messages import LEFT, Change, Step, pack
+from replicas.machine.core import Machine
+from replicas.machine.log_commands import Define
+from replicas.objects.kinds.user_object import ROW_BYTES, ROW_ENTRIES, Ran
+from replicas.objects.machine_limits import MACHINE_VERSION
+from tests.replicas.machine.harness import Bench, Handle, Pending, bench_of
+
+CLASS = "shop.Cart"
+
+
+@pytest.fixture
+def bench() -> Bench:
+    """A machine that knows version 2 of the class. No worker runs, so the tests write the `Ran` entries."""
+    bench = bench_of(MACHINE_VERSION)
+    bench.do(Define("n", 2, Program(CLASS, ()).encode(), replaces=False))
+    return bench
+
+
+@pytest.fixture
+def cart(bench: Bench) -> Handle:
+    return bench.open().attach("Object", "cart", CLASS, b"")
+
+
+def call(cart: Handle) -> Pending:
+    return cart.parked("call", "add", b"")
+
+
+def step(kind: Step, pending: Pending, value: Any = None) -> tuple[Any, ...]:
+    return int(kind), (pending.client.id, *pending.call), value
+
+
+def change(*hunks: tuple[int, int, bytes], tables: dict[int, Any] | None = None) -> bytes:
+    return pack(Change((2, ""), False, hunks, tables or {}))
+
+
+def ran(bench: Bench, *steps: tuple[Any, ...], **fields: Any) -> bool:
+    """Applies a `Ran` that continues the current state, unless `fields` differ. Returns whether it took effect."""
+    cart = bench.object("cart")
+    entry = Ran(cart.number, cart.state, (1, 1, bench.machine.applied), (), steps, b"", 0, True, 0, None, False, "")
+    _, took_effect = bench.do(entry._replace(**fields)).ran
+    return took_effect
+
+
+def test_ran_answers_calls_and_changes_state(bench: Bench, cart: Handle) -> None:
+    answered, refused, later = call(cart), call(cart), call(cart)
+    steps = step(Step.ANSWERED, answered, b"result"), step(Step.REFUSED, refused, ("type", "no such method"))
+    assert not cart.is_made()
+    assert ran(bench, *steps, change=change((0, 0, b"state")))
+    assert answered.outcome() == b"result"
+    with pytest.raises(TypeError, match="no such method"):
+        refused.outcome()
+    assert later.waits
+    assert cart.is_made()
+
+
+def test_ran_from_earlier_state_is_ignored(bench: Bench, cart: Handle) -> None:
+    pending, earlier = call(cart), bench.object("cart").state
+    assert ran(bench, change=change((0, 0, b"first")))
+    assert not ran(bench, step(Step.ANSWERED, pending), change=change((0, 5, b"second")), after=earlier)
+    assert pending.waits
+    assert bench.object("cart").image == b"first"
+
+
+def test_ran_is_ignored_entirely_if_one_caller_has_withdrawn(bench: Bench, cart: Handle) -> None:
+    staying, leaving = call(cart), call(cart)
+    assert leaving.withdraw() is False
+    assert not ran(bench, step(Step.ANSWERED, staying), step(Step.ANSWERED, leaving), change=change((0, 0, b"state")))
+    assert staying.waits
+    assert not cart.is_made()
+
+
+def test_reset_discards_state_and_invalidates_ran_in_flight(bench: Bench, cart: Handle) -> None:
+    assert ran(bench, change=change((0, 0, b"state")))
+    pending, before = call(cart), bench.object("cart").state
+    cart.reset()
+    assert not ran(bench, step(Step.ANSWERED, pending), after=before)
+    assert pending.waits
+    assert not cart.is_made()
+
+
+def test_change_patches_image_and_tables(bench: Bench, cart: Handle) -> None:
+    ran(bench, change=change((0, 0, b"0123456789"), tables={1: {1: b"a", 2: b"b"}, 2: {1: b"c"}}))
+    ran(bench, change=change((1, 3, b"abcd"), (8, 9, b""), tables={1: {1: None, 3: b"d"}, 2: None}))
+    assert bench.object("cart").image == b"0abcd345679"
+    assert bench.object("cart").tables == {1: {2: b"b", 3: b"d"}}
+
+
+def test_split_change_takes_effect_with_last_part_also_after_restore(bench: Bench, cart: Handle) -> None:
+    whole = change((0, 0, b"state"))
+    assert ran(bench, change=whole[:4], is_whole=False)
+    assert not cart.is_made()
+    bench.machine = Machine.restore([bench.machine.dump()])
+    assert ran(bench, change=whole[4:], part=1)
+    assert bench.object("cart").image == b"state"
+
+
+def test_snapshot_restores_state_of_several_rows(bench: Bench, cart: Handle) -> None:
+    image, tables = bytes(ROW_BYTES) + b"end", {1: dict.fromkeys(range(ROW_ENTRIES + 1), b"entry"), 2: {}}
+    ran(bench, change=change((0, 0, image), tables=tables))
+    restored = Machine.restore([bench.machine.dump()]).find("n", "cart")
+    assert (restored.image, restored.tables, restored.state) == (image, tables, bench.object("cart").state)
+
+
+def test_end_of_callers_session_is_handled_exactly_once(bench: Bench, cart: Handle) -> None:
+    other = bench.open().attach("Object", "cart", CLASS, b"")
+    assert ran(bench, step(Step.ANSWERED, call(other)), listens=True)
+    left = int(Step.UNCALLED), (*LEFT, other.client.id), None
+    assert not ran(bench, left)
+    other.client.close()
+    assert ran(bench, left)
+    assert not ran(bench, left)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "message"),
+    [
+        (("shop.Other", b""), "does not know the class"),
+        ((CLASS, b"", 1, ""), "has version 2"),
+        ((CLASS, b"", 3, ""), "has version 2"),
+    ],
+)
+def test_call_with_unknown_class_or_other_version_raises(
+    bench: Bench, arguments: tuple[Any, ...], message: str
+) -> None:
+    with pytest.raises(ClassMismatch, match=message):
+        bench.open().attach("Object", "cart", *arguments).call("add", b"")

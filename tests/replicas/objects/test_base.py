@@ -1,0 +1,96 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The `@operation` decorator, the checking of arguments, and `Refused`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from replicas.machine.core import Machine
+from replicas.objects.base import Caller, Refused, Replicated, operation
+from tests.replicas.machine.harness import client_of
+
+
+class Counter(Replicated):
+    kind = "Counter"
+    parameters = (int,)
+    parameters_text = "an initial value"
+
+    @operation
+    def add(self, call: Caller, n: int, note: str | None = None, extra: Any = None) -> None: ...
+
+    @operation(undo=True, takes=True, since=3)
+    def take(self, call: Caller) -> None: ...
+
+    def helper(self) -> None: ...
+
+
+def test_only_decorated_methods_are_operations() -> None:
+    assert Counter.operations.keys() == {"add", "take"}
+    assert Counter.operations["add"].function is Counter.add
+
+
+def test_subclass_inherits_operations_unless_it_overrides_them_undecorated() -> None:
+    class Limited(Counter):
+        def take(self, call: Caller) -> None: ...
+
+        @operation(reads=True)
+        def value(self, call: Caller) -> None: ...
+
+    assert Limited.operations.keys() == {"add", "value"}
+    assert "value" not in Counter.operations
+
+
+def test_undo_implies_follow() -> None:
+    add, take = Counter.operations["add"], Counter.operations["take"]
+    assert (add.undoable, add.followed, add.takes, add.since) == (False, False, False, 1)
+    assert (take.undoable, take.followed, take.takes, take.since) == (True, True, True, 3)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "error"),
+    [
+        ((1,), None),
+        ((1, None), None),
+        ((1, "note", b"anything"), None),
+        ((), "add() takes 1 to 3 arguments, not 0"),
+        ((1, None, None, None), "add() takes 1 to 3 arguments, not 4"),
+        ((True,), "add(): argument 1 is bool, not int"),
+        ((1, b"note"), "add(): argument 2 is bytes, not NoneType or str"),
+    ],
+)
+def test_arguments_are_checked_by_count_and_exact_type(arguments: tuple[Any, ...], error: str | None) -> None:
+    for _ in range(2):  # the second check may use the cache
+        assert Counter.operations["add"].argument_error(arguments) == error
+
+
+@pytest.mark.parametrize("arguments", [(), (True,), (1, 2)])
+def test_constructor_refuses_wrong_arguments(arguments: tuple[Any, ...]) -> None:
+    with pytest.raises(Refused) as raised:
+        Counter(Machine(), *arguments)
+    assert raised.value.value == ("type", "Counter() takes an initial value", ())
+
+
+def test_admit_requires_arguments_of_first_attach() -> None:
+    counter = Counter(Machine(), 5)
+    assert counter.admit((5,))
+    assert not counter.admit((6,))
+
+
+def test_fresh_copy_has_same_value_and_no_traceback() -> None:
+    with pytest.raises(Refused) as raised:
+        raise Refused("limit", "too many", 7)
+    copy = raised.value.fresh()
+    assert copy.value == ("limit", "too many", (7,))
+    assert copy.__traceback__ is None
+
+
+@pytest.mark.parametrize("arguments", [(b"item", None, 1), ()])
+def test_offer_and_meet_are_unknown_before_version_3(arguments: tuple) -> None:
+    """Otherwise the replicas would diverge during a rolling upgrade."""
+    ann = client_of(2)
+    with pytest.raises(TypeError, match=r"^a Queue has no operation 'offer'$"):
+        ann.attach("Queue", "queue", 0, False).offer(*arguments)
+    with pytest.raises(TypeError, match=r"^a Barrier has no operation 'meet'$"):
+        ann.attach("Barrier", "barrier", 2).meet(*arguments[2:])

@@ -1,0 +1,42 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The counts of objects, waiters and bytes that quotas use."""
+
+from __future__ import annotations
+
+from replicas.objects.usage import NOWHERE, Usage, add_count
+from tests.replicas.machine.harness import Bench, Client
+
+
+def test_add_count_removes_sum_that_becomes_zero() -> None:
+    sums = {1: 5}
+    add_count(sums, 2, 3)
+    add_count(sums, 2, 4)
+    add_count(sums, 1, -5)
+    add_count(sums, 3, 0)
+    assert sums == {2: 7}
+
+
+def test_bytes_count_per_namespace_and_per_session_across_namespaces() -> None:
+    putters: dict[int, int] = {}
+    first, second = Usage(putters), Usage(putters)
+    first.add_bytes(1, 100)
+    first.add_bytes(2, 20)
+    second.add_bytes(1, 3)
+    assert (first.bytes, second.bytes, putters) == (120, 3, {1: 103, 2: 20})
+
+
+def test_nowhere_counts_no_bytes() -> None:
+    NOWHERE.add_bytes(1, 100)
+    assert (NOWHERE.bytes, NOWHERE.putters) == (0, {})
+
+
+def test_usage_follows_calls_in_its_namespace(bench: Bench, ann: Client) -> None:
+    queue, event = ann.attach("Queue", "q", 0, False), ann.attach("Event", "e")
+    ann.attach("Event", "e", namespace="other").parked("wait")
+    usage = bench.object("q").usage
+    queue.put(True, b"12345")
+    event.parked("wait")
+    assert (usage.objects, usage.waiters, usage.bytes) == (2, 1, 5)
+    queue.get(False)
+    event.set()
+    assert (usage.objects, usage.waiters, usage.bytes) == (2, 0, 0)

@@ -1,0 +1,125 @@
+# SPDX-License-Identifier: Apache-2.0
+"""When a lagging replica asks for chosen entries, and whom."""
+
+from __future__ import annotations
+
+import pytest
+
+from replicas.paxos.catchup import CatchUp
+from replicas.paxos.messages import Chosen, Fetch, Truncated
+from replicas.paxos.values import Ballot
+from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, only, settle
+
+
+@pytest.fixture
+def catch_up() -> CatchUp:
+    """Has asked replica 2 at 1000 ms for the slots up to 50, and retries after 100 ms."""
+    catch_up = CatchUp(100)
+    assert catch_up.want(2, 50, 1000)
+    return catch_up
+
+
+def test_same_source_is_asked_again_only_after_retry_interval(catch_up: CatchUp) -> None:
+    assert not catch_up.want(2, 60, 1099)
+    assert catch_up.target == 60
+    assert catch_up.want(2, 60, 1100)
+
+
+def test_other_source_is_asked_at_once_and_target_never_falls(catch_up: CatchUp) -> None:
+    assert catch_up.want(3, 40, 1001)
+    assert (catch_up.source, catch_up.target) == (3, 50)
+
+
+def test_again_returns_source_once_per_retry_interval(catch_up: CatchUp) -> None:
+    assert [catch_up.again(now_ms) for now_ms in (1099, 1100, 1199, 1200)] == [None, 2, None, 2]
+
+
+def test_page_below_target_continues_and_postpones_retry(catch_up: CatchUp) -> None:
+    assert catch_up.retry_ms == 1100
+    assert catch_up.reached(49, 1050) == 2
+    assert catch_up.retry_ms == 1150
+
+
+def test_page_at_target_ends_catch_up(catch_up: CatchUp) -> None:
+    assert catch_up.reached(50, 1050) is None
+    assert (catch_up.retry_ms, catch_up.again(9999)) == (None, None)
+
+
+def test_stop_forgets_source_and_target(catch_up: CatchUp) -> None:
+    catch_up.stop()
+    assert catch_up.again(9999) is None
+    assert catch_up.want(2, 10, 1001)
+    assert catch_up.reached(10, 1002) is None
+
+
+def test_follower_behind_truncated_log_fetches_snapshot() -> None:
+    bench = Bench(3)
+    bench.elect(1)
+    bench.down = {3}
+    bench.propose(1, *[b"%d" % number for number in range(7)])
+    bench.pump()
+    chosen, chain = bench[1].chosen, bench[1].chain
+    bench[1].compact(chosen, chain)
+    bench.down = set()
+    bench.run(300)
+    assert bench.nodes[3].fetch_snapshot_from == 1
+    bench[3].installed(chosen, bench[1].configuration, chain, bench[1].promised)
+    bench.propose(1, b"after")
+    bench.run(300)
+    assert bench.nodes[3].values == [b"after"]
+    assert bench[3].chain == bench[1].chain
+
+
+def test_stale_truncated_message_triggers_no_snapshot_fetch() -> None:
+    """Fetching a snapshot needlessly could take minutes."""
+    paxos = core()
+    paxos.step(2, Chosen(1, bytes([COMMAND] * 3), (b"a", b"b", b"c"), 3, Ballot(1, 2)))
+    for first_kept in (1, 4):
+        paxos.step(3, Truncated(first_kept))
+        assert paxos.take().fetch_snapshot_from is None
+    paxos.step(3, Truncated(5))
+    assert paxos.take().fetch_snapshot_from == 3
+
+
+def test_fetch_retries_are_rate_limited() -> None:
+    """The clock advances in milliseconds, and each request is answered with a page."""
+    paxos = core()
+    paxos.step(2, accept((1, 2), 9, base=9, commit=8, chain=1))
+    assert only(settle(paxos), Fetch) == [Fetch(1)]
+    asked = 0
+    for now_ms in range(1, 450):
+        paxos.tick(now_ms)
+        asked += len(only(settle(paxos), Fetch))
+    assert asked == 2, "each fifth of a second"
+
+
+def test_snapshot_fetch_is_retried_until_installed() -> None:
+    """After a failed fetch the daemon simply waits for the next request."""
+    bench = Bench(3)
+    bench.elect(1)
+    bench.down = {3}
+    bench.propose(1, b"a")
+    bench.pump()
+    bench[1].compact(bench[1].chosen, bench[1].chain)
+    bench.down = set()
+    for _ in range(2):
+        bench.nodes[3].fetch_snapshot_from = None
+        bench.run(500)
+        assert bench.nodes[3].fetch_snapshot_from == 1
+
+
+def test_lost_fetch_is_retried() -> None:
+    bench = Bench(3)
+    bench.elect(1)
+    bench.down = {3}
+    bench.propose(1, b"a")
+    bench.pump()
+    bench.run(200)
+    bench.down = {1}
+    bench.now_ms += 600
+    bench[2]._election.deadline_ms = bench.now_ms
+    bench.tick(1)
+    bench.pump(lambda source, target, message: not isinstance(message, Chosen))
+    assert bench.nodes[3].values == []
+    bench.run(400)
+    assert bench.nodes[3].values == [b"a"]

@@ -1,0 +1,228 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Phase 2 on the leader: counting a quorum, the window of proposals, and what is sent to each follower."""
+
+from __future__ import annotations
+
+import pytest
+
+from replicas.paxos import leader as leader_module
+from replicas.paxos import log
+from replicas.paxos.messages import Accept, Accepted
+from replicas.paxos.values import Ballot
+from tests.replicas.paxos.harness import Bench, only
+
+
+def test_quorum_counts_distinct_acceptors() -> None:
+    bench = Bench(5)
+    paxos = bench.elect(1)
+    bench.propose(1, b"a")
+    bench.take(1)
+    bench.sync(1)
+    slot = paxos._log.last
+    for _ in range(5):
+        paxos.step(2, Accepted(paxos.ballot, slot, slot, 0))
+    assert paxos.chosen < slot
+    paxos.step(3, Accepted(paxos.ballot, slot, slot, 0))
+    assert paxos.chosen == slot
+
+
+def test_acknowledgement_from_non_member_or_other_ballot_is_ignored() -> None:
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    bench.propose(1, b"a")
+    bench.take(1)
+    bench.sync(1)
+    slot = paxos._log.last
+    paxos.step(9, Accepted(paxos.ballot, slot, slot, 0))
+    paxos.step(2, Accepted(Ballot(0, 1), slot, slot, 0))
+    assert paxos.chosen < slot
+
+
+def test_follower_quorum_commits_without_leaders_sync() -> None:
+    bench = Bench(3)
+    bench.elect(1)
+    bench.nodes[1].holds_disk = True
+    bench.propose(1, b"a")
+    bench.pump()
+    assert bench.nodes[1].values == [b"a"]
+    assert bench.nodes[1].waiting
+
+
+def test_leader_does_not_count_itself_before_sync() -> None:
+    """Otherwise a single durable copy would count as two."""
+    bench = Bench(3)
+    bench.elect(1)
+    bench.down = {3}
+    bench.nodes[1].holds_disk = True
+    bench.propose(1, b"a")
+    bench.pump()
+    assert bench.nodes[1].values == []
+    bench.nodes[1].holds_disk = False
+    bench.pump()
+    assert bench.nodes[1].values == [b"a"]
+
+
+def test_lost_accept_is_resent() -> None:
+    """The reply to a heartbeat shows what the follower has received, and the leader continues from there."""
+    bench = Bench(3)
+    bench.elect(1)
+    bench.cut = {(1, 2), (1, 3)}
+    bench.propose(1, b"a")
+    bench.pump()
+    bench.heal()
+    bench.propose(1, b"b")
+    bench.pump()
+    assert bench.nodes[1].values == []
+    bench.run(240)
+    assert all(node.values == [b"a", b"b"] for node in bench.nodes.values())
+
+
+def test_inform_sends_commit_to_follower_immediately() -> None:
+    """A client of that follower waits for the entry, and the next heartbeat may be far off."""
+    bench = Bench(3)
+    bench.elect(1)
+    bench.propose(1, b"a")
+    bench[1].inform(2)
+    bench[1].inform(9)
+    bench.pump()
+    assert bench.nodes[2].values == [b"a"]
+    assert bench.nodes[3].values == []
+    bench[2].inform(3)  # does nothing on a follower
+
+
+def test_sent_position_is_tracked_per_follower(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Two followers lack the same entries, but one has too many unacknowledged pages to be sent more."""
+    monkeypatch.setattr(leader_module, "PAGES_IN_FLIGHT", 2)
+    bench = Bench(5)
+    leader = bench.elect(1)
+    bench.cut = {(2, 1)}  # its acknowledgements are lost
+    for value in (b"a", b"b"):
+        bench.propose(1, value)
+        bench.pump()
+    bench.propose(1, b"c")
+    leader.confirm("so that each of them is told something")
+    for target, message in leader.take().send_now:
+        if isinstance(message, Accept):
+            assert message.values == ((b"c",) if target != 2 else ()), f"to {target}"
+            assert leader._leadership is not None
+            assert leader._leadership.followers[target].sent == message.first + len(message.values) - 1
+
+
+def test_followers_at_same_position_share_accept_message() -> None:
+    """The daemon then encodes it only once."""
+    bench = Bench(3)
+    bench.elect(1)
+    bench.propose(1, b"a", b"b")
+    accepts = only(bench[1].take().send_now, Accept)
+    assert len(accepts) == 2
+    assert accepts[0] is accepts[1]
+    assert accepts[0].values == (b"a", b"b")
+
+
+def test_proposal_window_limits_entries_and_bytes(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A value larger than the whole window is still proposed, alone."""
+    monkeypatch.setattr(leader_module, "WINDOW_ENTRIES", 3)
+    monkeypatch.setattr(leader_module, "WINDOW_BYTES", 1000)
+    bench = Bench(3)
+    bench.elect(1)
+    assert None not in bench.propose(1, b"a", b"b", b"c")
+    assert bench.propose(1, b"d") == [None]
+    bench.pump()
+    assert None not in bench.propose(1, bytes(5000))
+    assert bench.propose(1, b"e") == [None]
+    bench.pump()
+    assert None not in bench.propose(1, bytes(900))
+    assert bench.propose(1, bytes(200)) == [None]
+
+
+def test_unsynced_entries_count_against_window(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A leader whose disk lags would otherwise run ahead of it without bound."""
+    monkeypatch.setattr(leader_module, "WINDOW_ENTRIES", 3)
+    bench = Bench(3)
+    bench.elect(1)
+    bench.nodes[1].holds_disk = True
+    bench.propose(1, b"a", b"b", b"c")
+    bench.pump()
+    assert bench.nodes[1].values == [b"a", b"b", b"c"]
+    assert bench.propose(1, b"d") == [None]
+    bench.nodes[1].holds_disk = False
+    bench.pump()
+    assert bench.propose(1, b"d") != [None]
+
+
+def test_pages_in_flight_to_silent_follower_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The remaining entries are sent in larger pages once the follower answers."""
+    monkeypatch.setattr(leader_module, "PAGES_IN_FLIGHT", 2)
+    bench = Bench(3)
+    bench.elect(1)
+    bench.nodes[3].holds_disk = True
+    for number in range(6):
+        bench.propose(1, b"%d" % number)
+        bench.pump()
+    assert bench[3]._log.last == bench[1]._log.last - 4
+    bench.nodes[3].holds_disk = False
+    bench.pump()
+    assert bench[3]._log.last == bench[1]._log.last
+
+
+def test_long_backlog_is_sent_in_pages(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(log, "PAGE_ENTRIES", 2)
+    monkeypatch.setattr(leader_module, "PAGE_ENTRIES", 2)
+    bench = Bench(3)
+    bench.elect(1)
+    bench.down = {3}
+    bench.propose(1, *[b"%d" % number for number in range(7)])
+    bench.pump()
+    bench.down = set()
+    sizes = []
+    bench.tick(120)
+    bench.pump(lambda s, t, m: sizes.append(len(m.values)) is None if isinstance(m, Accept) else True)
+    bench.run(400)
+    assert max(sizes) <= 2
+    assert bench.nodes[3].values == bench.nodes[1].values
+
+
+def test_reordered_acknowledgement_does_not_restart_catch_up() -> None:
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    bench.propose(1, b"a")
+    bench.pump()
+    leadership = paxos._leadership
+    leadership.base += 1  # as if the leader's base were slot 2
+    paxos.step(2, Accepted(paxos.ballot, 0, 0, 0))
+    assert not leadership.followers[2].catching_up
+    assert leadership.followers[2].acked == paxos.chosen
+
+
+def test_heartbeats_in_one_iteration_are_coalesced() -> None:
+    """A round for reads and a periodic heartbeat share one message."""
+    bench = Bench(3)
+    paxos = bench.elect(1)
+    paxos._leadership.beat()
+    beat = paxos._leadership.beat()
+    assert {accept.heartbeat for accept in only(paxos.take().send_now, Accept)} == {beat}
+
+
+@pytest.mark.parametrize("late_ms", [40, 140, 260, 380])
+def test_lost_accept_is_resent_despite_slow_replies(late_ms: int) -> None:
+    """Several heartbeats are sent before the first is answered."""
+    bench = Bench(3)
+    bench.elect(1)
+    bench.cut = {(1, 2), (1, 3)}
+    bench.propose(1, b"a")
+    bench.pump()
+    bench.heal()
+    late: list[tuple[int, int, Accepted]] = []
+
+    def arrives(source: int, target: int, message: object) -> bool:
+        if isinstance(message, Accepted):
+            late.append((bench.now_ms + late_ms, source, message))
+        return not isinstance(message, Accepted)
+
+    for _ in range(100):
+        bench.tick(20)
+        bench.pump(arrives)
+        while late and late[0][0] <= bench.now_ms:
+            _, source, message = late.pop(0)
+            bench[1].step(source, message)
+    assert all(node.values == [b"a"] for node in bench.nodes.values())

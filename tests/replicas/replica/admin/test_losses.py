@@ -1,0 +1,49 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The record of expired sessions and forced actions."""
+
+from __future__ import annotations
+
+import pytest
+
+from replicas.machine.reports.inspection import SHOWN_MAX
+from replicas.replica.admin.losses import LOSSES_MAX, Loss, Losses
+from tests.replicas.machine.harness import Bench, Client
+
+
+def loss_of(client: Client) -> Loss:
+    losses = Losses()
+    losses.note_expired(*client.bench.expire(client).expired)
+    assert (losses.expired, losses.forced) == (1, 0)
+    (loss,) = losses.latest
+    return loss
+
+
+@pytest.mark.parametrize(
+    ("namespaces", "held"),
+    [
+        ([], ""),
+        (["n"], ": it held Lock 'lock 0'"),
+        (["n", "n", "other"], ": it held Lock 'lock 0' and 2 more"),
+        (["other"], ": it held 1 of other namespaces"),
+    ],
+)
+def test_expiry_names_first_hold_only_in_own_namespace(ann: Client, namespaces: list[str], held: str) -> None:
+    for number, namespace in enumerate(namespaces):
+        ann.attach("Lock", f"lock {number}", namespace=namespace).acquire(True, 1)
+    assert loss_of(ann) == Loss("expired", f"ann (session {ann.id}) has died, or lost its lease{held}", "n")
+
+
+@pytest.mark.parametrize(
+    ("label", "shown"), [("", "?"), ("x" * (SHOWN_MAX + 1), "x" * SHOWN_MAX)], ids=["empty", "long"]
+)
+def test_label_is_replaced_or_truncated(bench: Bench, label: str, shown: str) -> None:
+    assert loss_of(bench.open(label)).text.startswith(f"{shown} (session")
+
+
+def test_all_losses_are_counted_and_only_latest_are_kept() -> None:
+    losses = Losses()
+    for number in range(LOSSES_MAX + 1):
+        losses.note_forced(f"release {number}", "n")
+    assert (losses.expired, losses.forced, losses.last_forced) == (0, LOSSES_MAX + 1, f"release {LOSSES_MAX}")
+    assert len(losses.latest) == LOSSES_MAX
+    assert losses.latest[0] == Loss("forced", "release 1", "n")

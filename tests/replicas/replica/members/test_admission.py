@@ -1,0 +1,15 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a learner stores when it is admitted."""
+
+from __future__ import annotations
+
+from replicas.paxos.values import Configuration, Member
+from replicas.replica.members.admission import Admission
+
+
+def test_admission_round_trips_and_rejects_formation_records() -> None:
+    genesis = Configuration("c", 1, (Member(1, "a", b"1"),), b"")
+    admission = Admission(7, genesis, ((1, "a"), (5, "b")))
+    assert Admission.decode(admission.encode()) == admission
+    for phase in (0, 1, 2):
+        assert Admission.decode(bytes([phase]) + b"...") is None

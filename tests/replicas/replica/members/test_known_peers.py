@@ -1,0 +1,112 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which replicas a replica links with, learns from and lets in."""
+
+from __future__ import annotations
+
+import pytest
+
+from replicas.paxos import log
+from replicas.paxos.consensus import Role
+from replicas.paxos.messages import Chosen
+from replicas.replica.members import reconfiguration
+from replicas.replica.members.known_peers import LATER, REMOVED
+from replicas.replica.members.reconfiguration import PARTNER_MS
+from tests.replicas.replica.harness import Group
+from tests.replicas.replica.members.harness import group
+
+
+def test_peer_links_follow_membership() -> None:
+    made, leader = group(1)
+    made.join("r2")
+    made.pass_ms(100)
+    assert _links(made, 1) == {2: "r2"}
+    assert _links(made, 2) == {1: "r1"}
+    made.until_done(leader, "add", "r2", b"r2")
+    made.until_done(leader, "remove", "1")
+    made.pass_ms(1000)
+    assert _links(made, 2) == {}
+
+
+def _links(made: Group, number: int) -> dict[int, str]:
+    return next(output.links for output in reversed(made.outputs[number]) if output.links is not None)
+
+
+def test_learner_joins_after_all_founders_have_left(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The learner keeps asking the members that it was told of, wherever in the log its catch-up is interrupted."""
+    monkeypatch.setattr(log, "PAGE_ENTRIES", 1)
+    monkeypatch.setattr(reconfiguration, "NEAR_ENTRIES", 0)
+    made, _ = group(1)
+    two = made.join("r2", replaces="1")
+    made.pass_ms(2 * PARTNER_MS)
+    assert made.members(two) == (two,)
+    made.pass_ms(500)
+    del made.replicas[1]
+    three = made.join("r3")
+    made.queue.clear()
+    learner, made.held = made.replicas[three], {Chosen}
+    for _ in range(100):
+        made.pass_ms(200)
+        if made.queue:
+            source, _, page = made.queue[0]
+            learner.on_peer_message(source, page)
+            made.take(three)
+        made.queue.clear()  # its next request is lost, so it must choose whom to ask again
+    assert learner.paxos.configuration.ids == (two, three)
+
+
+def test_learner_joins_when_only_a_former_learner_remains(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """It was cut off while the other replica was still a learner, so all members that it knows are gone."""
+    monkeypatch.setattr(reconfiguration, "NEAR_ENTRIES", 0)
+    made, _ = group(1)
+    two, three = made.join("r2", replaces="1"), made.join("r3")
+    learner = made.replicas[three]
+    while two not in learner.machine.roster.learners:
+        assert made.members(1) == (1,)
+        made.pass_ms(1, step_ms=1)
+    made.cut = {(1, three), (three, 1), (two, three), (three, two)}
+    made.pass_ms(2 * PARTNER_MS)
+    assert made.members(two) == (two,)
+    assert learner.paxos.configuration.ids == (1,)
+    del made.replicas[1]
+    made.cut.clear()
+    made.pass_ms(2 * PARTNER_MS)
+    assert made.members(two) == made.members(three) == (two, three)
+
+
+def test_removed_replica_is_told_only_after_change_completes() -> None:
+    """Until a majority of the new members has all chosen entries, the removed replica may be their only source."""
+    made, _ = group(1)
+    two = made.join("r2", replaces="1")
+    core = made.replicas[two]
+    one = made.replicas[1]
+    seen = set()
+    for _ in range(300):
+        made.pass_ms(20)
+        objection = core.known_peers.refusal_reason(1, b"1", core.machine)
+        if objection is not None:
+            seen.add(objection.code)
+            over = core.paxos.chosen > core.known_peers.ruling_since
+            assert (objection.code == REMOVED) == over
+            assert objection.code in {REMOVED, LATER}
+    assert REMOVED in seen
+    assert made.leader() == two
+    assert one.paxos.role is Role.LEARNER
+    assert core.known_peers.refusal_reason(2, b"other", core.machine).code == "wrong_group"  # type: ignore[union-attr]
+    assert core.known_peers.refusal_reason(99, b"from the future", core.machine) is None
+
+
+def test_newly_accepted_peer_triggers_link_update() -> None:
+    """The introduction causes no other work, so without `due` the peer would never be dialed."""
+    made, leader = group(3)
+    core = made.replicas[leader]
+    assert not core.due
+    core.known_peers.met(9, "r9", core.machine)
+    assert core.due
+    links = core.take().links
+    assert links is not None
+    assert links[9] == "r9"
+    assert not core.due

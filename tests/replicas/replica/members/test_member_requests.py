@@ -1,0 +1,204 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The leader's answers to requests that add, remove and replace members, or transfer leadership."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.errors import ProtocolError
+from dthreading.wire import messages as wire
+from replicas.machine import log_commands
+from replicas.machine.log_commands import Admit
+from replicas.replica.members.reconfiguration import PARTNER_MS
+from tests.replicas.replica.members.harness import group
+
+
+def test_malformed_member_query_raises_protocol_error() -> None:
+    made, leader = group(1)
+    for question, arguments in (("list", (1,)), ("add", ("r2",)), ("add", ("r2", b"")), ("vanish", ())):
+        with pytest.raises(ProtocolError):
+            made.ask(leader, question, *arguments)
+
+
+def test_add_beyond_seven_members_is_refused() -> None:
+    made, leader = group(7)
+    said = made.ask(leader, "add", "r8", b"r8")
+    assert said["refused"]
+    assert "7 are the most" in said["say"]
+    made.ask(leader, "replace", "1" if leader != 1 else "2", "r8", b"r8")
+    made.join("r8")
+    made.until_done(made.leader(), "add", "r8", b"r8")
+    assert len(made.members(made.leader())) == 7
+
+
+def test_learners_count_toward_member_limit() -> None:
+    made, leader = group(6)
+    assert not made.ask(leader, "add", "r7", b"r7").get("refused")
+    said = made.ask(leader, "add", "r8", b"r8")
+    assert said["refused"]
+    assert "6 members and 1 newcomers, and 7 are the most" in said["say"]
+
+
+def test_remove_that_would_lose_quorum_is_refused() -> None:
+    made, leader = group(3)
+    down, up = (number for number in made.replicas if number != leader)
+    made.isolate(down)
+    made.pass_ms(1000)
+    for victim in (up, leader):
+        said = made.ask(leader, "remove", str(victim))
+        assert said["refused"]
+        assert f"replica {down} at r{down} cannot be reached" in said["say"]
+    assert made.members(leader) == (1, 2, 3)
+    made.until_done(leader, "remove", str(down))
+    assert made.members(leader) == tuple(sorted((leader, up)))
+
+
+def test_new_leader_defers_remove_until_reachability_is_known() -> None:
+    made, leader = group(3)
+    made.until_done(leader, "transfer", str(leader % 3 + 1), 0)
+    new = made.leader()
+    made.isolate(new)  # so that it has no replies to its own heartbeats
+    core = made.replicas[new]
+    for follower in core.paxos._leadership.followers.values():  # type: ignore[union-attr]
+        follower.beat = 0
+    answer = made.ask(new, "remove", str(new))
+    assert not answer.get("refused")
+    assert "looks who is there" in answer["say"]
+
+
+def test_replace_works_after_learner_was_promoted() -> None:
+    """The learner becomes a member by itself before an operator says which member it replaces."""
+    made, leader = group(3)
+    old = leader % 3 + 1
+    new = made.join("new")
+    made.pass_ms(2 * PARTNER_MS)
+    assert new in made.members(leader)
+    made.until_done(leader, "replace", str(old), "new", b"new")
+    assert old not in made.members(leader)
+    assert len(made.members(leader)) == 3
+    made.until_done(leader, "replace", str(old), "new", b"new")
+    other = next(number for number in made.members(leader) if number not in {leader, new})
+    said = made.ask(leader, "replace", str(other), "new", b"new")
+    assert said["refused"], "it has been used up for that: it is a member like any other now"
+    assert "is a member already" in said["say"]
+
+
+def test_replace_chosen_just_after_promotion_proceeds() -> None:
+    """The request was in flight when the learner became a member."""
+    made, leader = group(3)
+    old = leader % 3 + 1
+    new = made.join("new")
+    made.pass_ms(2 * PARTNER_MS)
+    assert new in made.members(leader)
+    made.replicas[leader]._submit(log_commands.codec.encode(Admit("new", b"new", old, True)), None)
+    made.settle()
+    made.until_done(leader, "replace", str(old), "new", b"new")
+    assert old not in made.members(made.leader())
+    assert len(made.members(made.leader())) == 3
+
+
+def test_member_is_replaced_only_once() -> None:
+    """The second request is refused and names the first learner. If both reach the log, the first one wins."""
+    made, leader = group(3)
+    old = leader % 3 + 1
+    first = made.ask(leader, "replace", str(old), "a", b"a")
+    second = made.ask(leader, "replace", str(old), "b", b"b")
+    assert not first.get("refused")
+    assert second["refused"]
+    assert f"replica 4 at a is about to take the place of replica {old}" in second["say"]
+    core = made.replicas[leader]
+    core._submit(log_commands.codec.encode(Admit("b", b"b", old, True)), None)
+    made.settle()
+    assert not made.ask(leader, "replace", str(old), "a", b"a").get("refused"), "the first goes on"
+    assert made.ask(leader, "replace", str(old), "b", b"b")["refused"]
+    new = core._members._reconfiguration._with(list(core.machine.roster.learners.values()))  # type: ignore[union-attr]
+    assert len(new) == 3
+    assert 4 in new
+
+
+def test_admitted_learner_gets_id_despite_wrong_replace_target() -> None:
+    """Its `--replace` has a typo, but an operator adds it. The group waits for it, so it must get its id."""
+    made, leader = group(3)
+    assert "there is no replica r99" in made.ask(leader, "join", "new", b"new", "r99", 0)["say"]
+    made.ask(leader, "add", "new", b"new")
+    answer = made.ask(leader, "join", "new", b"new", "r99", 0)
+    assert answer["done"]
+    assert answer["say"] == "this is replica 4"
+
+
+def test_repeated_replace_reports_progress_and_admits_once() -> None:
+    made, leader = group(3)
+    old = leader % 3 + 1
+    made.ask(leader, "replace", str(old), "new", b"new")
+    changes = made.replicas[leader].machine.roster.changes
+    assert made.ask(leader, "replace", str(old), "new", b"new")["say"] == (
+        "replica 4 at new is not reached: is its process running?"
+    )
+    assert made.replicas[leader].machine.roster.changes == changes
+
+
+def test_replica_cannot_replace_itself() -> None:
+    made, leader = group(3)
+    answer = made.ask(leader, "replace", "2", "r2", b"2")
+    assert answer["refused"]
+    assert answer["say"].startswith("replica 2 cannot replace itself")
+
+
+def test_remove_dismisses_learner() -> None:
+    made, leader = group(3)
+    new = made.join("new")
+    made.until_done(leader, "remove", "new")
+    made.pass_ms(3 * PARTNER_MS)
+    assert made.members(leader) == (1, 2, 3)
+    assert made.replicas[leader].machine.roster.has_left(new)
+    answer = made.ask(leader, "join", "new", b"new", "", new)
+    assert answer["removed"]
+    assert made.join("again") == new + 1, "no id is given twice"
+
+
+def test_reused_address_resolves_to_current_member() -> None:
+    """The replaced member had the same address."""
+    made, leader = group(3)
+    old = leader % 3 + 1
+    new = made.join(f"r{old}", replaces=str(old))
+    made.pass_ms(4000)
+    assert old not in made.members(made.leader())
+    made.until_done(made.leader(), "transfer", f"r{old}", 0)
+    assert made.leader() == new
+    made.until_done(new, "remove", f"r{old}")
+    made.pass_ms(2000)
+    assert len(made.members(made.leader())) == 2
+
+
+def test_transfer_moves_leadership_to_target() -> None:
+    made, _ = group(5)
+    for target in (3, 5, 1):
+        made.until_done(made.leader(), "transfer", str(target), 0)
+        assert made.leader() == target
+    made.until_done(1, "transfer", "", 1)
+    assert made.leader() != 1
+    for stranger in ("9", "elsewhere:1"):
+        answer = made.ask(made.leader(), "transfer", stranger, 0)
+        assert answer["refused"]
+        assert answer["say"].startswith(f"there is no replica {stranger} in this group")
+    leader = made.leader()
+    lost = leader % 5 + 1
+    made.isolate(lost)
+    made.pass_ms(1500)
+    said = made.ask(leader, "transfer", str(lost), 0)
+    assert said["refused"]
+    assert f"replica {lost} cannot be reached" in said["say"]
+    assert made.leader() == leader
+
+
+def test_former_leader_does_not_claim_to_lead_after_transfer() -> None:
+    """Two queries may arrive in one loop iteration, and the leader has stepped down after the first."""
+    made, leader = group(3)
+    other = leader % 3 + 1
+    core = made.replicas[leader]
+    for number, target in enumerate((other, leader), 1):
+        core.on_client_message(-1, wire.Query(number, "members.transfer", (str(target), 0)), made.now_ms)
+    made.settle()
+    answers = [message.value for message in made.said[-1] if isinstance(message, wire.Answer)]
+    assert answers[-1]["say"] != f"replica {leader} leads"
+    assert not answers[-1]["done"]

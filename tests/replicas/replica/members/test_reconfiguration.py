@@ -1,0 +1,239 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The leader's configuration changes: when learners are promoted, and how members are replaced."""
+
+from __future__ import annotations
+
+import pytest
+
+from dthreading.wire import codec
+from dthreading.wire import messages as wire
+from replicas.paxos.consensus import Role
+from replicas.paxos.messages import Accept, Chosen
+from replicas.replica.members.admission import Admission
+from replicas.replica.members.reconfiguration import ABSENT_MS, NEAR_ENTRIES, PARTNER_MS, LearnerProgress
+from replicas.replica.peer_messages import Learning
+from tests.replicas.replica.members.harness import group
+
+
+def test_learner_is_promoted_to_member() -> None:
+    made, leader = group(1)
+    two = made.join("r2")
+    assert two == 2
+    assert made.replicas[2].paxos.role is Role.LEARNER
+    assert made.members(leader) == (1,)
+    assert made.until_done(leader, "add", "r2", b"r2") == "r2 is a member: replica 2"
+    made.pass_ms(200)
+    assert made.members(1) == made.members(2) == (1, 2)
+    assert made.replicas[2].machine.digest == made.replicas[1].machine.digest
+
+
+def test_two_added_learners_are_promoted_in_one_entry() -> None:
+    """A group of two tolerates no failure, so neither learner is promoted until both have caught up."""
+    made, leader = group(1)
+    made.join("r2")
+    made.ask(leader, "add", "r2", b"r2")
+    made.ask(leader, "add", "r3", b"r3")
+    made.pass_ms(3 * PARTNER_MS)
+    assert made.members(leader) == (1,), "replica 3 is not there yet"
+    made.join("r3")
+    made.until_done(leader, "add", "r3", b"r3")
+    assert made.members(leader) == (1, 2, 3)
+    assert made.replicas[leader].paxos.configuration.epoch == 2
+
+
+def test_absent_learner_delays_promotion_for_a_limited_time() -> None:
+    """Its machine may have died, and the other learners must not wait forever."""
+    made, leader = group(1)
+    made.join("r2")
+    made.ask(leader, "add", "r3", b"r3")
+    made.ask(leader, "add", "r2", b"r2")
+    made.pass_ms(PARTNER_MS)
+    said = made.ask(leader, "add", "r2", b"r2")["say"]
+    assert said.startswith("replica 2 at r2 waits: replica 3 at r3 is to come in with it")
+    assert said.endswith("`dthreading members remove 3` takes that back")
+    assert made.ask(leader, "add", "r3", b"r3")["say"] == "replica 3 at r3 is not reached: is its process running?"
+    made.pass_ms(ABSENT_MS)
+    assert made.members(leader) == (1, 2)
+    made.join("r3")
+    made.until_done(leader, "add", "r3", b"r3")
+    assert made.members(leader) == (1, 2, 3)
+
+
+def test_removing_absent_learner_unblocks_promotion() -> None:
+    made, leader = group(1)
+    made.join("r2")
+    made.ask(leader, "add", "r3", b"r3")
+    made.pass_ms(PARTNER_MS)
+    assert made.members(leader) == (1,)
+    made.ask(leader, "remove", "r3")
+    made.pass_ms(PARTNER_MS)
+    assert made.members(leader) == (1, 2)
+
+
+def test_lone_learner_waits_for_partner_until_timeout() -> None:
+    made, leader = group(1)
+    made.join("r2")
+    made.pass_ms(PARTNER_MS // 2)
+    assert made.members(leader) == (1,)
+    made.pass_ms(PARTNER_MS)
+    assert made.members(leader) == (1, 2)
+    made.join("r3")
+    made.pass_ms(1000)
+    assert made.members(leader) == (1, 2, 3), "three is odd: nothing to wait for"
+
+
+def test_lagging_learner_is_not_promoted() -> None:
+    made, leader = group(1)
+    core = made.replicas[leader]
+    two = made.join("r2")
+    made.isolate(two)
+    made.ask(leader, "add", "r2", b"r2")
+    for number in range(NEAR_ENTRIES + 10):
+        core._submit(b"%d" % number, None)
+    made.settle()
+    made.cut.clear()
+    made.held.add(Chosen)
+    made.pass_ms(1000)
+    assert made.members(leader) == (1,)
+    said = made.ask(leader, "add", "r2", b"r2")["say"]
+    assert said.startswith("replica 2 at r2 catches up: ")
+    made.held.clear()
+    made.until_done(leader, "add", "r2", b"r2")
+
+
+def test_learner_that_falls_behind_is_no_longer_caught_up() -> None:
+    """It may have to wait for other learners while the log grows."""
+    made, leader = group(1)
+    core = made.replicas[leader]
+    two = made.join("r2")
+    made.pass_ms(200)
+    changing = core._members._reconfiguration
+    assert changing is not None
+    assert changing.is_near(two, made.now_ms)
+    made.held.add(Chosen)
+    for number in range(NEAR_ENTRIES + 10):
+        core._submit(b"%d" % number, None)
+    made.pass_ms(PARTNER_MS + 1000)
+    assert changing.is_here(two, made.now_ms)
+    assert not changing.is_near(two, made.now_ms)
+    assert made.members(leader) == (1,)
+    made.held.clear()
+    made.pass_ms(PARTNER_MS + 1000)
+    assert made.members(leader) == (1, 2)
+
+
+def test_learner_loading_snapshot_is_not_caught_up() -> None:
+    """The snapshot may be large, and the learner acknowledges nothing until it is loaded."""
+    made, leader = group(1)
+    two = made.join("r2")
+    made.pass_ms(200)
+    changing = made.replicas[leader]._members._reconfiguration
+    assert changing is not None
+    assert changing.is_near(two, made.now_ms)
+    applied = made.replicas[two].machine.applied
+    made.replicas[leader].on_peer_message(two, Learning(applied, 1_000, 1_000_000))
+    assert changing.is_here(two, made.now_ms)
+    assert not changing.is_near(two, made.now_ms)
+
+
+def test_learner_progress_shows_total_rate_and_time_left() -> None:
+    learner = LearnerProgress(Learning(0, 0), 1000)
+    learner.heard(Learning(0, 2_000_000, 12_000_000), 2000)
+    assert learner.describe(90_000) == "fetches a snapshot: 2.0 of 12.0 MB, 2.0 MB a second, about 6 s left"
+    learner.heard(Learning(0, 12_000_000, 12_000_000), 3000)
+    assert learner.describe(90_000) == "loads a snapshot of 12.0 MB"
+    learner.heard(Learning(50_000, 0), 3100)
+    learner.heard(Learning(60_000, 0), 4000)
+    assert learner.describe(90_000) == "catches up: 60,000 of 90,000 entries, 60,000 a second, about 1 s left"
+    learner.heard(Learning(89_000, 0), 5000)
+    assert learner.describe(90_000) == "has caught up with 89,000 entries"
+    assert LearnerProgress(Learning(0, 0), 1000).describe(90_000) == "catches up: 0 of 90,000 entries, 0 a second"
+
+
+def test_new_leader_continues_pending_add() -> None:
+    """The request is in the log, so it outlives the leader that received it."""
+    made, leader = group(3)
+    made.ask(leader, "add", "r4", b"r4")
+    four = made.join("r4")
+    made.isolate(leader)
+    made.pass_ms(5000)
+    successor = made.leader()
+    assert successor != leader
+    made.pass_ms(3 * PARTNER_MS)
+    assert made.members(successor) == (1, 2, 3, four)
+
+
+@pytest.mark.parametrize("side_by_side", [True, False])
+def test_concurrent_adds_cannot_exceed_member_limit(side_by_side: bool) -> None:
+    """There was room for each request, because neither was in the log when the other arrived."""
+    made, leader = group(6)
+    for name in ("r7", "r8"):
+        query = wire.Query(1, "members.add", (name, name.encode()))
+        made.replicas[leader].on_client_message(-2, query, codec.encode(query))
+    made.settle()
+    for number in (7, 8):
+        made.start(Admission(number, made.replicas[leader].paxos.configuration, ()))
+        made.pass_ms(0 if side_by_side else 2 * ABSENT_MS)
+    made.pass_ms(2 * PARTNER_MS)
+    assert len(made.members(leader)) == 7
+    assert (
+        made.ask(leader, "add", "r8", b"r8")["say"] == "replica 8 at r8 waits: 7 members are the most: remove one first"
+    )
+
+
+@pytest.mark.parametrize("size", [2, 3, 5])
+def test_leader_hands_over_before_its_removal(size: int) -> None:
+    made, leader = group(size)
+    made.until_done(leader, "remove", f"r{leader}")
+    made.pass_ms(1000)
+    rest = tuple(number for number in range(1, size + 1) if number != leader)
+    successor = made.leader()
+    assert successor in rest
+    assert made.members(successor) == rest
+    assert made.ask(successor, "remove", str(leader))["done"], "it is so, and may be asked for again"
+
+
+@pytest.mark.parametrize("whose", ["leader", "follower", "only"])
+def test_replace_swaps_member_in_one_entry(whose: str) -> None:
+    made, leader = group(1 if whose == "only" else 3)
+    old = leader if whose != "follower" else leader % 3 + 1
+    new = made.join("new", replaces=str(old))
+    made.pass_ms(4000)
+    now = made.leader()
+    assert now != old
+    assert made.members(now) == tuple(sorted((set(range(1, new)) - {old}) | {new}))
+    assert made.replicas[now].paxos.configuration.epoch == 2
+
+
+def test_leader_does_not_hand_over_to_member_being_replaced() -> None:
+    """Otherwise the two would pass the leadership back and forth, and neither would make the change."""
+    made, leader = group(3)
+    other = leader % 3 + 1
+    made.join("a", replaces=str(leader))
+    made.join("b", replaces=str(other))
+    changing = made.replicas[leader]._members._reconfiguration
+    assert changing is not None
+    third = ({1, 2, 3} - {leader, other}).pop()
+    new = changing._with(list(made.replicas[leader].machine.roster.learners.values()))
+    assert new.keys() == {third, 4, 5}
+    assert changing.successors(new) == [third]
+    assert other in changing.successors((1, 2, 3)), "it is there"
+    made.pass_ms(6000)
+    assert made.members(made.leader()) == (third, 4, 5)
+
+
+@pytest.mark.parametrize("by", ["an operator", "another directory at its address"])
+def test_learner_with_pending_dismissal_is_not_promoted(by: str) -> None:
+    """It would exit on hearing of its removal, and leave a member that never votes."""
+    made, leader = group(3)
+    new = made.join("new")
+    made.pass_ms(PARTNER_MS - 200)
+    assert made.members(leader) == (1, 2, 3)
+    made.held = {Accept}
+    made.ask(leader, *(("remove", "new") if by == "an operator" else ("join", "new", b"another", "", 0)))
+    made.pass_ms(400)
+    assert not made.replicas[leader].paxos.changing
+    made.held = set()
+    made.pass_ms(3 * PARTNER_MS)
+    assert made.members(made.leader()) == (1, 2, 3)
+    assert made.replicas[leader].machine.roster.has_left(new)

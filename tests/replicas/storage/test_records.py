@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The encoding of one record of the log."""
+
+from __future__ import annotations
+
+from replicas.paxos.values import Ballot, Entry
+from replicas.storage.records import Doubtful, decode_all, encode_doubtful, encode_entry
+
+
+def test_decode_stops_at_record_with_any_damaged_byte() -> None:
+    entries = [Entry(slot, Ballot(1, 2), 1, b"value") for slot in (1, 2, 3)]
+    first, second, third = map(encode_entry, entries)
+    for at in range(len(second)):
+        damaged = bytearray(second)
+        damaged[at] ^= 1
+        assert list(decode_all(first + damaged + third)) == entries[:1], at
+
+
+def test_zeros_are_no_records() -> None:
+    assert list(decode_all(bytes(200))) == []
+
+
+def test_record_encoding_round_trip() -> None:
+    stored = [
+        Entry(1, Ballot(0, 0), 0, b""),
+        Entry(2**63, Ballot(2**64 - 1, 2**64 - 1), 255, b"\0" * 700),
+        Doubtful(3, 2**40),
+        Entry(4, Ballot(1, 2), 3, bytes(range(256))),
+    ]
+    encoded = [encode_doubtful(one) if isinstance(one, Doubtful) else encode_entry(one) for one in stored]
+    assert list(decode_all(b"".join(encoded))) == stored
+    assert list(decode_all(b"".join(encoded)[:-1])) == stored[:-1]
