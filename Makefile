@@ -12,6 +12,9 @@ OF_INTERPRETERS := \
     tests/dthreading/_client/process/test_interpreter.py \
     tests/dthreading/_client/naming/test_bytecode.py \
     tests/dthreading/_client/naming/test_names.py \
+    tests/dthreading/_client/naming/test_automatic_names.py \
+    tests/dthreading/_client/primitives/test_arguments.py \
+    tests/dthreading/_client/local/test_forking.py \
     tests/dthreading/_client/local/test_locks.py \
     tests/dthreading/_client/local/test_migration.py \
     tests/dthreading/_client/local/test_migration_interleavings.py \
