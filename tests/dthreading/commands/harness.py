@@ -19,9 +19,9 @@ class Result(NamedTuple):
     err: str
 
 
-def ask(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
+def ask(cluster: Cluster, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
     """Runs the command in a subprocess."""
-    return run(["-m", "dthreading.commands", *arguments], cluster.client_environment())
+    return run(["-m", "dthreading.commands", *arguments], cluster.client_environment(**variables))
 
 
 def status(address: str, **fields: object) -> dict[str, Any]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""End-to-end tests of `dthreading status`, `locks`, `delete`, `members` and `backup`."""
+"""The `dthreading` command end to end: exit codes, what all subcommands share, and their output for one busy group."""
 
 from __future__ import annotations
 
@@ -14,9 +14,10 @@ from pathlib import Path
 import pytest
 
 from dthreading.wire.auth.keys import make_keys
-from dthreading.wire.messages import Call, Close, Reply, Status
+from dthreading.wire.messages import Call, Reply, Status
 from tests.cluster import Cluster
 from tests.command_runner import run
+from tests.dthreading.commands.harness import ask
 
 
 @pytest.fixture(scope="module")
@@ -30,10 +31,6 @@ def busy() -> Iterator[Cluster]:
         waiter.say(Call(waiter.session, 0, 1, waiter.attach("Lock", "orders"), "acquire", (True, 1), True))
         assert waiter.expect(Reply).status == Status.PARKED
         yield cluster
-
-
-def ask(cluster: Cluster, *arguments: str) -> subprocess.CompletedProcess[str]:
-    return run(["-m", "dthreading.commands", *arguments], cluster.client_environment())
 
 
 def test_status_prints_one_row_per_replica(busy: Cluster) -> None:
@@ -60,36 +57,6 @@ def test_locks_as_json(busy: Cluster) -> None:
     lock = next(known for known in objects if known["name"] == "orders")
     assert [waiter["label"] for waiter in lock["waiters"]] == ["waiter\x1b[31m.py"]
     assert {known["kind"] for known in objects} == {"Lock", "Queue"}
-
-
-def test_status_names_down_replica() -> None:
-    with Cluster(3) as cluster:
-        leader = cluster.leader()
-        victim = next(node for node in cluster.nodes if node is not leader)
-        replica = victim.ask("status")["replica"]
-        victim.kill()
-        result = ask(cluster, "status")
-        assert result.returncode == 1
-        assert f"{victim.address} did not answer: Connection refused" in result.stderr
-        (row,) = [row for row in result.stdout.splitlines() if victim.address in row]
-        assert row.split()[0] == str(replica)
-        assert "unreachable" in row
-        answers = json.loads(ask(cluster, "status", "--json").stdout)["replicas"]
-        assert ["error" in answer for answer in answers] == [node is victim for node in cluster.nodes]
-        assert ask(cluster, "locks").returncode == 0
-
-
-def test_locks_reports_truncated_listing() -> None:
-    """Nobody should take the thousand that fit an answer for all that there are."""
-    with Cluster(1) as cluster, cluster.client() as client:
-        client.open(60_000)
-        client.call([client.attach("Event", f"event {number}") for number in range(1001)][-1], "is_set")
-        some = ask(cluster, "locks")
-        assert len(some.stdout.splitlines()) == 1 + 1000
-        assert "1000 objects of 1001 are listed" in some.stderr
-        named = ask(cluster, "locks", "event")
-        assert "1000 objects are listed, and no more fit an answer" in named.stderr
-        assert ask(cluster, "locks", "event 10").stderr == ""
 
 
 def test_replica_without_leader_is_reported(tmp_path: Path) -> None:
@@ -128,43 +95,6 @@ def test_idle_embedded_group_is_reported_as_not_running(tmp_path: Path) -> None:
     assert not list(tmp_path.iterdir()), "asking leaves nothing behind"
 
 
-def test_delete_reports_deleted_and_refuses_object_in_use() -> None:
-    """What it refuses is as it was; and whoever asks for a deleted object gets a new one."""
-    with Cluster(1) as cluster:
-        with cluster.client() as client:
-            client.open(60_000, label="holder.py")
-            client.call(client.attach("Lock", "held"), "acquire", True, 1)
-            client.call(client.attach("Event", "seen"), "is_set")
-            client.call(client.attach("Event", "done"), "set")
-            for name, why in ("held", "held by holder.py (session "), ("seen", "a program that runs has it"):
-                refused = ask(cluster, "delete", name)
-                assert refused.returncode == 2
-                assert "' of test is in use (" + why in refused.stderr
-            assert "held" in ask(cluster, "locks").stdout
-            forced = ask(cluster, "delete", "--force", "held")
-            assert (forced.returncode, forced.stdout) == (0, "deleted Lock 'held' of test\n")
-            client.say(Close(client.session))
-        cluster.until(lambda: not cluster.leader().ask("status")["sessions"])
-        assert ask(cluster, "delete", "done", "--namespace", "elsewhere").returncode == 2
-        assert ask(cluster, "delete", "done", "--namespace", "test").stdout == "deleted Event 'done' of test\n"
-        again = ask(cluster, "delete", "done")
-        assert again.returncode == 2
-        assert "there is no object of the name 'done'" in again.stderr
-
-
-def test_delete_of_ambiguous_name_requires_namespace() -> None:
-    """Two projects may have an object of one name."""
-    with Cluster(1) as cluster, cluster.client() as client:
-        client.open(60_000)
-        for namespace in ("shop", "mill"):
-            client.call(client.attach("Event", "orders", namespace=namespace), "set")
-        refused = ask(cluster, "delete", "orders", "--force")
-        assert refused.returncode == 2
-        assert "there are 2 objects of the name 'orders'" in refused.stderr
-        assert ask(cluster, "delete", "orders", "--force", "--namespace", "mill").returncode == 0
-        assert [known["namespace"] for known in cluster.leader().ask("locks")] == ["shop"]
-
-
 @pytest.mark.parametrize(
     "command",
     ["status", "locks", "why a", "sessions", "delete a", "backup none", "members remove 1", "objects list"],
@@ -196,20 +126,6 @@ def test_authentication_failure_is_not_reported_as_unreachable(command: str, bus
 def test_unknown_name_suggests_closest_match(command: str, said: str, busy: Cluster) -> None:
     result = ask(busy, *command.split())
     assert said in result.stdout + result.stderr
-
-
-def test_member_is_recognized_by_any_address_spelling() -> None:
-    with Cluster(3) as cluster:
-        victim = next(node for node in cluster.nodes if node is not cluster.leader())
-        victim.kill()
-        spelt = cluster.servers.replace("127.0.0.1", "localhost")
-        status = ask(cluster, "status", "--servers", spelt)
-        assert f"{victim.address} did not answer" in status.stderr
-        assert "localhost" not in status.stdout
-        removed = ask(cluster, "members", "remove", victim.address.replace("127.0.0.1", "localhost"))
-        assert removed.returncode == 0, removed.stderr
-        assert victim.address not in ask(cluster, "members", "list").stdout
-        assert ask(cluster, "members", "remove", "127.0.0.1").returncode == 2, "two are there"
 
 
 def test_backup_to_directory_creates_new_file_each_time(busy: Cluster, tmp_path: Path) -> None:

@@ -1,12 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Table output: column alignment with unusual names, and the order of rows."""
+"""Table output: column alignment with unusual names."""
 
 from __future__ import annotations
 
 import pytest
 
 from dthreading.commands.printing import print_table
-from dthreading.wire.admin.listing import by_urgency
 
 
 def test_one_long_cell_does_not_widen_column(capsys: pytest.CaptureFixture[str]) -> None:
@@ -29,13 +28,3 @@ def test_columns_align_with_wide_and_combining_characters(capsys: pytest.Capture
     print_table(("name", "held by"), [("\u9396", "x"), ("e\u0301", "x"), ("ab", "x")])
     _, *rows = capsys.readouterr().out.splitlines()
     assert rows == ["\u9396    x", "e\u0301     x", "ab    x"]
-
-
-def test_by_urgency_sorts_awaited_then_held_then_idle() -> None:
-    """Then what is held: the rest may be thousands."""
-    young, old = {"for_s": 1}, {"for_s": 60}
-    idle, held, fresh, short, long = (
-        {"kind": "Lock", "holders": holders, "waiters": waiters, "waiting": len(waiters)}
-        for holders, waiters in (([], []), ([old], []), ([old], [young]), ([old], [old]), ([], [young] * 9))
-    )
-    assert by_urgency([idle, held, fresh, short, long]) == [long, short, fresh, held, idle]

@@ -7,19 +7,11 @@ import subprocess
 import sys
 import tomllib
 
-import pytest
-
 from dthreading._client.settings import config
 from dthreading.commands.cli import main
-from tests.client_files import host_in, write
+from tests.client_files import write
 from tests.cluster import ROOT
 from tests.system.programs import end_embedded
-
-
-@pytest.fixture
-def host(tmp_path):
-    with host_in(tmp_path) as made:
-        yield made
 
 
 def test_use_writes_what_a_program_without_variables_needs(host, monkeypatch, tmp_path):

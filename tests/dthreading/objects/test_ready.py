@@ -12,12 +12,10 @@ import numpy as np
 import pytest
 
 from dthreading.errors import ObjectMismatch
-from dthreading.objects import items, named, ready_released, reset, within
-from dthreading.objects.bundling.bundler import plain_class
+from dthreading.objects import items, named, reset, within
 from dthreading.objects.ready import Claim, Config, Counter, Election, JobManager, Log, Members, RateLimiter, Stack
 from dthreading.testing import local
 from dthreading.testing.local.local_group import LocalGroup
-from dthreading.wire.classes import marks
 
 
 @pytest.fixture
@@ -137,21 +135,6 @@ def test_deliveries_are_counted_for_each_job_when_workers_die(group: LocalGroup)
 def test_invalid_max_deliveries_raises(most: Any) -> None:
     with pytest.raises(ValueError, match="max_deliveries must be a positive integer"):
         JobManager(max_deliveries=most).put(1)
-
-
-def test_job_manager_takes_over_released_state(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(marks.present, "caller", "1")
-    old = ready_released.JobManager()
-    old.put("bad")
-    old.put("a")
-    old.take()
-    new = object.__new__(plain_class(JobManager))
-    vars(new).update(vars(old))
-    order = []
-    for _ in range(3):
-        new._gone("1")
-        order.append(new.take()[1])
-    assert (order, new.failed()) == (["bad", "bad", "a"], [])
 
 
 # --- Claim

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Fixtures: `tell` builds a history call by call; `outside` gives nested pytest runs a clean environment."""
+"""Fixtures: `history_of` builds a history call by call; `outside` gives nested pytest runs a clean environment."""
 
 from __future__ import annotations
 
@@ -12,48 +12,48 @@ from dthreading.testing.history import History
 from dthreading.testing.history.recorded import Call
 
 
-class Story:
-    """A history told in order. `a = story("A", "acquire")` begins a call; `story.done(a, True)` ends it."""
+class ScriptedHistory(History):
+    """The history of one object, named "it", which a test writes call by call."""
 
     def __init__(self, kind: str, *arguments: object) -> None:
-        self.history = History()
-        self.history.declare("it", kind, *arguments)
+        super().__init__()
+        self.declare("it", kind, *arguments)
 
-    def __call__(self, process: str, operation: str, *arguments: object, object: str = "it", thread: str = "") -> Call:
-        return self.history.invoke(process, object, operation, arguments, thread=thread)
+    def begin(self, process: str, operation: str, *arguments: object, object: str = "it", thread: str = "") -> Call:
+        """Begins a call, which `returned` or `raised` ends."""
+        return self.invoke(process, object, operation, arguments, thread=thread)
 
-    def done(self, call: Call, value: object = None) -> None:
-        self.history.returned(call, value)
-
-    def failed(self, call: Call, error: str) -> None:
-        self.history.raised(call, error)
-
-    def one(self, process: str, operation: str, *arguments: object, gives: object = None, raises: str = "") -> None:
-        """A call that overlaps none that is told after it."""
-        call = self(process, operation, *arguments)
+    def call(self, process: str, operation: str, *arguments: object, gives: object = None, raises: str = "") -> None:
+        """Records a whole call, which overlaps no later one."""
+        call = self.begin(process, operation, *arguments)
         if raises:
-            self.failed(call, raises)
+            self.raised(call, raises)
         else:
-            self.done(call, gives)
+            self.returned(call, gives)
 
-    def holds(self, **how: bool) -> bool:
-        """The outcome."""
+    def fill(self, *items: object) -> None:
+        """Records that process P puts these items."""
+        for item in items:
+            self.call("P", "put", item)
+
+    def is_valid(self, **options: bool) -> bool:
+        """Whether `check` passes."""
         try:
-            self.history.check(**how)
+            self.check(**options)
         except AssertionError:
             return False
         return True
 
 
 @pytest.fixture
-def tell() -> Callable[..., Story]:
-    """`tell("Queue", 5)` begins a story of a queue."""
-    return Story
+def history_of() -> Callable[..., ScriptedHistory]:
+    """`history_of("Queue", 5)` is the empty history of such a queue."""
+    return ScriptedHistory
 
 
 @pytest.fixture
 def outside(monkeypatch: pytest.MonkeyPatch, pytester: pytest.Pytester) -> None:
-    """As a user's shell: this run of pytest is none of theirs."""
+    """Removes this run's variables, so that a nested run starts as from a user's shell."""
     for name in [name for name in os.environ if name.startswith(("PYTEST_", "DTHREADING_"))]:
         monkeypatch.delenv(name)
     pytester.makeini("[pytest]\naddopts = -p no:cacheprovider")

@@ -6,9 +6,6 @@ import datetime as dt
 import enum
 import functools
 import math
-import pickle
-import sys
-import threading
 from typing import NamedTuple
 
 import pytest
@@ -24,13 +21,6 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 
 class Colour(enum.IntEnum):
     RED = 1
-
-
-class Missing(enum.Enum):
-    """Sentinels as many write them."""
-
-    TOKEN = object()
-    OTHER = threading.Thread()
 
 
 class Text(str):
@@ -120,12 +110,6 @@ def test_nan_round_trips():
     assert math.isnan(decode_item(encode_item([math.nan]))[0])
 
 
-@pytest.mark.parametrize("item", [*Missing, [Missing.TOKEN, {"stop": Missing.TOKEN}]])
-def test_enum_member_round_trips_with_any_value(item):
-    """Pickle sends the value, and a copy of many is equal to none."""
-    assert decode_item(encode_item(item)) == item
-
-
 def test_oversized_item_error_names_limit(monkeypatch):
     monkeypatch.setattr(values, "LARGE_ITEM_BYTES_MAX", 10)
     with pytest.raises(LimitExceeded, match="LARGE_ITEM_BYTES_MAX"):
@@ -135,30 +119,6 @@ def test_oversized_item_error_names_limit(monkeypatch):
 def test_unknown_encoding_raises():
     with pytest.raises(TypeError, match="newer version"):
         decode_item(b"?")
-
-
-def test_pickle_protocol_is_5():
-    """A queue is shared by programs on different versions."""
-    assert encode_item({1})[1:3] == b"\x80\x05"
-    assert pickle.HIGHEST_PROTOCOL >= 5
-
-
-def test_legacy_sentinel_does_not_import_script(tmp_path, monkeypatch):
-    """It is that of a module which is loaded here, or of an installed one; any other may be the program of its
-    sender.
-    """
-    call = b"\x80\x05cdthreading.wire.values\n_global_named\n(V%s\nV%s\ntR."
-    (tmp_path / "somebodys_script.py").write_text("STOP = object()")
-    monkeypatch.syspath_prepend(tmp_path)
-    with pytest.raises(TypeError, match=r"knows as somebodys_script\.STOP"):
-        decode_item(PICKLED + call % (b"somebodys_script", b"STOP"))
-    assert "somebodys_script" not in sys.modules
-    monkeypatch.delitem(sys.modules, "sched", raising=False)
-    assert decode_item(PICKLED + call % (b"sched", b"_sentinel")) is sys.modules["sched"]._sentinel
-    import somebodys_script
-
-    assert decode_item(PICKLED + call % (b"somebodys_script", b"STOP")) is somebodys_script.STOP
-    monkeypatch.delitem(sys.modules, "somebodys_script")
 
 
 @settings(deadline=None)

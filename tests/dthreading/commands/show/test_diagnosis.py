@@ -3,13 +3,9 @@
 
 from __future__ import annotations
 
-import shutil
-import subprocess
 from typing import Any
 
-from dthreading.commands.show.diagnosis import problems
-from tests.cluster import Cluster
-from tests.command_runner import run
+from dthreading.commands.show.diagnosis import problems, upgrade_warning
 
 NOW_S = 1_800_000_000.0
 
@@ -95,34 +91,15 @@ def test_broken_object_is_reported() -> None:
     assert line.startswith("1 object is broken, by an error of ours: `dthreading locks` shows")
 
 
-def status(cluster: Cluster, *addresses: str) -> subprocess.CompletedProcess[str]:
-    servers = {"DTHREADING_SERVERS": ",".join(addresses)} if addresses else {}
-    return run(["-m", "dthreading.commands", "status"], cluster.client_environment(**servers))
+def test_upgrade_warning_is_empty_when_members_have_one_version() -> None:
+    silent = {"address": "c:1", "member": True, "error": "timed out"}
+    assert upgrade_warning([member("a:1", machine_version=4), member("b:1", machine_version=4), silent]) == ""
+    assert upgrade_warning([]) == ""
 
 
-def test_status_reports_deleted_data_directory() -> None:
-    with Cluster(1) as cluster:
-        (node,) = cluster.nodes
-        assert status(cluster).returncode == 0
-        shutil.rmtree(node.data)
-        done = status(cluster)
-        assert done.returncode == 1
-        assert f"{node.address} runs without its data directory, {node.data}" in done.stderr
-
-
-def test_status_reports_mismatched_member_lists() -> None:
-    """They run, each is well, and they wait for ever."""
-    cluster = Cluster(3)
-    try:
-        one, two, three = cluster.nodes
-        one.start()
-        cluster.terms.formed_with = ",".join(node.address for node in (one, three, two))
-        two.start()
-        done = status(cluster, one.address, two.address)
-        assert done.returncode == 1
-        first, second = (",".join(node.address for node in order) for order in ((one, two, three), (one, three, two)))
-        assert "no group can be formed, since --cluster is not the same everywhere: " in done.stderr
-        assert f"{one.address} with {first}; {two.address} with {second}" in done.stderr
-        assert f"{one.address} is in no group yet: it has no link to " in done.stderr
-    finally:
-        cluster.close()
+def test_upgrade_warning_counts_waiting_calls_and_is_no_problem() -> None:
+    answers = [member("a:1", machine_version=4, waiting_for_upgrade=3), member("b:1", machine_version=2), member("c:1")]
+    assert upgrade_warning(answers) == (
+        "an upgrade is in progress: 3 calls of replicated classes wait until it is finished. Upgrade b:1 and c:1"
+    )
+    assert told(*answers) == []

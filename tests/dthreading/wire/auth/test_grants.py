@@ -11,7 +11,7 @@ from dthreading.errors import NotAllowed, NotAuthenticated, ProtocolError
 from dthreading.wire.auth.grants import Grant, key_of
 from dthreading.wire.auth.handshake import Acceptor, Binding, Connector, refusal
 from dthreading.wire.auth.keys import Key, Keys, read_keys
-from dthreading.wire.auth.rights import Rights, covers
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import BoundChallenge, Proof, Rejected, Role
 
 SECRET, OTHER = b"s" * 32, b"o" * 32
@@ -112,20 +112,3 @@ def test_invalid_grant_text_raises_protocol_error(text: str) -> None:
     """What a newer version says of it might be a limit, so an unknown word is no grant either."""
     with pytest.raises(ProtocolError):
         Grant.parse(text)
-
-
-@pytest.mark.parametrize(
-    ("pattern", "yes", "no"),
-    [
-        ("orders", ["orders"], ["orders2", "order", ""]),
-        ("orders*", ["orders", "orders-2"], ["order", "xorders"]),
-        ("*", ["", "anything"], []),
-        ("", [""], ["x"]),
-        ("a*a", ["aa", "aba"], ["a"]),
-        ("a*b*c", ["abc", "a-b-c", "abbc"], ["acb", "ab", "acbd"]),
-        ("[a]?", ["[a]?"], ["a", "ab"]),
-    ],
-)
-def test_star_is_only_wildcard_in_namespace_pattern(pattern: str, yes: list[str], no: list[str]) -> None:
-    assert all(covers(pattern, namespace) for namespace in yes)
-    assert not any(covers(pattern, namespace) for namespace in no)

@@ -1,0 +1,128 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The models of Semaphore, Event and Barrier reject invalid histories and accept valid ones, as in test_locks.py."""
+
+from __future__ import annotations
+
+import pytest
+
+
+@pytest.mark.parametrize("permits", [1, 2])
+def test_semaphore_grants_at_most_its_permits(history_of, permits):
+    history = history_of("Semaphore", permits)
+    history.call("A", "acquire", gives=True)
+    history.call("B", "acquire", gives=True)
+    assert history.is_valid() is (permits == 2)
+
+
+@pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
+def test_bounded_semaphore_rejects_extra_release(history_of, kind):
+    history = history_of(kind, 1)
+    history.call("A", "release")
+    assert history.is_valid() is (kind == "Semaphore")
+
+
+def test_semaphore_try_acquire_succeeds_with_free_permit(history_of):
+    history = history_of("Semaphore", 1)
+    history.call("A", "acquire", False, gives=False)
+    assert not history.is_valid()
+
+
+@pytest.mark.parametrize("counts", [True, False])
+def test_semaphore_permits_return_on_session_loss_unless_used_as_counter(history_of, counts):
+    history = history_of("Semaphore", 1)
+    if counts:
+        history.call("B", "release")
+        history.call("B", "acquire", gives=True)
+    history.call("A", "acquire", gives=True)
+    history.session_lost("A")
+    history.call("B", "acquire", gives=True)
+    assert history.is_valid() is not counts
+
+
+@pytest.mark.parametrize("unused", [True, False])
+def test_unused_semaphore_stops_acting_as_counter(history_of, unused):
+    """It is back at its beginning and dropped, and the next one to come makes it anew."""
+    history = history_of("BoundedSemaphore", 1)
+    history.call("A", "acquire", gives=True)
+    history.call("B", "release")
+    if unused:
+        history.session_lost("A")
+        history.session_lost("B")
+    history.call("C", "acquire", gives=True)
+    history.session_lost("C")
+    history.call("D", "acquire", gives=True)
+    assert history.is_valid() is unused
+
+
+@pytest.mark.parametrize("seen", [True, False])
+def test_event_is_set_is_never_stale(history_of, seen):
+    history = history_of("Event")
+    history.call("A", "set")
+    history.call("B", "is_set", gives=seen)
+    assert history.is_valid() is seen
+
+
+@pytest.mark.parametrize("begun", ["before", "between", "after"])
+def test_event_wait_succeeds_only_if_set_during_call(history_of, begun):
+    history = history_of("Event")
+    waiting = history.begin("B", "wait", None) if begun == "before" else None
+    history.call("A", "set")
+    waiting = waiting or (history.begin("B", "wait", None) if begun == "between" else None)
+    history.call("A", "clear")
+    waiting = waiting or history.begin("B", "wait", None)
+    history.returned(waiting, True)
+    assert history.is_valid() is (begun != "after")
+
+
+def test_event_wait_times_out_only_if_clear_during_call(history_of):
+    history = history_of("Event")
+    history.call("A", "set")
+    history.call("B", "wait", 0.1, gives=False)
+    assert not history.is_valid()
+
+
+@pytest.mark.parametrize("came", [1, 2])
+def test_barrier_wait_needs_all_parties(history_of, came):
+    history = history_of("Barrier", 2)
+    waits = [history.begin(process, "wait", None) for process in "AB"[:came]]
+    history.returned(waits[0], 0)
+    assert history.is_valid() is (came == 2)
+
+
+@pytest.mark.parametrize("indices", [(0, 1), (1, 0), (0, 0), (1, 1), (1, 2)])
+def test_barrier_indices_are_unique(history_of, indices):
+    history = history_of("Barrier", 2)
+    waits = [history.begin(process, "wait", None) for process in "AB"]
+    for waiting, index in zip(waits, indices, strict=True):
+        history.returned(waiting, index)
+    assert history.is_valid() is (sorted(indices) == [0, 1])
+
+
+@pytest.mark.parametrize("why", ["abort", "reset", "timeout", "lost", ""])
+def test_barrier_breaks_only_with_a_cause(history_of, why):
+    history = history_of("Barrier", 3)
+    waits = [history.begin("A", "wait", None), history.begin("B", "wait", 0.1 if why == "timeout" else None)]
+    match why:
+        case "abort" | "reset":
+            history.call("C", why)
+        case "timeout":
+            history.raised(waits[1], "BrokenBarrierError")
+        case "lost":
+            history.lost(waits[1])
+    history.raised(waits[0], "BrokenBarrierError")
+    assert history.is_valid() is bool(why)
+    history.call("C", "broken", gives=why != "reset")
+    assert history.is_valid() is bool(why)
+
+
+def test_barrier_breaks_when_action_raises(history_of):
+    history = history_of("Barrier", 2, True)
+    waits = [history.begin(process, "wait", None) for process in "AB"]
+    history.raised(waits[1], "ZeroDivisionError")
+    history.raised(waits[0], "BrokenBarrierError")
+    assert history.is_valid()
+    history = history_of("Barrier", 2, True)
+    waits = [history.begin(process, "wait", None) for process in "AB"]
+    history.raised(waits[1], "ZeroDivisionError")
+    history.returned(waits[0], 0)
+    assert not history.is_valid()

@@ -1,0 +1,40 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which simulated process a thread acts as."""
+
+from __future__ import annotations
+
+import pytest
+
+import dthreading
+import dthreading.queue
+from dthreading.testing import local
+
+
+@pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
+def test_fence_is_none_for_client_that_does_not_hold_lock(kind: type) -> None:
+    with local.group() as group:
+        lock = kind(name="orders")
+        with group.client("holder") as holder:
+            lock.acquire()
+            fence = lock.fence
+        with group.client("another"):
+            assert lock.fence is None
+        with holder:
+            assert lock.fence == fence
+
+
+def test_client_can_release_what_another_client_acquired() -> None:
+    """It knows nothing of the other one's hold or permit, so it has lost none."""
+    with local.group() as group:
+        lock, permits = dthreading.Lock(name="signal"), dthreading.BoundedSemaphore(1, name="permits")
+        with group.client("taker") as taker:
+            lock.acquire()
+            permits.acquire()
+        with group.client("another"):
+            lock.release()
+            assert not lock.locked()
+            group.lose(taker)
+            with pytest.raises(ValueError, match="too many times"):
+                permits.release()
+        with taker, pytest.raises(dthreading.LockLost):
+            permits.release()

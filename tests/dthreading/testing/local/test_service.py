@@ -1,0 +1,19 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The session of an in-process client: the order of its calls, and what happens when it ends."""
+
+from __future__ import annotations
+
+from dthreading._client.session.calls import ACQUIRE, READ
+from dthreading.testing import local
+from tests.call_helpers import target
+
+
+def test_call_does_not_overtake_first_call_or_undo_of_another_client() -> None:
+    with local.group() as group:
+        lock = target()
+        for _ in range(50):
+            client = group.client("taker")
+            call = client.begin(lock, "acquire", (True, 1), ACQUIRE)
+            assert group.own.call(lock, "locked", (), READ).value
+            client.leave(call)
+            assert not group.own.call(lock, "locked", (), READ).value

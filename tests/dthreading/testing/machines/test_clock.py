@@ -1,0 +1,27 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The wall clock of a machine, which a test can shift."""
+
+from __future__ import annotations
+
+import re
+import time
+
+import pytest
+
+from dthreading.testing.machines import Machines
+from tests.dthreading.testing.machines.conftest import with_clocks
+
+
+def test_clock_jump_affects_running_program(machines: Machines) -> None:
+    web = with_clocks(machines, "web")
+    text = "import datetime, time\nwhile input() or True: time.sleep(0.001); print(datetime.datetime.now().timestamp())"
+    program = web.start("python", "-c", text)
+    for jump, days in ((0, 0), (10, 10), (-30, -20)):
+        web.move_clock(jump * 86400)
+        program.send()
+        assert round((float(program.wait_for(".")) - time.time()) / 86400) == days
+    with machines.nemesis("clock"):
+        pass
+    assert len(re.findall("has its clock moved", machines.story())) >= 5, "there, and back"
+    with pytest.raises(ValueError, match="clocks=True"):
+        machines("other").move_clock(1)

@@ -1,0 +1,97 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The nemesis that pauses, kills and cuts off programs while they hold a lock."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+
+import pytest
+
+from dthreading.testing import NotHere
+from dthreading.testing.groups import Group
+from dthreading.testing.machines import Machines, hosts
+from tests.dthreading.testing.machines.conftest import with_clocks
+from tests.pytest_runs import require_machines
+from tests.system.programs import until
+
+HOLDS = """
+import contextlib, time, dthreading
+lock = dthreading.Lock(name="orders")
+while True:
+    with contextlib.suppress(dthreading.LockLost), lock:
+        print("has it")
+        while lock.fence:
+            time.sleep(0.05)
+    print("lost it")
+"""
+
+
+@pytest.fixture(scope="module")
+def group() -> Iterator[Group]:
+    with Group(1) as made:
+        yield made
+
+
+@pytest.fixture
+def machines(group: Group, request: pytest.FixtureRequest) -> Iterator[Machines]:
+    with Machines(group.environment(DTHREADING_NAMESPACE=request.node.name)) as made:
+        yield made
+
+
+@pytest.mark.parametrize("kind", ["pause", "cut", "kill"])
+def test_nemesis_makes_chosen_victim_lose_its_lock(machines: Machines, kind: str) -> None:
+    if kind == "cut":
+        require_machines()
+    victim = machines("victim").start("python", "-c", HOLDS)
+    victim.wait_for("has it")
+    rival = machines("rival").start("python", "-c", HOLDS)
+    until(lambda: any(row["waits"] for row in machines._sessions()))
+    with machines.nemesis(kind, on="victim", lasts=0) as nemesis:
+        nemesis.wait()
+    rival.wait_for("has it")
+    if kind != "kill":
+        victim.wait_for("lost it")
+    assert len(victim.pids) > 1 or kind != "kill"
+    assert victim.running
+    assert re.search(r"victim is (paused|killed|cut off from the group) while it holds ", str(nemesis))
+    assert "rival" not in str(nemesis)
+    machines.check()
+
+
+def test_pause_nemesis_ends_despite_grace_period(machines: Machines) -> None:
+    machines("alone").start("python", "-c", HOLDS).wait_for("has it")
+    with machines.nemesis("pause", lasts=0) as nemesis:
+        nemesis.wait()
+    assert re.search("is paused\n.* has no lease any more\n.* goes on", machines.story())
+
+
+def test_nemesis_is_deterministic_for_a_seed(machines: Machines) -> None:
+    for machine in with_clocks(machines, "a", "b", "c"):
+        machine.start("sleep", "3600")
+    told = []
+    for _ in range(2):
+        with machines.nemesis("clock", every=0.001, seed=7) as nemesis:
+            nemesis.wait(strikes=10)
+        told.append([line.partition(" s  ")[2] for line in str(nemesis).splitlines()[1:11]])
+    assert told[0] == told[1]
+    assert len(set(told[0])) > 3
+
+
+def test_nemesis_without_victim_fails(machines: Machines) -> None:
+    with pytest.raises(AssertionError, match="struck nothing"), machines.nemesis("kill"):
+        pass
+    with pytest.raises(ValueError, match="no machine 'mars'"):
+        machines.nemesis("kill", on=["mars"])
+
+
+def test_without_namespaces_only_link_faults_are_unavailable(group: Group, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(hosts, "missing", lambda: "this is a Mac")
+    with Machines(group.environment()) as machines:
+        web = machines("web")
+        web.start("python", "-c", HOLDS).wait_for("has it")
+        web.kill()
+        for touches_a_link in (web.cut, lambda: machines.nemesis("cut")):
+            with pytest.raises(NotHere, match="this is a Mac"):
+                touches_a_link()
+        assert machines.story().startswith("all machines share this host's network: this is a Mac")

@@ -1,0 +1,54 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A program on a machine: its input, output and exit status, and its child processes."""
+
+from __future__ import annotations
+
+import signal
+import sys
+
+import pytest
+
+from dthreading._system.processes import find
+from dthreading.testing.machines import Machines
+from tests.system.programs import until
+
+ECHO = "import sys\nprint('ready')\nfor line in sys.stdin: print('heard', line.strip())"
+
+
+def test_program_send_wait_for_and_stop(machines: Machines) -> None:
+    echo = machines("web").start("python", "-c", ECHO)
+    for word in ("one", "two"):
+        echo.send(word)
+    assert [echo.wait_for("heard"), echo.wait_for("heard")] == ["heard one", "heard two"]
+    assert echo.stop() == -signal.SIGTERM
+    assert echo.stdout == "ready\nheard one\nheard two\n"
+    with pytest.raises(AssertionError, match="web has ended with status -15 and not said 'heard'"):
+        echo.wait_for("heard")
+    with pytest.raises(ProcessLookupError, match="nothing was struck"):
+        echo.kill()
+    echo.restart()
+    echo.wait_for("ready")
+    machines.check()
+
+
+def test_unnoticed_program_failure_is_reported(machines: Machines) -> None:
+    program = machines("web").start("python", "-m", "no_such_shop")
+    until(lambda: not program.running)
+    with pytest.raises(AssertionError, match=r"(?s)web has ended with status 1.*No module named no_such_shop"):
+        machines.check()
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
+def test_child_processes_end_with_program_or_killed_test(machines: Machines) -> None:
+    text = """
+import time
+from dthreading.testing.machines import Machines
+print(Machines()("inner").start("sh", "-c", "sleep 3600 & echo $!; wait").wait_for(""))
+time.sleep(3600)
+"""
+    web = machines("web")
+    for command in (("sh", "-c", "sleep 3600 & echo $!; wait"), ("python", "-c", text)):
+        child = int(web.start(*command).wait_for(""))
+        assert find(child)
+        web.kill()
+        until(lambda: not find(child))

@@ -1,0 +1,77 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Workers that all run the same tests (`--dist=each`): which test each is in, and which have left it."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.pytest_runs import run
+
+pytest_plugins = ["pytester"]
+pytestmark = pytest.mark.usefixtures("outside")
+
+
+TOGETHER = """
+def test_meet(worker_barrier, dthreading_group):
+    together = dthreading.Semaphore(0, name="together")
+    worker_barrier.wait()
+    if os.environ["PYTEST_XDIST_WORKER"] == "gw0":
+        dthreading_group.restart("r1")
+        together.release()
+    else:
+        together.acquire()
+    worker_barrier.wait()
+"""
+
+
+def test_workers_run_same_test_together(pytester: pytest.Pytester) -> None:
+    """A mistake in it is one of all, though one of them alone has the nemesis."""
+    mistaken = '\n@pytest.mark.nemesis("kill-leeder")\ndef test_mistaken(): pass\n'
+    said = run(pytester, TOGETHER + mistaken, "--dthreading=1", "--dist=each", "--tx=2*popen", passed=2, failed=2)
+    assert "which nemesis? kill-leeder is not among kill-leader, " in said
+
+
+FAILING = """
+first = os.environ.get("PYTEST_XDIST_WORKER") == "gw0"
+
+@pytest.fixture
+def broken():
+    assert not first
+
+def test_fails(worker_barrier):
+    assert not first
+    worker_barrier.wait()
+
+def test_has_a_broken_fixture(broken, worker_barrier):
+    worker_barrier.wait()
+
+@pytest.mark.skipif(first, reason="not here")
+def test_is_skipped(worker_barrier):
+    worker_barrier.wait()
+
+def test_was_to_set_an_event():
+    assert not first
+    dthreading.Event(name="done").wait()
+
+def test_is_slower_on_one(dthreading_group):
+    pass
+
+def test_meets_all_the_same(worker_barrier, dthreading_group):
+    worker_barrier.wait()
+
+def test_dies(worker_barrier):
+    if first:
+        os._exit(1)
+    worker_barrier.wait()
+"""
+
+
+def test_failed_worker_breaks_barrier_for_waiting_workers(pytester: pytest.Pytester) -> None:
+    said = run(
+        pytester, FAILING, "--dthreading=1", "--dist=each", "--tx=2*popen", passed=4, failed=8, errors=1, skipped=1
+    )
+    assert "BrokenBarrierError: this test waits for Barrier worker_barrier, and the worker gw0 has failed it" in said
+    assert "this test waits for Event done, and the worker gw0 has failed it" in said
+    assert "the worker gw0 has left it" in said
+    assert "the worker gw0 has died in it" in said
+    assert "dthreading/_client" not in said, "our frames are hidden"

@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the plugin adds to pytest's report, and that a run in which no test ran fails."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.pytest_runs import run
+
+pytest_plugins = ["pytester"]
+pytestmark = pytest.mark.usefixtures("outside")
+
+
+@pytest.mark.parametrize("fault", ["partition-leader", "replace-member"])
+def test_run_fails_when_requested_faults_are_unavailable(pytester: pytest.Pytester, fault: str) -> None:
+    """Whichever of them chance would choose first."""
+    text = f"@pytest.mark.nemesis('pause', {fault!r})\ndef test_it(): pass"
+    assert "no test has run" in run(pytester, text, "--dthreading=1", status=1, skipped=1)
+
+
+SLOW_TO_SPEAK = """
+from dthreading.testing.machines import real_hosts
+say = real_hosts._send
+real_hosts._send = lambda process, line: (process.wait(), say(process, line))
+"""
+
+
+def test_run_fails_when_ssh_host_is_unreachable(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its ssh has ended before a word is said to it."""
+    pytester.makeconftest(SLOW_TO_SPEAK)
+    pytester.makefile("", ssh="#!/bin/sh\nexit 255").chmod(0o755)
+    monkeypatch.setenv("PATH", str(pytester.path), prepend=":")
+    pytester.makefile(".toml", hosts='[a]\nssh = "a.invalid"\naddress = "127.0.0.1"')
+    said = run(pytester, "def test_it(): pass", "--dthreading=1", "--machines=hosts.toml", status=1, skipped=1)
+    assert "1 skipped, since a cannot be used" in said
+
+
+def test_unavailable_machines_skip_tests_and_fail_run(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PATH", str(pytester.path))  # has no nsenter
+    said = run(pytester, "def test_it():\n    raise RuntimeError", "--machines=2", status=1, skipped=1)
+    assert "dthreading: 1 skipped, since machines in namespaces need " in said

@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Pickled items: sentinels, members of enums, and classes of the sender's own program."""
+
+import enum
+import pickle
+import sys
+import threading
+
+import pytest
+
+from dthreading.wire.values import PICKLED, decode_item, encode_item
+
+
+class Missing(enum.Enum):
+    """Sentinels as many write them."""
+
+    TOKEN = object()
+    OTHER = threading.Thread()
+
+
+@pytest.mark.parametrize("item", [*Missing, [Missing.TOKEN, {"stop": Missing.TOKEN}]])
+def test_enum_member_round_trips_with_any_value(item):
+    """Pickle sends the value, and a copy of many is equal to none."""
+    assert decode_item(encode_item(item)) == item
+
+
+def test_legacy_sentinel_does_not_import_script(tmp_path, monkeypatch):
+    """It is that of a module which is loaded here, or of an installed one; any other may be the program of its
+    sender.
+    """
+    call = b"\x80\x05cdthreading.wire.values\n_global_named\n(V%s\nV%s\ntR."
+    (tmp_path / "somebodys_script.py").write_text("STOP = object()")
+    monkeypatch.syspath_prepend(tmp_path)
+    with pytest.raises(TypeError, match=r"knows as somebodys_script\.STOP"):
+        decode_item(PICKLED + call % (b"somebodys_script", b"STOP"))
+    assert "somebodys_script" not in sys.modules
+    monkeypatch.delitem(sys.modules, "sched", raising=False)
+    assert decode_item(PICKLED + call % (b"sched", b"_sentinel")) is sys.modules["sched"]._sentinel
+    import somebodys_script
+
+    assert decode_item(PICKLED + call % (b"somebodys_script", b"STOP")) is somebodys_script.STOP
+    monkeypatch.delitem(sys.modules, "somebodys_script")
+
+
+def test_pickle_protocol_is_5():
+    """A queue is shared by programs on different versions."""
+    assert encode_item({1})[1:3] == b"\x80\x05"
+    assert pickle.HIGHEST_PROTOCOL >= 5
