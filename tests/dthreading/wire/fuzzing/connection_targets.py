@@ -114,10 +114,10 @@ class _House:
     def turn(self) -> None:
         """What the replica has to say leaves."""
         self.group.take(1)
-        for connection, messages in self.group.said.items():
+        for connection, messages in self.group.received.items():
             for message in messages:
                 self.clients.send(connection, message)
-        self.group.said.clear()
+        self.group.received.clear()
         for connection, reason in self.group.disconnected.items():
             self.clients.disconnect(connection, reason)
         self.group.disconnected.clear()

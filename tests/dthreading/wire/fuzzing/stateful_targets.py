@@ -62,7 +62,7 @@ class _Crowd:
         self.leader = self.group.leader()
         self.home = rng.choice(list(self.group.replicas))
         self.session = self.group.open(self.home, HONEST)
-        self.group.say(self.home, HONEST, wire.Attach(self.session, 1, "honest", "mine", "Lock", (), 0, True))
+        self.group.send(self.home, HONEST, wire.Attach(self.session, 1, "honest", "mine", "Lock", (), 0, True))
         self.calls = 0
         self.next_connection = HONEST + 1
         self.connections: dict[int, int] = {}
@@ -72,7 +72,7 @@ class _Crowd:
 
     def honest_call(self, operation: str, *arguments: Any) -> Any:
         self.calls += 1
-        self.group.say(self.home, HONEST, wire.Call(self.session, 0, self.calls, 1, operation, arguments, False))
+        self.group.send(self.home, HONEST, wire.Call(self.session, 0, self.calls, 1, operation, arguments, False))
         for _ in range(100):
             replies = [reply for reply in self.group.replies(HONEST) if reply.number == self.calls]
             if replies:
@@ -110,7 +110,7 @@ class _Crowd:
         except ProtocolError:
             self.gone(connection)
         if rng.random() < 0.5:
-            self.group.settle()
+            self.group.deliver_all()
             self.listen()
 
     def gone(self, connection: int) -> None:
@@ -120,7 +120,7 @@ class _Crowd:
         for connection in list(self.connections):
             if connection in self.group.disconnected:
                 self.gone(connection)
-        for connection, said in self.group.said.items():
+        for connection, said in self.group.received.items():
             for message in said:
                 assert len(codec.encode(message)) <= limits.FRAME_BYTES_MAX
                 if isinstance(message, wire.Opened):
@@ -228,10 +228,10 @@ def operators(rng: random.Random) -> int:
             group.replicas[home].client_gone(100 + number)
         else:
             asked[100 + number] = home
-        group.settle()
+        group.deliver_all()
         if rng.random() < 0.2:
             group.pass_ms(rng.choice((20, 200)))
-        for said in group.said.values():
+        for said in group.received.values():
             assert all(len(codec.encode(message)) <= limits.FRAME_BYTES_MAX for message in said)
         if asked and rng.random() < 0.3:
             connection, home = asked.popitem()
@@ -268,7 +268,7 @@ def replicas(rng: random.Random) -> int:
             continue  # the shell's Formation hears those: see `formation`
         try:
             group.replicas[target].on_peer_message(source, heard)
-            group.settle()
+            group.deliver_all()
             if rng.random() < 0.3:
                 group.pass_ms(rng.choice((20, 200, 1500)))
         except AssertionError:

@@ -94,9 +94,9 @@ def test_error_reply_truncates_long_names(known: bool) -> None:
     if known:
         group.attach(leader, 7, session)
     endless = "\0" * 1_000_000
-    group.say(leader, 7, wire.Call(session, 0, 1, 1, endless, (), False))
-    group.say(leader, 7, wire.Attach(session, 2, "test", "x", endless, (), 0, True))
-    group.say(leader, 7, wire.Call(session, 0, 2, 2, "acquire", (True, 1), False))
+    group.send(leader, 7, wire.Call(session, 0, 1, 1, endless, (), False))
+    group.send(leader, 7, wire.Attach(session, 2, "test", "x", endless, (), 0, True))
+    group.send(leader, 7, wire.Call(session, 0, 2, 2, "acquire", (True, 1), False))
     replies = group.replies(7)
     assert [reply.status for reply in replies] == [wire.Status.ERROR] * 2
     assert max(len(codec.encode(reply)) for reply in replies) < 2_000
@@ -111,7 +111,7 @@ def test_call_with_huge_handle_does_not_break_replicas() -> None:
     with pytest.raises(ProtocolError):
         codec.decode(codec.encode(call))
     group.replicas[leader]._submit(codec.encode(call), 7)
-    group.settle()
+    group.deliver_all()
     group.pass_ms(1000)
     assert len({replica.machine.digest for replica in group.replicas.values()}) == 1
 
@@ -125,10 +125,10 @@ def test_messages_after_resume_with_wrong_nonce_are_ignored() -> None:
     thief = group.replicas[leader]
     for message in (wire.Resume(session, b"a guess"), wire.Close(session)):
         thief.on_client_message(8, message, codec.encode(message))
-    group.settle()
+    group.deliver_all()
     assert 8 in group.disconnected
     assert all(session in replica.machine.sessions for replica in group.replicas.values())
-    group.say(leader, 7, wire.Call(session, 0, 1, 1, "locked", (), False))
+    group.send(leader, 7, wire.Call(session, 0, 1, 1, "locked", (), False))
     assert group.replies(7)[-1] == wire.Reply(0, 1, wire.Status.OK, False)
 
 
