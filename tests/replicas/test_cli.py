@@ -307,6 +307,8 @@ def test_embedded_daemon_exits_when_its_socket_is_removed(tmp_path: Path) -> Non
 def test_embedded_daemon_requires_private_directory(tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     result = serve("--embedded", str(tmp_path))
-    assert result.stdout == result.stderr, "its starter reads the one, and keeps the other in a file that may be full"
+    assert result.stdout == result.stderr, (
+        "its starter reads one stream, and sends the other to a file that may be full"
+    )
     result.stdout = ""
     refused(result, 2, "chmod 700")

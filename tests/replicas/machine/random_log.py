@@ -258,7 +258,7 @@ def check(machine: Machine) -> None:
     assert attached == {known.number: known.attached for known in objects.values()}
     for known in objects.values():
         kept = known.attached or any(known.queues) or not known.is_initial()
-        assert kept, f"{known.kind} {known.name} is in its initial state, and costs something"
+        assert kept, f"{known.kind} {known.name} is in its initial state but was not dropped"
     _check_usages(machine)
     for name, namespace in machine.registry.namespaces.items():
         users = sum(name in session.namespaces for session in machine.sessions.values())

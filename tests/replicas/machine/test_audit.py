@@ -44,7 +44,7 @@ def test_restored_state_has_same_digests(seed: int) -> None:
     assert len(whole(copy)) > 5
 
 
-def rotten(bench: Bench) -> dict[str, Any]:
+def corruptions(bench: Bench) -> dict[str, Any]:
     """Functions that each corrupt one field, by description, and a state that has all those fields."""
     ann, bob = bench.open("ann"), bench.open("bob")
     lock = ann.attach("Lock", "lock")
@@ -67,44 +67,44 @@ def rotten(bench: Bench) -> dict[str, Any]:
         "a fence": lambda: setattr(held, "fence", held.fence ^ 64),
         "a waiter's thread": lambda: setattr(next(iter(held.waiting)), "thread", 7),
         "an item": item,
-        "what cannot even be read": lambda: setattr(held, "waiting", None) or setattr(held, "queues", None),
-        "what cannot be written": lambda: setattr(held, "fence", {1, 2}),
+        "an unreadable field": lambda: setattr(held, "waiting", None) or setattr(held, "queues", None),
+        "an unencodable field": lambda: setattr(held, "fence", {1, 2}),
         "a count": lambda: setattr(bench.object("permits"), "available", 3),
         "a name": lambda: setattr(held, "name", "lick"),
         "attachments": lambda: setattr(held, "attached", 9),
         "a lease's epoch": lambda: setattr(machine.sessions[bob.id], "epoch", 9),
         "an answer": lambda: setattr(next(iter(machine.sessions[ann.id].call_slots.values())), "number", 77),
-        "what a handle means": lambda: machine.sessions[ann.id].handles.__setitem__(1, items),
-        "a stake": machine.sessions[ann.id].holdings.clear,
+        "a handle's object": lambda: machine.sessions[ann.id].handles.__setitem__(1, items),
+        "a holding": machine.sessions[ann.id].holdings.clear,
         "users of a namespace": lambda: setattr(machine.registry.namespaces["n"], "sessions", 1),
         "the counter of fences": lambda: setattr(machine, "fence", 0),
-        "a newcomer": lambda: setattr(machine.roster, "top", 40),
+        "a learner": lambda: setattr(machine.roster, "top", 40),
         "an object that is gone": lambda: machine.registry.numbers.pop(items.number),
     }
 
 
-@pytest.mark.parametrize("what", rotten(Bench()))
+@pytest.mark.parametrize("what", corruptions(Bench()))
 def test_corrupted_field_changes_digest_of_its_part(what: str) -> None:
     """Only that part's digest changes, except that the head also covers the counters."""
     bench = Bench()
-    spoils = rotten(bench)
+    corrupt = corruptions(bench)
     before = whole(bench.machine)
-    spoils[what]()
+    corrupt[what]()
     after = whole(bench.machine)
     differ = {key for key in before if before[key] != after.get(key)}
     machine = bench.machine
     expected = {
         "a holder": "lock", "a fence": "lock", "a name": "lock", "attachments": "lock",
-        "what cannot even be read": "lock", "what cannot be written": "lock",
+        "an unreadable field": "lock", "an unencodable field": "lock",
         "an item": "queue", "an object that is gone": "queue", "a count": "permits",
     }.get(what)  # fmt: skip
     if expected is not None:
         number = next(known.number for (_, name), known in machine.registry.objects.items() if name == expected)
         assert number in differ
-        assert all(key < 0 or key == number for key in differ), "a session's handles and waits may tell of it, too"
+        assert all(key < 0 or key == number for key in differ), "the sessions' handles and waits may differ too"
     else:
         assert differ
-        assert (HEAD in differ) == (what in {"the counter of fences", "a newcomer"})
+        assert (HEAD in differ) == (what in {"the counter of fences", "a learner"})
         assert all(key <= 0 for key in differ)
 
 
@@ -209,7 +209,7 @@ def test_digest_format_is_pinned() -> None:
     """
     bench = Bench()
     bench.leads()
-    rotten(bench)
+    corruptions(bench)
     found = {key: digest.hex() for key, digest in whole(bench.machine).items()}
     assert FORM == 2
     assert found == {

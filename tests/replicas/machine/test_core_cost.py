@@ -47,7 +47,7 @@ def test_call_cost_is_independent_of_session_count() -> None:
 def test_call_cost_is_independent_of_waiter_count(kind: str) -> None:
     """Handing over, joining the wait queue and leaving its middle cost the same for 10 waiters as for 10,000."""
 
-    def turn_among(waiters: int) -> Callable[[], None]:
+    def handover_among(waiters: int) -> Callable[[], None]:
         bench = Bench()
         clients = [bench.open(f"client {number}") for number in range(10)]
         if kind == "Lock":
@@ -75,7 +75,7 @@ def test_call_cost_is_independent_of_waiter_count(kind: str) -> None:
 
         parked = [wait_in_line(number) for number in range(waiters)]
 
-        def turn() -> None:
+        def handover() -> None:
             if kind == "Condition":
                 locks[0].acquire(True, 1)
             clients[0].call(handles[0].number, *wake)
@@ -87,9 +87,9 @@ def test_call_cost_is_independent_of_waiter_count(kind: str) -> None:
             for one in (last, middle):
                 bench.do(wire.Withdraw(one.client.id, *one.call, True))
 
-        return turn
+        return handover
 
-    assert step_ratio(turn_among, few=10, many=10_000) <= 1.2
+    assert step_ratio(handover_among, few=10, many=10_000) <= 1.2
 
 
 def test_session_end_cost_is_independent_of_other_objects() -> None:

@@ -42,10 +42,10 @@ def test_resume_raises_epoch_and_requires_nonce(bench: Bench, ann: Client) -> No
     """With a wrong nonce the session is unchanged, and only the sender is told."""
     assert list(bench.do(wire.Resume(ann.id, ann.nonce)).resumed) == [ann.id]
     assert bench.machine.sessions[ann.id].epoch == 2
-    stranger = bench.do(wire.Resume(ann.id, b"wrong"))
-    assert not stranger.replies
-    assert not stranger.resumed
-    assert list(stranger.refused) == [(ann.id, b"wrong")]
+    rejected = bench.do(wire.Resume(ann.id, b"wrong"))
+    assert not rejected.replies
+    assert not rejected.resumed
+    assert list(rejected.refused) == [(ann.id, b"wrong")]
     unknown = bench.do(wire.Resume(4711, b"n"))
     assert unknown.replies == [(4711, Ended(4711))]
 
@@ -156,7 +156,7 @@ def test_old_call_numbers_are_ignored_and_gaps_allowed(bench: Bench, ann: Client
     assert bench.object("l").owner == ann.id
 
 
-def ends_alike(bench: Bench, ended: Client) -> bool:
+def ends_same_after_restore(bench: Bench, ended: Client) -> bool:
     """Whether a restored copy of the state gives the same replies, in the same order, when that session ends."""
     restored = Machine.restore([bench.machine.dump()])
     slot = bench.machine.applied
@@ -174,7 +174,7 @@ def test_session_end_releases_holds_in_acquisition_order(bench: Bench, ann: Clie
     older.acquire(True, 1)
     for name in ("older", "younger"):
         bob.attach("Lock", name).parked("acquire", True, 1)
-    assert ends_alike(bench, ann)
+    assert ends_same_after_restore(bench, ann)
 
 
 def test_session_end_cancels_waits_in_start_order(bench: Bench, ann: Client, bob: Client) -> None:
@@ -183,7 +183,7 @@ def test_session_end_cancels_waits_in_start_order(bench: Bench, ann: Client, bob
         assert ann.attach("Barrier", name, 3).wait(False, call_slot=call_slot) is PARKED
     for name in ("a", "b"):
         bob.attach("Barrier", name, 3).parked("wait", False)
-    assert ends_alike(bench, ann)
+    assert ends_same_after_restore(bench, ann)
 
 
 def test_new_call_undoes_parked_call_in_same_slot(bench: Bench, ann: Client, bob: Client) -> None:

@@ -20,7 +20,7 @@ def test_roster_assigns_unique_ids_and_survives_snapshot() -> None:
     roster.admit(Admit("x", b"x", 2, False))
     assert roster.learners[3].replaces == 2
     roster.admit(Admit("x", b"made anew", 0, True))
-    assert list(roster.learners) == [4], "its directory was made anew: another replica"
+    assert list(roster.learners) == [4], "a new directory is a new replica"
     roster.dismiss(4)
     roster.dismiss(4)
     assert [replica for replica in range(8) if roster.has_left(replica)] == [3, 4]
@@ -73,7 +73,9 @@ def test_roster_never_reuses_id_under_random_changes(seed: int) -> None:
             assert owners.setdefault(replica, directory) == directory
             assert roster.find(directory) == replica
         assert {one.id for one in roster.learners.values() if one.asked} == named & roster.learners.keys()
-        assert roster.unasked.keys() == roster.members.keys() - named - {1, 2}, "whom an operator has named stays named"
+        assert roster.unasked.keys() == roster.members.keys() - named - {1, 2}, (
+            "a replica that an operator has named stays named"
+        )
         left = {replica for replica in range(roster.top + 9) if roster.has_left(replica)}
         assert left == owners.keys() - known.keys()
     assert len(owners) > 30

@@ -46,7 +46,7 @@ def core(replica: int = 1, ids: Iterable[int] = (1, 2, 3), durable: Durable | No
     )
 
 
-def settle(paxos: Paxos) -> list[tuple[int, PeerMessage]]:
+def drain(paxos: Paxos) -> list[tuple[int, PeerMessage]]:
     """Takes and syncs until there is nothing left to write. Returns all messages that were sent."""
     sent: list[tuple[int, PeerMessage]] = []
     while True:

@@ -9,7 +9,7 @@ from replicas.paxos import limits, log
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Fetch, Prepare, PreVote, PreVoteGranted, Promise, Refuse
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, Promised, encode_ballot
-from tests.replicas.paxos.harness import Bench, accept, configuration, core, entry, only, settle
+from tests.replicas.paxos.harness import Bench, accept, configuration, core, drain, entry, only
 
 
 def candidate(durable: Durable, ids: tuple[int, ...] = (1, 2, 3)):
@@ -19,7 +19,7 @@ def candidate(durable: Durable, ids: tuple[int, ...] = (1, 2, 3)):
     wanted = only(paxos.take().send_now, PreVote)[0].ballot
     for voter in ids[1:]:
         paxos.step(voter, PreVoteGranted(wanted, durable.chosen))
-    prepares = only(settle(paxos), Prepare)
+    prepares = only(drain(paxos), Prepare)
     assert prepares
     return paxos, prepares[0]
 
@@ -72,7 +72,7 @@ def test_own_promise_counts_only_after_sync() -> None:
 def test_lower_prepare_is_refused_with_promised_ballot() -> None:
     paxos = core(durable=Durable(promised=Ballot(5, 3)))
     paxos.step(2, Prepare(Ballot(4, 2), 1, False))
-    assert only(settle(paxos), Refuse) == [Refuse(Ballot(5, 3), 0)]
+    assert only(drain(paxos), Refuse) == [Refuse(Ballot(5, 3), 0)]
 
 
 def test_value_with_highest_ballot_is_reproposed() -> None:
@@ -142,7 +142,7 @@ def test_promise_counts_only_after_last_page() -> None:
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2))
     assert paxos.role is Role.CANDIDATE
-    assert only(settle(paxos), Prepare) == [Prepare(prepare.ballot, 2, False)]
+    assert only(drain(paxos), Prepare) == [Prepare(prepare.ballot, 2, False)]
     paxos.step(2, Promise(prepare.ballot, 2, (entry(2, (1, 2), b"b"),), 0, (), 0))
     assert paxos.role is Role.LEADER
     assert [value for _, value in proposed(paxos)][:2] == [b"a", b"b"]
@@ -165,11 +165,11 @@ def test_acceptor_sends_promise_in_pages(monkeypatch: pytest.MonkeyPatch) -> Non
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"%d" % s) for s in range(1, 4)))
     paxos = core(durable=old)
     paxos.step(2, Prepare(Ballot(2, 2), 1, False))
-    first = only(settle(paxos), Promise)[0]
+    first = only(drain(paxos), Promise)[0]
     assert [e.slot for e in first.entries] == [1, 2]
     assert first.next_slot == 3
     paxos.step(2, Prepare(Ballot(2, 2), 3, False))
-    second = only(settle(paxos), Promise)[0]
+    second = only(drain(paxos), Promise)[0]
     assert [e.slot for e in second.entries] == [3]
     assert second.next_slot == 0
 
@@ -180,7 +180,7 @@ def test_promise_page_is_size_limited_but_never_empty() -> None:
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), big) for s in (1, 2)))
     paxos = core(durable=old)
     paxos.step(2, Prepare(Ballot(2, 2), 1, False))
-    promise = only(settle(paxos), Promise)[0]
+    promise = only(drain(paxos), Promise)[0]
     assert len(promise.entries) == 1
     assert promise.next_slot == 2
 
@@ -190,7 +190,7 @@ def test_promise_omits_entries_up_to_chosen_floor() -> None:
     old = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"%d" % s) for s in (1, 2, 3)), chosen=2)
     paxos = core(durable=old)
     paxos.step(2, Prepare(Ballot(2, 2), 1, False))
-    promise = only(settle(paxos), Promise)[0]
+    promise = only(drain(paxos), Promise)[0]
     assert [e.slot for e in promise.entries] == [3]
     assert promise.chosen == 2
 
@@ -210,17 +210,17 @@ def test_candidate_behind_promised_floor_fetches_before_leading() -> None:
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (), 3, (), 0))
     assert paxos.role is Role.CANDIDATE
-    assert only(settle(paxos), Fetch) == [Fetch(1)]
+    assert only(drain(paxos), Fetch) == [Fetch(1)]
 
 
 def test_promise_floor_is_taken_from_last_page() -> None:
     """The floor may rise between pages. The slots that it passes are in no page, and would be filled with no-ops."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2))
-    settle(paxos)
+    drain(paxos)
     paxos.step(2, Promise(prepare.ballot, 2, (entry(4, (1, 2), b"d"),), 3, (), 0))
     assert paxos.role is Role.CANDIDATE
-    assert only(settle(paxos), Fetch) == [Fetch(1)]
+    assert only(drain(paxos), Fetch) == [Fetch(1)]
 
 
 def test_lost_pre_vote_and_prepare_are_resent() -> None:
@@ -263,9 +263,9 @@ def test_learner_answers_prepare_and_accept() -> None:
     paxos = core(9, (1, 2, 3))
     assert paxos.role is Role.LEARNER
     paxos.step(1, Prepare(Ballot(4, 1), 1, False))
-    assert only(settle(paxos), Promise)
+    assert only(drain(paxos), Promise)
     paxos.step(1, accept((4, 1), 1, b"x"))
-    assert settle(paxos)
+    assert drain(paxos)
     assert paxos.promised == Ballot(4, 1)
 
 
@@ -278,9 +278,9 @@ def test_phase_1_restarts_when_catch_up_crosses_configuration() -> None:
     paxos.step(2, Promise(prepare.ballot, 1, (), 1, (), 0))
     value = encode_configuration(configuration((1, 4, 5), epoch=2))
     paxos.step(2, Chosen(1, bytes([EntryKind.CONFIGURATION]), (value,), 1, Ballot(0, 2)))
-    settle(paxos)
+    drain(paxos)
     assert paxos.configuration.ids == (1, 4, 5)
-    assert paxos.role is not Role.LEADER, "the promise of 2 is worth nothing in the new epoch"
+    assert paxos.role is not Role.LEADER, "the promise of 2 does not count in the new epoch"
 
 
 def test_repeated_promise_also_waits_for_sync() -> None:
@@ -303,9 +303,9 @@ def test_prepare_retry_requests_next_promise_page() -> None:
     """Asking for the first page again would only bring a duplicate."""
     paxos, prepare = candidate(Durable())
     paxos.step(2, Promise(prepare.ballot, 1, (entry(1, (1, 2), b"a"),), 0, (), 2))
-    settle(paxos)
+    drain(paxos)
     paxos.tick(360)
-    again = {target: message for target, message in settle(paxos) if isinstance(message, Prepare)}
+    again = {target: message for target, message in drain(paxos) if isinstance(message, Prepare)}
     assert again == {2: Prepare(prepare.ballot, 2, False), 3: Prepare(prepare.ballot, 1, False)}
     paxos.step(2, Promise(prepare.ballot, 2, (), 0, (), 0))
     assert paxos.role is Role.LEADER

@@ -8,7 +8,7 @@ import pytest
 from replicas.paxos.catchup import CatchUp
 from replicas.paxos.messages import Chosen, Fetch, Truncated
 from replicas.paxos.values import Ballot
-from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, only, settle
+from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, drain, only
 
 
 @pytest.fixture
@@ -85,11 +85,11 @@ def test_fetch_retries_are_rate_limited() -> None:
     """The clock advances in milliseconds, and each request is answered with a page."""
     paxos = core()
     paxos.step(2, accept((1, 2), 9, base=9, commit=8, chain=1))
-    assert only(settle(paxos), Fetch) == [Fetch(1)]
+    assert only(drain(paxos), Fetch) == [Fetch(1)]
     asked = 0
     for now_ms in range(1, 450):
         paxos.tick(now_ms)
-        asked += len(only(settle(paxos), Fetch))
+        asked += len(only(drain(paxos), Fetch))
     assert asked == 2, "each fifth of a second"
 
 

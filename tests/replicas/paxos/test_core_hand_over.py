@@ -7,7 +7,7 @@ from replicas.paxos.consensus import Role
 from replicas.paxos.core import Paxos
 from replicas.paxos.limits import WINDOW_ENTRIES
 from replicas.paxos.messages import Accepted, Fetch, TakeOver
-from tests.replicas.paxos.harness import TIMING, Bench, accept, configuration, core, only, settle
+from tests.replicas.paxos.harness import TIMING, Bench, accept, configuration, core, drain, only
 
 # --- present: the members that the leader can count on before a configuration change ----------------------------------
 
@@ -143,7 +143,7 @@ def test_second_hand_over_does_not_change_target() -> None:
     bench.run(200)
     leader.hand_over(2)
     leader.hand_over(3)
-    told = [target for target, message in settle(leader) if isinstance(message, TakeOver)]
+    told = [target for target, message in drain(leader) if isinstance(message, TakeOver)]
     assert told == [2]
 
 
@@ -154,9 +154,9 @@ def test_hand_over_proceeds_on_acknowledgement_without_tick() -> None:
     bench.run(200)
     bench.propose(1, b"a")
     paxos.hand_over(3)
-    assert not only(settle(paxos), TakeOver)
+    assert not only(drain(paxos), TakeOver)
     paxos.step(3, Accepted(paxos.ballot, paxos._leadership.last, paxos._leadership.last, 0))  # type: ignore[union-attr]
-    assert only(settle(paxos), TakeOver)
+    assert only(drain(paxos), TakeOver)
 
 
 # --- guides: all members of the configuration that a learner knows may be gone ----------------------------------------
@@ -167,11 +167,11 @@ def asked(paxos: Paxos, times: int) -> list[int]:
     found: list[int] = []
     for number in range(1, times + 1):
         paxos.tick(number * TIMING.heartbeat_ms)
-        found += [target for target, message in settle(paxos) if isinstance(message, Fetch)]
+        found += [target for target, message in drain(paxos) if isinstance(message, Fetch)]
     return found
 
 
-def test_learner_fetches_from_guides_and_members_in_turn() -> None:
+def test_learner_fetches_from_guides_and_members_in_rotation() -> None:
     """Each is asked once per cycle, so an absent one costs one heartbeat."""
     paxos = core(9, (1, 2, 3))
     paxos.guides = (7, 3, 8)
@@ -186,14 +186,14 @@ def test_learner_fetches_from_updated_guides() -> None:
     assert asked(paxos, 2) == []
     paxos.guides = (5,)
     paxos.tick(1000)
-    assert [target for target, _ in settle(paxos)] == [5]
+    assert [target for target, _ in drain(paxos)] == [5]
 
 
 def test_learner_fetches_only_from_leader_once_known() -> None:
     paxos = core(9, (1, 2, 3))
     paxos.guides = (7,)
     paxos.step(2, accept((3, 2), 1, beat=1))
-    settle(paxos)
+    drain(paxos)
     assert set(asked(paxos, 3)) == {2}
 
 

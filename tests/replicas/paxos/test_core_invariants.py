@@ -10,7 +10,7 @@ from replicas.paxos.candidate import Candidacy
 from replicas.paxos.log import link
 from replicas.paxos.messages import Prepare, Promise
 from replicas.paxos.values import Ballot, Durable, Entry
-from tests.replicas.paxos.harness import COMMAND, accept, configuration, core, entry, settle
+from tests.replicas.paxos.harness import COMMAND, accept, configuration, core, drain, entry
 
 
 def test_non_increasing_promise_asserts() -> None:
@@ -43,10 +43,10 @@ def test_heartbeat_with_mismatched_chain_asserts() -> None:
     """One of the logs is corrupt, and continuing would spread the corruption."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a"))
-    settle(paxos)
+    drain(paxos)
     good = link(0, entry(1, (1, 2), b"a"))
     paxos.step(2, accept((1, 2), 2, commit=1, chain=good, beat=1))
-    settle(paxos)
+    drain(paxos)
     with pytest.raises(AssertionError, match="another value"):
         paxos.step(2, accept((1, 2), 2, commit=1, chain=good + 1, beat=2))
 
@@ -75,5 +75,5 @@ def test_unknown_message_type_asserts() -> None:
 def test_prepare_from_non_owner_of_ballot_is_ignored() -> None:
     paxos = core()
     paxos.step(3, Prepare(Ballot(4, 2), 1, False))
-    assert not settle(paxos)
+    assert not drain(paxos)
     assert paxos.promised == Ballot(0, 0)

@@ -8,7 +8,7 @@ import pytest
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Promise
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, encode_configuration
-from tests.replicas.paxos.harness import Bench, accept, configuration, core, entry, settle
+from tests.replicas.paxos.harness import Bench, accept, configuration, core, drain, entry
 
 CONFIGURATION = int(EntryKind.CONFIGURATION)
 
@@ -82,9 +82,9 @@ def test_configuration_for_wrong_epoch_is_noop() -> None:
     paxos = core()
     late = encode_configuration(configuration((7, 8, 9), epoch=5))
     paxos.step(2, Accept(Ballot(1, 2), 1, 1, bytes([CONFIGURATION]), (late,), 0, 0, 0))
-    settle(paxos)
+    drain(paxos)
     paxos.step(2, accept((1, 2), 2, commit=1, chain=_chain(late)))
-    settle(paxos)
+    drain(paxos)
     assert paxos.chosen == 1
     assert paxos.configuration.ids == (1, 2, 3)
 
@@ -183,7 +183,7 @@ def test_learner_never_becomes_candidate() -> None:
 def test_learner_without_members_sends_nothing() -> None:
     paxos = core(9, ())
     paxos.tick(200)
-    assert settle(paxos) == []
+    assert drain(paxos) == []
 
 
 def test_chosen_configuration_applies_after_restart() -> None:

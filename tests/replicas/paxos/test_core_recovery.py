@@ -8,7 +8,7 @@ import pytest
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, Prepare, Promise
 from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, EntryKind
-from tests.replicas.paxos.harness import COMMAND, Bench, accept, configuration, core, entry, only, settle
+from tests.replicas.paxos.harness import COMMAND, Bench, accept, configuration, core, drain, entry, only
 from tests.replicas.paxos.test_candidate import candidate
 
 
@@ -23,7 +23,7 @@ def test_snapshot_install_keeps_promise_and_later_entries() -> None:
     assert paxos.configuration.epoch == 4
     assert [e.slot for e in paxos._log.span(4, 5)] == [4, 5]
     paxos.step(3, Prepare(Ballot(9, 3), 1, False))
-    promise = only(settle(paxos), Promise)[0]
+    promise = only(drain(paxos), Promise)[0]
     assert [e.slot for e in promise.entries] == [4, 5]
     assert promise.chosen == 3
 
@@ -33,7 +33,7 @@ def test_snapshot_install_beyond_log_empties_it() -> None:
     paxos.installed(9, configuration((1, 2, 3)), 5, Ballot(1, 2))
     assert (paxos._log.first, paxos.chosen) == (10, 9)
     paxos.step(2, accept((1, 2), 10, b"j", base=10, commit=9, chain=5))
-    assert only(settle(paxos), Accepted)[-1].upto == 10
+    assert only(drain(paxos), Accepted)[-1].upto == 10
 
 
 def test_snapshot_install_raises_promise_to_snapshot_ballot() -> None:
@@ -44,7 +44,7 @@ def test_snapshot_install_raises_promise_to_snapshot_ballot() -> None:
     paxos.installed(3, configuration((1, 2, 3)), 7, Ballot(2, 2))
     assert paxos.promised == Ballot(2, 2)
     paxos.step(1, accept((1, 1), 3, b"w", base=3, beat=1))
-    assert not only(settle(paxos), Accepted)
+    assert not only(drain(paxos), Accepted)
 
 
 def test_older_snapshot_is_ignored() -> None:
@@ -61,7 +61,7 @@ def test_older_snapshot_is_ignored() -> None:
 def test_entries_covered_by_snapshot_are_not_delivered() -> None:
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a", b"b", b"c"))
-    settle(paxos)
+    drain(paxos)
     chain = 0
     from replicas.paxos.log import link
 
@@ -122,7 +122,7 @@ def test_promise_lists_doubtful_slots() -> None:
     paxos = core(durable=Durable(promised=Ballot(1, 2), entries=kept, chosen=2, doubtful=frozenset({2, 3})))
     assert [e.slot for e in paxos.take().chosen] == [1]
     paxos.step(3, Prepare(Ballot(4, 3), 1, False))
-    assert only(settle(paxos), Promise)[0].unknown == (2, 3)
+    assert only(drain(paxos), Promise)[0].unknown == (2, 3)
 
 
 def test_candidate_does_not_count_itself_for_doubtful_slots() -> None:
@@ -138,11 +138,11 @@ def test_doubtful_slot_is_cleared_when_accepted_or_learned() -> None:
     lost = Durable(promised=Ballot(1, 2), doubtful=frozenset({1, 2, 3}))
     paxos = core(durable=lost)
     paxos.step(2, accept((1, 2), 1, b"a"))
-    settle(paxos)
+    drain(paxos)
     paxos.step(3, Chosen(1, bytes([COMMAND] * 2), (b"a", b"b"), 2, Ballot(1, 2)))
-    settle(paxos)
+    drain(paxos)
     paxos.step(2, Prepare(Ballot(4, 2), 1, False))
-    assert only(settle(paxos), Promise)[0].unknown == (3,)
+    assert only(drain(paxos), Promise)[0].unknown == (3,)
 
 
 def test_doubtful_slot_is_not_acknowledged_after_restart() -> None:
@@ -150,7 +150,7 @@ def test_doubtful_slot_is_not_acknowledged_after_restart() -> None:
     stale = (entry(1, (2, 2), b"a"), entry(2, (2, 2), b"b"))
     paxos = core(durable=Durable(promised=Ballot(2, 2), entries=stale, doubtful=frozenset({2})))
     paxos.step(2, accept((2, 2), 3, beat=1))
-    assert only(settle(paxos), Accepted)[-1].upto == 1
+    assert only(drain(paxos), Accepted)[-1].upto == 1
 
 
 def test_former_leader_acknowledges_floor_only_after_sync() -> None:
@@ -182,7 +182,7 @@ def test_non_contiguous_chosen_page_is_ignored() -> None:
     paxos.step(2, Chosen(1, bytes([COMMAND] * 2), (b"a", b"b"), 5, Ballot(1, 2)))
     paxos.step(2, Chosen(2, bytes([COMMAND] * 2), (b"b", b"c"), 5, Ballot(1, 2)))
     assert paxos._log.last == 3
-    assert settle(paxos) == []
+    assert drain(paxos) == []
     assert paxos.chosen == 3
 
 
@@ -192,7 +192,7 @@ def test_chosen_page_with_higher_ballot_ends_candidacy() -> None:
     assert prepare.ballot == Ballot(1, 1)
     paxos.step(2, Promise(prepare.ballot, 1, (), 1, (), 0))
     paxos.step(2, Chosen(1, bytes([COMMAND]), (b"a",), 1, Ballot(5, 2)))
-    settle(paxos)
+    drain(paxos)
     assert paxos.role is Role.FOLLOWER
     assert paxos.chosen == 1
 
@@ -204,7 +204,7 @@ def test_satisfied_fetch_is_not_retried() -> None:
     bench.run(200)
     bench[2]._catch_up.want(3, 1, bench.now_ms)
     bench.tick(300)
-    assert not only(settle(bench[2]), Fetch)
+    assert not only(drain(bench[2]), Fetch)
     assert bench[2]._catch_up.source is None
 
 

@@ -8,20 +8,20 @@ import pytest
 from replicas.paxos.consensus import Role
 from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, PreVote, PreVoteGranted, Promise, Refuse, Truncated
 from replicas.paxos.values import Ballot, ChosenTo, Durable, EntryKind
-from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, entry, only, settle
+from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, drain, entry, only
 
 
 def test_lower_accept_is_refused() -> None:
     paxos = core(durable=Durable(promised=Ballot(5, 3)))
     paxos.step(2, accept((4, 2), 1, b"a"))
-    assert only(settle(paxos), Refuse) == [Refuse(Ballot(5, 3), 0)]
+    assert only(drain(paxos), Refuse) == [Refuse(Ballot(5, 3), 0)]
     assert paxos._log.last == 0
 
 
 def test_accept_from_non_owner_of_ballot_is_ignored() -> None:
     paxos = core()
     paxos.step(3, accept((1, 2), 1, b"a"))
-    assert not settle(paxos)
+    assert not drain(paxos)
 
 
 def test_fetched_entry_does_not_lower_accepted_ballot() -> None:
@@ -53,15 +53,15 @@ def test_fetch_is_answered_with_chosen_page_or_truncated() -> None:
     """A fetch beyond the chosen entries gets no reply."""
     paxos = core(durable=Durable(entries=tuple(entry(s, (1, 2), b"%d" % s) for s in (1, 2, 3)), chosen=2))
     paxos.step(3, Fetch(1))
-    assert settle(paxos) == [(3, Chosen(1, bytes([COMMAND] * 2), (b"1", b"2"), 2, Ballot(0, 0)))]
+    assert drain(paxos) == [(3, Chosen(1, bytes([COMMAND] * 2), (b"1", b"2"), 2, Ballot(0, 0)))]
     paxos.step(3, Fetch(3))
-    assert settle(paxos) == []
+    assert drain(paxos) == []
     paxos.compact(1, paxos._log.chain_at(1))
     paxos.step(3, Fetch(1))
-    assert settle(paxos) == [(3, Truncated(2))]
+    assert drain(paxos) == [(3, Truncated(2))]
     paxos.step(3, Fetch(2))
     kept = Chosen(2, bytes([COMMAND]), (b"2",), 2, Ballot(0, 0))
-    assert settle(paxos) == [(3, kept)], "whoever has the snapshot needs this one next, and would wait for ever"
+    assert drain(paxos) == [(3, kept)], "a replica with the snapshot needs this slot next"
 
 
 def test_chosen_floor_is_persisted_with_other_records() -> None:
@@ -106,7 +106,7 @@ def test_ballot_in_force_never_decreases(older: Ballot) -> None:
     values = (encode_ballot(Ballot(5, 2)), encode_ballot(older))
     paxos.step(2, Accept(Ballot(6, 2), 1, 1, bytes([leads, leads]), values, 2, 0, 0))
     paxos._chain_check = (0, 0)
-    settle(paxos)
+    drain(paxos)
     assert paxos.chosen == 2
     assert paxos.ballot_in_force == Ballot(5, 2)
 

@@ -19,7 +19,7 @@ from replicas.paxos.messages import (
     TakeOver,
 )
 from replicas.paxos.values import Ballot, Durable
-from tests.replicas.paxos.harness import TIMING, Bench, accept, core, entry, only, settle
+from tests.replicas.paxos.harness import TIMING, Bench, accept, core, drain, entry, only
 
 
 def test_group_of_any_size_elects_one_leader() -> None:
@@ -36,10 +36,10 @@ def test_follower_with_live_leader_refuses_other_candidates() -> None:
     """Otherwise a replica that cannot hear the leader would depose it repeatedly."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
-    settle(paxos)
+    drain(paxos)
     paxos.step(3, Prepare(Ballot(9, 3), 1, False))
     paxos.step(3, PreVote(Ballot(9, 3)))
-    sent = settle(paxos)
+    sent = drain(paxos)
     assert only(sent, Refuse) == [Refuse(Ballot(1, 2), 0)] * 2
     assert paxos.promised == Ballot(1, 2)
 
@@ -48,7 +48,7 @@ def test_leader_with_quorum_refuses_prepare() -> None:
     bench = Bench(3)
     paxos = bench.elect(1)
     paxos.step(3, Prepare(Ballot(9, 3), 1, False))
-    assert only(settle(paxos), Refuse)
+    assert only(drain(paxos), Refuse)
     assert paxos.ready
 
 
@@ -56,9 +56,9 @@ def test_follower_promises_higher_ballot_of_its_leader() -> None:
     """The leader needs its followers' promises to renew its ballot above one that it has heard of."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
-    settle(paxos)
+    drain(paxos)
     paxos.step(2, Prepare(Ballot(9, 2), 1, False))
-    assert only(settle(paxos), Promise)
+    assert only(drain(paxos), Promise)
     assert paxos.promised == Ballot(9, 2)
     assert paxos.leader == 2
 
@@ -67,23 +67,23 @@ def test_transfer_prepare_overrides_live_leader() -> None:
     """The leader itself requested the transfer."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
-    settle(paxos)
+    drain(paxos)
     paxos.step(3, Prepare(Ballot(9, 3), 1, True))
-    assert only(settle(paxos), Promise)
+    assert only(drain(paxos), Promise)
 
 
 def test_follower_forgets_leader_after_election_timeout() -> None:
     """Another replica may then be elected, and clients are redirected."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
-    settle(paxos)
+    drain(paxos)
     assert paxos.leader == 2
     paxos.tick(499)
     assert paxos.leader == 2
     paxos.tick(501)
     assert paxos.leader is None
     paxos.step(3, PreVote(Ballot(9, 3)))
-    assert only(settle(paxos), PreVoteGranted)
+    assert only(drain(paxos), PreVoteGranted)
 
 
 def test_replica_cut_off_from_leader_does_not_depose_it() -> None:
@@ -165,9 +165,9 @@ def test_refused_pre_vote_is_retried_with_higher_ballot() -> None:
     """The refusal carries the promised ballot, so the retry needs no timeout."""
     paxos = core()
     paxos.tick(260)
-    settle(paxos)
+    drain(paxos)
     paxos.step(2, Refuse(Ballot(6, 2), 0))
-    assert {vote.ballot for vote in only(settle(paxos), PreVote)} == {Ballot(7, 1)}
+    assert {vote.ballot for vote in only(drain(paxos), PreVote)} == {Ballot(7, 1)}
 
 
 def test_refused_candidate_catches_up() -> None:
@@ -187,11 +187,11 @@ def test_refused_candidate_catches_up() -> None:
 def test_candidate_becomes_follower_on_heartbeat() -> None:
     paxos = core(durable=Durable(promised=Ballot(3, 2)))
     paxos.tick(260)
-    settle(paxos)
+    drain(paxos)
     assert paxos.role is Role.CANDIDATE
     paxos.step(2, accept((3, 2), 1, beat=4))
     assert paxos.role is Role.FOLLOWER
-    assert only(settle(paxos), Accepted)
+    assert only(drain(paxos), Accepted)
 
 
 def test_simultaneous_candidates_elect_one_leader() -> None:
@@ -280,7 +280,7 @@ def test_hand_over_in_single_replica_group_is_noop() -> None:
 def test_take_over_from_old_leader_is_ignored(old: Ballot) -> None:
     paxos = core()
     paxos.step(2, accept((3, 2), 1, beat=1))
-    settle(paxos)
+    drain(paxos)
     paxos.step(old.replica, TakeOver(old))
     assert paxos.role is Role.FOLLOWER
     paxos.step(2, TakeOver(Ballot(3, 2)))
@@ -336,7 +336,7 @@ def test_tick_with_same_or_earlier_time_is_noop() -> None:
     paxos.tick(bench.now_ms)
     paxos.tick(bench.now_ms - 50)
     assert paxos.wake_ms == wake
-    assert not settle(paxos)
+    assert not drain(paxos)
 
 
 def test_wake_ms_is_set_for_every_role() -> None:
@@ -346,7 +346,7 @@ def test_wake_ms_is_set_for_every_role() -> None:
     assert bench.now_ms < paxos.wake_ms <= bench.now_ms + 100
     assert bench.now_ms + 100 < bench[2].wake_ms <= bench.now_ms + 1000
     bench[2].step(1, accept((9, 1), 9, b"x", base=9, commit=8))
-    assert only(settle(bench[2]), Fetch), "what was chosen before this leader's first slot is missing"
+    assert only(drain(bench[2]), Fetch), "what was chosen before this leader's first slot is missing"
     assert bench.now_ms + 100 < bench[2].wake_ms <= bench.now_ms + 300, "a page that does not come is asked for again"
     paxos.hand_over()
     assert paxos.role is Role.FOLLOWER
@@ -370,13 +370,13 @@ def test_election_timeout_is_randomized_for_each_attempt() -> None:
         deadlines.append(election.deadline_ms)
     assert len(set(deadlines)) == 3
     election.heard(2, 0)
-    assert election.deadline_ms == deadlines[-1], "as long as somebody leads it is the same"
+    assert election.deadline_ms == deadlines[-1], "it stays the same while there is a leader"
 
 
 def test_single_replica_leads_immediately_and_chooses_on_sync() -> None:
     paxos = core(1, (1,))
     paxos.tick(1)
-    settle(paxos)
+    drain(paxos)
     assert paxos.ready
     paxos.propose(b"a")
     output = paxos.take()
@@ -403,7 +403,7 @@ def test_single_replica_reproposes_its_log_after_restart() -> None:
 def test_learner_ignores_take_over() -> None:
     paxos = core(9, (1, 2, 3))
     paxos.step(2, accept((3, 2), 1, beat=1))
-    settle(paxos)
+    drain(paxos)
     paxos.step(2, TakeOver(Ballot(3, 2)))
     assert paxos.role is Role.LEARNER
     assert paxos.promised == Ballot(3, 2)
@@ -423,9 +423,9 @@ def test_pre_vote_restarts_when_catch_up_raises_promise() -> None:
     paxos.tick(260)
     ballot = only(paxos.take().send_now, PreVote)[0].ballot
     paxos.step(2, PreVoteGranted(ballot, 1))
-    settle(paxos)
+    drain(paxos)
     paxos.step(2, Chosen(1, bytes([1]), (b"a",), 1, Ballot(6, 3)))
-    assert {vote.ballot for vote in only(settle(paxos), PreVote)} == {Ballot(7, 1)}
+    assert {vote.ballot for vote in only(drain(paxos), PreVote)} == {Ballot(7, 1)}
 
 
 def test_leader_ignores_refusal_at_its_own_ballot() -> None:

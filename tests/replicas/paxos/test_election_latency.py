@@ -15,7 +15,7 @@ from replicas.paxos.consensus import Timing
 from replicas.paxos.core import Paxos
 from replicas.paxos.messages import PeerMessage
 from replicas.paxos.values import Durable
-from tests.replicas.paxos.harness import configuration, settle
+from tests.replicas.paxos.harness import configuration, drain
 
 TIMING = Timing(heartbeat_ms=200, election_ms=600)
 RESENT_MS = 200
@@ -25,7 +25,7 @@ DISTANCES_MS = [1, 10, 75]
 """One-way latencies: between rooms, between zones, and the most that operations.md supports with the defaults."""
 
 
-class Far:
+class DistantGroup:
     """Three idle replicas on slow links."""
 
     def __init__(self, one_way_ms: int, lose: float) -> None:
@@ -70,7 +70,7 @@ class Far:
             self._say(woken)
 
     def _say(self, source: int) -> None:
-        for target, message in settle(self.replicas[source]):
+        for target, message in drain(self.replicas[source]):
             at_ms = self.now_ms + self.one_way_ms
             while self.rng.random() < self.lose:
                 at_ms += RESENT_MS + 2 * self.one_way_ms
@@ -87,7 +87,7 @@ class Far:
 
 
 def keeps_its_leader(one_way_ms: int, lose: float, span_ms: int) -> None:
-    far = Far(one_way_ms, lose)
+    far = DistantGroup(one_way_ms, lose)
     leader = far.replicas[far.leader()]
     ballot = leader.ballot
     far.run(span_ms)
@@ -108,7 +108,7 @@ def test_no_election_during_idle_day() -> None:
 
 @pytest.mark.parametrize("one_way_ms", DISTANCES_MS)
 def test_dead_leader_is_replaced_within_two_seconds(one_way_ms: int) -> None:
-    far = Far(one_way_ms, 0.0)
+    far = DistantGroup(one_way_ms, 0.0)
     for _ in range(20):
         died = far.leader()
         began_ms, dead = far.now_ms, far.replicas.pop(died)

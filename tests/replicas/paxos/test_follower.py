@@ -6,7 +6,7 @@ from __future__ import annotations
 from replicas.paxos import log
 from replicas.paxos.messages import Accept, Accepted, Chosen, Fetch, Refuse
 from replicas.paxos.values import Ballot, Durable
-from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, entry, only, settle
+from tests.replicas.paxos.harness import COMMAND, Bench, accept, core, drain, entry, only
 
 
 def test_acknowledgement_is_sent_only_after_sync() -> None:
@@ -22,7 +22,7 @@ def test_heartbeat_reply_is_immediate_and_omits_unsynced_entries() -> None:
     """Otherwise one slow sync could cost the leadership."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, beat=1))
-    settle(paxos)
+    drain(paxos)
     paxos.step(2, accept((1, 2), 1, b"a", beat=2))
     output = paxos.take()
     assert only(output.send_now, Accepted) == [Accepted(Ballot(1, 2), 0, 1, 2)]
@@ -84,7 +84,7 @@ def test_entries_after_gap_are_ignored() -> None:
     paxos.step(2, accept((1, 2), 1, b"a"))
     paxos.step(2, accept((1, 2), 3, b"c", beat=1))
     assert paxos._log.last == 1
-    answers = only(settle(paxos), Accepted)
+    answers = only(drain(paxos), Accepted)
     assert max(answer.upto for answer in answers) == 1
 
 
@@ -92,11 +92,11 @@ def test_old_or_short_accept_does_not_truncate_log() -> None:
     """The accepted entries may be chosen, whatever a delayed message says."""
     paxos = core()
     paxos.step(2, accept((1, 2), 1, b"a", b"b", b"c"))
-    settle(paxos)
+    drain(paxos)
     paxos.step(2, accept((1, 2), 1, b"a"))
     assert paxos._log.last == 3
     paxos.step(3, accept((2, 3), 1, b"x"))
-    settle(paxos)
+    drain(paxos)
     assert [e.value for e in paxos._log.span(1, 3)] == [b"x", b"b", b"c"]
 
 
@@ -105,7 +105,7 @@ def test_chosen_slots_count_as_accepted_at_later_ballots() -> None:
     known = Durable(promised=Ballot(1, 3), entries=tuple(entry(s, (1, 3), b"%d" % s) for s in (1, 2, 3)), chosen=3)
     paxos = core(durable=known)
     paxos.step(2, accept((2, 2), 2, base=2, beat=1))
-    assert max(answer.upto for answer in only(settle(paxos), Accepted)) == 3
+    assert max(answer.upto for answer in only(drain(paxos), Accepted)) == 3
 
 
 def test_chosen_slots_do_not_count_at_earlier_ballots() -> None:
@@ -114,10 +114,10 @@ def test_chosen_slots_do_not_count_at_earlier_ballots() -> None:
     """
     paxos = core(3, durable=Durable(promised=Ballot(1, 1)))
     paxos.step(2, Chosen(1, bytes([COMMAND]), (b"v",), 1, Ballot(2, 2)))
-    settle(paxos)
+    drain(paxos)
     assert paxos.promised == Ballot(2, 2)
     paxos.step(1, accept((1, 1), 1, b"w", beat=1))
-    sent = settle(paxos)
+    sent = drain(paxos)
     assert not only(sent, Accepted)
     assert only(sent, Refuse)
 

@@ -88,7 +88,7 @@ def test_hash_chain_covers_entries_but_not_ballots() -> None:
     others = (base._replace(value=b"b"), base._replace(kind=0), base._replace(slot=2))
     assert len({link(0, other) for other in (base, *others)}) == 4
     follow = entry(2, (1, 2), b"same")
-    assert link(link(0, base), follow) != link(link(0, others[0]), follow), "a difference never heals"
+    assert link(link(0, base), follow) != link(link(0, others[0]), follow), "chains that differ stay different"
 
 
 def test_forget_below_first_slot_is_noop() -> None:

@@ -15,24 +15,24 @@ class Backlog(Group):
     def __init__(self, size: int = 3, kind: str = "Queue", version: int = RUNS_SINCE) -> None:
         super().__init__(size, version=version)
         self.held = {MemberQuery}
-        self.chief = self.leader()
-        self.session = self.open(self.chief, 1)
-        self.attach(self.chief, 1, self.session, kind, 0, False)
+        self.leader_id = self.leader()
+        self.session = self.open(self.leader_id, 1)
+        self.attach(self.leader_id, 1, self.session, kind, 0, False)
         self.calls = 0
 
     def put(self, size: int, count: int = 1) -> None:
         for _ in range(count):
             self.calls += 1
             arguments = (True, bytes(size), self.calls % 7)
-            self.say(self.chief, 1, wire.Call(self.session, 0, self.calls, 1, "put", arguments, False))
+            self.say(self.leader_id, 1, wire.Call(self.session, 0, self.calls, 1, "put", arguments, False))
 
     def use_for(self, span_ms: int) -> None:
         """Advances the clock, with a small put every second."""
         for _ in range(0, span_ms, 1000):
-            self.say(self.chief, 1, wire.Keepalive(self.session, 1))
+            self.say(self.leader_id, 1, wire.Keepalive(self.session, 1))
             self.put(1)
             self.pass_ms(1000, step_ms=50)
 
     def audits(self) -> int:
-        sent = [message for output in self.outputs[self.chief] for _, message in output.send_now]
+        sent = [message for output in self.outputs[self.leader_id] for _, message in output.send_now]
         return len({message.slot for message in sent if isinstance(message, AuditDigests)})

@@ -14,28 +14,28 @@ from replicas.replica.peer_messages import AuditDigests
 from tests.replicas.replica.harness import Group
 
 
-class Grown(Group):
+class AuditedGroup(Group):
     """A group with some state: a held lock "x", and a second lock that is called often."""
 
     def __init__(self, size: int = 3) -> None:
         super().__init__(size)
-        self.chief = self.leader()
-        self.session = self.open(self.chief, 7)
-        self.clients = {7: (self.chief, self.session)}
-        self.attach(self.chief, 7, self.session)
+        self.leader_id = self.leader()
+        self.session = self.open(self.leader_id, 7)
+        self.clients = {7: (self.leader_id, self.session)}
+        self.attach(self.leader_id, 7, self.session)
         self.number = 0
         self.call(1, "acquire", True, 1)
         self.attach_to(2, "often")
         self.pass_ms(300)
 
     def attach_to(self, handle: int, name: str) -> None:
-        self.say(self.chief, 7, wire.Attach(self.session, handle, "test", name, "Lock", (), 0, True))
+        self.say(self.leader_id, 7, wire.Attach(self.session, handle, "test", name, "Lock", (), 0, True))
 
     def call(self, handle: int, operation: str, *arguments: object) -> None:
         """Makes a call that is answered at once."""
         self.number += 1
         before = len(self.replies(7))
-        self.say(self.chief, 7, wire.Call(self.session, 1, self.number, handle, operation, arguments, False))
+        self.say(self.leader_id, 7, wire.Call(self.session, 1, self.number, handle, operation, arguments, False))
         assert len(self.replies(7)) == before + 1
 
     def use(self, times: int = 1) -> None:
@@ -94,8 +94,8 @@ def sent(group: Group) -> int:
 @pytest.mark.parametrize("leads", [True, False])
 def test_audit_names_corrupt_replica_and_object(size: int, leads: bool) -> None:
     """The object is unused, so it has not given a wrong reply yet."""
-    group = Grown(size)
-    victim = group.chief if leads else group.chief % size + 1
+    group = AuditedGroup(size)
+    victim = group.leader_id if leads else group.leader_id % size + 1
     group.later()
     assert not group.outcomes()
     group.object(victim).fence ^= 1 << 20  # type: ignore[attr-defined]
@@ -116,8 +116,8 @@ def test_audit_names_corrupt_replica_and_object(size: int, leads: bool) -> None:
 
 def test_audit_names_corrupt_object_that_is_in_use() -> None:
     """Its replies differ as well, but the report names the object first."""
-    group = Grown()
-    victim = group.chief % 3 + 1
+    group = AuditedGroup()
+    victim = group.leader_id % 3 + 1
     group.object(victim, "often").fence += 5  # type: ignore[attr-defined]
     group.use(3)
     group.later()
@@ -127,11 +127,11 @@ def test_audit_names_corrupt_object_that_is_in_use() -> None:
 @pytest.mark.usefixtures("small_pieces")
 def test_corruption_among_many_objects_is_found_within_a_round() -> None:
     """Each audit covers some objects, and one runs every AUDIT_ENTRIES entries or AUDIT_MS."""
-    group = Grown()
+    group = AuditedGroup()
     for number in range(2 * PIECE):
         group.attach_to(10 + number, f"l{number}")
     group.pass_ms(300)
-    victim = group.chief % 3 + 1
+    victim = group.leader_id % 3 + 1
     doomed = group.object(victim, f"l{2 * PIECE - 1}")
     doomed.lifetime = 2
     for _ in range(2):
@@ -142,9 +142,9 @@ def test_corruption_among_many_objects_is_found_within_a_round() -> None:
 
 
 def test_busy_leader_audits_by_entry_count() -> None:
-    group = Grown()
+    group = AuditedGroup()
     before = sent(group)
-    core = group.replicas[group.chief]
+    core = group.replicas[group.leader_id]
     for number in range(AUDIT_ENTRIES + 1):
         core._submit(b"%d" % number, None)
     group.settle()
@@ -154,20 +154,20 @@ def test_busy_leader_audits_by_entry_count() -> None:
 
 def test_idle_or_single_member_group_does_not_audit() -> None:
     """An idle group writes nothing to its disks, and a single replica has no peer to compare with."""
-    group = Grown()
+    group = AuditedGroup()
     group.later()
-    before, applied = sent(group), group.replicas[group.chief].machine.applied
+    before, applied = sent(group), group.replicas[group.leader_id].machine.applied
     group.rest(2 * AUDIT_MS)
-    assert group.replicas[group.chief].machine.applied == applied
+    assert group.replicas[group.leader_id].machine.applied == applied
     assert sent(group) == before
-    alone = Grown(1)
+    alone = AuditedGroup(1)
     alone.later()
     assert sent(alone) == 0
 
 
 def test_two_differing_replicas_warn_and_continue() -> None:
     """Each warns once. Stopping either would stop the group, and might stop the correct one."""
-    group = Grown(2)
+    group = AuditedGroup(2)
     group.object(1).fence += 1  # type: ignore[attr-defined]
     for _ in range(3):
         group.later()
@@ -179,13 +179,13 @@ def test_two_differing_replicas_warn_and_continue() -> None:
 
 
 def test_audit_is_undecided_until_third_replica_returns() -> None:
-    group = Grown()
-    down, wrong = (number for number in group.replicas if number != group.chief)
+    group = AuditedGroup()
+    down, wrong = (number for number in group.replicas if number != group.leader_id)
     group.isolate(down)
     group.object(wrong).fence += 1  # type: ignore[attr-defined]
     group.later(AUDIT_MS + PATIENCE_MS + 1000)
     assert not group.outcomes()
-    assert [n for n in group.notices(group.chief) if "no majority of the 3 members" in n]
+    assert [n for n in group.notices(group.leader_id) if "no majority of the 3 members" in n]
     group.cut.clear()
     group.later()
     group.later()
@@ -193,7 +193,7 @@ def test_audit_is_undecided_until_third_replica_returns() -> None:
 
 
 def test_three_differing_replicas_are_reported() -> None:
-    group = Grown()
+    group = AuditedGroup()
     for number in group.replicas:
         group.object(number).fence += number  # type: ignore[attr-defined]
     group.later()
@@ -203,8 +203,8 @@ def test_three_differing_replicas_are_reported() -> None:
 
 def test_audit_finds_two_replicas_corrupt_in_different_objects() -> None:
     """For each part, a majority disagrees with the corrupt replica."""
-    group = Grown(5)
-    first, second, *_ = (number for number in group.replicas if number != group.chief)
+    group = AuditedGroup(5)
+    first, second, *_ = (number for number in group.replicas if number != group.leader_id)
     group.object(first).fence += 1  # type: ignore[attr-defined]
     group.object(second, "often").attached += 1
     group.later()
@@ -215,7 +215,7 @@ def test_audit_finds_two_replicas_corrupt_in_different_objects() -> None:
 
 
 def test_learner_is_audited() -> None:
-    group = Grown(3)
+    group = AuditedGroup(3)
     four = group.join("r4")
     group.pass_ms(200)
     group.later()
@@ -227,48 +227,48 @@ def test_learner_is_audited() -> None:
 
 def test_replica_with_other_digest_format_is_not_compared() -> None:
     """Formats differ during a rolling upgrade."""
-    group = Grown()
-    other = group.chief % 3 + 1
+    group = AuditedGroup()
+    other = group.leader_id % 3 + 1
     group.object(other).fence += 1  # type: ignore[attr-defined]
     group.cut |= {(other, number) for number in group.replicas}
     group.use()
     group.pass_ms(AUDIT_MS + 500)
-    slot = max(group.replicas[group.chief]._auditor._slots)
+    slot = max(group.replicas[group.leader_id]._auditor._slots)
     group.cut.clear()
     for number in group.replicas:
         if number != other:
             group.replicas[number].on_peer_message(other, AuditDigests(slot, FORM + 1, b""))
     group.pass_ms(PATIENCE_MS + 500)
     assert not group.outcomes()
-    assert not group.notices(group.chief)
+    assert not group.notices(group.leader_id)
 
 
 def test_replica_that_caught_up_is_not_marked_corrupt() -> None:
     """It also applies the audits that it missed, for which its peers no longer have digests."""
-    group = Grown()
-    away = group.chief % 3 + 1
+    group = AuditedGroup()
+    away = group.leader_id % 3 + 1
     group.isolate(away)
     for _ in range(KEPT + 3):
         group.later()
     group.cut.clear()
     group.later()
     group.later()
-    assert group.replicas[away].machine.digest == group.replicas[group.chief].machine.digest
+    assert group.replicas[away].machine.digest == group.replicas[group.leader_id].machine.digest
     assert not group.outcomes()
     assert len(group.replicas[away]._auditor._slots) <= KEPT
 
 
 def test_peer_digests_arriving_before_own_are_kept() -> None:
     """A lagging follower receives them before it applies the audit, and they are not sent again."""
-    group = Grown()
-    late = group.chief % 3 + 1
+    group = AuditedGroup()
+    late = group.leader_id % 3 + 1
     for _ in range(KEPT + 1):
         group.later()
     auditing = group.replicas[late]._auditor
     assert len(auditing._slots) == KEPT
     slot = group.replicas[late].machine.applied + 1
-    group.replicas[late].on_peer_message(group.chief, AuditDigests(slot, FORM, b""))
-    assert auditing._slots[slot].accounts == {group.chief: b""}
+    group.replicas[late].on_peer_message(group.leader_id, AuditDigests(slot, FORM, b""))
+    assert auditing._slots[slot].accounts == {group.leader_id: b""}
     assert len(auditing._slots) == KEPT
 
 
@@ -276,24 +276,24 @@ def test_compare_works_per_part_and_counts_only_members() -> None:
     same, other, third = {HEAD: b"h", 1: b"a", 2: b"b"}, {HEAD: b"h", 1: b"a", 2: b"?"}, {HEAD: b"h", 1: b"a"}
     assert compare((1, 2, 3), {1: same, 2: same, 3: same}) == ({}, [])
     assert compare((1, 2, 3), {1: same, 2: same, 3: other}) == ({3: [2]}, [])
-    assert compare((1, 2, 3), {1: third, 2: third, 3: other}) == ({3: [2]}, []), "it has what there should not be"
-    assert compare((1, 2, 3), {1: same, 3: other}) == ({}, [2]), "two of three may differ: who is right?"
-    assert compare((1, 2, 3), {1: same, 2: same, 9: other}) == ({9: [2]}, []), "a newcomer"
-    assert compare((1, 2, 3), {1: same, 8: other, 9: other}) == ({}, [2]), "newcomers decide nothing"
+    assert compare((1, 2, 3), {1: third, 2: third, 3: other}) == ({3: [2]}, []), "unexpected content"
+    assert compare((1, 2, 3), {1: same, 3: other}) == ({}, [2]), "no majority agrees"
+    assert compare((1, 2, 3), {1: same, 2: same, 9: other}) == ({9: [2]}, []), "a learner"
+    assert compare((1, 2, 3), {1: same, 8: other, 9: other}) == ({}, [2]), "learners do not count toward the majority"
     assert compare((1, 2, 3), {1: same, 2: other, 3: third}) == ({}, [2])
 
 
 # --- an object that gave a wrong reply before it was audited ----------------------------------------------------------
 
 
-def harmed(leads: bool) -> tuple[Grown, int]:
+def diverged_group(leads: bool) -> tuple[AuditedGroup, int]:
     """A group with enough objects for several audits, and a replica on which one of them has given a wrong reply."""
-    group = Grown()
+    group = AuditedGroup()
     for number in range(3 * PIECE):
         group.attach_to(10 + number, f"l{number}")
     group.attach_to(5000, "late")
     group.pass_ms(300)
-    victim = group.chief if leads else group.chief % 3 + 1
+    victim = group.leader_id if leads else group.leader_id % 3 + 1
     late = group.object(victim, "late")
     late.owner, late.count = group.session, 1  # type: ignore[attr-defined]
     group.call(5000, "acquire", False, 1)
@@ -305,7 +305,7 @@ def harmed(leads: bool) -> tuple[Grown, int]:
 @pytest.mark.parametrize("leads", [True, False])
 def test_diverged_replica_refuses_clients_while_locating_object(leads: bool) -> None:
     """The replica is known to be corrupt long before an audit reaches the object."""
-    group, victim = harmed(leads)
+    group, victim = diverged_group(leads)
     group.clients[9] = (victim, group.open(victim, 9))
     group.rest(AUDIT_MS + 500)
     assert not any(isinstance(message, wire.MoveOn) for message in group.said[9][:-1])
@@ -327,10 +327,10 @@ def test_diverged_replica_refuses_clients_while_locating_object(leads: bool) -> 
 @pytest.mark.usefixtures("small_pieces")
 def test_diverged_replica_is_marked_even_if_no_object_differs() -> None:
     """The object has been dropped, and only the digest of the replies still differs."""
-    group, victim = harmed(leads=False)
+    group, victim = diverged_group(leads=False)
     late = group.object(victim, "late")
     late.owner, late.count = None, 0  # type: ignore[attr-defined]
-    good = group.object(group.chief, "late")
+    good = group.object(group.leader_id, "late")
     for name in ("fence", "owner", "count", "thread"):
         setattr(late, name, getattr(good, name))
     group.rest(AUDIT_MS + 500)

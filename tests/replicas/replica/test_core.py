@@ -347,7 +347,7 @@ def test_leader_pause_does_not_reset_namespaces() -> None:
     group.now_ms += 60_000
     group.replicas[leader].tick(group.now_ms)
     group.pass_ms(4_000)
-    assert ("test", "x") in machine.registry.objects, "of five seconds it has lived through four"
+    assert ("test", "x") in machine.registry.objects, "four of the five seconds have passed"
     group.pass_ms(2_000)
     assert ("test", "x") not in machine.registry.objects
 

@@ -26,7 +26,7 @@ def follower_of(group: Group) -> tuple[int, int]:
     return leader, next(number for number in group.replicas if number != leader)
 
 
-def leap(group: Group, to: int, state: tuple[int, bytes, int]) -> None:
+def install_snapshot(group: Group, to: int, state: tuple[int, bytes, int]) -> None:
     """Installs a snapshot of this state at that replica."""
     replica = group.replicas[to]
     slot, dump, chain = state
@@ -64,7 +64,7 @@ def test_install_delivers_skipped_replies_and_session_ends() -> None:
     assert silent not in group.replicas[leader].machine.sessions
     assert waiter in group.replicas[leader].machine.sessions
     assert wire.Ended(silent) not in group.said[7]
-    leap(group, behind, state_of(group, leader))
+    install_snapshot(group, behind, state_of(group, leader))
     assert [reply.status for reply in group.replies(6)] == [wire.Status.OK]
     assert wire.Ended(silent) in group.said[7]
     assert silent not in group.replicas[behind].clients.sessions
@@ -102,7 +102,7 @@ def test_stale_snapshot_is_ignored() -> None:
     replica = group.replicas[other]
     machine = replica.machine
     assert machine.applied > old[0]
-    leap(group, other, old)
+    install_snapshot(group, other, old)
     assert replica.machine is machine
 
 
@@ -114,7 +114,7 @@ def test_every_install_updates_peer_links() -> None:
     group.isolate(behind)
     for number in (4, 5):
         group.ask(leader, "add", f"r{number}", b"%d" % number)
-        leap(group, behind, state_of(group, leader))
+        install_snapshot(group, behind, state_of(group, leader))
         links = next(output.links for output in reversed(group.outputs[behind]) if output.links is not None)
         assert links.get(number) == f"r{number}"
 
@@ -147,9 +147,9 @@ def test_install_at_removal_entry_does_not_complete_change() -> None:
     page = paxos._log.span(slot + 1, paxos.chosen)
     assert page
     for code in (LATER, REMOVED):
-        objection = core.known_peers.refusal_reason(out, b"%d" % out, core.machine)
-        assert objection is not None
-        assert objection.code == code
+        refusal = core.known_peers.refusal_reason(out, b"%d" % out, core.machine)
+        assert refusal is not None
+        assert refusal.code == code
         kinds, values = bytes([entry.kind for entry in page]), tuple(entry.value for entry in page)
         core.on_peer_message(leader, Chosen(slot + 1, kinds, values, paxos.chosen, paxos.promised))
         core.synced(core.take().batch)

@@ -87,7 +87,7 @@ class Simulation:
         """The replica may vote from now on, so the configuration must be on every disk."""
         self.formed[i] = configuration
         for directory in self.directories.values():
-            assert directory.formation is not None, "somebody votes before it is durable on all"
+            assert directory.formation is not None, "a replica votes before the configuration is durable on all"
             assert directory.formation[1:] == self.directories[i].formation[1:], "two configurations"
 
     def run(self, span_ms: int = 2000) -> None:

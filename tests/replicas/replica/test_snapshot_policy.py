@@ -106,7 +106,7 @@ def test_entries_applied_during_snapshot_count_toward_next(monkeypatch: pytest.M
 def test_log_is_truncated_only_up_to_durable_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
-    assert core.paxos._log.first == 1, "nobody has said yet that one is durable"
+    assert core.paxos._log.first == 1, "no snapshot is known to be durable yet"
     begun = [work for output in group.outputs[leader] for work in output.snapshot if isinstance(work, BeginSnapshot)]
     first, second = begun[:2]
     core.snapshot_saved(second.slot, second.chain)

@@ -25,7 +25,7 @@ def queue_of(machine: Machine) -> SimpleQueue:
 def test_snapshot_has_runs_only_in_a_group_that_knows_them(kind: str, version: int, rows: int) -> None:
     group = Backlog(kind=kind, version=version)
     group.put(10, 100)
-    machine = group.replicas[group.chief].machine
+    machine = group.replicas[group.leader_id].machine
     assert len(list(queue_of(machine).dump_rows())) == rows
     restored = Machine.restore([machine.dump()])
     assert restored.dump() == machine.dump()

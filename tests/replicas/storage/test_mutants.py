@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The searches detect each mutant of the storage package within a bounded number of states.
 
-For a table: `python -m tests.replicas.storage.crashes --planted`.
+For a table: `python -m tests.replicas.storage.crashes --mutants`.
 """
 
 from __future__ import annotations

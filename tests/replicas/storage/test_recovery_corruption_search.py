@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Corruption anywhere in a synced directory is reported, makes slots doubtful, or affects only unused bytes.
 
-STORAGE_ROT=20 corrupts that many directories, like `python -m tests.replicas.storage.crashes --rot --stories 20`.
+STORAGE_ROT=20 corrupts that many directories, like `python -m tests.replicas.storage.crashes --rot --workloads 20`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from tests.replicas.storage.crashes.oracle import Outcome
 from tests.replicas.storage.crashes.package_copy import load
 from tests.replicas.storage.crashes.recorder import Files
 from tests.replicas.storage.crashes.search import opened
-from tests.replicas.storage.crashes.workload import Story
+from tests.replicas.storage.crashes.workload import Workload
 from tests.replicas.storage.harness import accepted, formatted, open_storage, reopen, take_snapshot, view_of
 
 DIRECTORIES = int(os.environ.get("STORAGE_ROT") or 2)
@@ -32,9 +32,9 @@ def test_corruption_of_any_byte_sector_or_file_is_detected_or_harmless(number: i
     """Bits are flipped in each byte, each sector is zeroed or replaced, and each file is removed, truncated or
     replaced. Unreported corruption must change nothing, or be one of the few undetectable cases.
     """
-    story, files = corruption.settled(load("small"), 112 * number)
+    workload, files = corruption.synced_directory(load("small"), 112 * number)
     search = corruption.RotSearch(load("small"), files)
-    search.all(corruption.sectors(story, files, random.Random(number)))
+    search.all(corruption.sectors(workload, files, random.Random(number)))
     search.all(corruption.wholes(files))
     search.all(corruption.flips(files, (corruption.ALL_BITS,) if number % 2 else (corruption.ONE_BIT,)))
     assert not search.problems, "\n".join(search.problems[:5])
@@ -46,9 +46,9 @@ def test_corruption_of_any_byte_sector_or_file_is_detected_or_harmless(number: i
 @pytest.mark.timeout(240)
 @pytest.mark.parametrize("number", range(4 * DIRECTORIES))
 def test_sector_and_file_corruption_is_detected_in_more_directories(number: int) -> None:
-    story, files = corruption.settled(load("small"), 77 * number)
+    workload, files = corruption.synced_directory(load("small"), 77 * number)
     search = corruption.RotSearch(load("small"), files)
-    search.all(corruption.sectors(story, files, random.Random(number), misdirected=20))
+    search.all(corruption.sectors(workload, files, random.Random(number), misdirected=20))
     search.all(corruption.wholes(files))
     assert not search.problems, "\n".join(search.problems[:5])
 
@@ -154,19 +154,19 @@ def test_single_rolled_back_file_is_detected_if_others_contradict_it() -> None:
     """An older segment does not match its successors, and an older snapshot lacks the dropped entries. A rollback of
     only the identity or the newest segment is undetectable, since no other file refers to them.
     """
-    told = [_put_back(*corruption.settled(load("small"), 50 * number)) for number in range(6)]
+    told = [_roll_back_each_file(*corruption.synced_directory(load("small"), 50 * number)) for number in range(6)]
     assert sum(told) > 10
 
 
-def _put_back(story: Story, files: Files) -> int:
+def _roll_back_each_file(workload: Workload, files: Files) -> int:
     """Rolls back each file to earlier points of the last process. Returns how often that was detected."""
-    package, life, told = load("small"), story.lives[-1], 0
+    package, life, told = load("small"), workload.lives[-1], 0
     newest = corruption.RotSearch(package, files).newest[0]
     _, now, _ = opened(package, files)
     assert isinstance(now, Outcome)
     for prefix in range(0, len(life.ops), 3):
-        afloat = life.afloat(prefix)
-        earlier = afloat.after((0,) * len(afloat.atoms))
+        unsynced = life.unsynced(prefix)
+        earlier = unsynced.after((0,) * len(unsynced.atoms))
         for name in sorted(earlier.keys() & files.keys()):
             if earlier[name] == files[name]:
                 continue
@@ -174,7 +174,7 @@ def _put_back(story: Story, files: Files) -> int:
             assert isinstance(outcome, Outcome), outcome
             told += outcome.told is not None
             if outcome.told is None and name.startswith("log-") and name != newest:
-                assert outcome.view == now.view, f"{name} of operation {prefix} was put back"
+                assert outcome.view == now.view, f"{name} of operation {prefix} was rolled back"
             if outcome.told is None and name == "identity":
                 assert outcome.view[1:] == now.view[1:]
     return told

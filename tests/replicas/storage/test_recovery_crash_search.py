@@ -13,12 +13,12 @@ import re
 import pytest
 
 from tests.replicas.storage.crashes import states
-from tests.replicas.storage.crashes.crash_model import Afloat
+from tests.replicas.storage.crashes.crash_model import Unsynced
 from tests.replicas.storage.crashes.package_copy import load
 from tests.replicas.storage.crashes.recorder import Op, RecordingDisk
 from tests.replicas.storage.crashes.replay import replay, state_of
 from tests.replicas.storage.crashes.search import Search, digest_of
-from tests.replicas.storage.crashes.workload import Story
+from tests.replicas.storage.crashes.workload import Workload
 
 STATES = int(os.environ.get("STORAGE_STATES") or 50_000)
 PARTS = 5
@@ -42,9 +42,9 @@ def test_no_crash_state_loses_acknowledged_records(part: int) -> None:
 
 def test_workloads_cover_all_storage_operations() -> None:
     """A few workloads must already include each kind of operation, file and ending."""
-    stories = [Story(load("small"), seed) for seed in range(20)]
-    ops = [op for story in stories for life in story.lives for op in life.ops]
-    assert all(story.ended_by is None for story in stories)
+    workloads = [Workload(load("small"), seed) for seed in range(20)]
+    ops = [op for workload in workloads for life in workload.lives for op in life.ops]
+    assert all(workload.ended_by is None for workload in workloads)
     assert {op.kind for op in ops} == {
         *("create", "truncate", "write", "rename", "remove", "sync", "sync range", "sync names"),
     }
@@ -53,20 +53,22 @@ def test_workloads_cover_all_storage_operations() -> None:
     removed = {op.name for op in ops if op.kind == "remove"}
     assert {"snapshot.new", "snapshot.received", "log.next"} <= removed
     assert sum(op.kind == "remove" and op.name.startswith("log-") for op in ops) > 20
-    assert sum(len(story.lives) > 2 for story in stories) > 3
+    assert sum(len(workload.lives) > 2 for workload in workloads) > 3
     # Several files are unsynced at once: a batch, and the work of another thread.
-    afloat = [life.afloat(prefix) for life in stories[0].lives + stories[1].lives for prefix in range(len(life.ops))]
-    assert any(len({atom.op.name for atom in moment.atoms if atom.op.kind == "write"}) > 1 for moment in afloat)
+    unsynced = [
+        life.unsynced(prefix) for life in workloads[0].lives + workloads[1].lives for prefix in range(len(life.ops))
+    ]
+    assert any(len({atom.op.name for atom in moment.atoms if atom.op.kind == "write"}) > 1 for moment in unsynced)
 
 
 # --- the crash model --------------------------------------------------------------------------------------------------
 
 
 def left(disk: RecordingDisk) -> set[tuple[tuple[str, bytes], ...]]:
-    afloat = Afloat(disk.base)
+    unsynced = Unsynced(disk.base)
     for index, op in enumerate(disk.ops):
-        afloat.apply(index, op)
-    return {tuple(sorted(state.files.items())) for state in states.lawful(afloat, random.Random(0))}
+        unsynced.apply(index, op)
+    return {tuple(sorted(state.files.items())) for state in states.untorn(unsynced, random.Random(0))}
 
 
 def test_crash_model_unsynced_file_may_lose_name_size_or_sectors() -> None:
@@ -105,7 +107,7 @@ def test_crash_model_truncation_is_independent_of_later_write() -> None:
 
 
 def test_crash_model_later_sync_does_not_cover_failed_sync() -> None:
-    afloat = Afloat({"a": b"old"})
+    unsynced = Unsynced({"a": b"old"})
     for index, op in enumerate(
         (
             Op("write", 1, "a", 0, b"lost"),
@@ -114,19 +116,19 @@ def test_crash_model_later_sync_does_not_cover_failed_sync() -> None:
             Op("sync", 1, "a"),
         )
     ):
-        afloat.apply(index, op)
-    assert {state.files["a"] for state in states.lawful(afloat, random.Random(0))} >= {b"old\0kept"}
+        unsynced.apply(index, op)
+    assert {state.files["a"] for state in states.untorn(unsynced, random.Random(0))} >= {b"old\0kept"}
 
 
 def test_crash_model_tears_write_at_every_byte() -> None:
     disk = RecordingDisk({"a": bytes(512)})
     disk.open("a").write(0, bytes(range(1, 101)))
-    afloat = Afloat(disk.base)
-    afloat.apply(0, disk.ops[0])
-    found = {state.files["a"] for _, state in states.torn(afloat, random.Random(0), 1.0, 1.0)}
+    unsynced = Unsynced(disk.base)
+    unsynced.apply(0, disk.ops[0])
+    found = {state.files["a"] for _, state in states.torn(unsynced, random.Random(0), 1.0, 1.0)}
     assert {bytes(range(1, cut + 1)) + bytes(512 - cut) for cut in range(1, 100)} <= found
     assert {bytes(cut) + bytes(range(cut + 1, 101)) + bytes(412) for cut in range(1, 100)} <= found
-    fewer = [number for number, _ in states.torn(afloat, random.Random(0), 0.1, 0.5)]
+    fewer = [number for number, _ in states.torn(unsynced, random.Random(0), 0.1, 0.5)]
     assert 5 < len(fewer) < 40
 
 
@@ -136,14 +138,14 @@ def test_crash_model_tears_write_at_every_byte() -> None:
 def test_crash_state_is_replayed_from_its_name() -> None:
     """The replay has the same files, and a readable listing."""
     package = load("small")
-    life = Story(package, 5).lives[0]
+    life = Workload(package, 5).lives[0]
     prefix = next(n for n, op in enumerate(life.ops) if op.kind == "sync range")
     name = f"5:0:{prefix}:1"
-    wanted = list(states.lawful(life.afloat(prefix), random.Random(f"5:0:{prefix}")))[1]
+    wanted = list(states.untorn(life.unsynced(prefix), random.Random(f"5:0:{prefix}")))[1]
     assert digest_of(state_of(package, name)) == digest_of(wanted.files)
     told = replay(package, name)
     assert re.search(r"\d+  write        log-0000000001 \[\d+:\d+\]", told)
-    assert "of what was afloat is left:" in told
+    assert "of what was unsynced is left:" in told
     assert "lost" in told
     assert told.splitlines()[-1].startswith("opened, it says: formed by ")
     again = replay(package, f"{name}/1:0")

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """EIO and ENOSPC at each operation of recorded workloads, and a disk that hangs.
 
-To search deeper: `python -m tests.replicas.storage.crashes --failing --stories 100`.
+To search deeper: `python -m tests.replicas.storage.crashes --failing --workloads 100`.
 """
 
 from __future__ import annotations

@@ -38,8 +38,8 @@ def test_describe_lists_holders_and_waiters(bench: Bench, ann: Client, bob: Clie
     assert [one["waits"] for one in bench.machine.describe("sessions")] == [[], ["Lock orders"]]
     status = bench.machine.describe("status")
     assert (status["sessions"], status["objects"], status["waiting"]) == (2, 2, 1)
-    for question in ("locks", "sessions", "status"):
-        assert pack(bench.machine.describe(question, ()))
+    for query in ("locks", "sessions", "status"):
+        assert pack(bench.machine.describe(query, ()))
     with pytest.raises(KeyError):
         bench.machine.describe("meaning of life")
 
@@ -59,8 +59,8 @@ def test_describe_truncates_oversized_labels(bench: Bench) -> None:
     client = bench.open(label="x" * 1_000_000, namespace="y" * 1_000_000)
     for number in range(20):
         client.attach("Lock", f"l{number}").acquire(True, 1)
-    for question in ("locks", "sessions"):
-        assert len(encode(Answer(1, bench.machine.describe(question)))) < 100_000
+    for query in ("locks", "sessions"):
+        assert len(encode(Answer(1, bench.machine.describe(query)))) < 100_000
 
 
 def test_describe_converts_filter_to_string_once(bench: Bench, ann: Client) -> None:

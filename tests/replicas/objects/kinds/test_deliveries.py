@@ -118,7 +118,7 @@ def test_task_of_ended_session_is_not_counted_done_twice(
     for item in (b"one", b"two"):
         queue.put(True, item)
     assert queue.get(True, 7) == b"one"
-    assert other.task_done(7, ann.id) is None, "said in another session, while the taker's lives"
+    assert other.task_done(7, ann.id) is None, "sent by another session while the getter's is alive"
     assert other.state()[2] == 1
     assert queue.get(True, 7) == b"two"
     ann.acknowledge(ann.last)

@@ -36,10 +36,10 @@ def test_waiters_are_granted_in_fifo_order(bench: Bench, ann: Client) -> None:
     fence = lock.acquire(True, 1)
     others = [bench.open(f"client {n}").attach("Lock", "a") for n in range(5)]
     waiting = [other.parked("acquire", True, 1) for other in others]
-    for turn, other in enumerate(others):
-        (lock if turn == 0 else others[turn - 1]).release(fence)
-        fence = waiting[turn].outcome()
-        assert not any(later.outcome() is not PARKED for later in waiting[turn + 1 :])
+    for position, other in enumerate(others):
+        (lock if position == 0 else others[position - 1]).release(fence)
+        fence = waiting[position].outcome()
+        assert not any(later.outcome() is not PARKED for later in waiting[position + 1 :])
         assert other.holder()[:3] == (other.client.id, 1, fence)
 
 

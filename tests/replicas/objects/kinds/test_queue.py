@@ -269,7 +269,7 @@ def test_queue_matches_model(steps: list[tuple[str, int]], kind: str, maxsize: i
     putters: list[tuple[int, Any, bytes]] = []
     handed: dict[int, list[tuple[Any, bytes]]] = {0: [], 1: [], 2: []}
 
-    def settle() -> None:
+    def serve_waiters() -> None:
         while items and getters:
             who, pending = getters.pop(0)
             item = items.popleft()
@@ -280,7 +280,7 @@ def test_queue_matches_model(steps: list[tuple[str, int]], kind: str, maxsize: i
             items.append(item)
             assert pending.outcome() is None
             if getters:
-                settle()
+                serve_waiters()
 
     for serial, (action, who) in enumerate(steps):
         handle, item = handles[who], b"%d" % serial
@@ -289,19 +289,19 @@ def test_queue_matches_model(steps: list[tuple[str, int]], kind: str, maxsize: i
         elif action == "put":
             handle.put(True, item)
             items.append(item)
-            settle()
+            serve_waiters()
         elif action == "get" and not items:
             getters.append((who, handle.parked("get", True)))
         elif action == "get":
             assert handle.get(True) == items[0]
             handed[who].append((handle.client.last, items.popleft()))
-            settle()
+            serve_waiters()
         elif action == "undo" and handed[who]:
             call, item = handed[who].pop()
             with pytest.raises(RuntimeError):
                 handle.client.withdraw(call, undo=True)
             items.appendleft(item)
-            settle()
+            serve_waiters()
         elif action == "withdraw" and any(one[0] == who for one in getters):
             entry = next(one for one in getters if one[0] == who)
             getters.remove(entry)
@@ -313,7 +313,7 @@ def test_queue_matches_model(steps: list[tuple[str, int]], kind: str, maxsize: i
             handle.client.close()
             items.extendleft(item for _, item in reversed(handed[who]))
             handed[who] = []
-            settle()
+            serve_waiters()
             handles[who] = bench.open().attach(kind, "q", *arguments)
         elif action == "snapshot":
             bench.machine = Machine.restore([bench.machine.dump()])

@@ -43,7 +43,7 @@ def test_semaphore_permit_of_ended_session_is_not_released_twice(
     """The holder reaches the end of its `with` in a new session. A second release would add a permit for good."""
     semaphore, other = ann.attach(kind, "s", 2), bob.attach(kind, "s", 2)
     assert semaphore.acquire(True) is True
-    assert other.release(1, ann.id) is None, "said in another session, while the taker's lives: it is given back for it"
+    assert other.release(1, ann.id) is None, "released by another session while the holder's is alive"
     assert semaphore.acquire(True) is True
     bench.expire(ann)
     assert other.value() == 2

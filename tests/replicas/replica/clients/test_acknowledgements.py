@@ -75,9 +75,9 @@ def test_acknowledgement_is_flushed_before_close_or_keepalive(here: tuple[Group,
 def test_next_call_on_slot_acknowledges_without_extra_entry(here: tuple[Group, int, int]) -> None:
     group, number, session = here
     before = applied(group)
-    for turn in range(2, 12):
-        group.say(number, 7, wire.Acknowledge(session, ((0, turn - 1),)))
-        group.say(number, 7, wire.Call(session, 0, turn, 1, "put", (False, b"item", None, 1), False))
+    for index in range(2, 12):
+        group.say(number, 7, wire.Acknowledge(session, ((0, index - 1),)))
+        group.say(number, 7, wire.Call(session, 0, index, 1, "put", (False, b"item", None, 1), False))
     group.pass_ms(2 * HOLD_MS + 40)
     assert applied(group) == before + 10
 
@@ -104,5 +104,5 @@ def test_undo_after_acknowledgement_requeues_item(here: tuple[Group, int, int]) 
     heard = len(group.replies(7))
     group.say(number, 7, wire.Withdraw(session, 0, 1, True))
     group.pass_ms(40)
-    assert len(group.replies(7)) > heard, "who missed the answer hears it again"
+    assert len(group.replies(7)) > heard, "a missed reply is repeated"
     assert items(group) == 1

@@ -13,7 +13,7 @@ from replicas.replica.clients.client_table import ClientTable
 from tests.histories import histories
 from tests.replicas.replica.strategies import SMALL, quickly
 
-WORDS = ("opening", "judged", "bind", "gone", "ended", "add", "applied")
+ACTIONS = ("opening", "judged", "bind", "gone", "ended", "add", "applied")
 
 
 class Clients:
@@ -39,7 +39,7 @@ class Clients:
                 self.opening[nonce] = connection
             case "judged":
                 expected = self.opening.pop(nonce, None)
-                assert client_table.judged(nonce) == expected, "it is said to whoever asked, if that is still there"
+                assert client_table.judged(nonce) == expected, "the reply goes to the sender, if it is still connected"
             case "bind":
                 former = self.where.get(session)
                 assert client_table.bind(connection, session) == (former if former != connection else None)
@@ -69,14 +69,14 @@ class Clients:
         client_table = self.client_table
         assert {session: client_table.connection(session) for session in client_table.sessions} == self.where
         assert client_table._connection_of_nonce == self.opening
-        assert set(client_table.connections) <= set(self.connections), "it has come back from the dead"
+        assert set(client_table.connections) <= set(self.connections), "a closed connection has reappeared"
         assert list(client_table.pending) == list(self.pending), "in the order they came"
         for connection in client_table.connections:
             assert client_table.link(connection).pending == list(self.pending.values()).count(connection)
 
 
 @quickly
-@given(histories(st.tuples(st.sampled_from(WORDS), SMALL, SMALL), 40))
+@given(histories(st.tuples(st.sampled_from(ACTIONS), SMALL, SMALL), 40))
 def test_client_table_matches_model(steps: list[tuple[str, int, int]]) -> None:
     clients = Clients()
     for word, which, what in steps:

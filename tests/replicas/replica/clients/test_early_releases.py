@@ -23,9 +23,9 @@ class Two(Group):
 
     def __init__(self, kind: str = "Lock", *arguments: Any, bob_follows: bool = False) -> None:
         super().__init__()
-        self.chief = self.leader()
-        self.core = self.replicas[self.chief]
-        self.at = {ANN: self.chief, BOB: self.chief % 3 + 1 if bob_follows else self.chief}
+        self.leader_id = self.leader()
+        self.core = self.replicas[self.leader_id]
+        self.at = {ANN: self.leader_id, BOB: self.leader_id % 3 + 1 if bob_follows else self.leader_id}
         self.sessions = {who: self.open(at, who) for who, at in self.at.items()}
         self.call_slots = 0
         for who, at in self.at.items():
@@ -50,7 +50,7 @@ class Two(Group):
         return self.call(ANN, "release", self.fence, tell=True)
 
     def syncs(self) -> int:
-        return sum(output.batch > 0 for output in self.outputs[self.chief])
+        return sum(output.batch > 0 for output in self.outputs[self.leader_id])
 
 
 EARLY, DONE = (Status.PARKED, (None,)), (Status.OK, None)
@@ -103,8 +103,8 @@ def test_lock_handover_takes_one_sync(kind: str) -> None:
     two.call(BOB, "acquire", True, 2)
     two.pass_ms(HOLD_MS, step_ms=1)
     before = two.syncs()
-    for turn, (who, thread) in enumerate([(ANN, 1), (BOB, 1), (BOB, 2), (ANN, 1)]):
-        hold = (two.fence + turn, thread) if kind == "RLock" else (two.fence + turn,)
+    for index, (who, thread) in enumerate([(ANN, 1), (BOB, 1), (BOB, 2), (ANN, 1)]):
+        hold = (two.fence + index, thread) if kind == "RLock" else (two.fence + index,)
         two.held = {Accept}
         assert two.call(who, "release", *hold, tell=True)[0][0] == Status.PARKED
         two.call(who, "acquire", True, thread)
@@ -200,8 +200,8 @@ def test_locks_query_sees_early_release_unless_leader_is_isolated(is_cut_off: bo
     two = Two()
     two.release()
     if is_cut_off:
-        two.isolate(two.chief)
-    two.say(two.chief, 9, wire.Query(1, "locks", ()))
+        two.isolate(two.leader_id)
+    two.say(two.leader_id, 9, wire.Query(1, "locks", ()))
     if is_cut_off:
         assert 9 not in two.said
         two.pass_ms(1000)
@@ -264,7 +264,9 @@ def test_notify_gets_early_reply_only_for_lock_holder() -> None:
     two = Two()
     for who in (ANN, BOB):
         two.say(
-            two.chief, who, wire.Attach(two.sessions[who], 2, "test", "c", "Condition", ("test", "x", "Lock"), 0, True)
+            two.leader_id,
+            who,
+            wire.Attach(two.sessions[who], 2, "test", "c", "Condition", ("test", "x", "Lock"), 0, True),
         )
     assert two.call(BOB, "notify", 1, 1, 1, None, tell=True, handle=2) == [DONE]
     assert two.call(ANN, "notify", 1, 1, 1, two.fence, tell=True, handle=2) == [EARLY]
@@ -288,7 +290,7 @@ def test_early_replies_per_client_are_limited(monkeypatch: pytest.MonkeyPatch) -
 def test_duplicate_release_is_not_delayed_twice() -> None:
     two = Two()
     two.release()
-    two.say(two.chief, ANN, wire.Call(two.sessions[ANN], two.call_slots, 1, 1, "release", (two.fence,), True))
+    two.say(two.leader_id, ANN, wire.Call(two.sessions[ANN], two.call_slots, 1, 1, "release", (two.fence,), True))
     assert two.call(BOB, "acquire", False, 1) == [(Status.OK, two.fence + 1)]
     assert Reply(two.call_slots - 1, 1, *DONE) in two.replies(ANN)
 
@@ -305,6 +307,6 @@ def test_duplicate_inner_rlock_release_gets_no_early_reply() -> None:
     two = Two("RLock")
     two.call(ANN, "acquire", True, 1)
     inner = two.words(ANN, "release", two.fence, 1, tell=True)
-    two.say(two.chief, ANN, inner)
-    two.say(two.chief, ANN, inner)
+    two.say(two.leader_id, ANN, inner)
+    two.say(two.leader_id, ANN, inner)
     assert set(two.heard(ANN, inner.call_slot)) == {(Status.OK, 1)}

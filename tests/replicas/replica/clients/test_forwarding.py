@@ -65,7 +65,7 @@ def test_stalled_stream_restarts_with_all_pending_commands() -> None:
     (first,) = forwarding.take()
     assert forwarding.applied(b"two", RETRY_MS - 1)[0] == 1
     forwarding.retry(2 * RETRY_MS - 2)
-    assert not forwarding.unsent, "it flows: something was applied a moment ago"
+    assert not forwarding.unsent, "the stream makes progress"
     forwarding.retry(2 * RETRY_MS - 1)
     (again,) = forwarding.take()
     assert again.bodies == (b"one", b"three")
@@ -106,7 +106,7 @@ def test_leader_accepts_stream_without_gaps_or_duplicates() -> None:
     assert not streams.takes(0, Forward(999, 1, (b"x",)))
     assert streams.takes(1, Forward(1000, 0, (b"x",)))
     streams.clear()
-    assert not streams.takes(1, Forward(1000, 1, (b"x",))), "another reign: each stream begins anew"
+    assert not streams.takes(1, Forward(1000, 1, (b"x",))), "a new leadership restarts every stream"
 
 
 def test_leader_sends_missed_only_for_gaps() -> None:
@@ -129,14 +129,14 @@ def test_stream_restarts_once_after_gap() -> None:
     _, forwarding = passing([b"one"])
     (lost,) = forwarding.take()
     forwarding.missed(lost.stream)
-    assert not forwarding.unsent, "not as fast as a leader can say so"
+    assert not forwarding.unsent, "restarts are rate-limited"
     forwarding.retry(20)
     (again,) = forwarding.take()
     assert (again.number, again.bodies) == (0, (b"one",))
     assert again.stream > lost.stream
     forwarding.missed(lost.stream)
     forwarding.retry(40)
-    assert not forwarding.unsent, "that gap was mended"
+    assert not forwarding.unsent, "the gap was closed"
 
 
 def test_stream_restarts_after_gap_with_nothing_pending() -> None:

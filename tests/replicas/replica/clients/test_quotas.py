@@ -52,7 +52,7 @@ class Two:
         replies = self.group.replies(connection)[before:]
         refused = [reply for reply in replies if reply.status == wire.Status.ERROR and reply.value[0] == "limit"]
         if refused:
-            assert self.core.machine.applied - slot <= 1, "but for an acknowledgement the log has heard nothing"
+            assert self.core.machine.applied - slot <= 1, "only an acknowledgement was logged"
             return refused[0].value[1]
         return next((reply.value for reply in replies if (reply.call_slot, reply.number) == (call_slot, number)), None)
 

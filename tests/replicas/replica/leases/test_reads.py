@@ -133,7 +133,7 @@ def test_leader_without_quorum_answers_no_read() -> None:
 
 
 @pytest.mark.parametrize("successor", ["known at once", "unknown"])
-@pytest.mark.parametrize("when", ["asked", "confirmed in that very turn", "confirmed too early"])
+@pytest.mark.parametrize("when", ["asked", "confirmed in the same iteration", "confirmed too early"])
 def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> None:
     """The read goes through the log instead. Its client does not know of the change, and would not resend it."""
     group = Group()

@@ -86,12 +86,12 @@ def test_removed_replica_is_told_only_after_change_completes() -> None:
     seen = set()
     for _ in range(300):
         made.pass_ms(20)
-        objection = core.known_peers.refusal_reason(1, b"1", core.machine)
-        if objection is not None:
-            seen.add(objection.code)
+        refusal = core.known_peers.refusal_reason(1, b"1", core.machine)
+        if refusal is not None:
+            seen.add(refusal.code)
             over = core.paxos.chosen > core.known_peers.ruling_since
-            assert (objection.code == REMOVED) == over
-            assert objection.code in {REMOVED, LATER}
+            assert (refusal.code == REMOVED) == over
+            assert refusal.code in {REMOVED, LATER}
     assert REMOVED in seen
     assert made.leader() == two
     assert one.paxos.role is Role.LEARNER

@@ -15,9 +15,9 @@ from tests.replicas.replica.members.harness import group
 
 def test_malformed_member_query_raises_protocol_error() -> None:
     made, leader = group(1)
-    for question, arguments in (("list", (1,)), ("add", ("r2",)), ("add", ("r2", b"")), ("vanish", ())):
+    for query, arguments in (("list", (1,)), ("add", ("r2",)), ("add", ("r2", b"")), ("vanish", ())):
         with pytest.raises(ProtocolError):
-            made.ask(leader, question, *arguments)
+            made.ask(leader, query, *arguments)
 
 
 def test_add_beyond_seven_members_is_refused() -> None:
@@ -79,7 +79,7 @@ def test_replace_works_after_learner_was_promoted() -> None:
     made.until_done(leader, "replace", str(old), "new", b"new")
     other = next(number for number in made.members(leader) if number not in {leader, new})
     said = made.ask(leader, "replace", str(other), "new", b"new")
-    assert said["refused"], "it has been used up for that: it is a member like any other now"
+    assert said["refused"], "it has already replaced a member"
     assert "is a member already" in said["say"]
 
 
@@ -177,10 +177,10 @@ def test_transfer_moves_leadership_to_target() -> None:
         assert made.leader() == target
     made.until_done(1, "transfer", "", 1)
     assert made.leader() != 1
-    for stranger in ("9", "elsewhere:1"):
-        answer = made.ask(made.leader(), "transfer", stranger, 0)
+    for unknown in ("9", "elsewhere:1"):
+        answer = made.ask(made.leader(), "transfer", unknown, 0)
         assert answer["refused"]
-        assert answer["say"].startswith(f"there is no replica {stranger} in this group")
+        assert answer["say"].startswith(f"there is no replica {unknown} in this group")
     leader = made.leader()
     lost = leader % 5 + 1
     made.isolate(lost)

@@ -190,7 +190,7 @@ def test_leader_hands_over_before_its_removal(size: int) -> None:
     successor = made.leader()
     assert successor in rest
     assert made.members(successor) == rest
-    assert made.ask(successor, "remove", str(leader))["done"], "it is so, and may be asked for again"
+    assert made.ask(successor, "remove", str(leader))["done"], "the request is idempotent"
 
 
 @pytest.mark.parametrize("whose", ["leader", "follower", "only"])

@@ -25,9 +25,9 @@ from tests.replicas.storage.crashes.oracle import Outcome, brief
 from tests.replicas.storage.crashes.package_copy import SEGMENT_BYTES
 from tests.replicas.storage.crashes.recorder import Files, RecordingDisk
 from tests.replicas.storage.crashes.search import opened
-from tests.replicas.storage.crashes.workload import Story
+from tests.replicas.storage.crashes.workload import Workload
 
-__all__ = ["Damaged", "RotSearch", "bare", "settled"]
+__all__ = ["Damaged", "RotSearch", "bare", "synced_directory"]
 
 ONE_BIT: Final = "one bit"
 ALL_BITS: Final = "all bits"
@@ -53,14 +53,14 @@ class Damaged(NamedTuple):
         return f"{self.what}: {self.name} [{self.start}:{self.end}]"
 
 
-def settled(package: ModuleType, seed: int, *, segments: int = 3) -> tuple[Story, Files]:
+def synced_directory(package: ModuleType, seed: int, *, segments: int = 3) -> tuple[Workload, Files]:
     """The first workload from this seed on that ends with a snapshot, an identity and that many segments, and its
     files.
     """
     while True:
-        story, files, used = _left_by(package, seed)
+        workload, files, used = _left_by(package, seed)
         if used >= segments and "snapshot" in files and _end_of_log(package, files)[2]:
-            return story, files
+            return workload, files
         seed += 1
 
 
@@ -77,13 +77,13 @@ def bare(package: ModuleType, seed: int) -> Files:
         seed += 1
 
 
-def _left_by(package: ModuleType, seed: int) -> tuple[Story, Files, int]:
+def _left_by(package: ModuleType, seed: int) -> tuple[Workload, Files, int]:
     """A workload, the files that it leaves, and the number of its non-empty segments."""
-    story = Story(package, seed)
-    life = story.lives[-1]
-    afloat = life.afloat(len(life.ops))
-    files = afloat.after((0,) * len(afloat.atoms))
-    return story, files, sum(bool(LOG.fullmatch(name)) and bool(files[name].strip(b"\0")) for name in files)
+    workload = Workload(package, seed)
+    life = workload.lives[-1]
+    unsynced = life.unsynced(len(life.ops))
+    files = unsynced.after((0,) * len(unsynced.atoms))
+    return workload, files, sum(bool(LOG.fullmatch(name)) and bool(files[name].strip(b"\0")) for name in files)
 
 
 @dataclass
@@ -123,15 +123,15 @@ class RotSearch:
         if isinstance(outcome, str):
             self._problem(damage, outcome)
             return
-        result, objection = self._judged(damage, outcome)
-        if objection is None and result in ("saved", "doubtful", "as if never written"):
+        result, violation = self._judged(damage, outcome)
+        if violation is None and result in ("saved", "doubtful", "as if never written"):
             _, again, _ = opened(self.package, disk.files())
-            objection = None if again == outcome else f"mended and opened again it says: {again}"
+            violation = None if again == outcome else f"after repair, opening it again gives: {again}"
         self.told[damage.what, result] += 1
-        if objection is None and result == "doubtful" and self.told[damage.what, result] % GO_ON_EVERY == 1:
-            objection = self._goes_on(disk.files(), outcome)
-        if objection is not None:
-            self._problem(damage, f"{brief(outcome)}\n  {objection}")
+        if violation is None and result == "doubtful" and self.told[damage.what, result] % GO_ON_EVERY == 1:
+            violation = self._goes_on(disk.files(), outcome)
+        if violation is not None:
+            self._problem(damage, f"{brief(outcome)}\n  {violation}")
 
     def _goes_on(self, files: Files, outcome: Outcome) -> str | None:
         """Writes the doubtful slots again, and checks that none stays doubtful and nothing else has changed."""
@@ -154,7 +154,7 @@ class RotSearch:
 
     def _judged(self, damage: Damaged, outcome: Outcome) -> tuple[str, str | None]:
         if outcome.told is not None:
-            return "told", None if NAMES_A_FILE.search(outcome.told) else "the sentence names no file"
+            return "told", None if NAMES_A_FILE.search(outcome.told) else "the message names no file"
         name, start, end = self.newest
         in_newest = damage.name == name and damage.start < end and damage.end > start
         without_chosen = outcome._replace(chosen=0)
@@ -232,10 +232,10 @@ def flips(files: Files, patterns: tuple[str, ...] = (ONE_BIT, ALL_BITS), every: 
                 yield Damaged(pattern, name, offset, offset + 1, files | {name: changed})
 
 
-def sectors(story: Story, files: Files, rng: random.Random, misdirected: int = 12) -> Iterator[Damaged]:
+def sectors(workload: Workload, files: Files, rng: random.Random, misdirected: int = 12) -> Iterator[Damaged]:
     """Replaces each sector by zeros, by another sector, and by its own earlier contents."""
     places = [(name, at) for name, data in sorted(files.items()) for at in range(0, len(data), SECTOR)]
-    former = _former_sectors(story)
+    former = _former_sectors(workload)
     for name, at in places:
         data = files[name]
         end = min(at + SECTOR, len(data))
@@ -265,9 +265,9 @@ def _sector(what: str, files: Files, name: str, at: int, sector: bytes) -> Damag
     return Damaged(what, name, at, at + len(sector), files | {name: data[:at] + sector + data[at + len(sector) :]})
 
 
-def _former_sectors(story: Story) -> dict[tuple[str, int], set[bytes]]:
+def _former_sectors(workload: Workload) -> dict[tuple[str, int], set[bytes]]:
     former: dict[tuple[str, int], set[bytes]] = {}
-    for life in story.lives:
+    for life in workload.lives:
         for op in life.ops:
             if op.kind == "write" and op.offset % SECTOR == 0:
                 for at in range(0, len(op.data), SECTOR):

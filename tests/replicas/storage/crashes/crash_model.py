@@ -15,7 +15,7 @@ from typing import NamedTuple
 from replicas.storage.files import SECTOR
 from tests.replicas.storage.crashes.recorder import CHANGES, Files, Op
 
-__all__ = ["Afloat", "Atom", "Damage"]
+__all__ = ["Atom", "Damage", "Unsynced"]
 
 
 class Atom(NamedTuple):
@@ -48,7 +48,7 @@ class Damage(NamedTuple):
     what: str
 
 
-class Afloat:
+class Unsynced:
     """The durable and the unsynced data after some operations. `base` is what was durable before the first."""
 
     def __init__(self, base: Mapping[str, bytes]) -> None:

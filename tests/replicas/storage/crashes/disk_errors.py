@@ -15,7 +15,7 @@ from replicas.paxos.values import Ballot, Promised
 from tests.replicas.storage.crashes import states
 from tests.replicas.storage.crashes.oracle import Allowed, brief
 from tests.replicas.storage.crashes.search import opened
-from tests.replicas.storage.crashes.workload import Story
+from tests.replicas.storage.crashes.workload import Workload
 
 __all__ = ["every_failure"]
 
@@ -29,44 +29,44 @@ def every_failure(package: ModuleType, seed: int, steps: int = 24) -> tuple[list
     """
     problems: list[str] = []
     tried = 0
-    whole = Story(package, seed, steps, only_one_life=True)
+    whole = Workload(package, seed, steps, only_one_life=True)
     for index, op in enumerate(whole.lives[0].ops):
         for error in (errno.EIO, errno.ENOSPC) if op.kind in CHANGING else (errno.EIO,):
-            story = Story(package, seed, steps, only_one_life=True, fail_at=index, fail_with=error)
-            objection, states_tried = _after(package, story)
+            workload = Workload(package, seed, steps, only_one_life=True, fail_at=index, fail_with=error)
+            violation, states_tried = _after(package, workload)
             tried += states_tried
-            if objection is not None:
+            if violation is not None:
                 problems.append(
-                    f"seed {seed}, operation {index} ({op}) failed with {errno.errorcode[error]}\n  {objection}"
+                    f"seed {seed}, operation {index} ({op}) failed with {errno.errorcode[error]}\n  {violation}"
                 )
                 return problems, tried
     return problems, tried
 
 
-def _after(package: ModuleType, story: Story) -> tuple[str | None, int]:
-    if not isinstance(story.ended_by, package.StorageFailed):
-        return f"it ended by {story.ended_by!r} instead of StorageFailed", 1
-    objection = None if story.was_opening else _goes_on(package, story)
-    if objection is not None:
-        return objection, 1
-    life = story.lives[-1]
+def _after(package: ModuleType, workload: Workload) -> tuple[str | None, int]:
+    if not isinstance(workload.ended_by, package.StorageFailed):
+        return f"it ended by {workload.ended_by!r} instead of StorageFailed", 1
+    violation = None if workload.was_opening else _goes_on(package, workload)
+    if violation is not None:
+        return violation, 1
+    life = workload.lives[-1]
     prefix = len(life.ops)
-    afloat, allowed = life.afloat(prefix), Allowed(life.allowed(prefix))
+    unsynced, allowed = life.unsynced(prefix), Allowed(life.allowed(prefix))
     tried = 0
-    for state in states.lawful(afloat, story.rng, states.FEW):
+    for state in states.untorn(unsynced, workload.rng, states.FEW):
         tried += 1
         _, outcome, _ = opened(package, state.files)
         if isinstance(outcome, str):
             return outcome, tried
-        objection = allowed.objection(outcome)
-        if objection is not None:
-            return f"{brief(outcome)}\n  {objection}", tried
+        violation = allowed.violation(outcome)
+        if violation is not None:
+            return f"{brief(outcome)}\n  {violation}", tried
     return None, tried
 
 
-def _goes_on(package: ModuleType, story: Story) -> str | None:
+def _goes_on(package: ModuleType, workload: Workload) -> str | None:
     """Describes any I/O that storage did after the disk had failed."""
-    storage, ops = story.storage, len(story.disk.ops)
+    storage, ops = workload.storage, len(workload.disk.ops)
     header = package.SnapshotHeader(10_000, None, 0, b"", Ballot(0, 0))
     attempts = {
         "sync": lambda: storage.sync([Promised(Ballot(10_000, 1))]),
@@ -84,4 +84,4 @@ def _goes_on(package: ModuleType, story: Story) -> str | None:
                 return f"{name} after a failure ended by {error!r}"
             continue
         return f"{name} was answered after the disk had failed"
-    return "it asked the disk for more after it had failed" if len(story.disk.ops) > ops else None
+    return "it asked the disk for more after it had failed" if len(workload.disk.ops) > ops else None

@@ -104,13 +104,13 @@ MUTANTS: Final = (
     ),
     _mutant("opening does not make the names durable that it found", "crashes", ("Storage.recover", "skips", "sync")),
     _mutant("opening does not make the batch durable that it found", "crashes", ("repair", "skips", "write_durable")),
-    _mutant("mending drops the newest whole batch", "crashes", ("repair", "replaces", "blank: _blank(file, position)")),
-    _mutant("mending leaves the torn tail", "crashes", ("repair", "skips", "blank")),
-    _mutant("mending does not sync its zeros", "crashes", ("blank", "skips", "sync")),
-    _mutant("mending removes the segment that it stands in", "crashes", ("remove_after", "true", "later index")),
-    _mutant("mending takes a segment for new that holds something", "crashes", ("maker_after", "false", "strip")),
+    _mutant("repair drops the newest whole batch", "crashes", ("repair", "replaces", "blank: _blank(file, position)")),
+    _mutant("repair leaves the torn tail", "crashes", ("repair", "skips", "blank")),
+    _mutant("repair does not sync its zeros", "crashes", ("blank", "skips", "sync")),
+    _mutant("repair removes the segment that it stands in", "crashes", ("remove_after", "true", "later index")),
+    _mutant("repair takes a segment for new that holds something", "crashes", ("maker_after", "false", "strip")),
     _mutant(
-        "mending zeroes only where the torn tail begins",
+        "repair zeroes only where the torn tail begins",
         "crashes",
         ("blank", "replaces", "reached: sectors = batches.reached(data)[:1]"),
     ),
@@ -144,7 +144,7 @@ MUTANTS: Final = (
     _mutant("a slot that was written again stays doubtful", "rot", ("LogState.keep", "skips", "discard")),
     _mutant("a snapshot that is gone is not missed", "rot", ("durable", "false", "FIRST_INDEX")),
     _mutant(
-        "mending drops what can be saved of a doubtful batch",
+        "repair drops what can be saved of a doubtful batch",
         "rot",
         ("replace_doubtful", "replaces", "encode_entry: saved = []"),
     ),
@@ -203,7 +203,7 @@ MUTANTS: Final = (
 
 def hunt(mutant: Mutant) -> Caught | None:
     """Runs the search that should detect the mutant. Returns None if it does not."""
-    package = load(f"planted_{MUTANTS.index(mutant)}", mutant.edits)
+    package = load(f"mutant_{MUTANTS.index(mutant)}", mutant.edits)
     if mutant.by == "crashes":
         tried = 0
         for broad in (True, False):
@@ -211,7 +211,7 @@ def hunt(mutant: Mutant) -> Caught | None:
             found = search.run(SEEDS.get(mutant.name, SEED))
             tried += search.distinct
             if found is not None:
-                return Caught(mutant.name, mutant.by, tried, found.objection.splitlines()[0])
+                return Caught(mutant.name, mutant.by, tried, found.violation.splitlines()[0])
         return None
     if mutant.by == "rot":
         return _hunt_rot(mutant, package)
@@ -227,12 +227,12 @@ def _hunt_rot(mutant: Mutant, package: object) -> Caught | None:
         return Caught(mutant.name, mutant.by, tried, search.problems[0].splitlines()[-1].strip())
     first = SEEDS.get(mutant.name, SEED)
     for seed in range(first, first + 3):
-        story, files = corruption.settled(
+        workload, files = corruption.synced_directory(
             load("small"), seed
         )  # the directory is written by the unmodified package, and read by the mutant
         search = corruption.RotSearch(package, files)  # type: ignore[arg-type]
         few = corruption.flips(files, (corruption.ONE_BIT,), every=37)
-        for damages in (corruption.sectors(story, files, random.Random(seed), 4), corruption.wholes(files), few):
+        for damages in (corruption.sectors(workload, files, random.Random(seed), 4), corruption.wholes(files), few):
             for damage in damages:
                 search.one(damage)
                 if search.problems:

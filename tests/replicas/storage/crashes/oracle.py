@@ -39,7 +39,7 @@ class Outcome(NamedTuple):
     def of(cls, storage: Any) -> Outcome:
         recovered = storage.recovered
         if recovered.rot is not None:
-            assert not recovered.durable.entries, "a rotten replica shows entries"
+            assert not recovered.durable.entries, "a corrupt directory returns entries"
             return cls(rot=recovered.rot)
         durable, header = recovered.durable, storage.snapshot
         snapshot = None
@@ -57,29 +57,29 @@ class Outcome(NamedTuple):
             assert (durable.snapshot_slot, durable.chain, durable.configuration) == (0, 0, None)
         first = durable.snapshot_slot + 1
         assert [told.slot for told in durable.entries] == list(range(first, first + len(durable.entries)))
-        assert durable.chosen < min(durable.doubtful, default=durable.chosen + 1), "what is in doubt counts as chosen"
+        assert durable.chosen < min(durable.doubtful, default=durable.chosen + 1), "a doubtful slot counts as chosen"
         view = View(storage.identity, durable.promised, snapshot, durable.entries)
         return cls(None, None, view, durable.doubtful, durable.chosen)
 
 
 class Allowed:
-    """The outcomes allowed at one point. `lawful` means that no sector was torn, in this crash or an earlier one."""
+    """The outcomes allowed at one point. `untorn` means that no sector was torn, in this crash or an earlier one."""
 
-    __slots__ = ("_chosen", "_doubtful", "_exactly", "_views", "key", "lawful")
+    __slots__ = ("_chosen", "_doubtful", "_exactly", "_views", "key", "untorn")
 
     def __init__(self, models: tuple[Model, ...]) -> None:
         self._views = tuple(model.view() for model in models)
         self._chosen = max((model.chosen for model in models), default=0)
         self._doubtful: frozenset[int] = frozenset()
         self._exactly: Outcome | None = None
-        self.lawful = True
+        self.untorn = True
         self.key: object = (self._views, self._chosen)
 
     def torn(self) -> Allowed:
         """The outcomes allowed at the same point if a sector is torn."""
         other = Allowed(())
         other._views, other._chosen, other._doubtful = self._views, self._chosen, self._doubtful
-        other.lawful = False
+        other.untorn = False
         other.key = (self.key, "torn")
         return other
 
@@ -88,20 +88,20 @@ class Allowed:
         other = Allowed(())
         other._views, other._chosen, other._doubtful = (outcome.view,), outcome.chosen, outcome.doubtful
         other._exactly = outcome
-        other.lawful = self.lawful
-        other.key = (outcome, self.lawful)
+        other.untorn = self.untorn
+        other.key = (outcome, self.untorn)
         return other
 
-    def objection(self, outcome: Outcome) -> str | None:
+    def violation(self, outcome: Outcome) -> str | None:
         """Why this outcome is not allowed, if it is not."""
-        if not self.lawful and outcome.told is not None:
+        if not self.untorn and outcome.told is not None:
             return None
         if self._exactly is not None:
             return None if outcome == self._exactly else f"it said before: {brief(self._exactly)}"
-        if self.lawful:
+        if self.untorn:
             return self._strictly(outcome)
-        objections = [objection for view in self._views if (objection := self._lost(view, outcome))]
-        return objections[0] if len(objections) == len(self._views) else None
+        violations = [violation for view in self._views if (violation := self._lost(view, outcome))]
+        return violations[0] if len(violations) == len(self._views) else None
 
     def _strictly(self, outcome: Outcome) -> str | None:
         if outcome.told is not None:

@@ -7,12 +7,12 @@ import random
 from types import ModuleType
 
 from tests.replicas.storage.crashes import states
-from tests.replicas.storage.crashes.crash_model import Afloat
+from tests.replicas.storage.crashes.crash_model import Unsynced
 from tests.replicas.storage.crashes.oracle import Outcome, brief
 from tests.replicas.storage.crashes.recorder import Files, Op
 from tests.replicas.storage.crashes.search import opened
 from tests.replicas.storage.crashes.states import CrashState
-from tests.replicas.storage.crashes.workload import Story
+from tests.replicas.storage.crashes.workload import Workload
 
 __all__ = ["replay", "state_of"]
 
@@ -20,17 +20,17 @@ __all__ = ["replay", "state_of"]
 def replay(package: ModuleType, name: str) -> str:
     """Describes the operations that led to the named state, what survived the power cut, and the result of recovery."""
     if ":" not in name:
-        story = Story(package, int(name))
-        return f"run {name} itself ended by {story.ended_by!r}"
+        workload = Workload(package, int(name))
+        return f"run {name} itself ended by {workload.ended_by!r}"
     first, *rest = name.split("/")
     seed, life_number, prefix, number = first.split(":")
-    story = Story(package, int(seed))
-    life = story.lives[int(life_number)]
+    workload = Workload(package, int(seed))
+    life = workload.lives[int(life_number)]
     lines = [f"life {life_number} of run {seed}, found with {_names(life.base)}"]
-    afloat = Afloat(life.base)
-    lines += _operations(afloat, life.ops[: int(prefix)])
-    state = _numbered(afloat, f"{seed}:{life_number}:{prefix}", number, states.THOROUGH)
-    lines += ["the power goes; of what was afloat is left:", *states.listing(afloat, state)]
+    unsynced = Unsynced(life.base)
+    lines += _operations(unsynced, life.ops[: int(prefix)])
+    state = _numbered(unsynced, f"{seed}:{life_number}:{prefix}", number, states.THOROUGH)
+    lines += ["the power goes; of what was unsynced is left:", *states.listing(unsynced, state)]
     lines.append("allowed is one of:")
     lines += [f"    {brief(Outcome(view=model.view()))}" for model in life.allowed(int(prefix))]
     path = first
@@ -39,11 +39,11 @@ def replay(package: ModuleType, name: str) -> str:
         disk, outcome, _ = opened(package, state.files)
         lines.append(f"opened, it says: {outcome if isinstance(outcome, str) else brief(outcome)}")
         lines.append(f"but the power goes again, after {prefix} of its operations:")
-        afloat = Afloat(state.files)
-        lines += _operations(afloat, disk.ops[: int(prefix)])
+        unsynced = Unsynced(state.files)
+        lines += _operations(unsynced, disk.ops[: int(prefix)])
         path = f"{path}/{prefix}"
-        state = _numbered(afloat, path, number, states.FEW)
-        lines += ["of what was afloat is left:", *states.listing(afloat, state)]
+        state = _numbered(unsynced, path, number, states.FEW)
+        lines += ["of what was unsynced is left:", *states.listing(unsynced, state)]
         path = f"{path}:{number}"
     _, outcome, _ = opened(package, state.files)
     lines.append(f"found: {_names(state.files)}")
@@ -54,25 +54,25 @@ def replay(package: ModuleType, name: str) -> str:
 def state_of(package: ModuleType, name: str) -> Files:
     """The files of a crash state of the workload itself, not of a recovery."""
     seed, life_number, prefix, number = name.split(":")
-    afloat = Story(package, int(seed)).lives[int(life_number)].afloat(int(prefix))
-    return _numbered(afloat, f"{seed}:{life_number}:{prefix}", number, states.THOROUGH).files
+    unsynced = Workload(package, int(seed)).lives[int(life_number)].unsynced(int(prefix))
+    return _numbered(unsynced, f"{seed}:{life_number}:{prefix}", number, states.THOROUGH).files
 
 
-def _numbered(afloat: Afloat, name: str, number: str, limits: states.Limits) -> CrashState:
+def _numbered(unsynced: Unsynced, name: str, number: str, limits: states.Limits) -> CrashState:
     if number.startswith("t"):
-        for found, state in states.torn(afloat, random.Random(name), 1.0, 1.0):
+        for found, state in states.torn(unsynced, random.Random(name), 1.0, 1.0):
             if found == int(number[1:]):
                 return state
     else:
-        for found, state in enumerate(states.lawful(afloat, random.Random(name), limits)):
+        for found, state in enumerate(states.untorn(unsynced, random.Random(name), limits)):
             if found == int(number):
                 return state
     raise LookupError(f"there is no state {name}:{number}")
 
 
-def _operations(afloat: Afloat, ops: list[Op]) -> list[str]:
+def _operations(unsynced: Unsynced, ops: list[Op]) -> list[str]:
     for index, op in enumerate(ops):
-        afloat.apply(index, op)
+        unsynced.apply(index, op)
     return [f"{index:5}  {op}" for index, op in enumerate(ops)]
 
 

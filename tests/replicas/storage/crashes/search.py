@@ -19,11 +19,11 @@ from typing import Final, NamedTuple
 
 from replicas.paxos.values import Ballot, Entry, Promised
 from tests.replicas.storage.crashes import states
-from tests.replicas.storage.crashes.crash_model import Afloat
+from tests.replicas.storage.crashes.crash_model import Unsynced
 from tests.replicas.storage.crashes.oracle import Allowed, Outcome, brief
 from tests.replicas.storage.crashes.package_copy import SEGMENT_BYTES
 from tests.replicas.storage.crashes.recorder import CHANGES, Files, Op, RecordingDisk
-from tests.replicas.storage.crashes.workload import Story
+from tests.replicas.storage.crashes.workload import Workload
 from tests.replicas.storage.harness import INCARNATION
 
 __all__ = ["Failure", "Search", "opened"]
@@ -47,12 +47,12 @@ class Failure(NamedTuple):
     """A state that storage handled wrongly, its name, and the number of distinct states tried before it."""
 
     name: str
-    objection: str
+    violation: str
     outcome: str
     states: int
 
     def __str__(self) -> str:
-        return f"state {self.name}: {self.outcome}\n  {self.objection}"
+        return f"state {self.name}: {self.outcome}\n  {self.violation}"
 
 
 class Enough(Exception):
@@ -71,7 +71,7 @@ class Search:
     broad: bool = False
     """Tries only whole sectors and no crashes during recovery, to cover more workloads in the same time."""
     counts: Counter[str] = field(default_factory=Counter)
-    stories: int = 0
+    workloads: int = 0
     openings: int = 0
     failure: Failure | None = None
     known: set[bytes] = field(default_factory=set)
@@ -83,43 +83,43 @@ class Search:
         """Searches the workloads from this seed on, until enough states have been tried."""
         with contextlib.suppress(Enough):
             while self.failure is None:
-                self.story(seed)
+                self.workload(seed)
                 seed += 1
         return self.failure
 
-    def story(self, seed: int) -> None:
+    def workload(self, seed: int) -> None:
         self._judged.clear()
-        self.stories += 1
-        story = Story(self.package, seed)
-        for number, life in enumerate(story.lives):
-            afloat = Afloat(life.base)
+        self.workloads += 1
+        workload = Workload(self.package, seed)
+        for number, life in enumerate(workload.lives):
+            unsynced = Unsynced(life.base)
             allowed = Allowed(life.allowed(0))
             for prefix in range(len(life.ops) + 1):
                 if prefix:
-                    afloat.apply(prefix - 1, life.ops[prefix - 1])
+                    unsynced.apply(prefix - 1, life.ops[prefix - 1])
                 following = Allowed(life.allowed(prefix + 1))
                 if _is_worth_it(life.ops, prefix) or following.key != allowed.key:
-                    self._moment(afloat, allowed, f"{seed}:{number}:{prefix}", 0)
+                    self._moment(unsynced, allowed, f"{seed}:{number}:{prefix}", 0)
                 allowed = following
                 if self.failure is not None:
                     return
-        if story.ended_by is not None:
-            self._fail(f"{seed}", "the run that was recorded ended in an error", repr(story.ended_by))
+        if workload.ended_by is not None:
+            self._fail(f"{seed}", "the run that was recorded ended in an error", repr(workload.ended_by))
 
     @property
     def distinct(self) -> int:
         return len(self.known)
 
-    def _moment(self, afloat: Afloat, allowed: Allowed, name: str, depth: int) -> None:
+    def _moment(self, unsynced: Unsynced, allowed: Allowed, name: str, depth: int) -> None:
         """Tries the crash states of one point in a workload."""
-        kind = "mending, " if depth else ""
+        kind = "repair, " if depth else ""
         rng = random.Random(name)
-        for number, state in enumerate(states.lawful(afloat, rng, states.FEW if depth else None)):
+        for number, state in enumerate(states.untorn(unsynced, rng, states.FEW if depth else None)):
             self._state(state.files, allowed, f"{name}:{number}", kind + "whole sectors", depth)
-        if not self.broad and depth < 2 and allowed.lawful and any(atom.op.kind == "write" for atom in afloat.atoms):
+        if not self.broad and depth < 2 and allowed.untorn and any(atom.op.kind == "write" for atom in unsynced.atoms):
             not_lawful = allowed.torn()
             cuts, fills = (self.torn_share, 1.0) if not depth else (self.torn_share / 10, 0.03)
-            for number, state in states.torn(afloat, random.Random(name), cuts, fills):
+            for number, state in states.torn(unsynced, random.Random(name), cuts, fills):
                 self._state(state.files, not_lawful, f"{name}:t{number}", kind + "torn sectors", depth)
 
     def _state(self, files: Files, allowed: Allowed, name: str, kind: str, depth: int) -> None:
@@ -134,30 +134,30 @@ class Search:
             self.counts[kind] += 1
         disk, outcome, storage = opened(self.package, files)
         self.openings += 1
-        objection = outcome if isinstance(outcome, str) else allowed.objection(outcome)
-        if objection is not None or isinstance(outcome, str):
-            self._fail(name, str(objection), outcome if isinstance(outcome, str) else brief(outcome))
+        violation = outcome if isinstance(outcome, str) else allowed.violation(outcome)
+        if violation is not None or isinstance(outcome, str):
+            self._fail(name, str(violation), outcome if isinstance(outcome, str) else brief(outcome))
             return
         if outcome.told is not None:
             if disk.files() != files and storage is not None and _damages(files, disk.files()):
                 self._fail(name, "it changed files although it refused or found rot", brief(outcome))
             return
-        mends = _is_repairing(disk, files)
-        deepest = DEPTH_MAX if allowed.lawful else 1  # one torn sector is enough, so later crashes keep sectors whole
-        often = 1 if allowed.lawful and not depth else REPAIR_EVERY
-        if mends and not self.broad and depth < deepest and digest[0] % often == 0 and digest not in self._repaired:
+        repairs = _is_repairing(disk, files)
+        deepest = DEPTH_MAX if allowed.untorn else 1  # one torn sector is enough, so later crashes keep sectors whole
+        often = 1 if allowed.untorn and not depth else REPAIR_EVERY
+        if repairs and not self.broad and depth < deepest and digest[0] % often == 0 and digest not in self._repaired:
             self._repaired.add(digest)
             self._repairing(list(disk.ops), files, allowed.said(outcome), name, depth)
-        if (mends and allowed.lawful) or self.openings % GO_ON_EVERY == 0:
+        if (repairs and allowed.untorn) or self.openings % GO_ON_EVERY == 0:
             self._goes_on(disk, storage, outcome, name)
 
     def _repairing(self, ops: list[Op], files: Files, allowed: Allowed, name: str, depth: int) -> None:
         """Crashes at each point of the recovery, and checks that the next recovery gives an allowed result."""
-        afloat = Afloat(files)
+        unsynced = Unsynced(files)
         for prefix, op in enumerate(ops, 1):
-            afloat.apply(prefix - 1, op)
+            unsynced.apply(prefix - 1, op)
             if _is_worth_it(ops, prefix):
-                self._moment(afloat, allowed, f"{name}/{prefix}", depth + 1)
+                self._moment(unsynced, allowed, f"{name}/{prefix}", depth + 1)
 
     def _goes_on(self, disk: RecordingDisk, storage: object, outcome: Outcome, name: str) -> None:
         """Checks that the recovered log can be extended durably."""
@@ -166,18 +166,18 @@ class Search:
         except Exception as error:
             self._fail(name, "it cannot go on", repr(error))
             return
-        afloat = Afloat(disk.base)
+        unsynced = Unsynced(disk.base)
         for index, op in enumerate(disk.ops):
-            afloat.apply(index, op)
-        strict = afloat.after((0,) * len(afloat.atoms))
+            unsynced.apply(index, op)
+        strict = unsynced.after((0,) * len(unsynced.atoms))
         _, again, _ = opened(self.package, strict)
         if isinstance(again, str) or again._replace(chosen=0) != after._replace(chosen=0):
             said = again if isinstance(again, str) else brief(again)
             self._fail(name, f"it went on to {brief(after)}, and then lost its power", said)
 
-    def _fail(self, name: str, objection: str, outcome: str) -> None:
+    def _fail(self, name: str, violation: str, outcome: str) -> None:
         if self.failure is None:
-            self.failure = Failure(name, objection, outcome, len(self.known))
+            self.failure = Failure(name, violation, outcome, len(self.known))
 
 
 def opened(package: ModuleType, files: Files) -> tuple[RecordingDisk, Outcome | str, object]:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Chooses and orders the crash states to try at one point of a run. crash_model.py computes their contents.
 
-Lawful states keep each sector atomic, as storage requires of a disk. They are all subsets of the operations if
+Untorn states keep each sector atomic, as storage requires of a disk. They are all subsets of the operations if
 there are few; otherwise those that lose or keep up to two, all that lose a suffix, and a random sample. Then, for
 each write, every subset of its sectors (up to eight; otherwise every cut, every hole, and a sample). Torn states
 have a sector cut at a byte or filled with other data. For those, storage may report damage but must never lose
@@ -15,10 +15,10 @@ import random
 from collections.abc import Iterator
 from typing import Final, NamedTuple
 
-from tests.replicas.storage.crashes.crash_model import Afloat, Atom, Damage
+from tests.replicas.storage.crashes.crash_model import Atom, Damage, Unsynced
 from tests.replicas.storage.crashes.recorder import Files
 
-__all__ = ["FEW", "THOROUGH", "CrashState", "Limits", "lawful", "listing", "torn"]
+__all__ = ["FEW", "THOROUGH", "CrashState", "Limits", "listing", "torn", "untorn"]
 
 
 class Limits(NamedTuple):
@@ -48,22 +48,24 @@ class CrashState(NamedTuple):
     files: Files
 
 
-def lawful(afloat: Afloat, rng: random.Random, limits: Limits | None = None) -> Iterator[CrashState]:
+def untorn(unsynced: Unsynced, rng: random.Random, limits: Limits | None = None) -> Iterator[CrashState]:
     """Yields each set of surviving pieces once. Sets of whole operations come first, since most bugs show there."""
-    atoms, limits = afloat.atoms, limits or THOROUGH
+    atoms, limits = unsynced.atoms, limits or THOROUGH
     seen: set[tuple[int, ...]] = set()
     parts = _of_operations(atoms, rng, limits), _of_sectors(atoms, rng, limits), _mixed(atoms, rng, limits)
     for masks in itertools.chain(*parts):
         if masks not in seen:
             seen.add(masks)
-            yield CrashState(masks, None, afloat.after(masks))
+            yield CrashState(masks, None, unsynced.after(masks))
 
 
-def torn(afloat: Afloat, rng: random.Random, cuts_share: float, fills_share: float) -> Iterator[tuple[int, CrashState]]:
+def torn(
+    unsynced: Unsynced, rng: random.Random, cuts_share: float, fills_share: float
+) -> Iterator[tuple[int, CrashState]]:
     """Tears each sector of each unsynced write: cuts it at a byte, or fills it with other data. The arguments give the
     fractions of cuts and fills to try. Each state is yielded with a number that does not depend on them.
     """
-    atoms = afloat.atoms
+    atoms = unsynced.atoms
     first = 0
     thinning = random.Random(rng.random())
     for position, atom in enumerate(atoms):
@@ -71,7 +73,7 @@ def torn(afloat: Afloat, rng: random.Random, cuts_share: float, fills_share: flo
             continue
         for piece, (start, end) in enumerate(atom.pieces):
             written = atom.op.data[start - atom.op.offset : end - atom.op.offset]
-            before = afloat.contents.get(atom.op.inode, b"")[start:end].ljust(end - start, b"\0")
+            before = unsynced.contents.get(atom.op.inode, b"")[start:end].ljust(end - start, b"\0")
             contexts = list(_contexts(atoms, position, piece))
             fills, cuts = len(FILLS), 2 * (end - start - 1)
             tears = [
@@ -85,14 +87,14 @@ def torn(afloat: Afloat, rng: random.Random, cuts_share: float, fills_share: flo
                 damage = Damage(position, piece, data, what)
                 for context, masks in enumerate(contexts):
                     name = first + number * len(contexts) + context
-                    yield name, CrashState(masks, damage, afloat.after(masks, damage))
+                    yield name, CrashState(masks, damage, unsynced.after(masks, damage))
             first += (fills + cuts) * len(contexts)
 
 
-def listing(afloat: Afloat, state: CrashState) -> list[str]:
+def listing(unsynced: Unsynced, state: CrashState) -> list[str]:
     """One line for each unsynced operation, with what survived of it."""
     lines = []
-    for position, (atom, mask) in enumerate(zip(afloat.atoms, state.masks, strict=True)):
+    for position, (atom, mask) in enumerate(zip(unsynced.atoms, state.masks, strict=True)):
         if mask == 0:
             left = "lost"
         elif mask == atom.all:

@@ -19,13 +19,13 @@ from typing import Any, Final
 
 from replicas.paxos.values import Ballot, ChosenTo, Entry, Promised, Record
 from tests.replicas.storage.crashes import states
-from tests.replicas.storage.crashes.crash_model import Afloat
+from tests.replicas.storage.crashes.crash_model import Unsynced
 from tests.replicas.storage.crashes.oracle import Outcome, brief, chain_at
 from tests.replicas.storage.crashes.package_copy import SEGMENT_BYTES
 from tests.replicas.storage.crashes.recorder import Files, Killed, Op, RecordingDisk
 from tests.replicas.storage.harness import CONFIGURATION, INCARNATION, Identity, Model
 
-__all__ = ["Life", "Story", "Transition"]
+__all__ = ["Life", "Transition", "Workload"]
 
 Transition = Callable[[Model], Model]
 
@@ -50,14 +50,14 @@ class Life:
             here = [next(models for at, models in reversed(self.marks) if at < prefix)]
         return min(here, key=len)
 
-    def afloat(self, prefix: int) -> Afloat:
-        afloat = Afloat(self.base)
+    def unsynced(self, prefix: int) -> Unsynced:
+        unsynced = Unsynced(self.base)
         for index, op in enumerate(self.ops[:prefix]):
-            afloat.apply(index, op)
-        return afloat
+            unsynced.apply(index, op)
+        return unsynced
 
 
-class Story:
+class Workload:
     """A workload on `package`, the storage package or a copy of it. `lives` has its recordings. With `fail_at`, the
     disk fails at that operation of the first process, and the workload ends there.
     """
@@ -292,8 +292,8 @@ class Story:
         life = self.lives[-1]
         prefix = self.rng.randint(max(0, len(life.ops) - 12), len(life.ops))
         life_allowed = life.allowed(prefix)
-        afloat = life.afloat(prefix)
-        found = self.rng.choice(list(states.lawful(afloat, self.rng)))
+        unsynced = life.unsynced(prefix)
+        found = self.rng.choice(list(states.untorn(unsynced, self.rng)))
         self._begin_life(found.files)
         self.lives[-1].marks.append((0, life_allowed))
         self.open()
