@@ -24,12 +24,12 @@ class Backlog(Group):
         for _ in range(count):
             self.calls += 1
             arguments = (True, bytes(size), self.calls % 7)
-            self.say(self.leader_id, 1, wire.Call(self.session, 0, self.calls, 1, "put", arguments, False))
+            self.send(self.leader_id, 1, wire.Call(self.session, 0, self.calls, 1, "put", arguments, False))
 
     def use_for(self, span_ms: int) -> None:
         """Advances the clock, with a small put every second."""
         for _ in range(0, span_ms, 1000):
-            self.say(self.leader_id, 1, wire.Keepalive(self.session, 1))
+            self.send(self.leader_id, 1, wire.Keepalive(self.session, 1))
             self.put(1)
             self.pass_ms(1000, step_ms=50)
 

@@ -57,7 +57,7 @@ class Group:
         """Peer messages of these classes stay in `queue` until their class is removed from this set."""
         self.queue: deque[tuple[int, int, Any]] = deque()
         self.outputs: dict[int, list[ReplicaOutput]] = {number: [] for number in self.replicas}
-        self.said: dict[int, list[Any]] = {}
+        self.received: dict[int, list[Any]] = {}
         self.disconnected: dict[int, str] = {}
         self._asked = 0
 
@@ -66,8 +66,8 @@ class Group:
     def ask(self, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
         """Sends a `members.*` query to one replica, and returns the answer."""
         self._asked += 1
-        self.say(number, -1, wire.Query(self._asked, f"members.{query_name}", arguments))
-        answers = [message for message in self.said.get(-1, []) if isinstance(message, wire.Answer)]
+        self.send(number, -1, wire.Query(self._asked, f"members.{query_name}", arguments))
+        answers = [message for message in self.received.get(-1, []) if isinstance(message, wire.Answer)]
         assert answers[-1].number == self._asked
         return dict(answers[-1].value)
 
@@ -134,14 +134,14 @@ class Group:
                 if (number, target) not in self.cut:
                     self.queue.append((number, target, message))
             for connection, message in output.to_clients:
-                self.said.setdefault(connection, []).append(message)
+                self.received.setdefault(connection, []).append(message)
             for connection, reason in output.disconnect:
                 self.disconnected[connection] = reason
             if not output.batch:
                 return
             replica.synced(output.batch)
 
-    def settle(self) -> None:
+    def deliver_all(self) -> None:
         """Delivers all messages in flight, and those that follow from them."""
         for number in self.replicas:
             self.take(number)
@@ -159,7 +159,7 @@ class Group:
             self.now_ms += step_ms
             for replica in self.replicas.values():
                 replica.tick(self.now_ms)
-            self.settle()
+            self.deliver_all()
 
     def leader(self) -> int:
         """Advances the clock until a leader serves, and returns its id."""
@@ -172,23 +172,23 @@ class Group:
 
     # --- clients
 
-    def say(self, number: int, connection: int, message: Any) -> None:
+    def send(self, number: int, connection: int, message: Any) -> None:
         """Sends a client's message to a replica, and delivers everything that follows from it."""
         self.replicas[number].on_client_message(connection, message, codec.encode(message))
-        self.settle()
+        self.deliver_all()
 
     def open(self, number: int, connection: int) -> int:
         """Opens a session at that replica, and returns its id."""
-        self.say(number, connection, wire.Open(b"nonce %d" % connection, TTL_MS, "test", "a test"))
-        return next(message.session for message in self.said[connection] if isinstance(message, wire.Opened))
+        self.send(number, connection, wire.Open(b"nonce %d" % connection, TTL_MS, "test", "a test"))
+        return next(message.session for message in self.received[connection] if isinstance(message, wire.Opened))
 
     def attach(self, number: int, connection: int, session: int, kind: str = "Lock", *arguments: Any) -> None:
         """Attaches handle 1 of the session to the object "x"."""
-        self.say(number, connection, wire.Attach(session, 1, "test", "x", kind, arguments, 0, True))
+        self.send(number, connection, wire.Attach(session, 1, "test", "x", kind, arguments, 0, True))
 
     def replies(self, connection: int) -> list[wire.Reply]:
         """The replies sent on that connection so far."""
-        return [message for message in self.said.get(connection, []) if isinstance(message, wire.Reply)]
+        return [message for message in self.received.get(connection, []) if isinstance(message, wire.Reply)]
 
 
 def other_than(leader: int, *more: int) -> int:

@@ -29,13 +29,13 @@ class AuditedGroup(Group):
         self.pass_ms(300)
 
     def attach_to(self, handle: int, name: str) -> None:
-        self.say(self.leader_id, 7, wire.Attach(self.session, handle, "test", name, "Lock", (), 0, True))
+        self.send(self.leader_id, 7, wire.Attach(self.session, handle, "test", name, "Lock", (), 0, True))
 
     def call(self, handle: int, operation: str, *arguments: object) -> None:
         """Makes a call that is answered at once."""
         self.number += 1
         before = len(self.replies(7))
-        self.say(self.leader_id, 7, wire.Call(self.session, 1, self.number, handle, operation, arguments, False))
+        self.send(self.leader_id, 7, wire.Call(self.session, 1, self.number, handle, operation, arguments, False))
         assert len(self.replies(7)) == before + 1
 
     def use(self, times: int = 1) -> None:
@@ -54,7 +54,7 @@ class AuditedGroup(Group):
         for _ in range(0, span_ms, 500):
             for connection, (replica, session) in self.clients.items():
                 if connection not in self.disconnected:
-                    self.say(replica, connection, wire.Keepalive(session, 1))
+                    self.send(replica, connection, wire.Keepalive(session, 1))
             self.pass_ms(500)
 
     def object(self, replica: int, name: str = "x") -> Replicated:
@@ -103,7 +103,7 @@ def test_audit_names_corrupt_replica_and_object(size: int, leads: bool) -> None:
     outcomes = group.outcomes()
     assert set(outcomes) == {victim}
     assert group.leader() != victim, "it has handed over before"
-    assert any(isinstance(message, wire.MoveOn) for message in group.said[7]) == leads
+    assert any(isinstance(message, wire.MoveOn) for message in group.received[7]) == leads
     assert (
         f"this replica, {victim}, differs from that of the majority in Lock 'x' of namespace 'test'" in outcomes[victim]
     )
@@ -147,7 +147,7 @@ def test_busy_leader_audits_by_entry_count() -> None:
     core = group.replicas[group.leader_id]
     for number in range(AUDIT_ENTRIES + 1):
         core._submit(b"%d" % number, None)
-    group.settle()
+    group.deliver_all()
     group.pass_ms(200)
     assert sent(group) - before == 3 * 2, "each to both others"
 
@@ -308,11 +308,11 @@ def test_diverged_replica_refuses_clients_while_locating_object(leads: bool) -> 
     group, victim = diverged_group(leads)
     group.clients[9] = (victim, group.open(victim, 9))
     group.rest(AUDIT_MS + 500)
-    assert not any(isinstance(message, wire.MoveOn) for message in group.said[9][:-1])
-    assert isinstance(group.said[9][-1], wire.MoveOn)
+    assert not any(isinstance(message, wire.MoveOn) for message in group.received[9][:-1])
+    assert isinstance(group.received[9][-1], wire.MoveOn)
     assert 9 in group.disconnected
-    group.say(victim, 11, wire.Open(b"late", 10_000, "test", "late"))
-    assert [type(message) for message in group.said[11]] == [wire.MoveOn], "nor anybody new"
+    group.send(victim, 11, wire.Open(b"late", 10_000, "test", "late"))
+    assert [type(message) for message in group.received[11]] == [wire.MoveOn], "nor anybody new"
     if leads:
         assert group.leader() != victim
     group.pass_ms(3000)

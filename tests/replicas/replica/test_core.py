@@ -16,7 +16,7 @@ from tests.replicas.replica.harness import TTL_MS, Group, other_than
 
 def has_alive(group: Group, connection: int, beat: int) -> bool:
     """Whether that keepalive was acknowledged on that connection."""
-    return any(isinstance(said, wire.Alive) and said.beat == beat for said in group.said.get(connection, []))
+    return any(isinstance(said, wire.Alive) and said.beat == beat for said in group.received.get(connection, []))
 
 
 # --- forwarding
@@ -28,7 +28,7 @@ def test_call_through_follower_is_answered_by_follower() -> None:
     follower = other_than(group.leader())
     session = group.open(follower, 7)
     group.attach(follower, 7, session)
-    group.say(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert [reply.status for reply in group.replies(7)] == [wire.Status.OK]
 
 
@@ -41,7 +41,7 @@ def test_command_forwarded_to_dead_leader_is_resent() -> None:
     group.attach(follower, 7, session)
     for other in group.replicas:
         group.cut |= {(leader, other), (other, leader)}
-    group.say(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert group.replies(7) == []
     group.pass_ms(4_000)
     assert [reply.status for reply in group.replies(7)] == [wire.Status.OK]
@@ -56,7 +56,7 @@ def test_pending_commands_go_to_new_leader_immediately() -> None:
     group.attach(follower, 7, session)
     for other in group.replicas:
         group.cut |= {(leader, other), (other, leader)}
-    group.say(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     while group.replicas[follower].paxos.leader in {leader, None}:
         group.pass_ms(20)
     assert group.replicas[follower].paxos.leader != follower
@@ -71,7 +71,7 @@ def test_lost_forward_is_retried() -> None:
     session = group.open(follower, 7)
     group.attach(follower, 7, session)
     group.held = {Forward}
-    group.say(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     group.queue.clear()
     group.held = set()
     group.pass_ms(2_500)
@@ -87,7 +87,7 @@ def test_forwarded_commands_stay_ordered_after_loss() -> None:
     group.cut |= {(follower, leader)}
     group.attach(follower, 7, session)
     group.cut.clear()
-    group.say(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert group.replies(7) == []
     group.pass_ms(2_500)
     assert [reply.status for reply in group.replies(7)] == [wire.Status.OK]
@@ -101,10 +101,10 @@ def test_forwarding_gap_triggers_immediate_resend() -> None:
     session = group.open(follower, 7)
     group.attach(follower, 7, session)
     group.cut |= {(follower, leader)}
-    group.say(follower, 7, wire.Detach(session, 9))
+    group.send(follower, 7, wire.Detach(session, 9))
     group.cut.clear()
     group.pass_ms(RETRY_MS // 2)
-    group.say(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(follower, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     group.pass_ms(RETRY_MS // 4)
     assert [reply.status for reply in group.replies(7)] == [wire.Status.OK]
 
@@ -116,11 +116,11 @@ def test_duplicate_call_after_reconnect_is_applied_once() -> None:
     session = group.open(leader, 7)
     group.attach(leader, 7, session)
     call = wire.Call(session, 0, 1, 1, "acquire", (True, 1), False)
-    group.say(leader, 7, call)
+    group.send(leader, 7, call)
     group.replicas[leader].client_gone(7)
     follower = other_than(leader)
-    group.say(follower, 8, wire.Resume(session, b"nonce 7"))
-    group.say(follower, 8, call)
+    group.send(follower, 8, wire.Resume(session, b"nonce 7"))
+    group.send(follower, 8, call)
     assert group.replies(8) == group.replies(7)
     assert group.replicas[leader].machine.fence == 1
 
@@ -133,7 +133,7 @@ def test_call_for_another_session_disconnects_client() -> None:
     leader = group.leader()
     session = group.open(leader, 7)
     group.open(leader, 8)
-    group.say(leader, 8, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(leader, 8, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert "not the connection's" in group.disconnected[8]
     assert 7 not in group.disconnected
 
@@ -144,10 +144,10 @@ def test_resume_with_wrong_nonce_is_rejected() -> None:
     leader = group.leader()
     session = group.open(leader, 7)
     group.attach(leader, 7, session)
-    group.say(leader, 8, wire.Resume(session, b"a guess"))
-    assert isinstance(group.said[8][-1], wire.Rejected)
+    group.send(leader, 8, wire.Resume(session, b"a guess"))
+    assert isinstance(group.received[8][-1], wire.Rejected)
     assert 8 in group.disconnected
-    group.say(leader, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(leader, 7, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert len(group.replies(7)) == 1
 
 
@@ -158,10 +158,10 @@ def test_session_on_new_connection_drops_old_connection(how: str) -> None:
     leader = group.leader()
     session = group.open(leader, 7)
     again = wire.Open(b"nonce 7", TTL_MS, "test", "a test") if how == "open" else wire.Resume(session, b"nonce 7")
-    group.say(leader, 8, again)
+    group.send(leader, 8, again)
     assert "come back on another connection" in group.disconnected[7]
     group.attach(leader, 8, session)
-    group.say(leader, 8, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(leader, 8, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     assert len(group.replies(8)) == 1
     assert not group.replies(7)
 
@@ -173,11 +173,11 @@ def test_lagging_follower_does_not_reject_new_session() -> None:
     follower = other_than(leader)
     group.cut |= {(leader, follower)}
     session = group.open(leader, 7)
-    group.say(follower, 8, wire.Resume(session, b"nonce 7"))
-    assert not group.said.get(8)
+    group.send(follower, 8, wire.Resume(session, b"nonce 7"))
+    assert not group.received.get(8)
     group.cut.clear()
     group.pass_ms(3_000)
-    assert any(isinstance(said, wire.Resumed) for said in group.said[8])
+    assert any(isinstance(said, wire.Resumed) for said in group.received[8])
 
 
 # --- leases
@@ -189,10 +189,10 @@ def test_keepalive_waits_for_fresh_quorum_round() -> None:
     leader = group.leader()
     session = group.open(leader, 7)
     group.held = {paxos.Accepted}
-    group.say(leader, 7, wire.Keepalive(session, 1))
+    group.send(leader, 7, wire.Keepalive(session, 1))
     assert not has_alive(group, 7, 1)
     group.held = set()
-    group.settle()
+    group.deliver_all()
     assert has_alive(group, 7, 1)
 
 
@@ -202,7 +202,7 @@ def test_leader_without_quorum_acknowledges_no_keepalive() -> None:
     session = group.open(leader, 7)
     for other in group.replicas:
         group.cut |= {(leader, other), (other, leader)}
-    group.say(leader, 7, wire.Keepalive(session, 1))
+    group.send(leader, 7, wire.Keepalive(session, 1))
     group.pass_ms(2_000)
     assert not has_alive(group, 7, 1)
 
@@ -212,17 +212,17 @@ def test_silent_session_expires_and_its_lock_passes_on() -> None:
     leader = group.leader()
     silent = group.open(leader, 7)
     group.attach(leader, 7, silent)
-    group.say(leader, 7, wire.Call(silent, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(leader, 7, wire.Call(silent, 0, 1, 1, "acquire", (True, 1), False))
     waiting = group.open(leader, 8)
     group.attach(leader, 8, waiting)
-    group.say(leader, 8, wire.Call(waiting, 0, 1, 1, "acquire", (True, 1), True))
+    group.send(leader, 8, wire.Call(waiting, 0, 1, 1, "acquire", (True, 1), True))
     for beat in range(1, 12):
         group.pass_ms(TTL_MS // 10)
-        group.say(leader, 8, wire.Keepalive(waiting, beat))
+        group.send(leader, 8, wire.Keepalive(waiting, beat))
         granted = [reply for reply in group.replies(8) if reply.status == wire.Status.OK]
         assert bool(granted) == (silent not in group.replicas[leader].machine.sessions)
     assert granted
-    assert any(isinstance(said, wire.Ended) for said in group.said[7])
+    assert any(isinstance(said, wire.Ended) for said in group.received[7])
 
 
 def test_keepalive_is_not_acknowledged_after_expiry_is_proposed() -> None:
@@ -234,9 +234,9 @@ def test_keepalive_is_not_acknowledged_after_expiry_is_proposed() -> None:
     group.pass_ms(TTL_MS - 100)
     # In one iteration, the lease is found to have run out, and then its keepalive arrives.
     replica.tick(group.now_ms + 110)
-    group.say(leader, 7, wire.Keepalive(session, 1))
+    group.send(leader, 7, wire.Keepalive(session, 1))
     assert not has_alive(group, 7, 1)
-    assert any(isinstance(said, wire.Ended) for said in group.said[7])
+    assert any(isinstance(said, wire.Ended) for said in group.received[7])
 
 
 @pytest.mark.parametrize("dies", [False, True])
@@ -249,20 +249,20 @@ def test_resume_chosen_before_expire_keeps_session(dies: bool) -> None:
     group.pass_ms(TTL_MS - 100)
     follower = other_than(leader)
     group.held = {Forward}
-    group.say(follower, 8, wire.Resume(session, b"nonce 7"))
+    group.send(follower, 8, wire.Resume(session, b"nonce 7"))
     forwards = [held for held in group.queue if isinstance(held[2], Forward)]
     group.queue.clear()
     group.held = set()
     # In one iteration, the Resume arrives, and then the lease is found to have run out.
     replica.on_peer_message(follower, forwards[0][2])
     replica.tick(group.now_ms + 110)
-    group.settle()
+    group.deliver_all()
     assert session in replica.machine.sessions
     if dies:
         group.pass_ms(TTL_MS + 1000)
         assert session not in replica.machine.sessions
         return
-    group.say(follower, 8, wire.Keepalive(session, 1))
+    group.send(follower, 8, wire.Keepalive(session, 1))
     assert has_alive(group, 8, 1)
 
 
@@ -300,7 +300,7 @@ def test_expire_from_deposed_leader_is_ignored() -> None:
     group.cut.clear()
     successor = group.leader()
     group.replicas[successor].on_peer_message(leader, Forward(1, 0, tuple(proposals)))
-    group.settle()
+    group.deliver_all()
     assert session in group.replicas[successor].machine.sessions
 
 
@@ -311,7 +311,7 @@ def test_leader_pause_does_not_expire_sessions() -> None:
     session = group.open(leader, 7)
     group.now_ms += 10 * TTL_MS
     group.replicas[leader].tick(group.now_ms)
-    group.settle()
+    group.deliver_all()
     group.pass_ms(TTL_MS - 1_000)
     assert session in group.replicas[leader].machine.sessions
     group.pass_ms(2_000)
@@ -330,7 +330,7 @@ def test_idle_time_between_heartbeats_is_not_a_pause(heartbeat_ms: int) -> None:
         assert session in replica.machine.sessions or group.now_ms >= over_ms
         group.now_ms = max(group.now_ms, replica.wake_ms) + 1
         replica.tick(group.now_ms)
-        group.settle()
+        group.deliver_all()
     assert session not in replica.machine.sessions
 
 
@@ -339,9 +339,9 @@ def test_leader_pause_does_not_reset_namespaces() -> None:
     group = Group(size=1)
     leader = group.leader()
     session = group.open(leader, 7)
-    group.say(leader, 7, wire.Attach(session, 1, "test", "x", "Event", (), int(wire.Lifetime.AUTOMATIC), True))
-    group.say(leader, 7, wire.Call(session, 0, 1, 1, "set", (), False))
-    group.say(leader, 7, wire.Close(session))
+    group.send(leader, 7, wire.Attach(session, 1, "test", "x", "Event", (), int(wire.Lifetime.AUTOMATIC), True))
+    group.send(leader, 7, wire.Call(session, 0, 1, 1, "set", (), False))
+    group.send(leader, 7, wire.Close(session))
     machine = group.replicas[leader].machine
     assert machine.idle_namespaces
     group.now_ms += 60_000
@@ -357,13 +357,13 @@ def test_keepalive_through_follower_needs_leader_confirmation() -> None:
     follower = other_than(group.leader())
     session = group.open(follower, 7)
     group.held = {ConfirmKeepalive}
-    group.say(follower, 7, wire.Keepalive(session, 1))
+    group.send(follower, 7, wire.Keepalive(session, 1))
     assert not has_alive(group, 7, 1)
     group.held = {KeepaliveConfirmed}
-    group.settle()
+    group.deliver_all()
     assert not has_alive(group, 7, 1)
     group.held = set()
-    group.settle()
+    group.deliver_all()
     assert has_alive(group, 7, 1)
 
 
@@ -374,10 +374,10 @@ def test_disconnect_ends_session_only_after_close_at_end() -> None:
     group = Group()
     leader = group.leader()
     plain, exiting = group.open(leader, 7), group.open(leader, 8)
-    group.say(leader, 8, wire.CloseAtEnd(exiting))
+    group.send(leader, 8, wire.CloseAtEnd(exiting))
     group.replicas[leader].client_gone(7)
     group.replicas[leader].client_gone(8)
-    group.settle()
+    group.deliver_all()
     assert list(group.replicas[leader].machine.sessions) == [plain]
 
 
@@ -390,10 +390,13 @@ def test_clients_are_told_leader_and_redirected_without_one() -> None:
     for other in group.replicas:
         group.cut |= {(follower, other), (other, follower)}
     group.pass_ms(6_000)
-    assert any(isinstance(said, wire.MoveOn) for said in group.said[7])
+    assert any(isinstance(said, wire.MoveOn) for said in group.received[7])
     group.cut.clear()
     group.pass_ms(2_000)
-    assert [said for said in group.said[7] if isinstance(said, wire.Leader)][-1].address in {f"r{leader}", f"r{third}"}
+    assert [said for said in group.received[7] if isinstance(said, wire.Leader)][-1].address in {
+        f"r{leader}",
+        f"r{third}",
+    }
 
 
 def test_delete_is_answered_when_applied() -> None:
@@ -401,9 +404,9 @@ def test_delete_is_answered_when_applied() -> None:
     leader = group.leader()
     session = group.open(leader, 7)
     group.attach(leader, 7, session)
-    group.say(leader, 9, wire.Query(1, "delete", ("test", "x")))
-    group.say(leader, 9, wire.Query(2, "delete", ("test", "x")))
-    assert group.said[9] == [wire.Answer(1, True), wire.Answer(2, False)]
+    group.send(leader, 9, wire.Query(1, "delete", ("test", "x")))
+    group.send(leader, 9, wire.Query(2, "delete", ("test", "x")))
+    assert group.received[9] == [wire.Answer(1, True), wire.Answer(2, False)]
 
 
 def test_concurrent_identical_deletes_are_both_answered() -> None:
@@ -413,8 +416,8 @@ def test_concurrent_identical_deletes_are_both_answered() -> None:
     for number in (1, 2):
         query = wire.Query(number, "delete", ("test", "x"))
         group.replicas[leader].on_client_message(9, query, codec.encode(query))
-    group.settle()
-    assert group.said[9] == [wire.Answer(1, False), wire.Answer(2, False)]
+    group.deliver_all()
+    assert group.received[9] == [wire.Answer(1, False), wire.Answer(2, False)]
 
 
 def test_delete_reply_is_specific_to_namespace() -> None:
@@ -425,9 +428,9 @@ def test_delete_reply_is_specific_to_namespace() -> None:
     for connection, namespace in ((8, "test"), (9, "other")):
         query = wire.Query(1, "delete", (namespace, "x"))
         group.replicas[leader].on_client_message(connection, query, codec.encode(query))
-    group.settle()
-    assert group.said[8] == [wire.Answer(1, True)]
-    assert group.said[9] == [wire.Answer(1, False)]
+    group.deliver_all()
+    assert group.received[8] == [wire.Answer(1, True)]
+    assert group.received[9] == [wire.Answer(1, False)]
 
 
 def test_too_many_pending_commands_disconnect_client(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -439,10 +442,10 @@ def test_too_many_pending_commands_disconnect_client(monkeypatch: pytest.MonkeyP
     group.attach(leader, 7, session)
     group.held = {paxos.Accept}
     for call_slot in range(5):
-        group.say(leader, 7, wire.Call(session, call_slot, 1, 1, "acquire", (False, 1), False))
+        group.send(leader, 7, wire.Call(session, call_slot, 1, 1, "acquire", (False, 1), False))
     assert 7 not in group.disconnected
-    group.say(leader, 7, wire.Call(session, 5, 1, 1, "acquire", (False, 1), False))
+    group.send(leader, 7, wire.Call(session, 5, 1, 1, "acquire", (False, 1), False))
     assert "PENDING_PER_CONNECTION_MAX = 5" in group.disconnected[7]
     group.held = set()
-    group.settle()
+    group.deliver_all()
     assert group.replicas[leader].machine.fence == 1

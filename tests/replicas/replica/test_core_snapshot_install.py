@@ -48,13 +48,13 @@ def test_install_delivers_skipped_replies_and_session_ends() -> None:
     holder, waiter, silent = group.open(leader, 5), group.open(behind, 6), group.open(behind, 7)
     group.attach(leader, 5, holder)
     group.attach(behind, 6, waiter)
-    group.say(leader, 5, wire.Call(holder, 0, 1, 1, "acquire", (True, 1), False))
-    group.say(behind, 6, wire.Call(waiter, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(leader, 5, wire.Call(holder, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(behind, 6, wire.Call(waiter, 0, 1, 1, "acquire", (True, 1), False))
     group.pass_ms(200)
     assert not group.replies(6)
     group.isolate(behind)
     (held,) = group.replies(5)
-    group.say(leader, 5, wire.Call(holder, 0, 2, 1, "release", (held.value,), False))
+    group.send(leader, 5, wire.Call(holder, 0, 2, 1, "release", (held.value,), False))
     other = next(number for number in group.replicas if number not in (leader, behind))
     # The waiter's keepalives keep it alive, while the other session is silent for a lease.
     for beat in range(1, 2 * TTL_MS // 1000):
@@ -63,10 +63,10 @@ def test_install_delivers_skipped_replies_and_session_ends() -> None:
         group.pass_ms(1000)
     assert silent not in group.replicas[leader].machine.sessions
     assert waiter in group.replicas[leader].machine.sessions
-    assert wire.Ended(silent) not in group.said[7]
+    assert wire.Ended(silent) not in group.received[7]
     install_snapshot(group, behind, state_of(group, leader))
     assert [reply.status for reply in group.replies(6)] == [wire.Status.OK]
-    assert wire.Ended(silent) in group.said[7]
+    assert wire.Ended(silent) in group.received[7]
     assert silent not in group.replicas[behind].clients.sessions
 
 
@@ -160,9 +160,9 @@ def test_close_at_end_on_follower_ends_session_on_disconnect() -> None:
     group = Group()
     leader, other = follower_of(group)
     session = group.open(other, 5)
-    group.say(other, 5, wire.CloseAtEnd(session))
+    group.send(other, 5, wire.CloseAtEnd(session))
     group.replicas[other].client_gone(5)
-    group.settle()
+    group.deliver_all()
     assert session not in group.replicas[leader].machine.sessions
 
 

@@ -59,7 +59,7 @@ def test_on_demand_upgrade_precedes_first_call_that_needs_it(operation: str) -> 
     group.attach(leader, 1, session, "Barrier", 1)
     group.pass_ms(1_000)
     arguments = (7,) if operation == "meet" else (False, 7)
-    group.say(leader, 1, wire.Call(session, 0, 1, 1, operation, arguments, False))
+    group.send(leader, 1, wire.Call(session, 0, 1, 1, operation, arguments, False))
     assert [reply.status for reply in group.replies(1)] == [wire.Status.OK]
     assert group.replicas[leader].machine.limits.machine_version == (WORKERS_SINCE if operation == "meet" else 1)
 
@@ -90,7 +90,7 @@ class Boxes(Group):
 
     def call(self, call_slot: int, operation: str, method: str, *values: Any, connection: int = 1) -> None:
         arguments = method, DATA.dumps([*values])
-        self.say(self.at, connection, wire.Call(self.session, call_slot, 1, 1, operation, arguments, False))
+        self.send(self.at, connection, wire.Call(self.session, call_slot, 1, 1, operation, arguments, False))
 
     def hand(self) -> list[tuple[int, int]]:
         """Delivers pending messages to the workers, and returns those that have work."""
@@ -109,7 +109,7 @@ class Boxes(Group):
         """Runs the workers until they are idle."""
         while busy := self.hand():
             self.replicas[busy[0][0]].on_worker_message(busy[0][1], self.workers[busy[0]].take())
-            self.settle()
+            self.deliver_all()
 
     def answers(self, connection: int = 1) -> dict[int, Any]:
         """The replies' values by call slot."""
@@ -142,14 +142,14 @@ def test_read_waits_until_observed_writes_are_chosen(boxes: Boxes) -> None:
     boxes.run()
     assert boxes.answers() == {}
     boxes.held = set()
-    boxes.settle()
+    boxes.deliver_all()
     assert boxes.answers()[1] == ["a"]
 
 
 def test_call_withdrawn_in_worker_is_dropped_from_its_batch(boxes: Boxes) -> None:
     for call_slot in range(3):
         boxes.call(call_slot, "call", "put", call_slot)
-    boxes.say(boxes.at, 1, wire.Withdraw(boxes.session, 1, 1, False))
+    boxes.send(boxes.at, 1, wire.Withdraw(boxes.session, 1, 1, False))
     boxes.run()
     boxes.call(9, "look", "all")
     boxes.run()
@@ -165,7 +165,7 @@ def test_call_that_kills_worker_fails_and_is_not_retried(boxes: Boxes) -> None:
         boxes.replicas[boxes.at].on_worker_message(
             worker, Failed(run, (boxes.session, call_slot, 1), "limit", "is poison")
         )
-        boxes.settle()
+        boxes.deliver_all()
     boxes.call(9, "look", "all")
     boxes.run()
     assert [boxes.answers()[call_slot] for call_slot in (0, 2, 9)] == ["limit", "limit", [1]]
@@ -204,7 +204,7 @@ def test_time_is_monotonic_under_leader_with_slow_clock(boxes: Boxes) -> None:
     boxes.pass_ms(1_000)
     boxes.at = boxes.leader()
     assert boxes.at != former
-    boxes.say(boxes.at, 2, wire.Resume(boxes.session, b"nonce 1"))
+    boxes.send(boxes.at, 2, wire.Resume(boxes.session, b"nonce 1"))
     boxes.call(1, "call", "put", 1, connection=2)
     boxes.run()
     assert boxes.answers(2)[1] >= boxes.answers()[0] == 5_000
@@ -213,21 +213,21 @@ def test_time_is_monotonic_under_leader_with_slow_clock(boxes: Boxes) -> None:
 def test_session_in_grace_period_ends_before_worker_gets_call(tmp_path: Path) -> None:
     """Otherwise the worker would see the call before the session's end is in the log."""
     boxes = Boxes(tmp_path, SEATS)
-    boxes.say(boxes.at, 7, wire.Open(marked(bytes(16), 5, 160), TTL_MS, "test", "a holder"))
-    holder = next(said.session for said in boxes.said[7] if isinstance(said, wire.Opened))
+    boxes.send(boxes.at, 7, wire.Open(marked(bytes(16), 5, 160), TTL_MS, "test", "a holder"))
+    holder = next(said.session for said in boxes.received[7] if isinstance(said, wire.Opened))
     boxes.attach(boxes.at, 7, holder, "Object", *boxes.made_of)
-    boxes.say(boxes.at, 7, wire.Attach(holder, 2, "test", "a lock", "Lock", (), 0, True))
-    boxes.say(boxes.at, 7, wire.Call(holder, 0, 1, 2, "acquire", (True, 1), False))
-    boxes.say(boxes.at, 7, wire.Call(holder, 1, 1, 1, "call", ("take", DATA.dumps([])), False))
+    boxes.send(boxes.at, 7, wire.Attach(holder, 2, "test", "a lock", "Lock", (), 0, True))
+    boxes.send(boxes.at, 7, wire.Call(holder, 0, 1, 2, "acquire", (True, 1), False))
+    boxes.send(boxes.at, 7, wire.Call(holder, 1, 1, 1, "call", ("take", DATA.dumps([])), False))
     boxes.run()
     for beat in range(1, 5):
         boxes.pass_ms(TTL_MS // 2, step_ms=100)
-        boxes.say(boxes.at, 1, wire.Keepalive(boxes.session, beat))
+        boxes.send(boxes.at, 1, wire.Keepalive(boxes.session, beat))
     assert holder in boxes.replicas[boxes.at].machine.sessions
     boxes.held = {Accepted}
     for call_slot in range(2):
         boxes.call(call_slot, "call", "take")
     boxes.held = set()
-    boxes.settle()
+    boxes.deliver_all()
     boxes.run()
     assert boxes.answers() == {0: True, 1: True}

@@ -42,7 +42,7 @@ def _filled(monkeypatch: pytest.MonkeyPatch) -> tuple[Group, int]:
     session = group.open(leader, 7)
     group.attach(leader, 7, session, "Semaphore", 3)
     for number in range(1, 61):
-        group.say(leader, 7, wire.Call(session, 0, number, 1, "release", (1,), False))
+        group.send(leader, 7, wire.Call(session, 0, number, 1, "release", (1,), False))
     return group, leader
 
 
@@ -90,7 +90,7 @@ def test_snapshot_records_promised_ballot(monkeypatch: pytest.MonkeyPatch) -> No
 def test_entries_applied_during_snapshot_count_toward_next(monkeypatch: pytest.MonkeyPatch) -> None:
     group, leader = _filled(monkeypatch)
     core = group.replicas[leader]
-    group.settle()
+    group.deliver_all()
     cutting = SnapshotTaker(0)
     for _ in range(20):
         cutting.applied(1)

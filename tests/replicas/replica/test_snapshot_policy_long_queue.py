@@ -39,7 +39,7 @@ def test_snapshots_of_growing_queue_add_up_to_twice_its_size(monkeypatch: pytest
     for _ in range(100):
         group.put(50_000)
         while group.replicas[1].wants_iteration:
-            group.settle()
+            group.deliver_all()
     works = [work for output in group.outputs[1] for work in output.snapshot]
     assert sum(isinstance(work, BeginSnapshot) for work in works) >= 5
     assert sum(len(work.data) for work in works if isinstance(work, SnapshotChunk)) <= 2 * 100 * 50_000

@@ -21,8 +21,8 @@ class Box:
 
 
 def ask(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
-    group.say(number, -1, wire.Query(1, f"objects.{query_name}", arguments))
-    return dict([message for message in group.said[-1] if isinstance(message, wire.Answer)][-1].value)
+    group.send(number, -1, wire.Query(1, f"objects.{query_name}", arguments))
+    return dict([message for message in group.received[-1] if isinstance(message, wire.Answer)][-1].value)
 
 
 def until_done(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:

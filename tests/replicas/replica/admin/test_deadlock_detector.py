@@ -28,9 +28,9 @@ class Client:
 
     def __init__(self, group: Group, at: int, namespace: str = "test", *, old: bool = False) -> None:
         self.group, self.at, self.namespace = group, at, namespace
-        self.connection = len(group.said) + 1
+        self.connection = len(group.received) + 1
         nonce = self.connection.to_bytes(8) * 2
-        self.say(wire.Open(nonce if old else marked(nonce, 0, 0), HOUR_MS, namespace, f"program {self.connection}"))
+        self.send(wire.Open(nonce if old else marked(nonce, 0, 0), HOUR_MS, namespace, f"program {self.connection}"))
         self.session = self.heard(wire.Opened)[0].session
         self.handles: dict[str, int] = {}
         self.numbers: dict[int, int] = {}
@@ -39,11 +39,11 @@ class Client:
         self.raises = True
         self._answered = 0
 
-    def say(self, message: Any) -> None:
-        self.group.say(self.at, self.connection, message)
+    def send(self, message: Any) -> None:
+        self.group.send(self.at, self.connection, message)
 
     def heard(self, kind: type) -> list[Any]:
-        return [message for message in self.group.said[self.connection] if type(message) is kind]
+        return [message for message in self.group.received[self.connection] if type(message) is kind]
 
     def call(self, thread: int, name: str, operation: str, *arguments: Any) -> wire.Call:
         """`name` is "namespace/name". A numeric name stands for a semaphore with that many permits."""
@@ -51,7 +51,7 @@ class Client:
             self.handles[name] = handle = len(self.handles) + 1
             namespace, _, own = name.rpartition("/")
             kind = ("Semaphore", (int(own),)) if own.isdigit() else ("Lock", ())
-            self.say(wire.Attach(self.session, handle, namespace or "test", own, *kind, 0, True))
+            self.send(wire.Attach(self.session, handle, namespace or "test", own, *kind, 0, True))
         self.numbers[thread] = number = self.numbers.get(thread, 0) + 1
         return wire.Call(self.session, thread, number, self.handles[name], operation, arguments, False)
 
@@ -59,7 +59,7 @@ class Client:
         """Acquires the objects in order. The last one may block."""
         for name in names:
             answers = len(self.heard(wire.Reply))
-            self.say(self.call(thread, name, "acquire", True, thread))
+            self.send(self.call(thread, name, "acquire", True, thread))
             self.taken.setdefault(name, []).extend([thread] * (len(self.heard(wire.Reply)) - answers))
 
     def answer(self) -> None:
@@ -69,7 +69,7 @@ class Client:
             takers = tuple((number, thread, 1) for number, _, name in probe.objects for thread in self.taken[name])
             threads = dict.fromkeys((*probe.threads, *(thread for _, thread, _ in takers)))
             waits = [wire.Wait(one, one, self.numbers[one], False, self.raises, (self.place,)) for one in threads]
-            self.say(wire.Waits(self.session, tuple(waits), takers))
+            self.send(wire.Waits(self.session, tuple(waits), takers))
 
 
 def look(group: Group, *clients: Client, seconds: int = 3) -> None:
@@ -141,7 +141,7 @@ def test_resolved_deadlock_is_not_listed(group: Group) -> None:
     second.takes("a")
     look(group, first, second)
     assert sizes(group)[0] == [2]
-    other.say(other.call(2, "a", "release", None))
+    other.send(other.call(2, "a", "release", None))
     assert sizes(group)[0] == []
 
 
@@ -212,7 +212,7 @@ def test_old_clients_get_no_deadlock_messages(group: Group) -> None:
     old, new = Client(group, 1, old=True), Client(group, 1)
     crossed(old, new)
     look(group, old, new)
-    assert {type(message) for message in group.said[old.connection]} <= {wire.Opened, wire.Reply, wire.Leader}
+    assert {type(message) for message in group.received[old.connection]} <= {wire.Opened, wire.Reply, wire.Leader}
 
 
 def test_possibly_old_replicas_get_no_blocked_messages() -> None:
@@ -231,7 +231,7 @@ def test_advancing_wait_queue_triggers_no_probe(group: Group) -> None:
     for thread in range(1, 30):
         client.takes("a", thread=thread)
     for _ in range(20):
-        client.say(client.call(0, "a", "release", None))
+        client.send(client.call(0, "a", "release", None))
         group.pass_ms(deadlock_detector.LOOK_MS // 2)
     assert not client.heard(wire.Probe)
 
@@ -246,7 +246,7 @@ def test_detection_skips_mere_waiters_and_works_in_slices(monkeypatch: pytest.Mo
     for thread in range(1, 20_001):
         call = crowd.call(thread, "own 1", "acquire", True, thread)
         replica.on_client_message(crowd.connection, call, codec.encode(call))
-    group.settle()
+    group.deliver_all()
     looks = [0]
 
     def counted(waiter: Any, blockers_of: Any = wait_graph.blockers_of) -> Any:

@@ -18,7 +18,7 @@ def holder(group: Group, number: int, connection: int, kind: str) -> tuple[int, 
     session = group.open(number, connection)
     group.attach(number, connection, session, kind)
     for call in range(1, 3 if kind == "RLock" else 2):
-        group.say(number, connection, wire.Call(session, call, 1, 1, "acquire", (True, 7), False))
+        group.send(number, connection, wire.Call(session, call, 1, 1, "acquire", (True, 7), False))
     return session, len(group.replies(connection))
 
 
@@ -29,7 +29,9 @@ def lock(group: Group, number: int) -> Ownable:
 
 
 def answers(group: Group) -> dict[int, object]:
-    return {message.number: message.value for message in group.said.get(OPERATOR, []) if type(message) is wire.Answer}
+    return {
+        message.number: message.value for message in group.received.get(OPERATOR, []) if type(message) is wire.Answer
+    }
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
@@ -47,16 +49,16 @@ def test_forced_release_frees_named_hold_once(kind: str) -> None:
     for number in 1, 2:
         query = wire.Query(number, "release", ("test", "x", fence, "somebody"))
         group.replicas[asked].on_client_message(OPERATOR, query, b"")
-    group.settle()
+    group.deliver_all()
     assert answers(group) == {1: True, 2: True}
     group.pass_ms(500)  # followers learn of the last entry with the next heartbeat
     assert [lock(group, number).owner for number in group.replicas] == [second] * 3
-    group.say(asked, OPERATOR, wire.Query(3, "release", ("test", "x", fence, "somebody")))
+    group.send(asked, OPERATOR, wire.Query(3, "release", ("test", "x", fence, "somebody")))
     assert answers(group)[3] is True, "that hold has ended"
     assert lock(group, asked).owner == second
 
     arguments = (fence,) if kind == "Lock" else (fence, 7)
-    group.say(leader, HOLDER, wire.Call(first, 5, 1, 1, "release", arguments, False))
+    group.send(leader, HOLDER, wire.Call(first, 5, 1, 1, "release", arguments, False))
     refused = group.replies(HOLDER)[-1]
     assert (refused.call_slot, refused.status, refused.value[0]) == (5, wire.Status.ERROR, "lock_lost")
     said = [notice for outputs in group.outputs.values() for output in outputs for notice in output.notices]
@@ -68,11 +70,11 @@ def test_forced_release_of_older_hold_after_newer_one() -> None:
     group = Group()
     leader = group.leader()
     session, _ = holder(group, leader, HOLDER, "Lock")
-    group.say(leader, HOLDER, wire.Attach(session, 2, "test", "y", "Lock", (), wire.Lifetime.NAMED.value, True))
-    group.say(leader, HOLDER, wire.Call(session, 2, 1, 2, "acquire", (True, 7), False))
+    group.send(leader, HOLDER, wire.Attach(session, 2, "test", "y", "Lock", (), wire.Lifetime.NAMED.value, True))
+    group.send(leader, HOLDER, wire.Call(session, 2, 1, 2, "acquire", (True, 7), False))
     older, newer = (reply.value for reply in group.replies(HOLDER))
-    group.say(leader, OPERATOR, wire.Query(1, "release", ("test", "y", newer, "somebody")))
-    group.say(leader, OPERATOR, wire.Query(2, "release", ("test", "x", older, "somebody")))
+    group.send(leader, OPERATOR, wire.Query(1, "release", ("test", "y", newer, "somebody")))
+    group.send(leader, OPERATOR, wire.Query(2, "release", ("test", "x", older, "somebody")))
     assert answers(group) == {1: True, 2: True}
 
 
@@ -92,13 +94,13 @@ def test_forced_release_leaves_lock_of_detached_holder() -> None:
     leader = group.leader()
     session, _ = holder(group, leader, HOLDER, "Lock")
     fence = lock(group, leader).fence
-    group.say(leader, HOLDER, wire.Detach(session, 1))
-    group.say(leader, OPERATOR, wire.Query(1, "release", ("test", "x", fence, "somebody")))
+    group.send(leader, HOLDER, wire.Detach(session, 1))
+    group.send(leader, OPERATOR, wire.Query(1, "release", ("test", "x", fence, "somebody")))
     assert answers(group) == {1: False}
     assert lock(group, leader).owner == session
-    group.say(leader, OPERATOR, wire.Query(2, "end", (session, "somebody")))
+    group.send(leader, OPERATOR, wire.Query(2, "end", (session, "somebody")))
     assert answers(group)[2] is True
-    assert wire.Ended(session) in group.said[HOLDER]
+    assert wire.Ended(session) in group.received[HOLDER]
 
 
 def test_leader_reports_hold_age_and_silent_sessions() -> None:
@@ -110,8 +112,8 @@ def test_leader_reports_hold_age_and_silent_sessions() -> None:
     second, _ = holder(group, leader, FOLLOWER, "Lock")
     for beat in range(1, 7):
         group.pass_ms(1_000)
-        group.say(leader, FOLLOWER, wire.Keepalive(second, beat))
-    group.say(leader, OPERATOR, wire.Query(1, "locks", ("x",)))
+        group.send(leader, FOLLOWER, wire.Keepalive(second, beat))
+    group.send(leader, OPERATOR, wire.Query(1, "locks", ("x",)))
     (known,) = answers(group)[1]
     (has,), (waits,) = known["holders"], known["waiters"]
     assert 5 <= has["for_s"] <= 6 >= waits["for_s"] >= 5

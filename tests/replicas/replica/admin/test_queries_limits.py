@@ -41,9 +41,9 @@ def group() -> Group:
 
 def asked(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
     """Sends an operator's query to that replica, and returns the answer."""
-    group.say(number, OPERATOR, wire.Query(1, query_name, arguments))
+    group.send(number, OPERATOR, wire.Query(1, query_name, arguments))
     group.pass_ms(100)
-    answer = group.said[OPERATOR].pop()
+    answer = group.received[OPERATOR].pop()
     assert isinstance(answer.value, dict)
     assert group.queue.longest <= FRAME_BYTES_MAX  # type: ignore[attr-defined]
     return answer.value
@@ -109,7 +109,7 @@ def test_concurrent_identical_deletes_are_both_answered(group: Group) -> None:
                 group.replicas[number].on_client_message(connection, query, codec.encode(query))
             if leaves:
                 group.replicas[number].client_gone(21)
-            group.settle()
+            group.deliver_all()
             group.pass_ms(1_000)
-            assert group.said.pop(20) == [wire.Answer(20, False)]
-            assert group.said.pop(21, []) == [wire.Answer(21, False)] * (not leaves)
+            assert group.received.pop(20) == [wire.Answer(20, False)]
+            assert group.received.pop(21, []) == [wire.Answer(21, False)] * (not leaves)

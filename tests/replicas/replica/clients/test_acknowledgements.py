@@ -18,8 +18,8 @@ def here(request: pytest.FixtureRequest) -> tuple[Group, int, int]:
     number = leader if request.param == "leader" else next(one for one in group.replicas if one != leader)
     session = group.open(number, 7)
     group.attach(number, 7, session, "SimpleQueue")
-    group.say(number, 7, wire.Call(session, 1, 1, 1, "put", (False, b"item", None, 1), False))
-    group.say(number, 7, wire.Call(session, 0, 1, 1, "get", (False, 1), False))
+    group.send(number, 7, wire.Call(session, 1, 1, 1, "put", (False, b"item", None, 1), False))
+    group.send(number, 7, wire.Call(session, 0, 1, 1, "get", (False, 1), False))
     assert group.replies(7)[-1].value == b"item"
     return group, number, session
 
@@ -43,15 +43,15 @@ def test_only_unacknowledged_item_is_requeued_at_session_end(here: tuple[Group, 
     """
     group, number, session = here
     if said:
-        group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
+        group.send(number, 7, wire.Acknowledge(session, ((0, 1),)))
     group.replicas[number].client_gone(7)
-    group.settle()
+    group.deliver_all()
     assert items(group) == (0 if said else 1)
 
 
 def test_acknowledgement_is_logged_after_a_short_delay(here: tuple[Group, int, int]) -> None:
     group, number, session = here
-    group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
+    group.send(number, 7, wire.Acknowledge(session, ((0, 1),)))
     group.pass_ms(2 * HOLD_MS + 40)
     group.isolate(number)
     group.pass_ms(3_000)
@@ -62,11 +62,11 @@ def test_acknowledgement_is_logged_after_a_short_delay(here: tuple[Group, int, i
 def test_acknowledgement_is_flushed_before_close_or_keepalive(here: tuple[Group, int, int], last: str) -> None:
     """Closing requeues unacknowledged items, and after a keepalive the client forgets its acknowledgements."""
     group, number, session = here
-    group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
-    group.say(number, 7, wire.Keepalive(session, 1) if last == "Keepalive" else getattr(wire, last)(session))
+    group.send(number, 7, wire.Acknowledge(session, ((0, 1),)))
+    group.send(number, 7, wire.Keepalive(session, 1) if last == "Keepalive" else getattr(wire, last)(session))
     if last == "CloseAtEnd":
         group.replicas[number].client_gone(7)
-    group.settle()
+    group.deliver_all()
     machine = group.replicas[number].machine
     assert machine.unacknowledged(session, {0: 1}) == ()
     assert items(group) == 0
@@ -76,8 +76,8 @@ def test_next_call_on_slot_acknowledges_without_extra_entry(here: tuple[Group, i
     group, number, session = here
     before = applied(group)
     for index in range(2, 12):
-        group.say(number, 7, wire.Acknowledge(session, ((0, index - 1),)))
-        group.say(number, 7, wire.Call(session, 0, index, 1, "put", (False, b"item", None, 1), False))
+        group.send(number, 7, wire.Acknowledge(session, ((0, index - 1),)))
+        group.send(number, 7, wire.Call(session, 0, index, 1, "put", (False, b"item", None, 1), False))
     group.pass_ms(2 * HOLD_MS + 40)
     assert applied(group) == before + 10
 
@@ -85,11 +85,11 @@ def test_next_call_on_slot_acknowledges_without_extra_entry(here: tuple[Group, i
 def test_acknowledgements_of_one_client_share_one_entry(here: tuple[Group, int, int]) -> None:
     group, number, session = here
     for call_slot in range(2, 12):
-        group.say(number, 7, wire.Call(session, call_slot, 1, 1, "put", (False, b"item", None, 1), False))
-        group.say(number, 7, wire.Call(session, call_slot, 2, 1, "get", (False, 1), False))
+        group.send(number, 7, wire.Call(session, call_slot, 1, 1, "put", (False, b"item", None, 1), False))
+        group.send(number, 7, wire.Call(session, call_slot, 2, 1, "get", (False, 1), False))
     before = applied(group)
     for call_slot in range(2, 12):
-        group.say(number, 7, wire.Acknowledge(session, ((call_slot, 2),)))
+        group.send(number, 7, wire.Acknowledge(session, ((call_slot, 2),)))
     group.pass_ms(2 * HOLD_MS + 40)
     assert applied(group) == before + 1
     assert group.replicas[number].machine.unacknowledged(session, dict.fromkeys(range(2, 12), 2)) == ()
@@ -98,11 +98,11 @@ def test_acknowledgements_of_one_client_share_one_entry(here: tuple[Group, int, 
 def test_undo_after_acknowledgement_requeues_item(here: tuple[Group, int, int]) -> None:
     """Ctrl-C may arrive between the acknowledgement and the line that uses the item."""
     group, number, session = here
-    group.say(number, 7, wire.Acknowledge(session, ((0, 1),)))
-    group.say(number, 7, wire.Withdraw(session, 0, 1, True))
+    group.send(number, 7, wire.Acknowledge(session, ((0, 1),)))
+    group.send(number, 7, wire.Withdraw(session, 0, 1, True))
     group.pass_ms(2 * HOLD_MS + 40)
     heard = len(group.replies(7))
-    group.say(number, 7, wire.Withdraw(session, 0, 1, True))
+    group.send(number, 7, wire.Withdraw(session, 0, 1, True))
     group.pass_ms(40)
     assert len(group.replies(7)) > heard, "a missed reply is repeated"
     assert items(group) == 1

@@ -40,7 +40,7 @@ class Two(Group):
     def call(self, who: int, operation: str, *arguments: Any, **more: Any) -> list[tuple[int, Any]]:
         """Makes a call, and returns the replies that arrive without the clock advancing."""
         call = self.words(who, operation, *arguments, **more)
-        self.say(self.at[who], who, call)
+        self.send(self.at[who], who, call)
         return self.heard(who, call.call_slot)
 
     def heard(self, who: int, call_slot: int) -> list[tuple[int, Any]]:
@@ -109,7 +109,7 @@ def test_lock_handover_takes_one_sync(kind: str) -> None:
         assert two.call(who, "release", *hold, tell=True)[0][0] == Status.PARKED
         two.call(who, "acquire", True, thread)
         two.held = set()
-        two.settle()
+        two.deliver_all()
     assert two.core.machine.fence == two.fence + 4
     assert two.syncs() == before + 4
 
@@ -153,9 +153,9 @@ def test_delayed_acquire_is_proposed_once_lock_is_free() -> None:
     two.call(ANN, "release", two.fence)
     two.call(BOB, "acquire", True, 1)
     two.held = set()
-    two.settle()
+    two.deliver_all()
     assert two.heard(BOB, two.call_slots) or two.core.wake_ms == two.now_ms
-    two.settle()
+    two.deliver_all()
     assert two.heard(BOB, two.call_slots) == [(Status.OK, two.fence + 1)]
 
 
@@ -181,9 +181,9 @@ def test_release_is_not_delayed_behind_in_flight_acquire() -> None:
     two.pass_ms(HOLD_MS, step_ms=1)
     assert two.release() == [EARLY]
     two.held = set()
-    two.settle()
+    two.deliver_all()
     assert two.heard(BOB, two.call_slots - 1) or two.core.wake_ms == two.now_ms
-    two.settle()
+    two.deliver_all()
     assert two.heard(BOB, two.call_slots - 1) == [(Status.OK, two.fence + 1)]
 
 
@@ -201,11 +201,11 @@ def test_locks_query_sees_early_release_unless_leader_is_isolated(is_cut_off: bo
     two.release()
     if is_cut_off:
         two.isolate(two.leader_id)
-    two.say(two.leader_id, 9, wire.Query(1, "locks", ()))
+    two.send(two.leader_id, 9, wire.Query(1, "locks", ()))
     if is_cut_off:
-        assert 9 not in two.said
+        assert 9 not in two.received
         two.pass_ms(1000)
-    (answer,) = two.said[9]
+    (answer,) = two.received[9]
     assert any(shown["holders"] for shown in answer.value) == is_cut_off
 
 
@@ -263,7 +263,7 @@ def test_only_outermost_rlock_release_gets_early_reply() -> None:
 def test_notify_gets_early_reply_only_for_lock_holder() -> None:
     two = Two()
     for who in (ANN, BOB):
-        two.say(
+        two.send(
             two.leader_id,
             who,
             wire.Attach(two.sessions[who], 2, "test", "c", "Condition", ("test", "x", "Lock"), 0, True),
@@ -290,7 +290,7 @@ def test_early_replies_per_client_are_limited(monkeypatch: pytest.MonkeyPatch) -
 def test_duplicate_release_is_not_delayed_twice() -> None:
     two = Two()
     two.release()
-    two.say(two.leader_id, ANN, wire.Call(two.sessions[ANN], two.call_slots, 1, 1, "release", (two.fence,), True))
+    two.send(two.leader_id, ANN, wire.Call(two.sessions[ANN], two.call_slots, 1, 1, "release", (two.fence,), True))
     assert two.call(BOB, "acquire", False, 1) == [(Status.OK, two.fence + 1)]
     assert Reply(two.call_slots - 1, 1, *DONE) in two.replies(ANN)
 
@@ -307,6 +307,6 @@ def test_duplicate_inner_rlock_release_gets_no_early_reply() -> None:
     two = Two("RLock")
     two.call(ANN, "acquire", True, 1)
     inner = two.words(ANN, "release", two.fence, 1, tell=True)
-    two.say(two.leader_id, ANN, inner)
-    two.say(two.leader_id, ANN, inner)
+    two.send(two.leader_id, ANN, inner)
+    two.send(two.leader_id, ANN, inner)
     assert set(two.heard(ANN, inner.call_slot)) == {(Status.OK, 1)}

@@ -29,14 +29,14 @@ class Two:
         for connection in self.sessions:
             self.keepalive(connection)
 
-    def say(self, connection: int, message: Any) -> None:
-        self.group.say(self.leader, connection, message)
+    def send(self, connection: int, message: Any) -> None:
+        self.group.send(self.leader, connection, message)
 
     def keepalive(self, connection: int) -> None:
-        self.say(connection, wire.Keepalive(self.sessions[connection], 1))
+        self.send(connection, wire.Keepalive(self.sessions[connection], 1))
 
     def attach(self, connection: int, handle: int, name: str, kind: str, *arguments: Any) -> None:
-        self.say(connection, wire.Attach(self.sessions[connection], handle, "test", name, kind, arguments, 0, True))
+        self.send(connection, wire.Attach(self.sessions[connection], handle, "test", name, kind, arguments, 0, True))
 
     def call(self, connection: int, call_slot: int, handle: int, operation: str, *arguments: Any) -> Any:
         """Returns the reply's value, or None if the call is parked."""
@@ -44,7 +44,7 @@ class Two:
         before = len(self.group.replies(connection))
         call = wire.Call(self.sessions[connection], call_slot, number, handle, operation, arguments, False)
         slot = self.core.machine.applied
-        self.say(connection, call)
+        self.send(connection, call)
         if operation == "acquire":
             self.group.pass_ms(
                 HOLD_MS, step_ms=HOLD_MS
@@ -113,7 +113,7 @@ def test_blocked_put_counts_toward_byte_quota() -> None:
     for call_slot, size in ((1, 1), (2, 99)):
         assert two.call(ANN, call_slot, 1, "put", True, bytes(size)) is None
     assert "queued_bytes_per_session_max = 100" in two.call(ANN, 3, 1, "put", True, b"more")
-    two.say(ANN, wire.Withdraw(two.sessions[ANN], 2, 1, False))
+    two.send(ANN, wire.Withdraw(two.sessions[ANN], 2, 1, False))
     assert two.core.machine.registry.usages["test"].putters == {two.sessions[ANN]: 1}
 
 
@@ -144,7 +144,7 @@ def test_object_quota_refuses_new_objects_until_there_is_room() -> None:
     two.attach(BOB, 1, "x", "Lock")
     assert two.call(BOB, 1, 1, "acquire", False, 1) == 1, "what is there already can be used by all"
     assert "objects_per_namespace_max = 2" in two.call(ANN, 1, 3, "acquire", False, 1)
-    two.say(ANN, wire.Detach(two.sessions[ANN], 2))
+    two.send(ANN, wire.Detach(two.sessions[ANN], 2))
     two.attach(ANN, 4, "z", "Lock")
     assert two.call(ANN, 1, 4, "acquire", False, 1) == 2
 
@@ -178,13 +178,13 @@ def test_call_resent_after_resume_is_not_refused() -> None:
     two = Two(calls_per_second_and_session_max=0)
     two.attach(ANN, 1, "x", "Lock")
     nonce = b"nonce %d" % ANN
-    two.say(9, wire.Resume(two.sessions[ANN], nonce))
-    two.say(9, wire.Call(two.sessions[ANN], 1, 1, 1, "acquire", (False, 1), False))
+    two.send(9, wire.Resume(two.sessions[ANN], nonce))
+    two.send(9, wire.Call(two.sessions[ANN], 1, 1, 1, "acquire", (False, 1), False))
     assert [reply.value for reply in two.group.replies(9)] == [1]
-    two.say(9, wire.Keepalive(two.sessions[ANN], 2))
-    two.say(9, wire.Call(two.sessions[ANN], 1, 1, 1, "acquire", (False, 1), False))
+    two.send(9, wire.Keepalive(two.sessions[ANN], 2))
+    two.send(9, wire.Call(two.sessions[ANN], 1, 1, 1, "acquire", (False, 1), False))
     assert [reply.value for reply in two.group.replies(9)] == [1, 1]
-    two.say(9, wire.Call(two.sessions[ANN], 2, 1, 1, "acquire", (False, 1), False))
+    two.send(9, wire.Call(two.sessions[ANN], 2, 1, 1, "acquire", (False, 1), False))
     assert two.group.replies(9)[-1].value[0] == "limit"
 
 
@@ -197,7 +197,7 @@ def test_refused_call_still_acknowledges_previous_item() -> None:
         assert two.call(BOB, 1, 1, "put", True, item) is None
     assert two.call(ANN, 1, 1, "get", True) == b"first"
     assert "queued_bytes" in two.call(ANN, 1, 1, "put", True, b"x")
-    two.say(ANN, wire.Close(two.sessions[ANN]))
+    two.send(ANN, wire.Close(two.sessions[ANN]))
     assert two.call(BOB, 1, 1, "get", True) == bytes(10)
 
 

@@ -30,14 +30,14 @@ def objects(group: Group) -> set[tuple[str, str]]:
 
 
 def refusals(group: Group, connection: int) -> list[Any]:
-    return [message for message in group.said.get(connection, []) if isinstance(message, wire.Rejected)]
+    return [message for message in group.received.get(connection, []) if isinstance(message, wire.Rejected)]
 
 
 def test_open_in_forbidden_namespace_is_refused() -> None:
     group = Group()
     leader = group.leader()
     group.replicas[leader].set_client_rights(CONNECTION, ORDERS)
-    group.say(leader, CONNECTION, wire.Open(b"n", TTL_MS, "billing", "a test"))
+    group.send(leader, CONNECTION, wire.Open(b"n", TTL_MS, "billing", "a test"))
     (refusal,) = refusals(group, CONNECTION)
     assert refusal.code == "not_allowed"
     assert refusal.reason == "the grant 7 is for the namespace test or orders*, and not for 'billing'"
@@ -52,17 +52,17 @@ def test_rights_still_apply_after_refusal() -> None:
     replica = group.replicas[leader]
     replica.set_client_rights(CONNECTION, ORDERS)
     for nonce in (b"1", b"2"):
-        group.say(leader, CONNECTION, wire.Open(nonce, TTL_MS, "billing", "a test"))
+        group.send(leader, CONNECTION, wire.Open(nonce, TTL_MS, "billing", "a test"))
     assert len(refusals(group, CONNECTION)) == 2
     assert not replica.machine.sessions
 
 
 def test_forbidden_attach_fails_only_calls_on_that_handle() -> None:
     group, leader, session = opened()
-    group.say(leader, CONNECTION, attach(session, 1, "billing"))
-    group.say(leader, CONNECTION, attach(session, 2, "orders-7"))
+    group.send(leader, CONNECTION, attach(session, 1, "billing"))
+    group.send(leader, CONNECTION, attach(session, 2, "orders-7"))
     for number, handle in enumerate((1, 2, 1), 1):
-        group.say(leader, CONNECTION, wire.Call(session, 0, number, handle, "acquire", (True, 1), False))
+        group.send(leader, CONNECTION, wire.Call(session, 0, number, handle, "acquire", (True, 1), False))
     refused, granted, again = group.replies(CONNECTION)
     assert refused.value[0] == again.value[0] == "not_allowed"
     assert "the grant 7" in refused.value[1]
@@ -75,13 +75,13 @@ def test_resume_is_refused_if_grant_excludes_used_namespace() -> None:
     group = Group()
     leader = group.leader()
     session = group.open(leader, 1)
-    group.say(leader, 1, attach(session, 1, "billing"))
-    group.say(leader, 1, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
+    group.send(leader, 1, attach(session, 1, "billing"))
+    group.send(leader, 1, wire.Call(session, 0, 1, 1, "acquire", (True, 1), False))
     group.replicas[leader].set_client_rights(CONNECTION, ORDERS)
-    group.say(leader, CONNECTION, wire.Resume(session, b"nonce 1"))
+    group.send(leader, CONNECTION, wire.Resume(session, b"nonce 1"))
     (refusal,) = refusals(group, CONNECTION)
     assert "'billing'" in refusal.reason
-    assert not [message for message in group.said[CONNECTION] if isinstance(message, wire.Resumed)]
+    assert not [message for message in group.received[CONNECTION] if isinstance(message, wire.Resumed)]
 
 
 def test_too_many_forbidden_attaches_disconnect_client(monkeypatch: Any) -> None:
@@ -89,7 +89,7 @@ def test_too_many_forbidden_attaches_disconnect_client(monkeypatch: Any) -> None
     group, leader, session = opened()
     for handle in range(1, 12):
         assert CONNECTION not in group.disconnected
-        group.say(leader, CONNECTION, attach(session, handle, "billing"))
+        group.send(leader, CONNECTION, attach(session, handle, "billing"))
     assert "FORBIDDEN_MAX" in group.disconnected[CONNECTION]
 
 

@@ -17,25 +17,25 @@ class Clients:
         self.core = self.group.replicas[self.leader]
         self.holder = self.opens(7)
         self.group.attach(self.leader, 7, self.holder)
-        self.group.say(self.leader, 7, wire.Call(self.holder, 0, 1, 1, "acquire", (True, 1), False))
+        self.group.send(self.leader, 7, wire.Call(self.holder, 0, 1, 1, "acquire", (True, 1), False))
 
     def opens(self, connection: int, *, at: int = 0, namespace: str = "test", **whose: int) -> int:
         """Opens a session of the holder's process and program, unless `whose` says otherwise."""
         own = marked(b"%08d" % connection, whose.get("began", 5), whose.get("stack", 160))
         opening = wire.Open(nonce(own, b"elsewhere", whose.get("pid", 1)), TTL_MS, namespace, "a test")
-        self.group.say(at or self.leader, connection, opening)
-        return next(said.session for said in self.group.said[connection] if isinstance(said, wire.Opened))
+        self.group.send(at or self.leader, connection, opening)
+        return next(said.session for said in self.group.received[connection] if isinstance(said, wire.Opened))
 
     def leases_pass(self, *living: tuple[int, int, int]) -> None:
         """Lets two leases pass, with keepalives only from `living`: (replica, connection, session)."""
         for beat in range(1, 5):
             self.group.pass_ms(TTL_MS // 2, step_ms=100)
             for at, connection, session in living:
-                self.group.say(at, connection, wire.Keepalive(session, beat))
+                self.group.send(at, connection, wire.Keepalive(session, beat))
 
     def disconnects(self) -> None:
         self.core.client_gone(7)
-        self.group.settle()
+        self.group.deliver_all()
 
     @property
     def lives(self) -> bool:

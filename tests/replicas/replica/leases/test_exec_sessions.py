@@ -39,6 +39,6 @@ def test_open_from_cloned_machine_does_not_end_connected_session(where: str) -> 
     if where == "elsewhere":
         clients.disconnects()
         resume = wire.Resume(clients.holder, clients.core.machine.sessions[clients.holder].nonce)
-        clients.group.say(clients.leader % 3 + 1, 70, resume)
+        clients.group.send(clients.leader % 3 + 1, 70, resume)
     clients.opens(8, stack=320)
     assert clients.lives

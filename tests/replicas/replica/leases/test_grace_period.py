@@ -15,8 +15,8 @@ from tests.replicas.replica.leases.harness import Clients
 def test_silent_holder_keeps_session_while_uncontended() -> None:
     clients = Clients()
     clients.leases_pass()
-    clients.group.say(clients.leader, 7, wire.Keepalive(clients.holder, 1))
-    assert clients.group.said[7][-1] == wire.Alive(clients.holder, 1)
+    clients.group.send(clients.leader, 7, wire.Keepalive(clients.holder, 1))
+    assert clients.group.received[7][-1] == wire.Alive(clients.holder, 1)
     other = clients.opens(8, pid=2)
     clients.group.attach(clients.leader, 8, other)
     assert clients.lives, "its lease is a whole one again"
@@ -35,13 +35,13 @@ def test_grace_period_ends_on_another_sessions_call(
     other = clients.opens(8, at=replica, pid=2)
     attach = wire.Attach(other, 1, "test", "x", "Lock", (), 0, True)
     if known == "before":
-        group.say(replica, 8, attach)
+        group.send(replica, 8, attach)
     clients.leases_pass((replica, 8, other))
     assert clients.lives
     if known == "only now":
         group.replicas[replica].on_client_message(8, attach, codec.encode(attach))
     call = wire.Call(other, 0, 1, 1, operation, arguments, False)
-    group.say(replica, 8, call)
+    group.send(replica, 8, call)
     group.pass_ms(300)
     assert [reply.value for reply in group.replies(8)] == [answer]
     assert not clients.lives
@@ -53,11 +53,11 @@ def test_ineligible_session_gets_no_grace_period(why: str, monkeypatch: pytest.M
     other = clients.opens(8, pid=2)
     if why == "somebody waits":
         clients.group.attach(clients.leader, 8, other)
-        clients.group.say(clients.leader, 8, wire.Call(other, 0, 1, 1, "acquire", (True, 1), False))
+        clients.group.send(clients.leader, 8, wire.Call(other, 0, 1, 1, "acquire", (True, 1), False))
     elif why == "its connection has ended":
         clients.disconnects()
     elif why == "it holds nothing":
-        clients.group.say(clients.leader, 7, wire.Call(clients.holder, 0, 2, 1, "release", (None,), False))
+        clients.group.send(clients.leader, 7, wire.Call(clients.holder, 0, 2, 1, "release", (None,), False))
     else:
         monkeypatch.setattr(grace_period, "GRACE_PERIOD_MS_MAX", TTL_MS // 2)
     clients.leases_pass((clients.leader, 8, other))
@@ -69,12 +69,12 @@ def test_read_of_kept_lock_does_not_end_other_holds(operation: str, arguments: t
     """An acquire does end the session, or a stopped process would block the lock for a day."""
     clients = Clients(version=3)
     group, leader = clients.group, clients.leader
-    group.say(leader, 7, wire.Attach(clients.holder, 2, "test", "kept", "Lock", (), 0, True))
-    group.say(leader, 7, wire.Call(clients.holder, 1, 1, 2, "keep", (5,), False))
+    group.send(leader, 7, wire.Attach(clients.holder, 2, "test", "kept", "Lock", (), 0, True))
+    group.send(leader, 7, wire.Call(clients.holder, 1, 1, 2, "keep", (5,), False))
     assert clients.core.machine.find("test", "kept").kept
     other = clients.opens(8, pid=2)
     clients.leases_pass((leader, 8, other))
-    group.say(leader, 8, wire.Attach(other, 1, "test", "kept", "Lock", (), 0, True))
-    group.say(leader, 8, wire.Call(other, 0, 1, 1, operation, arguments, False))
+    group.send(leader, 8, wire.Attach(other, 1, "test", "kept", "Lock", (), 0, True))
+    group.send(leader, 8, wire.Call(other, 0, 1, 1, operation, arguments, False))
     group.pass_ms(3 * grace_period.LOOK_MS, step_ms=100)
     assert clients.lives is lives

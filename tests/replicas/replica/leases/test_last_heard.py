@@ -16,7 +16,7 @@ def _succeeds(group: Group) -> int:
     """Makes the leader hand over, and returns its successor."""
     former = group.leader()
     group.replicas[former].hand_over()
-    group.settle()
+    group.deliver_all()
     while (leader := group.leader()) == former:
         group.pass_ms(20)
     return leader
@@ -66,9 +66,9 @@ def test_live_session_survives_leader_changes() -> None:
     for beat in range(1, 13):
         group.pass_ms(TTL_MS // 4)
         _succeeds(group)
-        group.say(home, 1, wire.Keepalive(session, beat))
+        group.send(home, 1, wire.Keepalive(session, beat))
         group.pass_ms(200)
-        assert wire.Alive(session, beat) in group.said[1]
+        assert wire.Alive(session, beat) in group.received[1]
     assert session in group.replicas[home].machine.sessions
 
 
@@ -86,7 +86,7 @@ def test_new_leader_logs_session_before_acknowledging_keepalive() -> None:
     (body,) = leadership.entries_to_propose()
     assert log_commands.codec.decode(body) == log_commands.Hears((session,), *replica.paxos.ballot)
     replica._submit(body, None)
-    group.settle()
+    group.deliver_all()
     assert leadership.heard(keepalive)
 
 

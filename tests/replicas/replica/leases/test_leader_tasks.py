@@ -52,14 +52,14 @@ def test_idle_namespace_resets_are_batched() -> None:
     leader = group.leader()
     replica = group.replicas[leader]
     for connection in range(ENDED_AT_ONCE + 1):
-        group.say(leader, connection, wire.Open(b"nonce %d" % connection, TTL_MS, f"program {connection}", "a test"))
-        (session,) = [said.session for said in group.said[connection] if isinstance(said, wire.Opened)]
+        group.send(leader, connection, wire.Open(b"nonce %d" % connection, TTL_MS, f"program {connection}", "a test"))
+        (session,) = [said.session for said in group.received[connection] if isinstance(said, wire.Opened)]
         automatic = int(wire.Lifetime.AUTOMATIC)
-        group.say(
+        group.send(
             leader, connection, wire.Attach(session, 1, f"program {connection}", "e", "Event", (), automatic, True)
         )
-        group.say(leader, connection, wire.Call(session, 0, 1, 1, "set", (), False))
-        group.say(leader, connection, wire.Close(session))
+        group.send(leader, connection, wire.Call(session, 0, 1, 1, "set", (), False))
+        group.send(leader, connection, wire.Close(session))
     assert len(replica.machine.idle_namespaces) == ENDED_AT_ONCE + 1
     leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     assert [len(leadership.expired(group.now_ms + look, 0)) for look in range(3)] == [ENDED_AT_ONCE, 1, 0]

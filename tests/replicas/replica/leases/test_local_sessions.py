@@ -28,29 +28,29 @@ class Machine:
         self.here, self.other = (one for one in self.group.replicas if one != self.leader)
         self.core = self.group.replicas[self.here]
         self.core.set_pid_space(HOME)
-        self.group.settle()
+        self.group.deliver_all()
 
     def opens(self, at: int, connection: int = 7, home: bytes = HOME) -> int:
         """Opens a session of a local process at that replica."""
         own = nonce(b"%016d" % connection, home, PROCESS)
-        self.group.say(at, connection, wire.Open(own, TTL_MS, "test", "a test"))
-        return next(said.session for said in self.group.said[connection] if isinstance(said, wire.Opened))
+        self.group.send(at, connection, wire.Open(own, TTL_MS, "test", "a test"))
+        return next(said.session for said in self.group.received[connection] if isinstance(said, wire.Opened))
 
     def takes_an_item(self, at: int, session: int) -> None:
         """The client gets the only item and acknowledges it. Its replica has not logged the acknowledgement yet."""
         self.group.attach(at, 7, session, "SimpleQueue")
-        self.group.say(at, 7, wire.Call(session, 1, 1, 1, "put", (False, b"item", None, 1), False))
-        self.group.say(at, 7, wire.Call(session, 0, 1, 1, "get", (False, 1), False))
-        self.group.say(at, 7, wire.Acknowledge(session, ((0, 1),)))
+        self.group.send(at, 7, wire.Call(session, 1, 1, 1, "put", (False, b"item", None, 1), False))
+        self.group.send(at, 7, wire.Call(session, 0, 1, 1, "get", (False, 1), False))
+        self.group.send(at, 7, wire.Acknowledge(session, ((0, 1),)))
 
     def disconnects(self, at: int, connection: int = 7) -> None:
         self.group.replicas[at].client_gone(connection)
-        self.group.settle()
+        self.group.deliver_all()
 
     def dies(self, session: int) -> None:
         """Reports the process's exit, as the kernel would."""
         self.core.process_ended(session)
-        self.group.settle()
+        self.group.deliver_all()
 
     def lives(self, session: int) -> bool:
         return session in self.group.replicas[self.leader].machine.sessions
@@ -110,8 +110,8 @@ def test_stale_session_end_after_resume_elsewhere_is_ignored() -> None:
     machine.disconnects(machine.here)
     machine.group.cut.add((machine.leader, machine.here))
     own = machine.group.replicas[machine.leader].machine.sessions[session].nonce
-    machine.group.say(machine.leader, 8, wire.Resume(session, own))
-    assert wire.Resumed(session) in machine.group.said[8]
+    machine.group.send(machine.leader, 8, wire.Resume(session, own))
+    assert wire.Resumed(session) in machine.group.received[8]
     machine.dies(session)
     assert machine.lives(session)
     machine.group.cut.clear()
@@ -140,7 +140,7 @@ def test_session_end_is_proposed_again_after_leader_change() -> None:
     machine.group.held = {Forward}
     machine.dies(session)
     machine.group.replicas[machine.leader].hand_over()
-    machine.group.settle()
+    machine.group.deliver_all()
     machine.group.pass_ms(100)
     machine.group.held = set()
     machine.leader = machine.group.leader()
@@ -187,5 +187,5 @@ def test_client_whose_process_is_not_seen_is_told_to_keep_no_locks(
     machine = Machine()
     machine.core.set_pid_space(HOME, lambda _: in_container)
     fresh = b"7" * 16 if is_old else marked(b"7" * 16, 1, 8)
-    machine.group.say(machine.here, 7, wire.Open(nonce(fresh, home, PROCESS), TTL_MS, "test", "a test"))
-    assert any(type(said) is wire.Recall and not said.token for said in machine.group.said[7]) is is_told
+    machine.group.send(machine.here, 7, wire.Open(nonce(fresh, home, PROCESS), TTL_MS, "test", "a test"))
+    assert any(type(said) is wire.Recall and not said.token for said in machine.group.received[7]) is is_told

@@ -26,7 +26,7 @@ def clients(group: Group) -> dict[int, int]:
 
 def answers(group: Group, connection: int) -> dict[int, object]:
     """The replies' values by call slot."""
-    return {said.call_slot: said.value for said in group.said[connection] if isinstance(said, Reply)}
+    return {said.call_slot: said.value for said in group.received[connection] if isinstance(said, Reply)}
 
 
 def sets_and_asks(group: Group, number: int, session: int) -> None:
@@ -34,7 +34,7 @@ def sets_and_asks(group: Group, number: int, session: int) -> None:
     for call_slot, operation in enumerate(("set", "is_set")):
         call = wire.Call(session, call_slot, 1, 1, operation, (), False)
         group.replicas[number].on_client_message(number, call, codec.encode(call))
-    group.settle()
+    group.deliver_all()
     group.pass_ms(500)
 
 
@@ -69,7 +69,7 @@ def test_read_does_not_wait_for_slots_of_earlier_leadership() -> None:
     replica._to_propose.extend(
         log_commands.codec.encode(log_commands.Expire(900 + number, 1, *replica.paxos.ballot)) for number in range(20)
     )
-    group.settle()
+    group.deliver_all()
     other = successor(group, leader)
     (third,) = group.replicas.keys() - {leader, other}
     group.cut.clear()
@@ -78,7 +78,7 @@ def test_read_does_not_wait_for_slots_of_earlier_leadership() -> None:
     group.replicas[other].hand_over()
     group.pass_ms(1_000)
     assert replica._leadership is not None
-    group.say(leader, leader, wire.Call(sessions[leader], 3, 1, 1, "is_set", (), False))
+    group.send(leader, leader, wire.Call(sessions[leader], 3, 1, 1, "is_set", (), False))
     group.pass_ms(300)
     assert answers(group, leader) == {3: False}
 
@@ -90,15 +90,15 @@ def test_read_of_newly_kept_lock_waits_for_give_back() -> None:
     session = group.open(leader, 1)
     group.attach(leader, 1, session, "Lock")
 
-    def say(*calls: wire.Call) -> None:
+    def send(*calls: wire.Call) -> None:
         for call in calls:
             group.replicas[leader].on_client_message(1, call, codec.encode(call))
-        group.settle()
+        group.deliver_all()
         group.pass_ms(500)
 
-    say(wire.Call(session, 0, 1, 1, "keep", (77,), False), wire.Call(session, 1, 1, 1, "locked", (), False))
-    assert wire.Recall(77) in group.said[1]
-    say(wire.Call(session, 0, 2, 1, "give_back", (77, 0), False))
+    send(wire.Call(session, 0, 1, 1, "keep", (77,), False), wire.Call(session, 1, 1, 1, "locked", (), False))
+    assert wire.Recall(77) in group.received[1]
+    send(wire.Call(session, 0, 2, 1, "give_back", (77, 0), False))
     assert answers(group, 1)[1] is False
 
 
@@ -112,7 +112,7 @@ def test_read_sees_earlier_write_of_its_session() -> None:
     for number, operation in ((1, "set"), (2, "is_set")):
         call = wire.Call(session, number, 1, 1, operation, (), False)
         replica.on_client_message(7, call, codec.encode(call))
-    group.settle()
+    group.deliver_all()
     assert {reply.call_slot: reply.value for reply in group.replies(7)} == {1: None, 2: True}
 
 
@@ -124,7 +124,7 @@ def test_leader_without_quorum_answers_no_read() -> None:
     group.attach(leader, 7, session, "Event")
     for other in group.replicas:
         group.cut |= {(leader, other), (other, leader)}
-    group.say(leader, 7, wire.Call(session, 1, 1, 1, "is_set", (), False))
+    group.send(leader, 7, wire.Call(session, 1, 1, 1, "is_set", (), False))
     group.pass_ms(2_000)
     assert group.replies(7) == []
     group.cut.clear()
@@ -146,7 +146,7 @@ def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> 
     for call_slot, operation in ((1, "set"), (2, "is_set")):
         call = wire.Call(session, call_slot, 1, 1, operation, (), False)
         replica.on_client_message(7, call, codec.encode(call))
-    group.settle()
+    group.deliver_all()
     answers = [(source, message) for source, _, message in group.queue]
     group.queue.clear()
     if when != "asked":
@@ -166,7 +166,7 @@ def test_pending_read_survives_loss_of_leadership(when: str, successor: str) -> 
     assert replica._leadership is None
     assert replica.paxos.leader == (None if successor == "unknown" else other)
     group.held = set()
-    group.settle()
+    group.deliver_all()
     group.pass_ms(5_000)
     assert {reply.call_slot: reply.value for reply in group.replies(7)} == {1: None, 2: True}
 
@@ -178,7 +178,7 @@ def test_pending_read_does_not_revive_closed_connection() -> None:
     session = group.open(leader, 5)
     group.attach(leader, 5, session)
     group.isolate(leader)
-    group.say(leader, 5, wire.Call(session, 0, 1, 1, "locked", (), False))
+    group.send(leader, 5, wire.Call(session, 0, 1, 1, "locked", (), False))
     group.replicas[leader].client_gone(5)
     group.pass_ms(5_000)
     assert not group.replicas[leader].paxos.leads
@@ -192,6 +192,6 @@ def test_reads_add_no_log_entries() -> None:
     group.attach(leader, 7, session, "Event")
     applied = group.replicas[leader].machine.applied
     for number in range(1, 20):
-        group.say(leader, 7, wire.Call(session, 1, number, 1, "is_set", (), False))
+        group.send(leader, 7, wire.Call(session, 1, number, 1, "is_set", (), False))
     assert len(group.replies(7)) == 19
     assert group.replicas[leader].machine.applied == applied

@@ -91,7 +91,7 @@ def test_replace_chosen_just_after_promotion_proceeds() -> None:
     made.pass_ms(2 * PARTNER_MS)
     assert new in made.members(leader)
     made.replicas[leader]._submit(log_commands.codec.encode(Admit("new", b"new", old, True)), None)
-    made.settle()
+    made.deliver_all()
     made.until_done(leader, "replace", str(old), "new", b"new")
     assert old not in made.members(made.leader())
     assert len(made.members(made.leader())) == 3
@@ -108,7 +108,7 @@ def test_member_is_replaced_only_once() -> None:
     assert f"replica 4 at a is about to take the place of replica {old}" in second["say"]
     core = made.replicas[leader]
     core._submit(log_commands.codec.encode(Admit("b", b"b", old, True)), None)
-    made.settle()
+    made.deliver_all()
     assert not made.ask(leader, "replace", str(old), "a", b"a").get("refused"), "the first goes on"
     assert made.ask(leader, "replace", str(old), "b", b"b")["refused"]
     new = core._members._reconfiguration._with(list(core.machine.roster.learners.values()))  # type: ignore[union-attr]
@@ -198,7 +198,7 @@ def test_former_leader_does_not_claim_to_lead_after_transfer() -> None:
     core = made.replicas[leader]
     for number, target in enumerate((other, leader), 1):
         core.on_client_message(-1, wire.Query(number, "members.transfer", (str(target), 0)), made.now_ms)
-    made.settle()
-    answers = [message.value for message in made.said[-1] if isinstance(message, wire.Answer)]
+    made.deliver_all()
+    answers = [message.value for message in made.received[-1] if isinstance(message, wire.Answer)]
     assert answers[-1]["say"] != f"replica {leader} leads"
     assert not answers[-1]["done"]

@@ -28,15 +28,15 @@ def test_clients_get_server_list_after_membership_change() -> None:
     made.open(follower, 7)
     made.join("r4")
     made.pass_ms(2 * PARTNER_MS)
-    told = [message for message in made.said[7] if isinstance(message, wire.Servers)]
+    told = [message for message in made.received[7] if isinstance(message, wire.Servers)]
     assert told == [wire.Servers(("r1", "r2", "r3", "r4"))]
 
 
 def test_learner_redirects_clients() -> None:
     made, _ = group(1)
     two = made.join("r2")
-    made.say(two, 9, wire.Open(b"n", 10_000, "test", "lost"))
-    assert any(isinstance(message, wire.MoveOn) for message in made.said[9])
+    made.send(two, 9, wire.Open(b"n", 10_000, "test", "lost"))
+    assert any(isinstance(message, wire.MoveOn) for message in made.received[9])
     assert 9 in made.disconnected
 
 
@@ -48,5 +48,5 @@ def test_replica_serves_clients_only_while_a_member() -> None:
     assert made.open(two, 9)
     made.until_done(made.leader(), "remove", str(two))
     made.pass_ms(3000)
-    made.say(two, 10, wire.Open(b"n", 10_000, "test", "late"))
-    assert any(isinstance(message, wire.MoveOn) for message in made.said[10])
+    made.send(two, 10, wire.Open(b"n", 10_000, "test", "late"))
+    assert any(isinstance(message, wire.MoveOn) for message in made.received[10])

@@ -90,7 +90,7 @@ def test_lagging_learner_is_not_promoted() -> None:
     made.ask(leader, "add", "r2", b"r2")
     for number in range(NEAR_ENTRIES + 10):
         core._submit(b"%d" % number, None)
-    made.settle()
+    made.deliver_all()
     made.cut.clear()
     made.held.add(Chosen)
     made.pass_ms(1000)
@@ -170,7 +170,7 @@ def test_concurrent_adds_cannot_exceed_member_limit(side_by_side: bool) -> None:
     for name in ("r7", "r8"):
         query = wire.Query(1, "members.add", (name, name.encode()))
         made.replicas[leader].on_client_message(-2, query, codec.encode(query))
-    made.settle()
+    made.deliver_all()
     for number in (7, 8):
         made.start(Admission(number, made.replicas[leader].paxos.configuration, ()))
         made.pass_ms(0 if side_by_side else 2 * ABSENT_MS)

@@ -29,7 +29,7 @@ def attached(group: Group, kind: str, *arguments: object) -> int:
 
 
 def error_of(group: Group, call: wire.Call) -> Exception:
-    group.say(group.leader(), 1, call)
+    group.send(group.leader(), 1, call)
     reply = group.replies(1)[-1]
     assert reply.status == wire.Status.ERROR
     return errors.from_wire(*reply.value)
@@ -94,7 +94,7 @@ def test_on_demand_upgrade_depends_on_kind_of_object(kind: str, expected: int, i
     group.replicas[1].on_client_message(1, attach, codec.encode(attach))
     if is_applied:
         group.pass_ms(100)
-    group.say(1, 1, wire.Call(session, 0, 1, 1, "qsize", (), False))
+    group.send(1, 1, wire.Call(session, 0, 1, 1, "qsize", (), False))
     group.pass_ms(100)
     assert group.replies(1) == [wire.Reply(0, 1, wire.Status.OK, 0)]
     assert versions(group) == {expected}
@@ -106,7 +106,7 @@ def test_call_waits_for_second_upgrade_while_first_is_in_progress() -> None:
     session = attached(group, "LifoQueue", 0, False)
     offer = wire.Call(session, 0, 1, 1, "offer", (b"item", None, 1), False)
     group.replicas[1].on_client_message(1, offer, codec.encode(offer))
-    group.say(1, 1, wire.Call(session, 1, 1, 1, "qsize", (), False))
+    group.send(1, 1, wire.Call(session, 1, 1, 1, "qsize", (), False))
     group.pass_ms(100)
     assert [reply.status for reply in group.replies(1)] == [wire.Status.OK] * 2
     assert versions(group) == {MACHINE_VERSION}
