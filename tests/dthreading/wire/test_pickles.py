@@ -5,9 +5,12 @@ import enum
 import pickle
 import sys
 import threading
+import types
 
 import pytest
 
+from dthreading.errors import ProtocolError
+from dthreading.wire.pickles import dump, load
 from dthreading.wire.values import PICKLED, decode_item, encode_item
 
 
@@ -46,3 +49,44 @@ def test_pickle_protocol_is_5():
     """A queue is shared by programs on different versions."""
     assert encode_item({1})[1:3] == b"\x80\x05"
     assert pickle.HIGHEST_PROTOCOL >= 5
+
+
+@pytest.fixture
+def shop(monkeypatch):
+    """A loaded module with a sentinel."""
+    module = types.ModuleType("pickled_shop")
+    module.STOP = object()
+    monkeypatch.setitem(sys.modules, module.__name__, module)
+    return module
+
+
+def test_sentinel_arrives_as_receivers_own_global(shop):
+    body = dump([shop.STOP])
+    shop.STOP = object()
+    assert load(body)[0] is shop.STOP
+
+
+def test_sentinel_whose_name_means_something_else_raises(shop):
+    body = dump(shop.STOP)
+    shop.STOP = "stop"
+    with pytest.raises(TypeError, match=r"pickled_shop\.STOP, which here is 'stop'"):
+        load(body)
+
+
+def test_object_without_name_is_refused():
+    with pytest.raises(TypeError, match="Make it a global of a module"):
+        dump([object()])
+
+
+def test_unpicklable_item_raises_type_error_with_cause():
+    with pytest.raises(TypeError, match="a list cannot be put") as raised:
+        dump([threading.Lock()])
+    assert "lock" in str(raised.value.__cause__)
+
+
+def test_trailer_is_ignored_by_plain_pickle_and_checked_by_load():
+    body = dump("__main__")
+    assert not body.endswith(pickle.STOP)
+    assert pickle.loads(body) == load(body) == "__main__"
+    with pytest.raises(ProtocolError, match="damaged bytes"):
+        load(body[:-6] + body[-5:])

@@ -3,9 +3,14 @@
 
 from __future__ import annotations
 
+import io
+import sys
+
+import pytest
+
 from dthreading.wire.messages import Close
 from tests.cluster import Cluster
-from tests.dthreading.commands.harness import ask
+from tests.dthreading.commands.harness import ask, entry
 
 
 def test_delete_reports_deleted_and_refuses_object_in_use() -> None:
@@ -43,3 +48,23 @@ def test_delete_of_ambiguous_name_requires_namespace() -> None:
         assert "there are 2 objects of the name 'orders'" in refused.stderr
         assert ask(cluster, "delete", "orders", "--force", "--namespace", "mill").returncode == 0
         assert [known["namespace"] for known in cluster.leader().ask("locks")] == ["shop"]
+
+
+@pytest.mark.parametrize(
+    ("typed", "is_terminal", "code"), [("Y\n", True, 0), ("\n", True, 2), ("", True, 2), ("y\n", False, 2)]
+)
+def test_delete_in_other_namespace_needs_confirmation_at_terminal(
+    command, fake_group, monkeypatch, typed, is_terminal, code
+) -> None:
+    fake_group.objects = [entry("orders", namespace="mill")]
+    fake_group.answer("delete", True)
+    monkeypatch.setattr(sys, "stdin", io.StringIO(typed))
+    sys.stdin.isatty = lambda: is_terminal
+    assert command("delete", "orders").code == code
+    assert len(fake_group.queries) == (code == 0)
+
+
+def test_delete_of_object_that_has_just_gone_is_refused(command, fake_group) -> None:
+    fake_group.objects = [entry("orders")]
+    fake_group.answer("delete", False)
+    assert command("delete", "orders") == (2, "", "dthreading: Lock 'orders' of shop has gone by itself\n")

@@ -3,8 +3,10 @@
 
 from __future__ import annotations
 
+import re
+
 from tests.cluster import Cluster
-from tests.dthreading.commands.harness import ask
+from tests.dthreading.commands.harness import ask, entry, party
 
 
 def test_locks_reports_truncated_listing() -> None:
@@ -18,3 +20,20 @@ def test_locks_reports_truncated_listing() -> None:
         named = ask(cluster, "locks", "event")
         assert "1000 objects are listed, and no more fit an answer" in named.stderr
         assert ask(cluster, "locks", "event 10").stderr == ""
+
+
+def test_locks_has_row_for_each_party_and_counts_unlisted_waiters(command, fake_group) -> None:
+    busy = entry("seats", "Semaphore", holders=[party(1), party(2)], waiters=[party(3)], waiting=5, value=0)
+    fake_group.objects = [entry("bad", fault="KeyError"), busy]
+    _, *rows = (re.split(r"  +", line.strip()) for line in command("locks").out.splitlines())
+    assert rows == [
+        ["Semaphore", "seats", "shop", "value=0", "job1.py (session 1)", "5"],
+        ["job2.py (session 2)"],
+        ["1. job3.py (session 3)"],
+        ["... and 4 more"],
+        ["Lock", "bad", "shop", "broken: KeyError", "-", "-"],
+    ]
+
+
+def test_locks_says_when_there_are_no_objects(command, fake_group) -> None:
+    assert command("locks").out.startswith("no objects: ")

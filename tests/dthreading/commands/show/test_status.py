@@ -6,8 +6,10 @@ from __future__ import annotations
 import json
 import shutil
 
+import pytest
+
 from tests.cluster import Cluster
-from tests.dthreading.commands.harness import ask
+from tests.dthreading.commands.harness import FIRST, LEADER, THIRD, ask
 
 
 def test_status_names_down_replica() -> None:
@@ -53,3 +55,32 @@ def test_status_reports_mismatched_member_lists() -> None:
         assert f"{one.address} is in no group yet: it has no link to " in done.stderr
     finally:
         cluster.close()
+
+
+def column(result, name: str) -> list[str]:
+    header, *rows = result.out.splitlines()
+    return [row[header.index(name) :].split("  ")[0] for row in rows]
+
+
+def test_status_shows_lag_and_disk_use(command, fake_group) -> None:
+    fake_group.statuses[FIRST].update(applied=4, chosen=5, disk_bytes=999)
+    fake_group.statuses[LEADER].update(disk_bytes=1_500_000)
+    fake_group.statuses[THIRD].update(durable=False)
+    result = command("status")
+    assert (result.code, result.err) == (0, "")
+    assert column(result, "BEHIND") == ["5", "0", "0"]
+    assert column(result, "DISK") == ["999 B", "1.5 MB", "none"]
+
+
+@pytest.mark.parametrize(("key", "cells"), [("zone", ["x", "-", "-"]), ("version", ["x", "0.1.0", "0.1.0"])])
+def test_status_has_optional_column_only_if_needed(command, fake_group, key: str, cells: list[str]) -> None:
+    assert key.upper() not in command("status").out
+    fake_group.statuses[FIRST][key] = "x"
+    assert column(command("status"), key.upper()) == cells
+
+
+def test_status_mentions_forced_order_once_and_succeeds(command, fake_group) -> None:
+    for answer in fake_group.statuses.values():
+        answer["forced"] = "ada has ended session 7"
+    result = command("status")
+    assert (result.code, result.err) == (0, "within the last hour, ada has ended session 7\n")

@@ -3,11 +3,14 @@
 
 from __future__ import annotations
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 
 import dthreading
 import dthreading.queue
 from dthreading.testing import local
+from dthreading.testing.local.current_client import known_as
 
 
 @pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
@@ -38,3 +41,11 @@ def test_client_can_release_what_another_client_acquired() -> None:
                 permits.release()
         with taker, pytest.raises(dthreading.LockLost):
             permits.release()
+
+
+def test_entered_clients_nest_and_apply_to_calling_thread_only() -> None:
+    with local.group() as group, ThreadPoolExecutor(1) as pool, group.client("outer"):
+        with group.client("inner"):
+            assert known_as() == "inner"
+            assert pool.submit(known_as).result() == group.own.label
+        assert known_as() == "outer"

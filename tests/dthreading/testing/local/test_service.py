@@ -17,3 +17,15 @@ def test_call_does_not_overtake_first_call_or_undo_of_another_client() -> None:
             assert group.own.call(lock, "locked", (), READ).value
             client.leave(call)
             assert not group.own.call(lock, "locked", (), READ).value
+
+
+def test_session_is_opened_by_first_call_and_again_after_loss() -> None:
+    with local.group() as group:
+        client, lock = group.client("worker"), target()
+        assert client.session == 0
+        first = client.call(lock, "locked", (), READ).session
+        group.lose(client)
+        assert client.session == 0
+        second = client.call(lock, "locked", (), READ).session
+        assert 0 < first < second == client.session
+        assert (client.has_had(first), client.holds_are_valid(first)) == (True, False)

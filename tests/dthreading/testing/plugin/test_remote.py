@@ -3,8 +3,15 @@
 
 from __future__ import annotations
 
+import contextlib
+import tempfile
+from pathlib import Path
+from types import SimpleNamespace
+
 import pytest
 
+from dthreading.testing import NotHere
+from dthreading.testing.plugin.remote import GroupServer, RemoteGroup
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]
@@ -21,3 +28,55 @@ def test_kills(dthreading_group, worker_barrier):
 """
     said = run(pytester, killing, "--dthreading=3", "--dist=each", "--tx=2*popen", passed=1, failed=1)
     assert "no majority would be left, since another worker has ended r" in said
+
+
+class OneReplica:
+    """What a `GroupServer` needs of a group, without a process."""
+
+    def __init__(self, directory: Path) -> None:
+        self.directory = directory
+        self.replicas = [SimpleNamespace(name="r1", address="a:1", alive=True)]
+
+    def find(self, replica):
+        return {"r1": self.replicas[0]}[getattr(replica, "name", replica)]
+
+    def leader(self):
+        return self.replicas[0]
+
+    def kill(self, replica) -> None:
+        replica.alive = False
+
+    def put_back(self) -> None:
+        self.replicas[0].alive = True
+
+    def need_links(self) -> None:
+        raise NotHere("it has no links")
+
+
+@pytest.fixture
+def remote():
+    with (
+        tempfile.TemporaryDirectory() as folder,  # `tmp_path` may be too long for a socket
+        contextlib.closing(GroupServer(OneReplica(Path(folder)))) as server,
+        contextlib.closing(RemoteGroup(str(server.path))) as group,
+    ):
+        yield group
+
+
+def test_replica_travels_by_name_and_group_is_restored_after_test(remote) -> None:
+    with remote.in_hand("test"):
+        leader = remote.wait_until_ready()
+        assert remote.replicas == [leader]
+        remote.kill(leader)
+        assert not leader.alive
+    assert leader.alive
+
+
+def test_known_error_keeps_its_class_and_others_become_runtime_error(remote) -> None:
+    with pytest.raises(NotHere, match="it has no links"):
+        remote.need_links()
+    with pytest.raises(RuntimeError, match="mars"):
+        remote.kill("mars")
+    with pytest.raises(ValueError, match="a group cannot 'close'"):
+        remote.tell("close")
+    assert remote.address == "a:1"

@@ -5,6 +5,8 @@ from __future__ import annotations
 
 import pytest
 
+import dthreading.errors
+from dthreading.testing.plugin import reports
 from tests.pytest_runs import run
 
 pytest_plugins = ["pytester"]
@@ -41,3 +43,21 @@ def test_unavailable_machines_skip_tests_and_fail_run(
     monkeypatch.setenv("PATH", str(pytester.path))  # has no nsenter
     said = run(pytester, "def test_it():\n    raise RuntimeError", "--machines=2", status=1, skipped=1)
     assert "dthreading: 1 skipped, since machines in namespaces need " in said
+
+
+def test_deeds_line_keeps_latest_actions_and_counts_earlier_ones() -> None:
+    assert reports.deeds_line(["kill r1", "start r1"]) == "kill r1, start r1"
+    line = reports.deeds_line([str(number) for number in range(reports.DEEDS_MAX + 2)])
+    assert line.startswith("(2 more), 2, 3, ")
+
+
+def test_log_tail_drops_routine_lines_before_it_cuts() -> None:
+    lines = [f"12:00 WARNING replica 1: event {number}" for number in range(reports.LOG_LINES_MAX + 1)]
+    routine = ["12:00 INFO replica 1: linked to replica 2"] * 100
+    assert reports.log_tail("\n".join(lines + routine)).splitlines() == lines[1:]
+
+
+def test_frames_are_hidden_only_inside_block() -> None:
+    with reports.our_frames_hidden():
+        assert vars(dthreading.errors)["__tracebackhide__"]
+    assert "__tracebackhide__" not in vars(dthreading.errors)

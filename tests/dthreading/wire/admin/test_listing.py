@@ -3,7 +3,8 @@
 
 from __future__ import annotations
 
-from dthreading.wire.admin.listing import by_urgency
+from dthreading.wire.admin.listing import backlog_of, by_urgency, chain_of, state_of
+from tests.dthreading.commands.harness import entry, party
 
 
 def test_by_urgency_sorts_awaited_then_held_then_idle() -> None:
@@ -14,3 +15,28 @@ def test_by_urgency_sorts_awaited_then_held_then_idle() -> None:
         for holders, waiters in (([], []), ([old], []), ([old], [young]), ([old], [old]), ([], [young] * 9))
     )
     assert by_urgency([idle, held, fresh, short, long]) == [long, short, fresh, held, idle]
+
+
+def test_backlog_has_only_counts_that_kind_keeps() -> None:
+    counts = {"size": 2, "unfinished": 3}
+    assert backlog_of(entry("a", "LifoQueue", failed=0, **counts)) == {"queued": 2, "unfinished": 3, "failed": 0}
+    assert backlog_of(entry("a", "SimpleQueue", **counts)) == {"queued": 2}
+    assert backlog_of(entry("a")) == {}
+
+
+def test_state_has_only_fields_of_kind() -> None:
+    assert state_of(entry("a", "Barrier", parties=2, broken=False)) == "parties=2 broken=False"
+
+
+def test_chain_follows_holding_thread_and_not_its_whole_session() -> None:
+    first = entry("first", holders=[party(1)])
+    of_other_thread = entry("other", holders=[party(3)], waiters=[party(1, thread=2)])
+    second = entry("second", holders=[party(2)], waiters=[party(1)])
+    event = entry("event", "Event", waiters=[party(2)])
+    assert list(chain_of(first, [first, second, of_other_thread, event])) == [second, event]
+
+
+def test_chain_of_deadlock_ends_with_repeated_object() -> None:
+    first = entry("first", holders=[party(1)], waiters=[party(2)])
+    second = entry("second", holders=[party(2)], waiters=[party(1)])
+    assert list(chain_of(first, [first, second])) == [second, first]

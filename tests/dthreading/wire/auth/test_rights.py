@@ -5,7 +5,8 @@ from __future__ import annotations
 
 import pytest
 
-from dthreading.wire.auth.rights import covers
+from dthreading.wire.auth.rights import Rights, covers
+from dthreading.wire.messages import Role
 
 
 @pytest.mark.parametrize(
@@ -23,3 +24,17 @@ from dthreading.wire.auth.rights import covers
 def test_star_is_only_wildcard_in_namespace_pattern(pattern: str, yes: list[str], no: list[str]) -> None:
     assert all(covers(pattern, namespace) for namespace in yes)
     assert not any(covers(pattern, namespace) for namespace in no)
+
+
+@pytest.mark.parametrize(
+    ("role", "allowed"),
+    [("", []), ("client", [Role.CLIENT]), ("operator", [Role.CLIENT, Role.ADMIN]), ("peer", list(Role))],
+)
+def test_role_allows_connecting_as(role: str, allowed: list[Role]) -> None:
+    assert [one for one in Role if not Rights(role).forbids(one)] == allowed
+
+
+def test_namespace_must_match_one_pattern_if_there_are_any() -> None:
+    rights = Rights("client", ("shop*", "mill"), "the grant 7")
+    assert Rights().forbids_namespace("bank") == rights.forbids_namespace("mill") == ""
+    assert rights.forbids_namespace("bank") == "the grant 7 is for the namespace shop* or mill, and not for 'bank'"

@@ -1,0 +1,51 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How `Awaited` presents an object's members. Calls and cancellation are in asyncio/test_awaited_objects.py."""
+
+import asyncio
+import inspect
+from unittest import mock
+
+import pytest
+
+from dthreading.objects import awaited, named, replicated
+
+
+@replicated
+class Till:
+    def __init__(self):
+        self.total = 0
+
+    def add(self, amount):
+        """Adds to the total."""
+        self.total += amount
+        return self
+
+
+@pytest.fixture
+def till(group):
+    return awaited(named("till", Till))
+
+
+def test_method_is_coroutine_function_with_its_name_and_docstring(till):
+    assert inspect.iscoroutinefunction(till.add)
+    assert (till.add.__name__, till.add.__doc__) == ("add", "Adds to the total.")
+
+
+def test_method_that_returns_self_returns_awaited_object(till):
+    async def main():
+        await (await till.add(1)).add(2)
+        return await till.total
+
+    assert asyncio.run(main()) == 3
+
+
+def test_method_can_be_patched_and_restored(till):
+    with mock.patch.object(till, "add", return_value="mocked"):
+        assert asyncio.run(till.add(1)) == "mocked"
+    asyncio.run(till.add(2))
+    assert named("till", Till).total == 2
+
+
+def test_repr_wraps_that_of_proxy(group):
+    proxy = named("till", Till)
+    assert repr(awaited(proxy)) == f"awaited({proxy!r})"
