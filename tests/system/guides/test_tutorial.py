@@ -30,7 +30,7 @@ def test_tutorial_runs_from_start_to_end(reader: Reader) -> None:
 
     leader = column(status.output, "ROLE").index("leader")
     victim = roles().index("leader")
-    reader.replacements[f"kill -9 $replica{leader + 1}"] = f"kill -9 $replica{victim + 1}"
+    reader.replacements[f"leader=$replica{leader + 1}"] = f"leader=$replica{victim + 1}"
     reader.follow(up_to="kill $(jobs")
     assert roles()[victim] == "unreachable"
 
