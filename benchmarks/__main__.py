@@ -53,9 +53,9 @@ NAMES = {
 
 
 def main() -> int:
-    """Run what was asked for; 1 when a demand was missed."""
+    """Run the requested benchmarks. Return 1 if a target was missed."""
     options, chosen = _parse()
-    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that groups and worktrees are gone on the way out
+    signal.signal(signal.SIGTERM, lambda *_: sys.exit(143))  # so that groups and temporary trees are cleaned up
     about = machine()
     if chosen.base:
         return compare_revision.run(chosen.base, chosen.names, options)
@@ -118,7 +118,7 @@ def _parse() -> tuple[Options, argparse.Namespace]:
 
 
 def machine() -> dict[str, Any]:
-    """Where the figures were taken."""
+    """Describe the machine on which the measurements are taken."""
     return {
         "python": platform.python_version(),
         "system": f"{platform.system()} {platform.release()}",

@@ -32,14 +32,14 @@ SWAPS = {
     "import queue\n": "import dthreading.queue as queue\n",
     "import threading\n": "import dthreading as threading\n",
 }
-LOCK = "index_words.database_lock"  # the name that `database_lock = threading.Lock()` gets by itself
+LOCK = "index_words.database_lock"  # the automatic name of `database_lock = threading.Lock()`
 WORKERS = 4
 PART_S = 240.0
-"""No part of the demo may take longer than this."""
+"""The time limit for each part of the demo."""
 
 
 class Result(NamedTuple):
-    """What a run left in its database."""
+    """A summary of the database that a run produced."""
 
     files: int
     words: int
@@ -50,7 +50,7 @@ class Result(NamedTuple):
 
 
 def read_result(folder: Path) -> Result:
-    """All rows of both tables, in order, as one digest."""
+    """Summarize both tables, with a digest of all their rows in order."""
     digest = hashlib.sha256()
     with closing(sqlite3.connect(folder / "index_words.sqlite")) as database:
         for query in ("SELECT * FROM counts ORDER BY file, initial", "SELECT * FROM words ORDER BY word"):
@@ -62,7 +62,7 @@ def read_result(folder: Path) -> Result:
 
 
 def swap_imports(folder: Path) -> Path:
-    """Write the program's copy with exactly two lines changed, and show which."""
+    """Write a copy of the program with its two imports swapped, and print the difference."""
     text = PROGRAM.read_text(encoding="utf-8")
     swapped = text
     for before, after in SWAPS.items():
@@ -77,7 +77,7 @@ def swap_imports(folder: Path) -> Path:
 
 
 def run_plainly() -> Result:
-    """The program as it is: one process, the standard library's modules."""
+    """Run the unchanged program, in one process with the standard library's modules."""
     say("1. The program as it is, with the standard library's threading and queue, in one process.")
     with stage() as plain:
         plain.start("plain", str(PROGRAM)).finish(time.monotonic() + PART_S)
@@ -85,13 +85,13 @@ def run_plainly() -> Result:
 
 
 def start_processes(on: Stage, program: Path) -> tuple[Child, list[Child]]:
-    """One producer and its workers."""
+    """Start one producer and its workers."""
     workers = [on.start(f"worker {number}", str(program), "work") for number in range(1, WORKERS + 1)]
     return on.start("producer", str(program), "produce"), workers
 
 
 def handed_out(share: float) -> Callable[[str], bool]:
-    """Recognises the producer's word that this share of the files has been handed out."""
+    """Return a predicate for the producer's line that reports this share of the files as handed out."""
 
     def recognises(line: str) -> bool:
         found = re.match(r"count: (\d+) of (\d+) handed out", line)
@@ -120,13 +120,13 @@ class Group:
             replica.wait_for(bool, deadline)
 
     def check(self) -> None:
-        """All three must be running: none of them may have ended by itself."""
+        """Fail if any replica has exited."""
         for replica in self.replicas.values():
             if replica.process.poll() is not None:
-                raise Failed(f"{replica.name} has ended by itself: {replica.last_words()}")
+                raise Failed(f"{replica.name} exited unexpectedly: {replica.last_words()}")
 
     def ask(self, *question: str) -> Any:
-        """What `dthreading QUESTION --json` answers; None while nobody can say."""
+        """Run `dthreading ... --json` and return its answer, or None if no replica answers."""
         command = [sys.executable, "-m", "dthreading.commands", *question, "--json"]
         done = subprocess.run(  # noqa: S603 - the command is our own
             command, env=self._on.environment, capture_output=True, text=True, timeout=30, check=False
@@ -134,16 +134,16 @@ class Group:
         return json.loads(done.stdout) if done.stdout else None
 
     def leader(self, deadline: float) -> str:
-        """The address of the replica that leads now."""
+        """Return the address of the current leader."""
         while time.monotonic() < deadline:
             for replica in (self.ask("status") or {}).get("replicas", ()):
                 if replica.get("role") == "leader":
                     return str(replica["asked"])
             time.sleep(0.1)
-        raise Failed("no replica leads")
+        raise Failed("no replica is the leader")
 
     def holder(self) -> str:
-        """Who holds the program's lock: the label of a session, which names its process; "" for nobody."""
+        """Return the label of the session that holds the program's lock, which names its process, or ""."""
         for known in (self.ask("locks", LOCK) or {}).get("objects", ()):
             if known["name"] == LOCK and known["holders"]:
                 return str(known["holders"][0]["label"])
@@ -165,7 +165,7 @@ class Group:
 
 
 def free_ports(count: int) -> list[int]:
-    """Ports that nobody listens on."""
+    """Return ports that are currently free."""
     sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
     ports = [listening.getsockname()[1] for listening in sockets]
     for listening in sockets:
@@ -176,12 +176,12 @@ def free_ports(count: int) -> list[int]:
 def kill_the_holder(group: Group, workers: list[Child], deadline: float) -> Child:
     """Kill a worker while it holds the lock.
 
-    All workers are stopped for a moment first, so that the one that the group names still holds it when it dies.
+    All workers are paused first, so that the holder that the group reports still holds the lock when it is killed.
     """
     while time.monotonic() < deadline:
         for worker in workers:
             worker.send(signal.SIGSTOP)
-        time.sleep(0.05)  # what they had sent before arrives
+        time.sleep(0.05)  # let their requests in flight arrive
         label = group.holder()
         held_by = [worker for worker in workers if re.search(rf"\b{worker.pid}\b", label)]
         if held_by:
@@ -196,12 +196,12 @@ def kill_the_holder(group: Group, workers: list[Child], deadline: float) -> Chil
 
 
 def run_on_three_replicas(*, kill: bool) -> Result:
-    """The swapped program on a group, with what may happen to it."""
+    """Run the swapped program on three replicas. With `kill`, kill the leader and a worker during the run."""
     say("2. Two imports swapped, as five processes on three durable replicas.")
     deadline = time.monotonic() + PART_S
     with stage() as on:
         program = swap_imports(on.folder)
-        on.environment["DTHREADING_REDELIVER"] = "1"  # what a dead worker had taken is handed out again
+        on.environment["DTHREADING_REDELIVER"] = "1"  # a dead worker's unfinished item is delivered again
         group = Group(on)
         group.wait_until_ready(deadline)
         say(f"   Three replicas are ready; {group.leader(deadline)} leads.")
@@ -222,7 +222,7 @@ def run_on_three_replicas(*, kill: bool) -> Result:
 
 
 def run_with_nothing_configured() -> Result:
-    """The swapped program on the embedded local group, which its first process starts."""
+    """Run the swapped program on the embedded local group, which its first process starts."""
     say("3. Two imports swapped, the same five processes, and nothing configured: the embedded local group.")
     deadline = time.monotonic() + PART_S
     with stage(configured=False) as on:
@@ -233,7 +233,7 @@ def run_with_nothing_configured() -> Result:
 
 
 def main() -> None:
-    """Run the parts that were asked for, and compare their results with that of the plain run."""
+    """Run the requested parts, and compare their results with that of the plain run."""
     parser = argparse.ArgumentParser(description="One ordinary program, run three ways, with one result.")
     parser.add_argument(
         "--part", choices=["group", "calm-group", "local"], action="append", help="default: group, local"

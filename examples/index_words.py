@@ -30,7 +30,7 @@ WORKERS = 4
 
 
 def prepare_counting() -> None:
-    """Begin with an empty table of counts: what each file says, split by the words' first letter."""
+    """Create an empty table for each file's word counts, split by the words' first letter."""
     with closing(sqlite3.connect(DATABASE)) as database, database:
         database.execute("DROP TABLE IF EXISTS counts")
         database.execute("DROP TABLE IF EXISTS words")
@@ -38,7 +38,7 @@ def prepare_counting() -> None:
 
 
 def begin_merging() -> None:
-    """Begin the second phase with an empty table of words. The last one to reach the barrier does this."""
+    """Start the second phase with an empty table of words. This is the barrier's action."""
     with closing(sqlite3.connect(DATABASE)) as database, database:
         database.execute("DROP TABLE IF EXISTS words")
         database.execute("CREATE TABLE words (word PRIMARY KEY, times, files) WITHOUT ROWID")
@@ -54,13 +54,13 @@ stop = threading.Event()
 
 
 def library_files() -> list[str]:
-    """The .py files of the standard library, without what was installed beside it."""
+    """Return the .py files of the standard library, without installed packages."""
     paths = (path.relative_to(LIBRARY) for path in LIBRARY.rglob("*.py"))
     return sorted(path.as_posix() for path in paths if NOT_LIBRARY.isdisjoint(path.parts))
 
 
 def count_file(file: str) -> None:
-    """Count the words of one file and keep the counts under its name."""
+    """Count the words of one file and store the counts."""
     with open_files:
         text = (LIBRARY / file).read_text(encoding="utf-8", errors="replace")
     by_initial: dict[str, Counter[str]] = {}
@@ -96,7 +96,7 @@ def put_all(kind: str, names: Iterable[str]) -> None:
 
 
 def meet_the_workers() -> None:
-    """Bring everybody to the barrier. It breaks when somebody dies there; then the meeting is called again."""
+    """Bring all workers to the barrier. If a worker dies there, the barrier breaks and this tries again."""
     while not merging.is_set():
         for _ in range(WORKERS):
             tasks.put(("meet", ""))
@@ -108,7 +108,7 @@ def meet_the_workers() -> None:
 
 
 def produce() -> None:
-    """Hand out the work of both phases, and stop everybody at the end."""
+    """Hand out the work of both phases, then stop the workers."""
     try:
         prepare_counting()
         put_all("count", library_files())
@@ -131,7 +131,7 @@ def work() -> None:
         elif kind == "merge":
             merge_initial(name)
         elif not merging.is_set():
-            with suppress(threading.BrokenBarrierError):  # somebody died there: we shall be called again
+            with suppress(threading.BrokenBarrierError):  # a worker died there; the producer will retry
                 between_phases.wait()
         tasks.task_done()
         done[kind] += 1
@@ -139,7 +139,7 @@ def work() -> None:
 
 
 def main(role: str = "") -> None:
-    """Play one role in this process, or all of them in threads."""
+    """Run one role in this process, or all of them in threads."""
     if role == "produce":
         produce()
     elif role == "work":

@@ -16,7 +16,7 @@ STARTED = time.monotonic()
 
 
 def say(text: str) -> None:
-    """Prints one line, with the seconds since the start."""
+    """Print one line, with the seconds since the start."""
     print(f"{time.monotonic() - STARTED:6.1f} s  {text}", flush=True)
 
 
@@ -25,7 +25,7 @@ class Failed(Exception):
 
 
 class Child:
-    """A process started here: its output is kept, line by line."""
+    """A child process whose output is collected line by line."""
 
     def __init__(self, name: str, command: list[str], stage: "Stage", log: Path | None = None) -> None:
         self.name = name
@@ -49,7 +49,7 @@ class Child:
 
     @property
     def pid(self) -> int:
-        """Its process id."""
+        """The process id."""
         return self.process.pid
 
     def _read(self) -> None:
@@ -67,7 +67,7 @@ class Child:
             self._changed.notify_all()
 
     def wait_for(self, what: Callable[[str], bool], deadline: float) -> None:
-        """Wait until a line of output answers to `what`."""
+        """Wait for a line of output for which `what` returns true."""
         with self._changed:
             while not any(what(line) for line in self.lines):
                 left = deadline - time.monotonic()
@@ -76,26 +76,26 @@ class Child:
                 self._changed.wait(left)
 
     def last_words(self) -> str:
-        """The end of its log, or of its output."""
+        """Return the last lines of the log, or of the output."""
         lines = self.lines if self._log is None else self._log.read_text(errors="replace").splitlines()
         return " / ".join(lines[-5:])
 
     def finish(self, deadline: float) -> None:
-        """Wait for the end, which must be a good one."""
+        """Wait for the process to exit, and fail unless it succeeded."""
         try:
             code = self.process.wait(max(0.0, deadline - time.monotonic()))
         except subprocess.TimeoutExpired:
-            raise Failed(f"{self.name} did not end in time") from None
+            raise Failed(f"{self.name} did not exit in time") from None
         self._reader.join(5)
         if code != 0:
-            raise Failed(f"{self.name} ended with code {code}: {self.last_words()}")
+            raise Failed(f"{self.name} exited with code {code}: {self.last_words()}")
 
     def send(self, number: int) -> None:
-        """Send it a signal, if it is still there."""
+        """Send a signal, if the process is still running."""
         self.process.send_signal(number)
 
     def end(self) -> None:
-        """Whatever state it is in, leave nothing behind."""
+        """Terminate the process, whatever state it is in."""
         for number, patience_s in ((signal.SIGTERM, 5.0), (signal.SIGKILL, 5.0)):
             if self.process.poll() is None:
                 self.send(signal.SIGCONT)
@@ -106,13 +106,13 @@ class Child:
 
 
 class Stage:
-    """A temporary folder, and the processes that play in it."""
+    """A temporary folder and the processes that run in it."""
 
     def __init__(self, folder: Path, *, configured: bool) -> None:
         self.folder = folder
         self._children: list[Child] = []
         self.environment = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
-        if configured:  # a secret of its own, so that nothing of the user's is read or written
+        if configured:  # use a separate secret, so that the user's files are not read or written
             self.environment["DTHREADING_SECRET_FILE"] = str(folder / "secret")
 
     def start(self, name: str, *arguments: str, log: Path | None = None) -> Child:
@@ -122,14 +122,14 @@ class Stage:
         return child
 
     def close(self) -> None:
-        """End all of them, the newest first: programs before their replicas."""
+        """Terminate the processes, newest first, so that programs end before their replicas."""
         for child in reversed(self._children):
             child.end()
 
 
 @contextmanager
 def stage(*, configured: bool = True) -> Iterator[Stage]:
-    """Give a folder to play in, and clear it away. Without `configured`, no process finds a setting of dthreading."""
+    """Yield a temporary `Stage` and clean it up. Without `configured`, its processes get no dthreading settings."""
     with tempfile.TemporaryDirectory(prefix="dthreading-demo-") as name:
         found = Stage(Path(name).resolve(), configured=configured)
         try:

@@ -23,29 +23,29 @@ DAY_S = float(os.environ.get("DAY_S", "86400"))
 
 UPLOADS_MAX = 2
 WAIT_S = 1.0
-"""How long one more upload waits for its turn before it is refused."""
+"""How long an upload over the limit waits before it is refused."""
 
 
 def nightly_job(fence: int | None) -> None:
-    """Whatever it writes to should refuse a smaller fence than it has seen: see docs/guarantees.md."""
+    """Do the job. The storage it writes to should reject a fence lower than one it has seen: see docs/guarantees.md."""
     with Path("nightly.log").open("a") as log:
         log.write(f"{os.getpid()} {fence}\n")
 
 
 async def run_nightly() -> None:
-    """All workers stand in line for the lock. Who has it runs the job; when he ends, or dies, the next one does."""
+    """Run the job in the worker that holds the lock. If that worker exits or dies, another one takes over."""
     lock = asyncio.Lock(name="nightly job")
     while True:
-        with contextlib.suppress(LockLost):  # this worker was cut off for a whole lease: back into the line
+        with contextlib.suppress(LockLost):  # this worker's lease expired, so it waits for the lock again
             async with lock:
                 while True:
                     await asyncio.sleep(DAY_S - time.time() % DAY_S)
-                    await asyncio.to_thread(nightly_job, lock.fence)  # to read the fence raises if the lock is lost
+                    await asyncio.to_thread(nightly_job, lock.fence)  # reading the fence raises if the lock is lost
 
 
 @contextlib.asynccontextmanager
 async def lifespan(_: FastAPI) -> AsyncIterator[None]:
-    """Of one worker."""
+    """Run `run_nightly` for the lifetime of this worker."""
     nightly = asyncio.create_task(run_nightly())
     yield
     nightly.cancel()
@@ -56,7 +56,7 @@ app = FastAPI(lifespan=lifespan)
 
 @app.post("/uploads/{user}")
 async def upload(user: str, request: Request) -> dict[str, str]:
-    """The limit holds over all workers. A semaphore that nobody uses costs nothing, so there is one for each user."""
+    """Accept an upload. The limit applies across all workers; unused semaphores cost nothing, so each user has one."""
     uploads = asyncio.Semaphore(UPLOADS_MAX, name=f"uploads of {user}")
     try:
         async with asyncio.timeout(WAIT_S) as waiting, uploads:

@@ -17,13 +17,13 @@ import dthreading.asyncio as asyncio
 from dthreading import LockLost
 
 TASKS = 8
-"""In each process."""
+"""The number of worker tasks in each process."""
 
 files: asyncio.Queue[str] = asyncio.Queue(100, name="files to check", redeliver=True)
 
 
 def checksum(path: str) -> str:
-    """Or why there is none."""
+    """Return the file's SHA-256, or the error if it cannot be read."""
     try:
         return hashlib.sha256(Path(path).read_bytes()).hexdigest()
     except OSError as error:
@@ -31,23 +31,23 @@ def checksum(path: str) -> str:
 
 
 async def worker() -> None:
-    """One file after the other."""
+    """Process files from the queue, one at a time."""
     while True:
         path = await files.get()
         print(await asyncio.to_thread(checksum, path), path, flush=True)
-        with contextlib.suppress(LockLost):  # this process was cut off for a whole lease, and the file has gone back
+        with contextlib.suppress(LockLost):  # this process's lease expired, and the file was requeued
             files.task_done()
 
 
 async def work() -> None:
-    """Until Ctrl-C."""
+    """Run the workers until Ctrl-C."""
     async with asyncio.TaskGroup() as pool:
         for _ in range(TASKS):
             pool.create_task(worker())
 
 
 async def add(paths: list[str]) -> None:
-    """Returns when the queue has no unfinished task."""
+    """Put the files on the queue, and wait until it has no unfinished task."""
     for path in paths:
         await files.put(str(Path.cwd() / path))
     await files.join()

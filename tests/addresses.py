@@ -12,8 +12,10 @@ __all__ = ["reserved"]
 
 @contextlib.contextmanager
 def reserved() -> Iterator[str]:
-    """One that nobody else is given. Its port is bound and not listening, so that whoever connects is refused, and a
-    server that may share it can have it.
+    """Reserve a loopback address.
+
+    Its port is bound but not listening, so connections are refused, no other test is given it, and a server with
+    SO_REUSEADDR can still bind it.
     """
     with socket.socket() as sock:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

@@ -25,15 +25,15 @@ def target(name: str = "orders") -> Target:
 
 
 def until(condition: Callable[[], Any]) -> None:
-    """Waits for what another thread is about to do; fails after a time in which any machine would have."""
+    """Poll until `condition` is true, and fail after a timeout that is generous on any machine."""
     deadline = time.monotonic() + 20
     while not condition():
-        assert time.monotonic() < deadline, "it did not come"
+        assert time.monotonic() < deadline, "the condition did not become true"
         time.sleep(0.001)
 
 
 class Caller(threading.Thread):
-    """One call in a thread of its own."""
+    """A thread that makes one call."""
 
     def __init__(self, client: Client, *arguments: Any, **more: Any) -> None:
         super().__init__(daemon=True)

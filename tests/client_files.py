@@ -12,7 +12,7 @@ from dthreading._client.settings import client_file, config, environment_check, 
 
 
 class Host(NamedTuple):
-    """The home folder and the two files, which do not exist at first."""
+    """The home folder and the two configuration files, which do not exist at first."""
 
     home: Path
     user: Path

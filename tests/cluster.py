@@ -20,14 +20,14 @@ ROOT = Path(__file__).resolve().parents[1]
 
 
 class Node(Replica):
-    """One replica, to which one may speak past the client."""
+    """A replica process that tests can query directly, without the client library."""
 
     def __init__(self, cluster: Cluster, number: int, site: Site, joins: str) -> None:
         super().__init__(cluster.terms, number, site, joins)
-        self.program = "replicas.cli"  # as operators start it; those that were released have nothing else
+        self.program = "replicas.cli"  # as operators start it; released versions have no other entry point
         self.cluster = cluster
         self.id_known = 0 if joins else number
-        """What the group calls it; for one that came later, once it was asked for its status."""
+        """The replica's id in the group. For one that joined later it is 0 until its status has been queried."""
 
     @property
     def running(self) -> bool:
@@ -37,7 +37,7 @@ class Node(Replica):
         return self.log()
 
     def ask(self, query_name: str, *arguments: object, timeout_s: float = 5.0) -> Any:
-        """An operator's query to this replica alone, whose refusal is raised."""
+        """Send an operator's query to this replica and return the answer. Raise `Refused` if it is rejected."""
         with Raw(self.address, self.cluster.secret, Role.ADMIN, timeout_s) as raw:
             answer = raw.ask(query_name, *arguments)
         if query_name == "status":
@@ -45,21 +45,21 @@ class Node(Replica):
         return answer
 
     def listen(self) -> Self:
-        """Start it, until it answers: operators' commands wait for a learner for a few seconds only."""
+        """Start the replica and wait until it answers, since operator commands wait only briefly for a learner."""
         self.start(wait=False)
         self.cluster.until(lambda: self.ask("status"))
         return self
 
     def release(self) -> None:
-        """Give the address back."""
+        """Free the replica's address."""
         self.site.close()
 
 
 class Cluster(Group):
-    """A group of such. `leader` waits until there is one."""
+    """A group of `Node` replicas."""
 
     def open(self) -> None:
-        """Start all of them, until each is in the group and knows who leads. (Without a secret none can be asked.)"""
+        """Start all replicas and wait until each knows the leader. Without a secret they cannot be queried."""
         super().open()
         if self.terms.has_secret:
             try:
@@ -74,7 +74,7 @@ class Cluster(Group):
 
     @property
     def servers(self) -> str:
-        """What DTHREADING_SERVERS and --cluster take: those that the group was formed with."""
+        """The addresses of the founding members, in the format of DTHREADING_SERVERS and --cluster."""
         return ",".join(node.address for node in self.nodes if not node.joins)
 
     @property
@@ -86,19 +86,22 @@ class Cluster(Group):
         return load_keys(self.secret_file).first.secret
 
     def client_environment(self, **more: str) -> dict[str, str]:
-        """The whole environment of a client process of this group. It keeps no locks, unless `more` says so: a loop of
-        pairs is how tests and benchmarks give a group work.
+        """Return the complete environment for a client process of this group.
+
+        Kept locks are off unless `more` turns them on, because tests and benchmarks load a group with a loop of acquire
+        and release.
         """
         given = self.environment(DTHREADING_SERVERS=self.servers, DTHREADING_KEEP_LOCKS="0")
         return {**self.terms.environment, **given, **more}
 
     def leader(self, timeout_s: float = READY_S) -> Any:
-        """The replica that leads, as most of the running ones see it."""
+        """Wait until a majority of the running replicas agree on a leader, and return it."""
         return self.until(super().leader, timeout_s)
 
     def wait_until_ready(self) -> Any:
-        """Until each that runs knows who leads, which this returns. `leader` goes by what most of them say, and whoever
-        comes next may ask another one.
+        """Wait until every running replica knows the leader, and return the leader.
+
+        `leader` waits only for a majority, and the next query may go to one of the others.
         """
 
         def led() -> Any:
@@ -109,13 +112,13 @@ class Cluster(Group):
         return self.leader()
 
     def add_learner(self, joins: str = "", *options: str) -> Node:
-        """Another replica, not started: it will ask those of `joins` (all that run now) to let it in."""
+        """Create a replica, not yet started, that will ask to join through `joins` (default: all running replicas)."""
         node: Node = self._add(joins or self._running())
         node.options = options
         return node
 
     def members(self, *arguments: str, servers: str = "", timeout_s: float = 60.0) -> subprocess.CompletedProcess[str]:
-        """`dthreading members ...`, asked of those that run."""
+        """Run `dthreading members ...` against `servers` (default: all running replicas)."""
         return subprocess.run(
             [sys.executable, "-m", "dthreading.commands", "members", *arguments],
             env=self.client_environment(DTHREADING_SERVERS=servers or self._running()),
@@ -127,7 +130,7 @@ class Cluster(Group):
         )
 
     def client(self, node: Node | None = None, timeout_s: float = 20.0) -> Raw:
-        """A raw client connection, to the leader unless said otherwise."""
+        """Open a raw client connection to `node` (default: the leader)."""
         return Raw((node or self.leader()).address, self.secret, timeout_s=timeout_s)
 
     def _running(self) -> str:

@@ -13,22 +13,22 @@ import pytest
 from tests.addresses import reserved
 
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
-    # As in whatever a shell has put into the background. The programs that tests start would inherit it, and Ctrl-C is
-    # among what they are tested with.
+    # A shell makes background jobs ignore SIGINT. The programs that tests start would inherit that, and some of them
+    # are tested with Ctrl-C.
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 for name in [name for name in os.environ if name.startswith(("DTHREADING_", "XDG_")) and "_STORM_" not in name]:
-    del os.environ[name]  # what is configured for the user's own programs is not meant for those that tests start
+    del os.environ[name]  # the user's own settings must not reach the programs that tests start
 
 
 @pytest.fixture
 def nobody() -> Iterator[str]:
-    """An address that refuses whoever connects."""
+    """An address that refuses connections."""
     with reserved() as address:
         yield address
 
 
 def pytest_collection_finish() -> None:
-    """Thousands of tests stay to the end. Many of them run the collector, which need not look at them all each time."""
+    """Freeze the collected tests, so that the many tests that call `gc.collect` do not scan them each time."""
     gc.collect()
     gc.freeze()

@@ -19,7 +19,7 @@ Answering = Callable[[bytes], bytes | None]
 
 @contextlib.contextmanager
 def name_server(answer: Answering) -> Iterator[str]:
-    """Its address, as DTHREADING_NAMESERVERS takes it."""
+    """Run a name server, and yield its address in the format of DTHREADING_NAMESERVERS."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as udp:
         udp.bind(("127.0.0.1", 0))
 
@@ -43,7 +43,10 @@ def name_server(answer: Answering) -> Iterator[str]:
 
 
 def records(domain: str, *lines: str) -> Answering:
-    """What answers with these, each written as `name ttl type value`; `name` is below the domain, or `@`."""
+    """Return a function that answers queries from these records.
+
+    Each is written as `name ttl type value`, where `name` is relative to the domain, or `@`.
+    """
     origin = dns.name.from_text(domain)
     zone = Zone(origin, {origin: {}})
     for line in ("@ 60 SOA . . 1 1 1 1 1", *lines):

@@ -17,5 +17,5 @@ T = TypeVar("T")
 
 
 def histories(step: st.SearchStrategy[T], longest: int) -> st.SearchStrategy[list[T]]:
-    """Rows of such steps, of every length up to `longest` alike."""
+    """Generate lists of steps whose length is uniformly distributed from 0 to `longest`."""
     return st.integers(0, longest).flatmap(lambda length: st.lists(step, min_size=length, max_size=length))

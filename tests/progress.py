@@ -20,25 +20,25 @@ import pytest
 from xdist.scheduler import LoadScopeScheduling
 
 SAY_S: Final = 10.0
-"""Between two lines. Whoever sees nothing for a minute takes a run for hung."""
+"""The interval between progress lines, so that a long run does not look hung."""
 
 ALONE: Final = ("tests/faults/mutants/", "tests/faults/model_check/", "tests/faults/sim/")
-"""Where no test leaves anything for the next one."""
+"""Folders whose tests share no state, and so can be scheduled individually."""
 
 MOST: Final = 8
-"""So many files are named in the end, those that took most."""
+"""How many of the most expensive files the summary lists."""
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_configure(config: pytest.Config) -> None:
-    """Last, since the terminal's own plugin comes into being here, too."""
+    """Register the plugins. This runs last, because the terminal reporter is created in the same hook."""
     config.pluginmanager.register(Processor(config), "processor-time")
     if not hasattr(config, "workerinput"):
         config.pluginmanager.register(Progress(config), "progress")
 
 
 class ByFile(LoadScopeScheduling):
-    """Hands out files, and single tests of those that stand alone."""
+    """Schedules whole files, except for independent tests, which are scheduled individually."""
 
     def _split_scope(self, nodeid: str) -> str:
         return nodeid if nodeid.startswith(ALONE) else nodeid.partition("::")[0]
@@ -49,7 +49,7 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFile:
 
 
 class Processor:
-    """How much of the processor's time each file takes, in the process that runs its tests."""
+    """Measures the CPU time of each test file, in the process that runs it."""
 
     def __init__(self, config: pytest.Config) -> None:
         self.config = config
@@ -77,13 +77,13 @@ class Processor:
 
 
 def processor_s() -> float:
-    """What this process has used, and its children that have ended."""
+    """Return the CPU time of this process and of its terminated children."""
     used = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
     return sum(each.ru_utime + each.ru_stime for each in used)
 
 
 class Progress:
-    """What the person who waits is told."""
+    """Prints progress lines and failures while the tests run."""
 
     def __init__(self, config: pytest.Config) -> None:
         self.reporter = config.pluginmanager.get_plugin("terminalreporter")
@@ -94,12 +94,12 @@ class Progress:
         self.teller = threading.Thread(target=self.tell, name="progress", daemon=True)
 
     def tell(self) -> None:
-        """A line now and then, until all is over."""
+        """Print a progress line at intervals until the session ends."""
         while not self.over.wait(SAY_S):
             self.reporter.write_line(self.line())
 
     def line(self) -> str:
-        """How far it is, and what takes longest right now."""
+        """Describe the progress so far and the test that has been running longest."""
         now = time.monotonic()
         if not self.total:
             return f"collecting tests for {said(now - self.began)}"
@@ -133,7 +133,7 @@ class Progress:
 
     @pytest.hookimpl(wrapper=True)
     def pytest_report_teststatus(self) -> Generator[None, Any, tuple[str, str, Any]]:
-        """No letter for each test: there are thousands."""
+        """Suppress the letter printed for each test, since there are thousands."""
         category, _, word = yield
         return category, "", word
 
@@ -145,6 +145,6 @@ class Progress:
 
 
 def said(seconds: float) -> str:
-    """As people say it."""
+    """Format a duration, such as "2 min 05 s"."""
     minutes, rest = divmod(round(seconds), 60)
     return f"{minutes} min {rest:02} s" if minutes else f"{rest} s"

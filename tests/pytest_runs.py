@@ -13,7 +13,7 @@ HEAD = "import os, threading, time\nimport pytest\nimport dthreading, dthreading
 
 
 def run(pytester: pytest.Pytester, text: str, *options: str, status: int | None = None, **outcomes: int) -> str:
-    """A run on a file with this text ends so; what it printed."""
+    """Run pytest on a file with this text, check the outcomes and the exit status, and return the output."""
     pytester.makepyfile(test_it=HEAD + text)
     result = pytester.runpytest_subprocess(*options, timeout=WAIT_S)
     result.assert_outcomes(**outcomes)
@@ -22,7 +22,7 @@ def run(pytester: pytest.Pytester, text: str, *options: str, status: int | None 
 
 
 def require_machines() -> None:
-    """Skips where this system has none."""
+    """Skip the test if this system cannot create network namespaces."""
     try:
         Network().close()
     except NotHere as reason:

@@ -39,7 +39,7 @@ class Refused(Exception):
 
 
 class Raw:
-    """One connection. `say` sends, `hear` receives the next message, `expect` the next of one class."""
+    """A connection. `say` sends, `hear` receives the next message, and `expect` the next of a given class."""
 
     def __init__(self, address: str, secret: bytes | None, role: Role = Role.CLIENT, timeout_s: float = TIMEOUT_S):
         self.socket = connect(address, timeout_s)
@@ -73,7 +73,7 @@ class Raw:
         while not self._came:
             data = self.socket.recv(65536)
             if not data:
-                raise EOFError("the server ended the connection")
+                raise EOFError("the server closed the connection")
             self._came += self._decoder.feed(data)
         message = decode(self._came.pop(0))
         if isinstance(message, Rejected):
@@ -81,7 +81,7 @@ class Raw:
         return message
 
     def expect(self, kind):
-        """The next message of that class; news of other kinds is passed over, the end of the session is not."""
+        """Return the next message of that class, skipping others. Fail if the session ends."""
         while True:
             message = self.hear()
             if isinstance(message, kind):
@@ -89,33 +89,33 @@ class Raw:
             assert not isinstance(message, Ended), "the session has ended"
 
     def ask(self, query_name: str, *arguments: object) -> object:
-        """A query of an operator."""
+        """Send an operator's query and return the answer."""
         self.number += 1
         self.say(Query(self.number, query_name, arguments))
-        answer = self.expect(Answer)  # a replica that is about to end tells everybody so first
+        answer = self.expect(Answer)  # a replica that is shutting down sends a notice first
         assert answer.number == self.number
         return answer.value
 
     def open(self, ttl_ms: int = 10_000, namespace: str = "test", label: str = "raw") -> int:
-        """A session."""
+        """Open a session and return its id."""
         self.say_open(ttl_ms, namespace, label)
         self.session = self.expect(Opened).session
         return self.session
 
     def say_open(self, ttl_ms: int = 10_000, namespace: str = "test", label: str = "raw") -> None:
-        """Ask for a session, and wait for nothing."""
+        """Request a session without waiting for the answer."""
         self.nonce = os.urandom(16)
         self.say(Open(self.nonce, ttl_ms, namespace, label))
 
     def attach(self, kind: str, name: str, *arguments: object, namespace: str = "test") -> int:
-        """A handle on an object."""
+        """Attach to an object and return its handle."""
         self._handle += 1
         attach = Attach(self.session, self._handle, namespace, name, kind, arguments, Lifetime.NAMED, True)
         self.say(attach)
         return self._handle
 
     def call(self, handle: int, operation: str, *arguments: object, call_slot: int = 0) -> object:
-        """One call and its answer."""
+        """Make one call and return its result."""
         self.number += 1
         self.say(Call(self.session, call_slot, self.number, handle, operation, arguments, False))
         while True:
@@ -126,7 +126,7 @@ class Raw:
 
 
 def connect(address: str, timeout_s: float = TIMEOUT_S) -> socket.socket:
-    """A blocking socket to host:port or unix:/path."""
+    """Return a blocking socket connected to host:port or unix:/path."""
     if address.startswith("unix:"):
         sock = socket.socket(socket.AF_UNIX)
         target: object = address.removeprefix("unix:")

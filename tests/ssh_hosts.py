@@ -30,7 +30,7 @@ FOLDER = ".local/share/dthreading/replica-7450"
 WAIT_S = 500
 
 PATIENT = "election-ms = 2500"
-"""So a busy machine brings no election about."""
+"""A long election timeout, so that a busy machine does not cause an election."""
 
 SETTINGS = """
 HostKey {keys}/host
@@ -42,7 +42,7 @@ PermitRootLogin prohibit-password
 SetEnv PATH={home}/bin
 """
 
-# sshd is the first process of its namespace: with it ends all that was started on the host.
+# sshd is the first process of its PID namespace, so killing it ends everything started on the host.
 BOOT = """set -e
 mount -t tmpfs none /run && mkdir -m 755 /run/sshd
 mount --bind "$1/passwd" /etc/passwd
@@ -51,11 +51,11 @@ exec {sshd} -D -e -f "$1/sshd_config"
 """
 
 TOOLS = ("sh", "env", "install", "rm", "mv", "sync", "tail")
-"""All that `up` may expect of a host, beside Python."""
+"""The only programs besides Python that `up` may expect on a host."""
 
 
 class Simulation:
-    """The user's machine, whose current folder is `folder`, and the hosts."""
+    """The user's machine, whose working directory is `folder`, and the hosts."""
 
     def __init__(self, network: Network, folder: Path) -> None:
         self.network, self.folder = network, folder
@@ -68,7 +68,7 @@ class Simulation:
         (folder / "ssh_config").write_text(
             f"IdentityFile {folder}/user\nIdentityAgent none\nUserKnownHostsFile {folder}/known_hosts\n"
         )
-        # ssh takes no notice of HOME. This also keeps what it was given.
+        # ssh ignores HOME. This wrapper also records its arguments.
         self.script(
             folder / "bin/ssh",
             f'echo "$@" >> {folder}/arguments\nexec {shutil.which("ssh")} -F {folder}/ssh_config "$@"',
@@ -77,7 +77,7 @@ class Simulation:
         self.environment = {"PATH": path, "HOME": str(folder), "PYTHONPATH": f"{ROOT}:{folder}"}
 
     def add(self, *names: str) -> None:
-        """The first is at 10.77.0.1."""
+        """Add hosts. The first gets the address 10.77.0.1."""
         for name in names:
             self.hosts[name] = self.network.host(name, f"10.77.0.{len(self.hosts) + 1}")
             home = self.home(name)
@@ -97,7 +97,7 @@ class Simulation:
         assert b"Server listening" in said, said
 
     def switch_off(self, name: str) -> None:
-        """All its processes are killed."""
+        """Kill all processes of a host."""
         sshd = self.running.pop(name)
         first = int(Path(f"/proc/{sshd.pid}/task/{sshd.pid}/children").read_text())
         os.kill(first, 9)
@@ -113,12 +113,12 @@ class Simulation:
         path.chmod(0o755)
 
     def write(self, above: str = "", **hosts: str) -> None:
-        """The user's hosts.toml: each host by its name, with further lines."""
+        """Write the user's hosts.toml, with a table of extra lines for each named host."""
         tables = [f'[{name}]\nssh = "{self.hosts[name].address}"\n{lines}\n' for name, lines in hosts.items()]
         (self.folder / "hosts.toml").write_text(f"{above}\n{PATIENT}\n{''.join(tables)}")
 
     def type(self, *words: str, code: int = 0) -> str:
-        """What a command on the user's machine says; it ends with that code."""
+        """Run a command on the user's machine, check its exit code, and return its output."""
         pipes = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.STDOUT, "text": True}
         done = self.user.run(*words, env=self.environment, cwd=self.folder, check=False, timeout=WAIT_S, **pipes)
         print(f"$ {shlex.join(words)}\n{done.stdout}")
@@ -130,7 +130,7 @@ class Simulation:
         return self.type("dthreading", "up", "hosts.toml", *words, code=code)
 
     def files(self) -> dict[Path, int]:
-        """When each file that `up` may have made was written."""
+        """Return the modification time of each file that `up` may have created."""
         paths = [path for name in self.hosts for path in self.home(name).glob(".local/**/*")]
         return {path: path.stat().st_mtime_ns for path in paths if path.is_file() and not _is_replicas(path)}
 
@@ -140,9 +140,9 @@ def _is_replicas(path: Path) -> bool:
 
 
 def configure_sshd(home: Path, settings: str) -> None:
-    """Writes the files that `BOOT` needs, beside the home folder."""
+    """Write the files that `BOOT` needs, next to the home folder."""
     (home.parent / "passwd").write_text(f"root:*:0:0::{home}:/bin/sh\nsshd:*:999:999::/run/sshd:/bin/false\n")
-    for part in ("session", "auth"):  # programs of their own since OpenSSH 9.8 and 10.0
+    for part in ("session", "auth"):  # separate programs since OpenSSH 9.8 and 10.0
         if (path := UNPACKED / f"usr/lib/openssh/sshd-{part}").exists() and SSHD.startswith(str(UNPACKED)):
             settings += f"Sshd{part.title()}Path {path}\n"
     (home.parent / "sshd_config").write_text(settings)
@@ -157,7 +157,7 @@ def require_sshd() -> None:
 @contextlib.contextmanager
 def new_simulation() -> Iterator[Simulation]:
     require_sshd()
-    # Not in /tmp, which may be in memory: `up` would refuse that.
+    # Not in /tmp, which may be a memory file system that `up` would refuse.
     with tempfile.TemporaryDirectory(dir="/var/tmp") as folder, Network() as network:
         simulation = Simulation(network, Path(folder))
         try:

@@ -22,7 +22,7 @@ from tests.faults.mutants.import_hook import MUTANT_MARK
 
 @contextlib.contextmanager
 def traced(tracer: Callable[[FrameType, str, Any], Any]) -> Iterator[None]:
-    """Has `tracer` called for each frame of this thread, and no garbage collected meanwhile."""
+    """Install `tracer` as this thread's trace function, with garbage collection disabled."""
     before, collecting = sys.gettrace(), gc.isenabled()
     gc.disable()
     sys.settrace(tracer)
@@ -36,12 +36,12 @@ def traced(tracer: Callable[[FrameType, str, Any], Any]) -> Iterator[None]:
 
 @contextlib.contextmanager
 def calling_at(step: int, action: Callable[[str], Any], files: Collection[str | None]) -> Iterator[None]:
-    """Has `action` called, with "file:line", at the `step`th line that this thread runs of `files`."""
+    """Call `action` with "file:line" when this thread reaches its `step`th line in `files`."""
     seen = 0
 
     def trace(frame: FrameType, event: str, _: Any) -> Any:
         nonlocal seen
-        file = frame.f_code.co_filename.partition(MUTANT_MARK)[0]  # the product's, whatever is planted in it
+        file = frame.f_code.co_filename.partition(MUTANT_MARK)[0]  # the product's file, also when it is mutated
         if file not in files:
             return None
         if event == "line":
@@ -55,10 +55,10 @@ def calling_at(step: int, action: Callable[[str], Any], files: Collection[str | 
 
 
 def interrupted_at(step: int, function: Callable[[], Any], files: Collection[str | None]) -> str:
-    """Runs `function` with KeyboardInterrupt raised at the `step`th line that it runs of `files`.
+    """Run `function`, raising KeyboardInterrupt at the `step`th line that it executes in `files`.
 
     Returns:
-        Where that was, as "file:line"; "" if it did not get that far.
+        The location as "file:line", or "" if the function did not get that far.
 
     """
 
@@ -74,8 +74,9 @@ def interrupted_at(step: int, function: Callable[[], Any], files: Collection[str
 
 
 def signalled_at(step: int, function: Callable[[], Any], files: Collection[str | None]) -> str:
-    """The same, but not at a `try`, nor where a `with` begins or ends: no signal is looked at there, and a tracer comes
-    between a block and what it guards.
+    """Like `interrupted_at`, but do not raise at a `try`, or at the start or end of a `with`.
+
+    Python checks for no signal there, whereas a trace function could get between a block and its cleanup.
     """
     places = []
 
@@ -91,7 +92,7 @@ def signalled_at(step: int, function: Callable[[], Any], files: Collection[str |
 
 
 def steps(action: Callable[[], Any]) -> int:
-    """Lines of Python run and C functions called by `action`: the same on every run."""
+    """Count the Python lines and C calls that `action` executes. The count is the same on every run."""
     count = 0
 
     def line(frame: Any, event: str, argument: Any) -> Any:
@@ -114,17 +115,17 @@ def steps(action: Callable[[], Any]) -> int:
 
 
 def step_ratio(prepare: Callable[[int], Callable[[], Any]], few: int, many: int) -> float:
-    """How many times the steps of what it prepares among `few` are taken by what it prepares among `many`.
+    """Return the steps of the action `prepare(many)` divided by those of the action `prepare(few)`.
 
-    One is run before any is counted: what a process does once, like compiling the check of a message when the first
-    comes, would be counted in whichever of them is run first, and by a test that is run alone only.
+    One action runs first as a warm-up. Otherwise one-time work, such as compiling a message's validator, would be
+    counted in the first measurement, and only when the test runs alone.
     """
     prepare(few)()
     return steps(prepare(many)) / steps(prepare(few))
 
 
 def local_files(*names: str) -> set[str]:
-    """The source files of private objects: their base, and the named modules of `_client.local`, or all of those."""
+    """Return the source files of private objects: the base, and the named modules of `_client.local` (or all)."""
     client = Path(dthreading.__file__).with_name("_client")
     files = [client / "local" / f"{name}.py" for name in names] or [
         *(path for path in (client / "local").glob("*.py") if path.stem != "forking"),

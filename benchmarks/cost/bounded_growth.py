@@ -17,9 +17,9 @@ SAMPLES = 36
 ROWS = 12
 GROWTH_MAX = 1.2
 LOG_MAX = LOG_BYTES + 2 * SEGMENT_BYTES
-"""What comes between two snapshots, the rest of the segment that the older one stands in, and one that is begun."""
+"""The entries between two snapshots, the rest of the older snapshot's segment, and the current segment."""
 DISK_MAX = LOG_MAX + 2 * SEGMENT_BYTES
-"""One segment made ahead, and room for two snapshots of what little state there is."""
+"""The log, one preallocated segment, and room for two snapshots of the small state."""
 
 MEGABYTE = 1_000_000
 
@@ -78,8 +78,10 @@ def run(options: Options) -> Section:
 
 
 def _item_bytes(commands: int) -> int:
-    """Small; in a shorter run large enough that the log is cut several times, which it is each 50 000 entries or 32 MB,
-    in segments of 16 MB.
+    """Choose an item size.
+
+    Shorter runs use larger items, so that the log is still truncated several times, which happens every 50 000 entries
+    or 32 MB, in segments of 16 MB.
     """
     return 20 if commands > 500_000 else 1000 if commands > 100_000 else 6000
 

@@ -41,7 +41,7 @@ PARTS = (
 
 
 class Parts:
-    """A client's session and three replicas; every word between them is bytes, as it would be on the wire."""
+    """A client session and three replicas in one process, which exchange encoded messages as on the wire."""
 
     def __init__(self, settings: bytes = b"") -> None:
         members = tuple(Member(number, f"127.0.0.1:{number}", bytes([number])) for number in (1, 2, 3))
@@ -70,7 +70,7 @@ class Parts:
         return [flight for number in self._replicas for flight in self._take(number)[0]]
 
     def _take(self, number: int) -> tuple[list[tuple[int, int, bytes]], list[Any]]:
-        """All that a replica has to say, once everything is durable: to its peers as bytes, and to clients."""
+        """Sync a replica and collect its output: encoded messages for its peers, and replies for clients."""
         replica = self._replicas[number]
         messages: list[tuple[int, Any]] = []
         replies: list[Any] = []
@@ -88,7 +88,7 @@ class Parts:
         return words, replies
 
     def _settle(self, flying: list[tuple[int, int, bytes]]) -> list[Any]:
-        """Deliver until nothing is on its way. Returns what the leader says to the client."""
+        """Deliver messages until none is in flight. Return the leader's replies to the client."""
         replies: list[Any] = []
         while flying:
             arrived: dict[int, list[tuple[int, bytes]]] = {}
@@ -109,7 +109,7 @@ class Parts:
         return replies
 
     def exchange(self) -> None:
-        """Carry what the client has to say to the leader, and all that comes of it back."""
+        """Deliver the client's requests to the leader, and the resulting replies to the client."""
         now, spent = time.thread_time, self.spent
         while self._outbox:
             data = self._outbox.popleft()
@@ -129,12 +129,12 @@ class Parts:
             spent[PARTS[6]] += now() - began
 
     def say(self, command: bytes) -> None:
-        """A command that no client has."""
+        """Submit a command on the leader's own behalf."""
         self._replicas[LEADER]._submit_own(command)  # noqa: SLF001
         self._settle(self._take_all())
 
     def begin(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> PendingCall:
-        """One call, which may have to wait."""
+        """Begin a call, which may have to wait."""
         began = time.thread_time()
         call = PendingCall(target, operation, arguments, policy)
         if not self.session.begin(call):
@@ -144,7 +144,7 @@ class Parts:
         return call
 
     def call(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy) -> Any:
-        """One call and its answer."""
+        """Make a call and return its result."""
         call = self.begin(target, operation, arguments, policy)
         assert call.completed
         value = call.value
@@ -168,7 +168,7 @@ def _replica(number: int, configuration: Configuration) -> Replica:
 
 
 def _words() -> dict[str, tuple[Any, Any, Any]]:
-    """One message of each sort that calls are made of, with what encodes and decodes it."""
+    """Return a sample of each message type used by calls, with its encoder and decoder."""
     call = Call(5, 0, 7, 1, "acquire", (True, 1), False)
     ballot, body = Ballot(3, 1), encode(call)
     clients = {"Call": call, "Reply": Reply(0, 7, 0, 55), "Keepalive": Keepalive(5, 55)}
@@ -186,7 +186,7 @@ def _words() -> dict[str, tuple[Any, Any, Any]]:
 
 
 def _codec(section: Section, options: Options) -> None:
-    """What a message costs to encode and to decode, its checks included: the best of the rounds."""
+    """Measure the time to encode and decode each message, including validation. The best round counts."""
     number = options.pick(20_000, 2_000)
     for name, (message, to_bytes, from_bytes) in _words().items():
         body = to_bytes(message)

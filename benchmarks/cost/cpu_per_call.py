@@ -24,7 +24,7 @@ def run(options: Options) -> Section:
 
 
 def _costs(mode: str, cluster: Cluster, worker: Worker, pairs: int) -> list[list[object]]:
-    """CPU and wake-ups in one run, system calls in another: counting those slows everything down."""
+    """Measure CPU time and wake-ups in one run, and system calls in another, because strace slows everything down."""
     leader = cluster.leader()
     follower = followers(cluster, leader)[0]
     pids = {"client": worker.pid, "leader": pid_of(leader), "follower": pid_of(follower)}

@@ -15,7 +15,7 @@ from benchmarks.harness.session_pool import Crowd, Member, Stream, lock, pump
 from dthreading._client.session.calls import ACQUIRE, READ
 
 PAST_SNAPSHOT = 52_000
-"""Commands after which every replica has made a snapshot: they make one each 50 000 entries, and less is added here."""
+"""Enough commands for every replica to take a snapshot, which happens every 50 000 entries."""
 
 STREAMS = 64
 

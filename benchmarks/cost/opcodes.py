@@ -18,13 +18,16 @@ from benchmarks.harness.core import Cluster, Options, Section, Table, followers
 THREADS: Final = 16
 WARM_UP_PAIRS: Final = 5
 WINDOWS: Final = 5
-"""Counted one after the other in the same group; of each process the least is taken. What neighbours can do is to make
-a caller wait so long that another thread has to be woken for it, or a timer fall due: that only adds."""
+"""How many consecutive windows are counted; the minimum counts for each process.
+
+Other load on the machine only adds bytecodes, by making a timer fire or a caller wait so long that another thread has
+to be woken.
+"""
 FILES: Final = 16
 FUNCTIONS: Final = 14
 
 CALM: Final = ("--heartbeat-ms", "1000", "--election-ms", "4000")
-"""Counting is slow, so more heartbeats than usual would fall on each command; so seldom they hardly count."""
+"""Counting slows each command down, so heartbeats are made rare enough to be negligible."""
 
 DEMANDS: Final = {
     ("memory", "leader"): 5300,
@@ -34,15 +37,16 @@ DEMANDS: Final = {
     ("durable", "follower"): 3600,
     ("durable", "client"): 2200,
 }
-"""A command's bytecodes when one client makes one call after the other: what CPython 3.11 reaches, and a little.
-The client's were 1640 where it had a core to itself and 1980 among 25 others: who waits for long has another thread
-read for it. Later versions of CPython need fewer for the same source.
+"""The bytecode limits for one command of a sequential client: slightly above the counts on CPython 3.11.
+
+The client ran 1640 on an idle core and 1980 among 25 other processes, because another thread takes over reading during
+a long wait. Later versions of CPython need fewer.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What was counted in one process for so many commands."""
+    """The counts of one process for a number of commands."""
 
     counts: Counts
     commands: int
@@ -89,7 +93,7 @@ def run(options: Options) -> Section:
 
 
 def measure(*, memory: bool, threads: int, pairs: int, windows: int = WINDOWS) -> dict[str, Found]:
-    """A fresh group, one client, and so many pairs of each of its threads (0: of its main thread)."""
+    """Count `pairs` lock pairs in each of `threads` client threads (0: the main thread), on a new group."""
     cluster = Cluster(3, memory=memory, options=CALM)
     found: list[dict[str, Found]] = []
     with Counters(cluster) as counters, cluster, CountedWorker(cluster) as client:
@@ -108,7 +112,7 @@ def measure(*, memory: bool, threads: int, pairs: int, windows: int = WINDOWS) -
 
 
 def by_file(found: dict[str, Found]) -> Table:
-    """Bytecodes a command of the files that run most of them."""
+    """Tabulate the bytecodes per command of the files that run the most."""
     files = {name: one.counts.files() for name, one in found.items()}
     total: Counter[str] = Counter()
     for counts in files.values():
@@ -121,7 +125,7 @@ def by_file(found: dict[str, Found]) -> Table:
 
 
 def by_function(name: str, found: Found) -> Table:
-    """The functions that run most bytecodes themselves."""
+    """Tabulate the functions that run the most bytecodes, not counting their callees."""
     rows = [
         [function, steps / found.commands, f"{found.counts.calls[function] / found.commands:.2f}"]
         for function, steps in found.counts.steps.most_common(FUNCTIONS)

@@ -37,7 +37,7 @@ for line in sys.stdin:
 """
 
 AT_MOST: Final = {"read": 0.35, "write": 0.8, "change": None}
-"""In lock pairs, with 1,000 entries."""
+"""The limit for each call on a Dict of 1,000 entries, in units of one lock pair."""
 
 GROWTH_MAX: Final = 1.2
 """The cost with 100,000 entries, relative to that with 1,000."""
@@ -60,7 +60,7 @@ def run(options: Options) -> Section:
 
 
 def _measure(cluster: Cluster, rounds: int, count: int) -> dict[str, float]:
-    """Microseconds of CPU for each call, by "call, Dict"."""
+    """Return the CPU microseconds per call, keyed by "call, Dict"."""
     environment = cluster.client_environment(DTHREADING_NAMESPACE="bench", DTHREADING_KEEP_LOCKS="0")
     command, pipe = [sys.executable, "-c", PROGRAM], subprocess.PIPE
     with subprocess.Popen(command, env=environment, stdin=pipe, stdout=pipe, text=True) as program:

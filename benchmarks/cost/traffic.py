@@ -19,11 +19,13 @@ MANY: Final = 64
 ITEM_BYTES: Final = 1000
 
 LONE: Final = {"wire": 190, "log": 530, "written": 4300}
-"""Bytes of a command that is alone, at most: of all connections what was reached, and a tenth; a batch is at least a
-sector, and a sync at least a page; a few commands in a hundred bring a heartbeat or an audit with them.
+"""The byte limits for a command sent alone.
+
+The wire limit is the measured value plus a tenth. A batch takes at least a sector, a sync at least a page, and a few
+percent of commands are accompanied by a heartbeat or an audit.
 """
 TOGETHER: Final = {"wire": 95, "log": 90, "written": 400}
-"""The same of a command among many: a batch's head and its unused part are shared by those that are in it."""
+"""The byte limits for a command among many, which share a batch's header and padding."""
 
 
 def run(options: Options) -> Section:
@@ -87,14 +89,16 @@ FLOWS: Final = (
 
 
 class Found:
-    """What some work made a cluster send and write. The work must be small enough that the log's first segment is not
-    half full afterwards: then the next one is made, and its zeros would be among the bytes written.
+    """The bytes that a cluster sent and wrote for some work.
+
+    The work must leave the log's first segment less than half full, or the zeros of the next, preallocated segment
+    would be counted as written.
     """
 
     def __init__(self) -> None:
         self.wire: dict[tuple[str, str], socket_stats.Carried] = {}
         self.disk: dict[str, tuple[int, int, int]] = {}
-        """By replica: bytes of the log, bytes written to the disk, bytes handed to write calls."""
+        """For each replica: bytes of log, bytes written to disk, and bytes passed to write calls."""
 
 
 def measure(cluster: Cluster, work: Callable[[], None]) -> Found:
@@ -114,12 +118,12 @@ def measure(cluster: Cluster, work: Callable[[], None]) -> Found:
     for name, node in nodes.items():
         log, written, asked = (after - before for after, before in zip(_disk(node), disk_before[name], strict=True))
         found.disk[name] = (log, written, asked)
-        assert node.ask("status")["log_bytes"] < SEGMENT_BYTES // 2, "zeros were written, too"
+        assert node.ask("status")["log_bytes"] < SEGMENT_BYTES // 2, "the preallocation of a segment was counted too"
     return found
 
 
 def _settle(cluster: Cluster) -> None:
-    """Until no follower is behind: what it has yet to write would be missing, or counted on one side only."""
+    """Wait until all followers have caught up, so that their writes are counted in full."""
     cluster.until(lambda: len({node.ask("status")["applied"] for node in cluster.nodes}) == 1)
 
 

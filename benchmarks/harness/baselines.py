@@ -22,8 +22,10 @@ WRITE_BYTES = 4096
 
 
 class Relay:
-    """Blocking ping-pong over loopback TCP through other processes: one is a round trip, as between a client and the
-    leader; two are the chain from a client through the leader to a follower and back. All in plain Python.
+    """A blocking ping-pong in plain Python over loopback TCP, through other processes.
+
+    One hop is a round trip, as between a client and the leader. Two hops are the chain from a client through the leader
+    to a follower and back.
     """
 
     def __init__(self, hops: int) -> None:
@@ -48,7 +50,7 @@ class Relay:
             process.communicate()
 
     def times(self, count: int, placement: Placement) -> list[float]:
-        """So many, with the process that is spoken to in the leader's place."""
+        """Time `count` round trips, with the first relay pinned as the leader would be."""
         leader, *others = (process.pid for process in self._processes)
         cpu_placement.place(placement, leader, others)
         connection, message = self._connection, b"x" * MESSAGE_BYTES
@@ -63,7 +65,7 @@ class Relay:
 
 
 def sync_s(count: int) -> list[float]:
-    """A small write into a file that has its size and blocks already, and fdatasync, each time."""
+    """Time `count` small writes to a preallocated file, each followed by fdatasync."""
     with tempfile.TemporaryDirectory(prefix="dthreading-bench-") as name:
         path = Path(name) / "file"
         path.write_bytes(bytes(WRITE_BYTES * count))
@@ -82,14 +84,14 @@ def sync_s(count: int) -> list[float]:
 
 
 class Floors:
-    """The three floors, taken a slice at a time in turns with what is compared with them; medians, in seconds."""
+    """The round trip, chain and sync baselines in seconds, sampled in slices between the other measurements."""
 
     def __init__(self, round_trip: Relay, chain: Relay) -> None:
         self._relays = {"round trip": round_trip, "chain": chain}
         self._found: dict[tuple[str, Placement], list[float]] = {}
 
     def take(self, placement: Placement, count: int) -> None:
-        """One more slice of each."""
+        """Take another slice of samples of each baseline."""
         for name, relay in self._relays.items():
             self._found.setdefault((name, placement), []).extend(relay.times(count, placement))
         with cpu_placement.here(placement):
@@ -103,7 +105,7 @@ class Floors:
 
 
 def _relay(port: int) -> None:
-    """Passes on to that port and back; with port 0 it is the end of the chain and answers itself."""
+    """Relay messages to that port and back. With port 0, this is the end of the chain and echoes them."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         print(listening.getsockname()[1], flush=True)
         connection, _ = listening.accept()

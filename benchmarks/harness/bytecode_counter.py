@@ -34,15 +34,15 @@ PROGRAM = "benchmarks.harness.bytecode_counter"
 SOCKET_VARIABLE = "BENCHMARK_COUNTS_TO"
 ANSWER_S = 60.0
 Gate = SimpleQueue[None]
-"""What threads wait at without running a bytecode."""
+"""A queue on which threads wait without running any bytecode."""
 OWN = str(Path(__file__).parents[1])
 SLOWER = 30
-"""About so many times as long as else everything takes while it is counted."""
+"""The approximate slowdown while bytecodes are counted."""
 
 
 @dataclass(slots=True)
 class Counts:
-    """Bytecodes run, and calls of Python functions (a resumed generator is called again), by `file:function`."""
+    """Bytecodes and Python calls, keyed by `file:function`. Resuming a generator counts as a call."""
 
     steps: Counter[str] = field(default_factory=Counter)
     calls: Counter[str] = field(default_factory=Counter)
@@ -51,7 +51,7 @@ class Counts:
         return Counts(self.steps - before.steps, self.calls - before.calls)
 
     def files(self) -> Counter[str]:
-        """Bytecodes by file."""
+        """Return the bytecodes of each file."""
         found: Counter[str] = Counter()
         for name, steps in self.steps.items():
             found[name.rpartition(":")[0]] += steps
@@ -70,8 +70,10 @@ class Counts:
 
 
 class Cell:
-    """What was run of one function. Threads share it: a thread is switched where a call begins or ends and where a loop
-    goes round, never in the middle of `+=`.
+    """The counts of one function.
+
+    Threads can share it without a lock, because the interpreter switches threads only at calls and backward jumps,
+    never within `+=`.
     """
 
     __slots__ = ("calls", "code", "step", "steps")
@@ -89,15 +91,15 @@ class Cell:
 
 
 _cells: dict[int, Cell] = {}
-"""By the id of the code, which the cell keeps alive: a code object's hash is made of all that is in it, each time."""
+"""Keyed by the id of the code object, which the cell keeps alive, because hashing a code object is slow."""
 
 _paused = False
 
 
 def watch() -> None:
-    """Count what this thread runs from its next call on, and all that threads run which are started from here on.
+    """Start counting in this thread, from its next call, and in all threads started later.
 
-    Once in a process and for good: to set a tracer while another thread is traced kills early versions of 3.12.
+    Counting cannot be turned off: setting a tracer while another thread is traced crashes early versions of 3.12.
     """
     if sys.version_info >= (3, 12):
         _monitor()
@@ -152,7 +154,7 @@ def _unwatched() -> Iterator[None]:
 
 
 def counts_so_far() -> Counts:
-    """Of all threads."""
+    """Return the counts of all threads."""
     found = Counts()
     for cell in list(_cells.values()):
         name = f"{_label(cell.code.co_filename)}:{cell.code.co_qualname}"
@@ -163,7 +165,7 @@ def counts_so_far() -> Counts:
 
 @cache
 def _label(file: str) -> str:
-    """A file's name as a reader knows it, wherever the tree and the standard library lie."""
+    """Return a short name for a file that does not depend on where the tree or the standard library is."""
     path = Path(file)
     if path.is_relative_to(ROOT) and ".venv" not in file:
         return path.relative_to(ROOT).as_posix()
@@ -177,17 +179,17 @@ def _send_counts(*_: object) -> None:
 
 
 class CountedClient(Client):
-    """A client that says what its calls made it run."""
+    """A client that reports the bytecodes of its calls."""
 
     def __init__(self) -> None:
         super().__init__()
-        watch()  # and so its service thread, which is not there yet
+        watch()  # this includes the service thread, which starts later
 
     def counted(self, threads: int, pairs: int) -> str:
-        """So many pairs in each of so many threads, the lock of thread i being the i-th; without threads, in this one.
+        """Make `pairs` pairs in each of `threads` threads, each on its own lock, or in this thread if there are none.
 
         Returns:
-            What was run for them, the service thread's part included.
+            The counts as JSON, including those of the service thread.
 
         """
         begin, end, ready = (Gate() for _ in range(3))
@@ -217,7 +219,7 @@ class CountedClient(Client):
         begin.get()
         self._pairs(number, pairs)
         ready.put(None)
-        end.get()  # the end of a thread is no part of a call, nor is its start
+        end.get()  # the start and the end of a thread must not be counted
 
     def _pairs(self, number: int, pairs: int) -> None:
         lock = self._locks[number]
@@ -230,7 +232,7 @@ class CountedClient(Client):
 
 
 class CountedWorker(Worker):
-    """The handle of a counted client."""
+    """The benchmark's handle to a `CountedClient` process."""
 
     command = (PROGRAM, "--client")
 
@@ -239,7 +241,7 @@ class CountedWorker(Worker):
 
 
 class Counters:
-    """Makes the replicas of a cluster counted ones, before they are started, and asks them for their counts."""
+    """Enables counting in the replicas of a cluster that has not started yet, and fetches their counts."""
 
     def __init__(self, cluster: Cluster) -> None:
         self._socket = socket.socket(socket.AF_UNIX)
@@ -260,7 +262,7 @@ class Counters:
         self._directory.cleanup()
 
     def of(self, node: Node) -> Counts:
-        """What it has run since its start."""
+        """Return a replica's counts since its start."""
         node.signal(signal.SIGUSR1)
         connection, _ = self._socket.accept()
         with connection, connection.makefile() as file:
@@ -274,7 +276,7 @@ def _replica() -> int:
     from replicas.daemon.disk import logwriter  # noqa: PLC0415
     from replicas.replica import core  # noqa: PLC0415
 
-    # Or the count would depend on what else uses the disk, and on how much slower everything is while it is counted.
+    # Otherwise the count would depend on other users of the disk, and on the slowdown caused by counting.
     logwriter.SLOW_S = float("inf")  # type: ignore[misc]
     core.PERIODIC_TASKS_MS *= SLOWER  # type: ignore[misc]
 

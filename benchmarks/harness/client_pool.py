@@ -19,20 +19,20 @@ from tests.cluster import Cluster, Node
 
 SCRIPT = Path(__file__).with_name("threaded_client.py")
 SHAPES = {1: (1, 1), 2: (2, 1), 4: (4, 1), 8: (4, 2), 16: (4, 4), 32: (8, 4), 64: (8, 8)}
-"""Processes and threads in each, by the number of clients, as the comparison with peers has them."""
+"""(processes, threads per process) for each number of clients, as in the comparison with other services."""
 
 Tasks = list[list[tuple[str, dict[str, Any]]]]
-"""For each process, for each thread: its role and parameters."""
+"""The role and parameters of each thread of each process."""
 
 
 @dataclass(frozen=True, slots=True)
 class Found:
-    """What one measurement found in its window."""
+    """The result of one measurement."""
 
     seconds: float
     results: list[dict[str, Any]]
     cpu_s: dict[str, float]
-    """Of the leader, the followers together, and the clients together."""
+    """The CPU time of the leader, of all followers, and of all clients."""
 
     @property
     def done(self) -> int:
@@ -52,17 +52,17 @@ class Found:
 
     @property
     def fairness(self) -> float:
-        """The most to the least served client."""
+        """The ratio of the most served client's count to the least served one's."""
         counts = [result["done"] for result in self.results]
         return max(counts) / max(1, min(counts))
 
     def cpu_us(self, *who: str) -> float:
-        """For each that was done."""
+        """Return the CPU microseconds of these processes per completed operation."""
         return sum(self.cpu_s[each] for each in who) / max(1, self.done) * 1e6
 
 
 def spread(clients: int, role: str, parameters: Callable[[int], dict[str, Any]]) -> Tasks:
-    """So many clients, in as many processes and threads as `SHAPES` has for them."""
+    """Distribute the clients over processes and threads according to `SHAPES`."""
     processes, threads = SHAPES[clients]
     numbers = range(clients)
     return [
@@ -72,7 +72,7 @@ def spread(clients: int, role: str, parameters: Callable[[int], dict[str, Any]])
 
 
 class Fleet:
-    """Client processes, started as they are needed and kept for the next measurement."""
+    """A pool of client processes, started on demand and reused for later measurements."""
 
     def __init__(self, cluster: Cluster, leader: Node) -> None:
         self.cluster = cluster
@@ -90,12 +90,12 @@ class Fleet:
             process.communicate()
 
     def name(self, kind: str) -> str:
-        """One that was never used."""
+        """Return an unused object name."""
         self._serial += 1
         return f"{kind} {self._serial}"
 
     def page(self) -> str:
-        """A fresh file of eight zero bytes, for what clients tell each other beside the group."""
+        """Create a file of eight zero bytes, which clients share as memory outside the group."""
         path = self.cluster.directory / f"page-{self.name('')}"
         path.write_bytes(bytes(8))
         return str(path)
@@ -122,14 +122,14 @@ class Fleet:
         return {"leader": [leader], "followers": [pid for pid in replicas if pid != leader], "clients": clients}
 
     def place(self, placement: Placement) -> None:
-        """Put the leader, the followers and the clients that there are where they belong."""
+        """Pin the leader, the followers and the running clients."""
         pids = self._pids()
         cpu_placement.place(placement, pids["leader"][0], pids["followers"] + pids["clients"])
 
     def run(
         self, tasks: Tasks, seconds: float, *, warm_s: float = 0.25, placement: Placement = Placement.FREE
     ) -> Found:
-        """One measurement: everything is made ready, runs for `warm_s`, and is counted for `seconds`."""
+        """Prepare the tasks, warm up for `warm_s`, and measure for `seconds`."""
         processes = self._ensure(len(tasks))
         self.place(placement)
         _ask(processes, [["prepare", each] for each in tasks])
@@ -147,7 +147,8 @@ class Fleet:
         return Found(seconds, results, {who: after[who] - before[who] for who in after})
 
     def _cpu_s(self) -> dict[str, float]:
-        # In ticks for the clients, whose threads end with the measurement and take their own count with them.
+        # Clients are measured in ticks, because their threads exit after the measurement and per-thread counts are
+        # lost.
         count = {who: procfs.stat_cpu_s if who == "clients" else procfs.cpu_s for who in self._pids()}
         return {who: sum(map(count[who], pids)) for who, pids in self._pids().items()}
 
@@ -164,7 +165,7 @@ def _hear(processes: Iterable[subprocess.Popen[str]]) -> list[Any]:
         assert process.stdout is not None
         line = process.stdout.readline()
         if not line:
-            raise RuntimeError(f"a client process ended with code {process.wait()}")
+            raise RuntimeError(f"a client process exited with code {process.wait()}")
         answers.append(json.loads(line))
     return answers
 

@@ -31,18 +31,18 @@ __all__ = [
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Options:
-    """How much to do."""
+    """The size and duration of a benchmark run."""
 
     quick: bool
     commands: int
-    """For the benchmark of boundedness."""
+    """The number of commands in `bounded_growth`."""
     minutes: float | None = None
     seconds: float | None = None
-    """Of one measurement in `rates` and against another revision; what `quick` says if left out."""
+    """The duration of one measurement in `lock_pair`, `throughput` and --base; None for the default."""
     """For those that watch for a while; None: as long as each of them does by itself."""
 
     def span_s(self, usual: float, quick: float) -> float:
-        """How long one measurement takes."""
+        """Return the duration of one measurement."""
         return self.seconds or (quick if self.quick else usual)
 
     def pick(self, usual: int, quick: int) -> int:
@@ -51,7 +51,7 @@ class Options:
 
 @dataclass(slots=True)
 class Figure:
-    """One figure that was measured; `at_most` or `at_least` is what is demanded of it, where anything is."""
+    """A measured value, with its target in `at_most` or `at_least` if it has one."""
 
     what: str
     value: float
@@ -60,11 +60,11 @@ class Figure:
     note: str = ""
     at_least: float | None = None
     goal: bool = False
-    """A demand of speed: it has a row in the table of demands, and when missed it is status 1 if `--strict`."""
+    """Whether this is a speed target. Those are listed in the final table, and fail the run only with `--strict`."""
     measured: str = ""
-    """Of a goal: what was measured, where `value` is its ratio to a floor."""
+    """For a speed target: the absolute measurement, when `value` is a ratio to a baseline."""
     floor: str = ""
-    """Of a goal: what that is relative to."""
+    """For a speed target: a description of the baseline."""
 
     @property
     def kept(self) -> bool | None:
@@ -76,7 +76,7 @@ class Figure:
 
     @property
     def demand(self) -> str:
-        """In words; "" where nothing is demanded."""
+        """The target in words, or "" if there is none."""
         most = "" if self.at_most is None else f"at most {self.at_most:.4g}"
         least = "" if self.at_least is None else f"at least {self.at_least:.4g}"
         return " and ".join(filter(None, (least, most)))
@@ -84,7 +84,7 @@ class Figure:
 
 @dataclass(slots=True)
 class Table:
-    """Figures that belong side by side."""
+    """A table of results."""
 
     heads: list[str]
     rows: list[list[Any]]
@@ -99,22 +99,22 @@ class Table:
 
 @dataclass(frozen=True, slots=True)
 class Plot:
-    """What is better seen than read; `svg.py` draws it. Either bars, in groups, or lines over `across`."""
+    """A chart for `svg.py` to draw: grouped bars, or lines over `across`."""
 
     name: str
-    """Of the file, without what comes before the dot's `svg`."""
+    """The file name, without `.svg`."""
     title: str
     unit: str
     across: list[str]
-    """The groups of bars, or the places on the lower axis."""
+    """The labels on the horizontal axis."""
     series: dict[str, list[float]]
-    """A value for each of `across`."""
+    """For each series, one value per label."""
     lines: bool = False
 
 
 @dataclass(slots=True)
 class Section:
-    """What one benchmark found."""
+    """The results of one benchmark."""
 
     title: str
     figures: list[Figure] = field(default_factory=list)
@@ -137,7 +137,7 @@ class Section:
         at_most: float | None = None,
         at_least: float | None = None,
     ) -> None:
-        """A demand of speed, and what it is relative to."""
+        """Add a speed target, with the baseline that it is relative to."""
         note = f"{measured}; {floor}"
         self.figures.append(Figure(what, value, unit, at_most, note, at_least, True, measured, floor))
 
@@ -168,7 +168,7 @@ def _text(value: object) -> str:
 
 @contextlib.contextmanager
 def group(*, memory: bool) -> Iterator[Cluster]:
-    """Three replicas as processes on loopback, ready and led; nothing of them is left afterwards."""
+    """Run three replica processes on loopback, and yield them once they have a leader."""
     with Cluster(3, memory=memory) as cluster:
         cluster.leader()
         yield cluster
@@ -184,7 +184,7 @@ def followers(cluster: Cluster, leader: Node) -> list[Node]:
 
 
 def replicas_cpu_s(cluster: Cluster) -> float:
-    """CPU time of all replicas so far."""
+    """Return the CPU time of all replicas so far."""
     return sum(procfs.cpu_s(pid_of(node)) for node in cluster.nodes)
 
 
@@ -193,7 +193,7 @@ def replicas_cpu_s(cluster: Cluster) -> float:
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """One side of a comparison: where, and what a round of it is (it returns the seconds that it took)."""
+    """One side of a comparison: its cluster, and a function that runs a round and returns its seconds."""
 
     cluster: Cluster
     round: Callable[[], float]
@@ -201,12 +201,12 @@ class Side:
 
 @dataclass(frozen=True, slots=True)
 class Pair:
-    """What a comparison gave; the ratios are of the second side to the first."""
+    """The result of a comparison. The ratios are the second side divided by the first."""
 
     seconds: tuple[float, float]
-    """Of one round."""
+    """The duration of one round on each side."""
     cpu_s: tuple[float, float]
-    """Of one round, all replicas together."""
+    """The CPU time of all replicas for one round on each side."""
 
     @property
     def time_ratio(self) -> float:
@@ -218,9 +218,9 @@ class Pair:
 
 
 def alternate(few: Side, many: Side, rounds: int) -> Pair:
-    """ABBAABBA...: whatever the machine does meanwhile, it does to both sides.
+    """Run rounds of both sides in the order ABBA..., so that changes in machine load affect them equally.
 
-    Of each side the lower quartile of its rounds counts: bursts of other work make a round slower, never faster.
+    The lower quartile of each side counts, because other load only ever makes a round slower.
     """
     sides = (few, many)
     seconds: tuple[list[float], list[float]] = ([], [])

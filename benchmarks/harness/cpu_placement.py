@@ -15,7 +15,7 @@ from pathlib import Path
 
 
 class Placement(Enum):
-    """Where the leader runs, and where everybody else."""
+    """How the leader and the other processes are pinned to CPUs."""
 
     SAME = "same CPU"
     DIFF = "leader on a CPU of its own"
@@ -26,7 +26,7 @@ ALL = frozenset(os.sched_getaffinity(0))
 
 
 def possible() -> list[Placement]:
-    """On one CPU there is no other one."""
+    """Return the placements that this machine allows; DIFF needs two CPUs."""
     return list(Placement) if len(ALL) > 1 else [Placement.SAME, Placement.FREE]
 
 
@@ -39,14 +39,14 @@ def other_cpus(placement: Placement) -> frozenset[int]:
 
 
 def put(pid: int, cpus: Iterable[int]) -> None:
-    """All threads of a process; those that it starts from here on go where their makers are."""
+    """Pin all threads of a process. Threads started later inherit the affinity."""
     for task in Path(f"/proc/{pid}/task").iterdir():
         with contextlib.suppress(ProcessLookupError):
             os.sched_setaffinity(int(task.name), cpus)
 
 
 def place(placement: Placement, leader: int, others: Iterable[int]) -> None:
-    """Processes by their ids."""
+    """Pin the leader and the other processes, given by their ids."""
     put(leader, leader_cpus(placement))
     for pid in others:
         put(pid, other_cpus(placement))
@@ -54,7 +54,7 @@ def place(placement: Placement, leader: int, others: Iterable[int]) -> None:
 
 @contextlib.contextmanager
 def here(placement: Placement) -> Iterator[None]:
-    """The calling thread is one of the others."""
+    """Temporarily pin the calling thread to the CPUs of the non-leader processes."""
     before = os.sched_getaffinity(0)
     os.sched_setaffinity(0, other_cpus(placement))
     try:

@@ -20,36 +20,34 @@ TICKS_PER_S: Final = os.sysconf("SC_CLK_TCK")
 
 
 def cpu_s(pid: int) -> float:
-    """CPU time of all threads that live, from the scheduler's own count in nanoseconds; in ticks where that is not
-    kept.
-    """
+    """Return the CPU time of all live threads, from the scheduler's nanosecond counters, or else from ticks."""
     if not Path(f"/proc/{pid}/schedstat").exists():
         return stat_cpu_s(pid)
     spent_ns = 0
     for task in Path(f"/proc/{pid}/task").iterdir():
-        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a thread may end while it is looked at
+        with contextlib.suppress(FileNotFoundError, ProcessLookupError):  # a thread may exit meanwhile
             spent_ns += int((task / "schedstat").read_text().split()[0])
     return spent_ns / 1e9
 
 
 def stat_cpu_s(pid: int) -> float:
-    """User and system time from /proc/PID/stat, in ticks of a hundredth of a second."""
+    """Return user plus system time from /proc/PID/stat, which counts in ticks of 10 ms."""
     fields = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / TICKS_PER_S
 
 
 def kernel_s(pid: int) -> float:
-    """The system's part of `stat_cpu_s`."""
+    """Return the system time part of `stat_cpu_s`."""
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[12]) / TICKS_PER_S
 
 
 def rss_bytes(pid: int) -> int:
-    """Resident memory."""
+    """Return the resident memory."""
     return int(Path(f"/proc/{pid}/statm").read_text().split()[1]) * PAGE_BYTES
 
 
 def wake_ups(pid: int) -> int:
-    """How often its threads went to sleep of their own will, so how often they were woken."""
+    """Return the voluntary context switches of all threads, which is how often they were woken."""
     tasks = [task / "status" for task in Path(f"/proc/{pid}/task").iterdir()]
     return sum(
         int(re.findall(r"^voluntary_ctxt_switches:\s*(\d+)", task.read_text(), re.MULTILINE)[0]) for task in tasks
@@ -58,7 +56,7 @@ def wake_ups(pid: int) -> int:
 
 @dataclass(slots=True)
 class Calls:
-    """System calls of one process while it was watched: how many of each."""
+    """How often a traced process made each system call."""
 
     counts: dict[str, int]
 
@@ -69,7 +67,7 @@ class Calls:
 
 @contextlib.contextmanager
 def watched(*pids: int) -> Iterator[dict[int, Calls]]:
-    """Counts the system calls of these processes with strace, which slows them down; empty where there is none."""
+    """Count the system calls of these processes with strace, which slows them down. Empty without strace."""
     found: dict[int, Calls] = {}
     strace = shutil.which("strace")
     if strace is None:

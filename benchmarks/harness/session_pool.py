@@ -23,19 +23,19 @@ from dthreading.wire.messages import Lifetime, Status
 from tests.cluster import Cluster
 
 TTL_MS = 3_600_000
-"""The longest lease, so that keepalives are no part of what is measured unless a shorter one is chosen."""
+"""The longest lease, so that keepalives do not affect a measurement unless it chooses a shorter one."""
 
 TICK_S = 0.1
-"""How often to look whose keepalive is due."""
+"""How often to check for keepalives that are due."""
 
 WAVE = 100
-"""Connections begun at one time: as many as a listening socket keeps in its queue."""
+"""How many connections are opened at once: as many as fit in a listening socket's backlog."""
 
 WAIT_S = 60.0
 
 
 class Call(PendingCall):
-    """A call, and what to do with its answer."""
+    """A call with a callback for its result."""
 
     __slots__ = ("then",)
 
@@ -52,7 +52,7 @@ class Call(PendingCall):
 
 
 class Member:
-    """One session on a connection of its own."""
+    """A session with its own connection."""
 
     def __init__(self, crowd: Crowd, number: int) -> None:
         endpoint = numeric(crowd.address)
@@ -77,7 +77,7 @@ class Member:
 
 
 class Crowd:
-    """Members, and the loop that serves them. All of them speak with the leader of the group."""
+    """A pool of sessions, all connected to the leader, and the event loop that serves them."""
 
     def __init__(self, cluster: Cluster, ttl_ms: int = TTL_MS) -> None:
         self.address = cluster.leader().address
@@ -105,7 +105,7 @@ class Crowd:
         member.link.close()
 
     def open(self, count: int) -> list[Member]:
-        """So many more sessions."""
+        """Open `count` more sessions."""
         fresh: list[Member] = []
         while len(fresh) < count:
             wave = [Member(self, len(self.members) + i) for i in range(min(WAVE, count - len(fresh)))]
@@ -121,13 +121,13 @@ class Crowd:
         self.until(lambda: all(member.session.ready for member in wave))
 
     def close(self, members: list[Member]) -> None:
-        """End these sessions."""
+        """Close these sessions."""
         self._forget(members)
         for member in members:
             self._let_go(member)
 
     def abandon(self, members: list[Member]) -> None:
-        """Their connections end without a word, as when a machine loses its power: their leases run on."""
+        """Drop the connections without closing the sessions, as in a power failure, so their leases keep running."""
         self._forget(members)
         for member in members:
             member.link.close()
@@ -139,7 +139,7 @@ class Crowd:
             self.members.remove(member)
 
     def until(self, done: Callable[[], object], most_s: float = WAIT_S) -> None:
-        """Serve everybody until it is so."""
+        """Run the event loop until `done` returns true."""
         deadline = time.monotonic() + most_s
         self._flush()
         while not done():
@@ -210,17 +210,17 @@ class Crowd:
 
 
 def lock(name: str) -> Target:
-    """A lock of that name, one attachment."""
+    """Return the target for a named lock."""
     return Target("bench", name, "Lock", (), Lifetime.NAMED)
 
 
 def queue(name: str) -> Target:
-    """An unbounded queue of that name, one attachment."""
+    """Return the target for a named, unbounded queue."""
     return Target("bench", name, "SimpleQueue", (), Lifetime.NAMED)
 
 
 class Stream:
-    """Commands without an end from one call slot: acquire and release, or put and get, one after the other."""
+    """A sequence of commands on one call slot: alternately acquire and release, or put and get."""
 
     def __init__(self, member: Member, target: Target, item: bytes = b"") -> None:
         self.member = member
@@ -230,7 +230,7 @@ class Stream:
         self.idle = True
 
     def go(self, commands: int) -> None:
-        """So many more commands, an even number."""
+        """Start `commands` more commands, which must be an even number."""
         self._left = commands
         self.idle = False
         self._first(None)
@@ -253,20 +253,20 @@ class Stream:
 
 
 def pump(crowd: Crowd, streams: list[Stream], commands: int) -> None:
-    """About so many commands, as many at a time as there are streams."""
+    """Run about `commands` commands, spread over the concurrent streams."""
     for stream in streams:
         stream.go(2 * max(1, commands // len(streams) // 2))
     crowd.until(lambda: all(stream.idle for stream in streams), most_s=600)
 
 
 class Ring:
-    """Waiters on one lock: whoever is granted it gives it back and stands in line again.
+    """Waiters on one lock, each of which releases it when granted and waits again.
 
     Args:
-        crowd: that of `members`.
-        members: who waits, each in as many calls as it takes.
-        waiters: how many wait in all, beside the one that holds.
-        name: the lock's.
+        crowd: the pool of `members`.
+        members: the sessions over which the waiting calls are spread.
+        waiters: the number of waiters, not counting the holder.
+        name: the name of the lock.
 
     """
 
@@ -294,7 +294,7 @@ class Ring:
         member.call(target, "acquire", (True, 1), ACQUIRE, granted)
 
     def hand_over(self, times: int) -> float:
-        """So many hand-offs, one after the other; the seconds they took."""
+        """Run `times` hand-offs in sequence, and return the seconds they took."""
         held, self._held = self._held, None
         assert held is not None
         self._left = times - 1

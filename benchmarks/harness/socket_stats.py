@@ -19,20 +19,20 @@ NLMSG_ERROR, NLMSG_DONE = 2, 3
 INET_DIAG_INFO: Final = 2
 HEADER: Final = struct.Struct("=IHHII")
 MESSAGE_BYTES: Final = 72
-"""Of an inet_diag_msg; its attributes follow."""
+"""The size of an inet_diag_msg, which is followed by its attributes."""
 INODE_AT: Final = 68
 RECEIVED_AT: Final = 128
-"""Where tcp_info has tcpi_bytes_received."""
+"""The offset of tcpi_bytes_received in tcp_info."""
 SEGMENTS_AT: Final = 152
-"""Where tcp_info has tcpi_data_segs_in."""
+"""The offset of tcpi_data_segs_in in tcp_info."""
 
 Ends = tuple[int, int]
-"""Two ports: one's own, and the peer's."""
+"""The local port and the peer's port."""
 
 
 @dataclass(frozen=True, slots=True)
 class Received:
-    """What one end of a connection was sent: bytes of payload, and segments that carried any."""
+    """What one end of a connection has received: payload bytes, and segments with payload."""
 
     inode: int
     size: int
@@ -41,14 +41,14 @@ class Received:
 
 @dataclass(frozen=True, slots=True)
 class Carried:
-    """What was sent from one process to another."""
+    """The bytes and segments sent from one process to another."""
 
     size: int = 0
     segments: int = 0
 
 
 def carried(pids: Mapping[str, int]) -> dict[tuple[str, str], Carried]:
-    """Between these processes so far, over the connections that are there now: by (sender, receiver)."""
+    """Return the traffic so far on the open connections between these processes, keyed by (sender, receiver)."""
     owners = {inode: name for name, pid in pids.items() for inode in _inodes(pid)}
     sockets = received()
     found: dict[tuple[str, str], Carried] = {}
@@ -62,11 +62,11 @@ def carried(pids: Mapping[str, int]) -> dict[tuple[str, str], Carried]:
 
 
 def received() -> dict[Ends, Received]:
-    """By each end of each connection on IPv4."""
+    """Return what each end of each IPv4 connection has received."""
     found: dict[Ends, Received] = {}
     extension = 1 << (INET_DIAG_INFO - 1)
     body = struct.pack("=BBBBI", socket.AF_INET, socket.IPPROTO_TCP, extension, 0, 1 << TCP_ESTABLISHED)
-    request = body + bytes(48)  # an empty inet_diag_sockid: all of them
+    request = body + bytes(48)  # an empty inet_diag_sockid selects all sockets
     with socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, NETLINK_SOCK_DIAG) as netlink:
         netlink.send(HEADER.pack(HEADER.size + len(request), SOCK_DIAG_BY_FAMILY, REQUEST_DUMP, 1, 0) + request)
         while True:
@@ -97,7 +97,7 @@ def _read(message: memoryview, found: dict[Ends, Received]) -> None:
 def _inodes(pid: int) -> list[int]:
     found = []
     for path in Path(f"/proc/{pid}/fd").iterdir():
-        with contextlib.suppress(FileNotFoundError):  # the directory itself, while it was listed
+        with contextlib.suppress(FileNotFoundError):  # the descriptor that was used to list the directory
             name = str(path.readlink())
             if name.startswith("socket:["):
                 found.append(int(name[8:-1]))

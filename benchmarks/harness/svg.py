@@ -13,7 +13,7 @@ from benchmarks.harness.core import Plot
 WIDTH, HEIGHT = 760, 400
 LEFT, RIGHT, TOP, BOTTOM = 70, 20, 76, 54
 COLOURS = (("#2563c9", "#7db2ff"), ("#c2620b", "#ffb266"), ("#1d8348", "#7ddc9f"), ("#8e3ea8", "#dca0f0"))
-"""Of each series, on white and on black."""
+"""The colour of each series on a light and on a dark page."""
 
 STYLE = (
     "text{font:12px system-ui,sans-serif;fill:#1f2328}.title{font-size:15px;font-weight:600}.value{font-size:10px}"
@@ -22,7 +22,7 @@ STYLE = (
 
 
 def write(plots: Iterable[Plot], folder: Path) -> list[Path]:
-    """A file for each."""
+    """Write one file for each plot, and return the paths."""
     folder.mkdir(parents=True, exist_ok=True)
     written = []
     for plot in plots:
@@ -33,7 +33,7 @@ def write(plots: Iterable[Plot], folder: Path) -> list[Path]:
 
 
 def draw(plot: Plot) -> str:
-    """The whole document."""
+    """Return the SVG document for a plot."""
     highest = max(value for values in plot.series.values() for value in values)
     step = _step(highest)
     top = step * math.ceil(highest / step)
@@ -103,7 +103,7 @@ def _y(value: float, top: float) -> float:
 
 
 def _step(highest: float) -> float:
-    """A round number that makes about five lines."""
+    """Return a round step that gives about five grid lines."""
     assert highest > 0
     power = 10.0 ** math.floor(math.log10(highest / 4))
     return next(times * power for times in (1, 2, 2.5, 5, 10) if highest / (times * power) <= 5)

@@ -14,7 +14,7 @@ SUBJECT = "dthreading"
 
 @dataclass(frozen=True, slots=True)
 class AgainstPeer:
-    """One demand: `key` in `cell` of ours and of the peer's, and how many times better ours must be."""
+    """A target relative to another service: how many times better our value of `key` in `cell` must be."""
 
     what: str
     peer: str
@@ -45,7 +45,7 @@ PEERS = (
 
 
 def against_peers(results: dict[str, Any]) -> list[Figure]:
-    """A figure for each of `PEERS`: how many times better ours is. Without one of the two there is none (NaN)."""
+    """Return how many times better we are for each of `PEERS`, or NaN if either value is missing."""
     found = []
     for each in PEERS:
         ours, theirs = (_value(results, system, each) for system in (SUBJECT, each.peer))
@@ -66,7 +66,7 @@ def _value(results: dict[str, Any], system: str, wanted: AgainstPeer) -> float |
 
 
 def table(goals: list[Figure]) -> Table:
-    """A row for each: what was measured, beside what, and whether that is what was promised."""
+    """Tabulate each target with its measurement, its baseline, and whether it was met."""
     rows = []
     for figure in goals:
         unknown = math.isnan(figure.value)

@@ -23,11 +23,11 @@ import dthreading.queue
 now = time.monotonic
 NOBODY = 0
 FEW = 2
-"""Whose times are asked for goes on until there are more than that, however short the window."""
+"""A client that reports latencies continues until it has more samples than this, however short the window."""
 
 
 class Page:
-    """One number that all client processes of this machine see: who was last inside, whose turn it is."""
+    """An integer shared by all client processes of this machine, such as the last holder or whose turn it is."""
 
     def __init__(self, path: str) -> None:
         with open(path, "r+b") as file:  # noqa: PTH123 - a script that starts often
@@ -41,7 +41,7 @@ class Page:
 
 
 class Pairs:
-    """Acquire and release, of a lock of one's own or of a semaphore of all; with `warm` the times of each pair."""
+    """Acquires and releases its own lock or a shared semaphore. With `times`, it reports each pair's latency."""
 
     def __init__(self, name: str, permits: int = 0, times: bool = False, **_: Any) -> None:
         self._object = dthreading.Semaphore(permits, name=name) if permits else dthreading.Lock(name=name)
@@ -65,7 +65,7 @@ class Pairs:
 
 
 class Bystander:
-    """Knows a lock, and never takes it."""
+    """Attaches to a lock but never acquires it."""
 
     def __init__(self, name: str, **_: Any) -> None:
         self._lock = dthreading.Lock(name=name)
@@ -76,7 +76,7 @@ class Bystander:
 
 
 class Shared:
-    """All on one lock. Counts true hand-offs, and dies when somebody else is inside."""
+    """Contends for a lock that all clients share. Counts hand-offs, and fails if mutual exclusion is violated."""
 
     def __init__(self, name: str, page: str, index: int, **_: Any) -> None:
         self._lock = dthreading.Lock(name=name)
@@ -92,7 +92,7 @@ class Shared:
             page.put(-me)
             at = now()
             if last < NOBODY or page.get() != -me:
-                raise AssertionError("two are inside")
+                raise AssertionError("two clients hold the lock")
             page.put(me)
             release()
             if at > until:
@@ -103,7 +103,7 @@ class Shared:
 
 
 class PingPong:
-    """Two on one condition: whose turn it is passes it to the other one."""
+    """One of two clients that pass a turn back and forth through a condition."""
 
     OVER = 2
 
@@ -129,7 +129,7 @@ class PingPong:
 
 
 class Meeting:
-    """A barrier of all. The first one says which cycle is the last before it comes to it, so all end together."""
+    """Waits at a barrier of all clients. The first client announces the last cycle, so that all stop together."""
 
     def __init__(self, name: str, page: str, index: int, parties: int, **_: Any) -> None:
         self._barrier = dthreading.Barrier(parties, name=name)
@@ -153,7 +153,7 @@ LAST = b""
 
 
 class Producer:
-    """Puts as fast as a queue of a hundred places takes it, then as many last items as it has consumers."""
+    """Puts items on a queue of size 100 as fast as possible, then one sentinel for each of its consumers."""
 
     def __init__(self, name: str, lasts: int = 1, **_: Any) -> None:
         self._queue = dthreading.queue.Queue(100, name=name)
@@ -168,7 +168,7 @@ class Producer:
 
 
 class Consumer:
-    """Gets until it gets a last item. `reports`: and says of each that it is dealt with."""
+    """Gets items until it receives a sentinel. With `reports`, it calls `task_done` for each."""
 
     def __init__(self, name: str, reports: bool = False, **_: Any) -> None:
         self._queue = dthreading.queue.Queue(100, name=name)
@@ -189,7 +189,7 @@ ROLES: dict[str, Any] = {
 
 
 class Threads:
-    """The threads of the process: made ready by one word, let go by the next."""
+    """The threads of this process: `prepare` creates their roles, and `run` runs them."""
 
     def __init__(self) -> None:
         self._roles: list[Any] = []
@@ -216,7 +216,7 @@ class Threads:
 
 
 def main() -> None:
-    """Obey until there is nobody left who says anything."""
+    """Execute commands from standard input until it is closed."""
     threads = Threads()
     for line in sys.stdin:
         what, *arguments = json.loads(line)

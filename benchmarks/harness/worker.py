@@ -18,10 +18,10 @@ from tests.cluster import ROOT, Cluster
 
 
 class Worker:
-    """The benchmark's end. `ask` waits for the answer; `start` and `answer` part the two, so that many work at once."""
+    """The benchmark's handle. `ask` waits for the answer; `start` and `answer` let several workers run at once."""
 
     command: tuple[str, ...] = ("benchmarks.harness.worker",)
-    """The module that is run, and its arguments."""
+    """The module to run, and its arguments."""
 
     def __init__(self, cluster: Cluster, **environment: str) -> None:
         self.process = subprocess.Popen(
@@ -53,7 +53,7 @@ class Worker:
         assert self.process.stdout is not None
         line = self.process.stdout.readline()
         if not line:
-            raise RuntimeError(f"a client process ended with code {self.process.wait()}")
+            raise RuntimeError(f"a client process exited with code {self.process.wait()}")
         return json.loads(line)
 
     @property
@@ -67,7 +67,7 @@ class Worker:
 
 
 class Client:
-    """The process's end: each method is a word."""
+    """The worker process's side: each method is a command."""
 
     def __init__(self) -> None:
         import dthreading  # noqa: PLC0415 - the parent has no business with a group
@@ -76,7 +76,7 @@ class Client:
         self._locks: list[Any] = []
 
     def locks(self, *names: str) -> int:
-        """From here on pairs are made on these, in turn."""
+        """Create the locks that later pairs use in rotation."""
         self._locks = [self._dthreading.Lock(name=name) for name in names]
         for lock in self._locks:
             with lock:
@@ -84,7 +84,7 @@ class Client:
         return len(self._locks)
 
     def pairs(self, count: int) -> float:
-        """So many pairs; the seconds they took."""
+        """Make `count` pairs, and return the seconds they took."""
         locks = self._locks
         size = len(locks)
         began = time.perf_counter()
@@ -95,7 +95,7 @@ class Client:
         return time.perf_counter() - began
 
     def latencies(self, count: int) -> list[float]:
-        """The seconds that each of so many pairs took."""
+        """Make `count` pairs, and return the seconds that each took."""
         lock = self._locks[0]
         now = time.perf_counter
         marks = [now()]
@@ -106,7 +106,7 @@ class Client:
         return [after - before for before, after in itertools.pairwise(marks)]
 
     def lasting(self, seconds: float) -> dict[str, float]:
-        """Pairs for so long: how many, and the longest gap between the ends of two."""
+        """Make pairs for `seconds`, and return their number and the longest time between two of them."""
         lock = self._locks[0]
         now = time.perf_counter
         began = last = now()
@@ -122,7 +122,7 @@ class Client:
 
 
 def obey(client: Client) -> None:
-    """Until there is nobody left who says anything."""
+    """Execute commands from standard input until it is closed."""
     for line in sys.stdin:
         what, *arguments = json.loads(line)
         print(json.dumps(getattr(client, what)(*arguments)), flush=True)

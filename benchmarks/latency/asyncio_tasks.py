@@ -37,7 +37,7 @@ print(theirs, time.thread_time() - began)
 
 
 def run(options: Options) -> Section:
-    """What a pair of acquire and release costs a task, as a multiple of what it costs a thread."""
+    """Measure the cost of an acquire/release pair in a task, as a multiple of its cost in a thread."""
     section = Section("asyncio")
     runs = options.pick(9, 3)
     with group(memory=False) as cluster, mock.patch.dict(os.environ, cluster.client_environment()):
@@ -71,15 +71,15 @@ def run(options: Options) -> Section:
 
 
 def imports(count: int) -> list[list[bytes]]:
-    """The seconds of both in so many programs, whose modules were compiled before, as by an installation."""
+    """Time both imports in `count` new processes, with precompiled modules as in an installation."""
     with tempfile.TemporaryDirectory() as compiled:
         environment = {**os.environ, "PYTHONPYCACHEPREFIX": compiled, "PYTHONDONTWRITEBYTECODE": ""}
         runs = [subprocess.check_output([sys.executable, "-c", IMPORTS], env=environment) for _ in range(count + 1)]
-    return [run.split() for run in runs[1:]]  # the first one has compiled them
+    return [run.split() for run in runs[1:]]  # the first run compiles the modules
 
 
 def tasks(count: int, pairs: int, clock: Callable[[], float]) -> float:
-    """How long so many tasks take for so many pairs each, with locks that have been used before."""
+    """Time `count` tasks that make `pairs` pairs each, on locks that have been used before."""
 
     async def work(lock: asyncio.Lock, pairs: int) -> None:
         for _ in range(pairs):
@@ -90,7 +90,7 @@ def tasks(count: int, pairs: int, clock: Callable[[], float]) -> float:
 
 
 def pooled(count: int, pairs: int, clock: Callable[[], float]) -> float:
-    """The same of tasks that hand each call of a blocking lock to the loop's pool of threads."""
+    """Like `tasks`, but each call goes to a blocking lock through the loop's thread pool."""
 
     async def work(lock: dthreading.Lock, pairs: int) -> None:
         for _ in range(pairs):
@@ -115,7 +115,7 @@ async def _timed(
 
 
 def threads(count: int, pairs: int, clock: Callable[[], float]) -> float:
-    """The same of threads."""
+    """Like `tasks`, but with threads."""
     began: list[float] = []
     ready = threading.Barrier(count, lambda: began.append(clock()))
 

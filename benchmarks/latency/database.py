@@ -54,7 +54,7 @@ def _failover_s(servers: Servers) -> float:
     with Worker(servers) as worker:
         worker.ask("locks", "one")
         worker.ask("pairs", 1)
-        time.sleep(2)  # a server that has just come gives the leader time to connect again
+        time.sleep(2)  # a restarted server gives the leader time to reconnect
         leader = servers.leader()
         began_s = time.monotonic()
         servers.kill(leader)

@@ -15,7 +15,7 @@ GAP_S_MAX = 2.0
 GAP_S_MEDIAN_MAX = 0.9
 BEFORE_S = 0.5
 LOOP_S = 3.0
-"""Longer than the gap may be: a worse one is seen in full, since the loop ends with a whole pair."""
+"""Longer than the allowed gap. A worse gap is still measured in full, since the loop finishes its last pair."""
 
 
 def run(options: Options) -> Section:

@@ -21,7 +21,7 @@ MAKING = {
     "a function": "def make(): return Lock(name='orders')\nfor _ in turns: made.append(make())",
     "a constructor": "class Shop:\n def __init__(self): made.append(Lock(name='orders'))\nfor _ in turns: Shop()",
 }
-"""By place, what makes a named lock in each turn."""
+"""Code that creates a named lock in each iteration, for each kind of call site."""
 
 
 class Program(Worker):
@@ -60,7 +60,7 @@ def run(options: Options) -> Section:
 
 
 def _turn(first: Program, second: Program, name: str, seconds: float) -> dict[str, float]:
-    """Seconds of each, in the order of the table."""
+    """Run one round, and return the seconds of each measurement in the order of the table."""
     found = {"alone": first.ask("pairs", f"{name} a", 1, seconds), "four": first.ask("pairs", f"{name} b", 4, seconds)}
     for what, threads, kind in (("permit", 1, "Semaphore"), ("permits", 4, "Semaphore"), ("anew", 1, "anew")):
         found[what] = first.ask("pairs", f"{name} {what}", threads, seconds, kind)
@@ -75,7 +75,7 @@ def _turn(first: Program, second: Program, name: str, seconds: float) -> dict[st
 
 
 class Client:
-    """The process's end: each method is a word."""
+    """The worker process's side: each method is a command."""
 
     def __init__(self) -> None:
         import dthreading  # noqa: PLC0415 - the parent has no business with a group
@@ -89,7 +89,7 @@ class Client:
         return self._locks.setdefault(name, self._dthreading.Lock(name=name))
 
     def spin(self, name: str, threads: int = 1, kind: str = "Lock") -> None:
-        """Threads make pairs from here on. Returns when they have made so many that it is kept, if it can be."""
+        """Start threads that make pairs, and return once they have made enough for the lock to be kept."""
         lock = self._dthreading.Semaphore(2, name=name) if kind == "Semaphore" else self._lock(name)
         self._counts = [0]
 
@@ -116,7 +116,7 @@ class Client:
             thread.join()
 
     def pairs(self, name: str, threads: int, seconds: float, kind: str = "Lock") -> float:
-        """Seconds a pair."""
+        """Return the seconds per pair."""
         self.spin(name, threads, kind)
         began, before = time.perf_counter(), self._counts[0]
         time.sleep(seconds)
@@ -125,7 +125,7 @@ class Client:
         return took / max(pairs, 1)
 
     def make(self, place: str) -> float:
-        """Seconds of the processor for one, with its loop."""
+        """Return the CPU seconds to create one lock, including the loop's overhead."""
         code, turns, times = compile(MAKING[place], __file__, "exec"), range(500), []
         for _ in range(21):
             module = {"__name__": "shop", "Lock": self._dthreading.Lock, "turns": turns, "made": []}
@@ -135,13 +135,13 @@ class Client:
         return statistics.median(times)
 
     def first(self, name: str) -> float:
-        """Seconds of the first acquire."""
+        """Return the seconds that the first acquire takes."""
         lock, began = self._lock(name), time.perf_counter()
         with lock:
             return time.perf_counter() - began
 
     def other(self, name: str) -> float:
-        """Seconds of `Event.set`, with a lock around it that is kept."""
+        """Return the seconds that `Event.set` takes while a kept lock is held."""
         event, times = self._dthreading.Event(name=f"{name} event"), []
         for _ in range(2 * OTHER_CALLS):
             with self._lock(name):

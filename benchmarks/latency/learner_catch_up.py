@@ -19,12 +19,12 @@ from tests.cluster import Cluster, Node
 OBJECTS = 100_000
 HOLDERS = 8
 AT_ONCE = 50
-"""Calls on their way at one time, of each session that holds."""
+"""The number of concurrent calls of each session that acquires the locks."""
 WORKERS = 4
 WINDOW_S = 0.25
 CALM_S = 4.0
 VOTER_S_MAX = 10.0
-"""Seconds. A process takes half a second to start."""
+"""This includes half a second for the process to start."""
 PACE_MIN = 0.5
 
 
@@ -69,14 +69,14 @@ def run(options: Options) -> Section:
 
 
 def _comes(cluster: Cluster) -> list[Any]:
-    """One newcomer, from its start until it votes."""
+    """Add one learner, and measure the time from its start until it votes."""
     node = cluster.add_learner()
     began = time.monotonic()
     node.start(wait=False)
     cluster.until(lambda: node.ask("status"))
     listening_s = time.monotonic() - began
     about = node.ask("status")
-    # As `dthreading members add` would, so that it waits for no partner that would make the group odd.
+    # Add it explicitly, as `dthreading members add` does, so that it does not wait for a second learner.
     cluster.leader().ask("members.add", about["address"], about["incarnation"])
     node.wait_ready()
     took_s = time.monotonic() - began
@@ -85,12 +85,12 @@ def _comes(cluster: Cluster) -> list[Any]:
 
 
 def _progress(node: Node) -> list[str]:
-    """What its log says of how far it is."""
+    """Return the lines of its log that report its progress."""
     return re.findall(r".*(?:fetching|not a member yet|is a member).*", node.log_text())
 
 
 class _Holding:
-    """One session acquires many locks, a few at a time, and keeps them."""
+    """A session that acquires many locks, a few at a time, and holds them."""
 
     def __init__(self, crowd: Crowd, member: Member, names: list[str]) -> None:
         self._member = member
@@ -108,7 +108,7 @@ class _Holding:
 
 
 class _Pairs:
-    """While it is entered all workers make pairs; then it says how many, and how long the longest took."""
+    """A context in which all workers make pairs. Afterwards it has their rate and the longest pair."""
 
     def __init__(self, workers: list[Worker]) -> None:
         self._workers = workers

@@ -16,7 +16,7 @@ from benchmarks.harness.cpu_placement import Placement
 
 DURABLE_MAX, MEMORY_MAX = 2.5, 6.0
 COMMANDS = 2
-"""In a pair."""
+"""The number of commands in a pair."""
 
 
 def run(options: Options) -> Section:

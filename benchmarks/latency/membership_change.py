@@ -15,7 +15,7 @@ from tests.system.busy_clients import Busy
 
 CLIENTS = 8
 STALL_S_MAX = 2.0
-"""What is demanded of a machine that has a core for it."""
+"""The target on a machine with a core to spare."""
 
 
 def run(options: Options) -> Section:
@@ -51,7 +51,7 @@ def run(options: Options) -> Section:
 
 
 class _Steps:
-    """What is done to the group, and what the clients notice of it."""
+    """Runs membership changes and records their effect on the clients."""
 
     def __init__(self, cluster: Cluster, busy: Busy, rows: list[list[Any]]) -> None:
         self._cluster = cluster
@@ -59,12 +59,12 @@ class _Steps:
         self._rows = rows
 
     def take(self, what: str, step: Callable[[], object]) -> None:
-        """One step; a row says what came of it."""
+        """Run one step and record a row for it."""
         self._busy.longest()
         before = sum(map(sum, self._busy.counts()))
         began = time.monotonic()
         step()
-        self._busy.go_on(1)  # so that a stall which lasts at the step's end is seen to its own end
+        self._busy.go_on(1)  # so that a stall in progress at the end of the step is measured in full
         took = time.monotonic() - began
         done = sum(map(sum, self._busy.counts())) - before
         self._rows.append([what, took, self._busy.longest(), done / took])

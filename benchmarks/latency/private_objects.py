@@ -19,7 +19,7 @@ import dthreading.queue
 from benchmarks.harness.core import Options, Section
 
 MAKING = 2000 / 78
-"""Where threading.Lock() takes its 78 ns, ours is to take 2 us at most."""
+"""The target is 2 us on a machine where threading.Lock() takes 78 ns."""
 
 LOCKS = 10_000
 FORK = f"""
@@ -40,7 +40,7 @@ print(took - (time.thread_time() - began))
 
 
 def run(options: Options) -> Section:
-    """What each costs, as a multiple of what it costs in `threading` and `queue`."""
+    """Measure each cost as a multiple of the same cost in `threading` and `queue`."""
     section = Section("Private objects")
     runs = 9 if options.quick else 31
     for what, ours, theirs, most in (
@@ -68,7 +68,7 @@ def ns_each(turns: int, began: float) -> float:
 
 
 def entered(lock: Any, turns: int = 20_000) -> Callable[[], float]:
-    """Times `with lock: pass`."""
+    """Return a function that times `with lock: pass`."""
 
     def once() -> float:
         began = time.thread_time()
@@ -81,7 +81,7 @@ def entered(lock: Any, turns: int = 20_000) -> Callable[[], float]:
 
 
 def called(function: Callable[[], object], turns: int = 50_000) -> Callable[[], float]:
-    """Times a call."""
+    """Return a function that times a call."""
 
     def once() -> float:
         began = time.thread_time()
@@ -93,7 +93,7 @@ def called(function: Callable[[], object], turns: int = 50_000) -> Callable[[], 
 
 
 def passed(line: Any, turns: int = 5_000) -> Callable[[], float]:
-    """Times an item on its way through a queue."""
+    """Return a function that times a put and a get."""
 
     def once() -> float:
         put, get = line.put, line.get
@@ -107,7 +107,7 @@ def passed(line: Any, turns: int = 5_000) -> Callable[[], float]:
 
 
 def made(make: Callable[[], object], count: int = LOCKS) -> Callable[[], float]:
-    """Times a constructor; without the garbage collector, as `timeit` does, since its time depends on all objects."""
+    """Return a function that times a constructor. Like `timeit`, it disables the garbage collector."""
 
     def once() -> float:
         gc.disable()

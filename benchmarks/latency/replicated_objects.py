@@ -76,19 +76,19 @@ IN_MEMORY_AT_MOST: Final = {"a lone call": 1.8}
 
 
 class Side:
-    """A group on the code of a tree, and a program of the same."""
+    """A group and a client program, both running the code of one tree."""
 
     def __init__(self, cluster: Cluster, program: subprocess.Popen[str]) -> None:
         self.cluster, self.program = cluster, program
 
     def seconds(self, expression: str) -> float:
-        """What the program finds."""
+        """Evaluate a timing expression in the program."""
         assert self.program.stdout is not None
         print(expression, file=self.program.stdin, flush=True)
         return float(self.program.stdout.readline())
 
     def restart(self) -> float:
-        """From the start of all replicas to the first answer."""
+        """Return the time from a restart of all replicas to the first answer."""
         self.cluster.kill()
         start = time.perf_counter()
         for node in self.cluster.nodes:
@@ -113,7 +113,7 @@ def side(tree: Path, file: Path, size: int, *, memory: bool) -> Iterator[Side]:
 
 
 def in_turns(sides: list[Side], measure: Callable[[Side], float], rounds: int) -> list[float]:
-    """The medians of both in microseconds, and that of their ratios."""
+    """Measure both sides alternately. Return their medians in microseconds, and the median ratio."""
     found = []
     for number in range(rounds):
         one = {at: measure(sides[at]) * 1e6 for at in ((0, 1), (1, 0))[number % 2]}

@@ -78,8 +78,10 @@ def run(options: Options) -> Section:
 
 
 def _firsts(cluster: Cluster, count: int) -> list[list[float]]:
-    """As in a program whose modules were compiled when they were installed, and with nothing loaded by `site`: an
-    environment for development brings half of the standard library.
+    """Time the import, the creation and the first acquire in `count` new processes.
+
+    The modules are precompiled, as in an installation, and `site` is disabled, because a development environment
+    preloads half the standard library.
     """
     assert msgpack.__file__ is not None
     places = os.pathsep.join(map(str, (ROOT, Path(msgpack.__file__).parent.parent)))
@@ -91,11 +93,11 @@ def _firsts(cluster: Cluster, count: int) -> list[list[float]]:
             subprocess.run(command, env=environment, check=True, capture_output=True, text=True)
             for _ in range(count + 1)
         ]
-    return [[float(word) for word in done.stdout.split()] for done in runs[1:]]  # the first one has compiled them
+    return [[float(word) for word in done.stdout.split()] for done in runs[1:]]  # the first run compiles the modules
 
 
 def _deaths(cluster: Cluster, count: int) -> list[float]:
-    """In seconds. The next holder is the next to be killed."""
+    """Kill `count` holders in succession, and return the seconds until the waiter had the lock each time."""
     asking = Group(cluster, "deaths")
     spans = []
     with tempfile.TemporaryDirectory() as folder, Programs(asking.environment(), Path(folder)) as start:

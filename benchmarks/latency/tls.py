@@ -18,7 +18,7 @@ from tests.replicas.daemon.certificate_authority import Authority
 
 RATIO_MAX = 1.2
 PAIRS = 40
-"""In a round."""
+"""The number of pairs in a round."""
 
 
 def run(options: Options) -> Section:

@@ -20,7 +20,7 @@ from tests.system.machines.group import OperatedGroup
 
 ONE_WAY_S = 0.010
 BESIDE_MAX, AWAY_MAX = 2.3, 4.3
-"""Round trips of a pair: two calls, each decided by the leader and one follower; and two more to reach the leader."""
+"""The round trips of a pair: one between leader and follower for each call, and two more for a remote client."""
 DEATH_MAX_S = 2.0
 
 ANSWER = """
@@ -86,7 +86,7 @@ def run(options: Options) -> Section:
 
 
 class _Echo:
-    """Words from one host to another and back."""
+    """Echoes messages between two hosts."""
 
     def __init__(self, asker: Machine, answerer: Machine) -> None:
         self._answering = answerer.start("python", "-c", ANSWER)
@@ -101,7 +101,7 @@ class _Echo:
         self._answering.close()
 
     def times(self, count: int) -> list[float]:
-        """What each of so many took."""
+        """Return the seconds that each of `count` round trips took."""
         self._asking.send(str(count))
         return [float(word) for word in self._asking.wait_for("").split()]
 

@@ -22,10 +22,10 @@ from benchmarks.harness.worker import Worker
 
 HOGS = 2
 SHARE_MIN = 0.5
-"""Of the pairs without them."""
+"""The minimum rate, as a fraction of the rate without contention."""
 GAP_S_MAX = 2.0
 LOOP_S = 3.0
-"""Longer than the gap may be: a worse one is seen in full, since the loop ends with a whole pair."""
+"""Longer than the allowed gap. A worse gap is still measured in full, since the loop finishes its last pair."""
 ROUND_S = 1.0
 MINUTES = 1.0
 
@@ -37,7 +37,7 @@ while True:
 
 
 class Hogs:
-    """Processes that do nothing but run; stopped at first."""
+    """CPU-bound processes, initially stopped."""
 
     def __init__(self, count: int) -> None:
         self.processes = [
@@ -118,7 +118,7 @@ def run(options: Options) -> Section:
 
 
 def _in_turns(worker: Worker, hogs: Hogs, rounds: int) -> tuple[list[float], list[float], float, float]:
-    """ABBA: the rates alone and beside hogs; how long these ran, and the longest pair meanwhile."""
+    """Measure alternately. Return the rates without and with contention, its duration, and the longest pair in it."""
     rates: tuple[list[float], list[float]] = ([], [])
     seconds = longest = 0.0
     for number in range(rounds):
@@ -133,16 +133,16 @@ def _in_turns(worker: Worker, hogs: Hogs, rounds: int) -> tuple[list[float], lis
 
 
 def highest_ballot(cluster: Cluster) -> int:
-    """The round of the highest ballot that any replica knows: it grows with each candidacy."""
+    """Return the round of the highest ballot that any replica knows, which grows with each election attempt."""
     return max(int(node.ask("status", timeout_s=30.0)["ballot"][0]) for node in cluster.nodes if node.running)
 
 
 def _gap(cluster: Cluster, worker: Worker, hogs: Hogs | None) -> float:
-    """What a client's loop sees of the leader's death."""
+    """Kill the leader, and return the longest stall of a client's loop."""
     leader = cluster.leader()
     with hogs.running() if hogs else contextlib.nullcontext():
         worker.start("lasting", LOOP_S)
-        time.sleep(LOOP_S / 6)  # in the middle of it
+        time.sleep(LOOP_S / 6)  # kill it while the loop runs
         leader.kill()
         longest: float = worker.answer()["longest"]
     leader.start()

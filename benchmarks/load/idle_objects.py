@@ -34,7 +34,7 @@ from dthreading.wire.messages import Lifetime
 RATIO_MAX = 1.05
 KEPT_BYTES_MAX = 1000
 GONE_BYTES_MAX = 100
-"""Of an object that is not there any more: what so many of them may leave by chance, two megabytes."""
+"""The memory that a dropped object may appear to leave: two megabytes of noise over all of them."""
 GLANCES = 20_000
 PAIRS = 30
 AT_ONCE = 1000
@@ -42,13 +42,13 @@ AT_ONCE = 1000
 
 @dataclass(slots=True)
 class Probe:
-    """Rounds of pairs, and how long each pair took."""
+    """Runs rounds of pairs and records the latency of each pair."""
 
     worker: Worker
     times: list[float] = field(default_factory=list)
 
     def round(self) -> float:
-        """One round: its median."""
+        """Run one round and return its median."""
         latencies = self.worker.ask("latencies", PAIRS)
         self.times += latencies
         return percentile(latencies, 0.5)
@@ -92,7 +92,7 @@ def run(options: Options) -> Section:
         events = [_event(number) for number in range(count)]
         grown("event that is set", count, KEPT_BYTES_MAX, lambda: _call(crowd, member, events, "set", CHANGE))
         glances, there = options.pick(GLANCES, GLANCES // 10), large.leader().ask("status")["objects"]
-        _glance(crowd, member, glances)  # the room for the entries of all that; what is left of objects comes again
+        _glance(crowd, member, glances)  # warm up the log's memory; only a leak would grow again
         grown("lock that was made and let go of", glances, GONE_BYTES_MAX, lambda: _glance(crowd, member, glances))
         section.add("objects left of those", large.leader().ask("status")["objects"] - there, "", 0)
         compare(f"1 object, {count} idle ones besides", None if options.quick else RATIO_MAX)
@@ -117,7 +117,7 @@ def _grown(
     *,
     held: bool,
 ) -> None:
-    """The memory that `add` takes for each of so many; held to it where the entries of the log have their room."""
+    """Report the memory that `add` uses per object. The bound applies only if the log's memory was warmed up."""
     before = _memory(cluster)
     add()
     pump(crowd, busy, 2 * STREAMS)
@@ -141,7 +141,7 @@ def _call(crowd: Crowd, member: Member, targets: list[Target], operation: str, p
 
 
 def _glance(crowd: Crowd, member: Member, count: int) -> None:
-    """Makes, looks at and lets go of so many locks."""
+    """Create, query and drop `count` locks."""
     for first in range(0, count, AT_ONCE):
         part = [lock(f"glanced at {number}") for number in range(first, first + AT_ONCE)]
         _call(crowd, member, part, "locked", READ)

@@ -48,7 +48,7 @@ def run(options: Options) -> Section:
 
 
 def _measure(cluster: Cluster, crowd: Crowd, streams: list[Stream], options: Options) -> list[float]:
-    """Medians over rounds: commands a second, CPU us and wake-ups of leader and follower for each."""
+    """Return the medians of commands per second, and of the leader's and a follower's CPU us and wake-ups."""
     leader = cluster.leader()
     pids = [pid_of(leader), pid_of(followers(cluster, leader)[0])]
     commands = options.pick(400, 100) * (1 if len(streams) == 1 else 10)

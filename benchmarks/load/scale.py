@@ -19,7 +19,7 @@ WAITERS_FEW, WAITERS_MANY = 10, 10_000
 RING_MEMBERS = 10
 RATIO_MAX = 1.2
 LEASE_MS = 10_000
-"""The default: each session sends a keepalive each 3.3 s, and that is part of what a thousand of them cost."""
+"""The default lease. Each session sends a keepalive every 3.3 s, which is part of the measured cost."""
 
 
 def run(options: Options) -> Section:
@@ -60,7 +60,7 @@ def run(options: Options) -> Section:
 
             def among_sessions() -> float:
                 many.start("pairs", pairs)
-                crowd.until(lambda: many.has_answered)  # and send the keepalives of all meanwhile
+                crowd.until(lambda: many.has_answered)  # keep sending all keepalives meanwhile
                 return float(many.answer())
 
             compare(f"pair: 1 session, {SESSIONS + 1} sessions", left, Side(large, among_sessions), pairs, RATIO_MAX)

@@ -17,14 +17,14 @@ from benchmarks.harness.worker import Worker
 from tests.cluster import Node
 
 SESSIONS, SESSIONS_QUICK = 99_000, 500
-"""The first is what SESSIONS_MAX leaves beside our own."""
+"""The first number is what SESSIONS_MAX allows besides the benchmark's own sessions."""
 LEASE_S, LEASE_QUICK_S = 120, 4
-"""The time of opening them, and of what is measured while they stay, with a busy machine's share."""
+"""Long enough to open the sessions and measure, even on a busy machine."""
 PAIRS = 40
 RATIO_MAX = 1.2
 GAP_S_MAX = 2.0
 STRETCH_S = 2.0
-"""So long a stretch of pairs is; after each somebody looks how many sessions are left."""
+"""The duration of a run of pairs, after which the remaining sessions are counted."""
 PATIENCE_S = 120.0
 
 
@@ -80,7 +80,7 @@ def _open(cluster: Cluster, count: int, lease_s: int) -> None:
 
 
 def _leader_dies(section: Section, cluster: Cluster, worker: Worker, count: int, lease_s: int) -> None:
-    """The gap of the takeover; then how long the end of all those leases takes, and what the client sees of it."""
+    """Measure the failover gap, then how long the mass expiry takes and how it affects the client."""
     leader = cluster.leader()
     worker.start("lasting", STRETCH_S)
     time.sleep(STRETCH_S / 4)
@@ -90,7 +90,7 @@ def _leader_dies(section: Section, cluster: Cluster, worker: Worker, count: int,
     longest, usual, ending_s = 0.0, 0.0, 0.0
     deadline = time.monotonic() + lease_s + PATIENCE_S
     while (left := _sessions(successor)) > count // 100:
-        assert time.monotonic() < deadline, f"{left} sessions are left long after their leases have ended"
+        assert time.monotonic() < deadline, f"{left} sessions remain long after their leases expired"
         found = worker.ask("lasting", STRETCH_S)
         if left == _sessions(successor):
             usual = max(usual, found["longest"])

@@ -22,32 +22,34 @@ from benchmarks.harness.worker import Worker
 
 CLIENTS = 4
 PAIRS = 20
-"""Of each client between two looks at the clock."""
+"""The number of pairs of each client between two checks of the clock."""
 
 SAMPLES = 30
 ROWS = 10
 GROWTH_MAX = 1.2
 CPU_GROWTH_MAX = 1.3
-"""A machine that becomes busier while we look makes each command dearer: its caches are shared, and who waits longer is
-woken by another thread. From a load of 5 to one of 25 it was 1.23."""
+"""Commands cost more CPU when the machine gets busier, through shared caches and extra wake-ups.
+
+Going from a load of 5 to 25 gave a factor of 1.23.
+"""
 JUDGED_MINUTES = 5.0
-"""A shorter run is not held to its latency and CPU: on a busy machine those of two halves of a minute differ."""
+"""Shorter runs have no latency or CPU targets, because those vary too much on a busy machine."""
 
 KILOBYTE = 1000
 
 
 @dataclass(slots=True)
 class Sample:
-    """What was seen between two looks."""
+    """The measurements of one sampling interval."""
 
     minute: float
     p50_us: float
     p99_us: float
     pairs: int
     cpu_us: dict[str, float] = field(default_factory=dict)
-    """Of one command, by process."""
+    """The CPU time per command of each process."""
     on_core_us: float = 0.0
-    """Of one command, of all these processes together: what they ran, and what they waited for a core to run on."""
+    """The time per command that all these processes spent running or waiting for a core."""
     resident: dict[str, int] = field(default_factory=dict)
 
 
@@ -126,7 +128,7 @@ def _watch(cluster: Cluster, workers: list[Worker], minutes: float) -> list[Samp
 
 
 def _core_s(pid: int) -> float:
-    """What it ran, and what it waited for a core while it was ready to."""
+    """Return the time that a process has spent running or waiting for a core."""
     tasks = [task / "schedstat" for task in Path(f"/proc/{pid}/task").iterdir()]
     return sum(sum(map(int, task.read_text().split()[:2])) for task in tasks) / 1e9
 
@@ -164,13 +166,13 @@ def judge(section: Section, samples: list[Sample], options: Options, *, held_to_
 
 
 def growth_of(values: list[float]) -> float:
-    """The median of the last third over that of the first one."""
+    """Return the median of the last third divided by that of the first third."""
     third = len(values) // 3
     return statistics.median(values[-third:]) / statistics.median(values[:third])
 
 
 def slope_of(times: list[float], values: list[float]) -> float:
-    """Of the straight line that fits best: how much more there is a unit of time."""
+    """Return the slope of the least-squares line."""
     return statistics.linear_regression(times, values).slope
 
 

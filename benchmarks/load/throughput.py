@@ -19,7 +19,7 @@ PARTIES = 8
 HAND_OFFS_MIN = 0.7
 FAIRNESS_MAX = 1.05
 TURNS = 60
-"""For each client, if the machine manages so many: a window's ends give one turn more to some, which is no favour."""
+"""The acquisitions wanted per client, so that one extra at the edge of the window does not look unfair."""
 
 
 def own(fleet: Fleet, clients: int) -> Tasks:
@@ -48,7 +48,7 @@ def meeting(fleet: Fleet, clients: int) -> Tasks:
 
 
 def queue(fleet: Fleet, each: int) -> Tasks:
-    """So many processes that put, and as many that get."""
+    """Return tasks for `each` producer processes and as many consumer processes."""
     name = fleet.name("queue")
     return [[(role, {"name": name})] for role in ("Producer", "Consumer") for _ in range(each)]
 
@@ -70,7 +70,7 @@ CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int, Callable[[Found], flo
     "queue 1x1, items/s": (queue, 1, _rate),
     "queue 4x4, items/s": (queue, 4, _rate),
 }
-"""What is measured: how the tasks are made, of how many, and what of it is the rate."""
+"""For each measurement: the function that makes its tasks, the number of clients, and how to get its rate."""
 
 
 def run(options: Options) -> Section:
@@ -99,7 +99,7 @@ def _mode(section: Section, mode: str, options: Options) -> dict[str, float]:
             is_fairness = tasks is shared and count == max(SHARED)
             span_s = seconds
             if is_fairness and not options.seconds:
-                # What eight clients managed a moment ago is what more of them do.
+                # Estimate the rate from the previous measurement, with eight clients.
                 span_s = min(options.pick(12, 3), max(seconds, TURNS * count / max(1.0, hand_offs)))
             found = fleet.run(tasks(fleet, count), span_s)
             rates[what] = rate(found)
@@ -125,7 +125,7 @@ def _mode(section: Section, mode: str, options: Options) -> dict[str, float]:
 
 
 def _hand_offs(section: Section, fleet: Fleet, options: Options) -> None:
-    """Eight clients on one lock, pinned as the floors are, and in turns with them."""
+    """Measure eight clients on one lock, alternating with the baselines and pinned like them."""
     placement = Placement.DIFF if Placement.DIFF in cpu_placement.possible() else Placement.SAME
     rates = []
     with Relay(1) as round_trip, Relay(2) as chain:

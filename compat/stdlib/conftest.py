@@ -17,8 +17,10 @@ if TYPE_CHECKING:
     from collections.abc import Iterator
 
 CALLS_SECONDS_MAX = 600
-"""For the one test that makes some 20 000 calls one after the other: 20 s where nothing else runs, and more than the
-usual limit on a machine that is shared by many."""
+"""The timeout for the one test that makes about 20 000 sequential calls.
+
+It takes 20 s on an idle machine, and exceeds the usual limit on a busy one.
+"""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -30,7 +32,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Builds by conda-forge have `test.support`, and none of the tests."""
+    """conda-forge's builds have `test.support`, but none of the tests."""
     lender = config.getoption("--borrow-suites")
     if lender and importlib.util.find_spec("test") and not importlib.util.find_spec("test.lock_tests"):
         import test
@@ -76,7 +78,7 @@ def _group(request: pytest.FixtureRequest) -> Iterator[None]:
 
 @pytest.fixture(autouse=True)
 def _shared_from_the_start(request: pytest.FixtureRequest) -> Iterator[None]:
-    """Private objects stay in this process. Those of suites that are `shared` are the group's."""
+    """Shares private objects from the start, for the suites that are marked `shared`."""
     from dthreading._client.proxies import proxy
 
     with mock.patch.dict(proxy.local_class_of, clear=getattr(request.cls, "shared", False)):
@@ -84,10 +86,10 @@ def _shared_from_the_start(request: pytest.FixtureRequest) -> Iterator[None]:
 
 
 def collect_all() -> None:
-    """Runs all finalizers: test_reentrancy leaves thousands of objects behind that put into its queue when they go.
+    """Runs all finalizers, since test_reentrancy leaves thousands of objects that put into its queue when collected.
 
-    `gc.collect()` does nothing while another thread collects, and that may be ours, amid those very objects.
-    A cycle that is made only now goes with the collection after that.
+    `gc.collect()` does nothing while another thread is collecting, which our service thread may be. A cycle that is
+    created now is freed only by the collection after that.
     """
 
     class Cycle:

@@ -38,12 +38,12 @@ def ledger(key: str) -> Callable[[C], C]:
 
 
 def unused() -> set[str]:
-    """Entries of the ledger for classes that do not exist."""
+    """Returns the ledger's entries for classes that do not exist."""
     return set(_LEDGER) - _used
 
 
 def _copy(test: Any) -> Any:
-    """A function of its own, since a mark is kept on the function, which other classes share."""
+    """Copies a function, since a mark is stored on the function, which other classes share."""
 
     @functools.wraps(test)
     def copied(self: Any) -> None:

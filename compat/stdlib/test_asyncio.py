@@ -37,23 +37,23 @@ SUITES = [
 IS_BORROWED = not SUITES[0].__file__.startswith(sysconfig.get_path("stdlib"))
 
 IN_REAL_TIME = frozenset({"test_notify", "test_notify_all", "test_acquire_fifo_order_2"})
-"""These count on a turn of the loop between a call and its answer. Their `sleep` waits for the group."""
+"""These tests assume one loop iteration between a call and its answer. Their `sleep` waits for the group."""
 
 WAIT_FOR_EVER = {
     "test_ambiguous_loops": "sets _loop, and a shared object is bound to none",
     "test_reset_barrier_while_tasks_draining": "resets while the barrier drains, which takes a shared one no time",
 }
-"""Those that would stand in the ledger, if they came to an end."""
+"""Tests that would be in the ledger if they terminated."""
 
 TURNS = 6
-"""More than those tests have calls that follow from each other."""
+"""More than the longest chain of dependent calls in those tests."""
 
 WAIT_S = 60
-"""For an answer. Nothing is judged by how long it took."""
+"""The timeout for an answer. No test depends on the time taken."""
 
 
 class Instant:
-    """The client, which returns once all that follows from a call has come to the loop."""
+    """A client whose calls return only once all their effects have reached the loop."""
 
     def __init__(self) -> None:
         self._client = runtime.client()
@@ -81,7 +81,7 @@ class Instant:
         loop = event_loops.running_loop()
         if loop is None:
             return
-        for _ in range(2):  # when the second is answered, whoever had an answer before the first has been told
+        for _ in range(2):  # when the second is answered, all answers that preceded the first have been delivered
             wake = threading.Lock()
             wake.acquire()
             call = self._client.launch(self._nothing, wake)
@@ -109,7 +109,7 @@ def _swapped(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) ->
                 event_loops, "runtime", SimpleNamespace(client=lambda: client, has_group=runtime.has_group)
             )
         monkeypatch.setattr(Shareable, "_proxy_choose_name", lambda made, *_: names.private_name(made._proxy_kind))
-    with mock.patch.object(asyncio.BaseEventLoop, "get_debug", return_value=False):  # or it tells of slow steps
+    with mock.patch.object(asyncio.BaseEventLoop, "get_debug", return_value=False):  # otherwise it logs slow callbacks
         yield
 
 

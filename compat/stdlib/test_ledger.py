@@ -11,5 +11,5 @@ from compat.stdlib.ledger import unused
 
 
 def test_no_entry_is_left_over() -> None:
-    """An entry for a class that is gone would hide nothing, and look as if it did."""
+    """An entry for a class that no longer exists would be misleading."""
     assert not unused()

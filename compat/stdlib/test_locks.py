@@ -10,7 +10,7 @@ from compat.stdlib.ledger import ledger
 
 lock_tests = pytest.importorskip("test.lock_tests", reason="this Python ships no test package")
 
-# What the suite itself takes from `threading` (a Lock for a Condition, for one), it takes from us: its import, swapped.
+# The suite's own uses of `threading`, such as a Lock for a Condition, are swapped too.
 lock_tests.threading = dthreading
 
 
@@ -46,7 +46,7 @@ class ConditionOverLockTests(lock_tests.ConditionTests):
     def condtype(lock: dthreading.Lock | None = None) -> dthreading.Condition:
         return dthreading.Condition(dthreading.Lock() if lock is None else lock)
 
-    test_acquire = None  # says that the default lock is an RLock
+    test_acquire = None  # it tests that the default lock is an RLock
 
 
 @ledger("lock_tests.SemaphoreTests")

@@ -44,7 +44,7 @@ def main() -> int:
 
 @contextlib.contextmanager
 def group(kind: str) -> Iterator[None]:
-    """The group, while it is needed. `none` runs the tests as they are, to compare."""
+    """Runs the group for the duration of the context. With `none`, the tests run unchanged for comparison."""
     if kind == "none":
         yield
         return
@@ -63,7 +63,7 @@ def group(kind: str) -> Iterator[None]:
 
 
 def leave_room() -> None:
-    """Our own `tests` must not be in the way of theirs: nothing of these sources is importable from here on."""
+    """Removes these sources from the import path, so that our `tests` does not shadow the package's."""
     root = str(Path(__file__).resolve().parents[2])
     sys.path[:] = [entry for entry in sys.path if entry not in {"", root}]
     for name in [name for name in sys.modules if name == "tests" or name.startswith("tests.")]:
@@ -71,7 +71,7 @@ def leave_room() -> None:
 
 
 def close() -> None:
-    """Ends the session, so that nothing of ours runs when the group stops."""
+    """Closes the session, so that no client thread is running when the group stops."""
     runtime = sys.modules.get("dthreading._client.calls.runtime")
     if runtime is not None:
         runtime.client().close()

@@ -28,7 +28,7 @@ SWAPS = {"threading": "dthreading", "queue": "dthreading.queue"}
 
 
 class Swap(ast.NodeTransformer):
-    """Rewrites the imports of one module; `count` says how many."""
+    """Rewrites the imports of one module, and counts them in `count`."""
 
     def __init__(self) -> None:
         self.count = 0
@@ -49,7 +49,7 @@ class Swap(ast.NodeTransformer):
 
 
 class SwappingLoader(importlib.machinery.SourceFileLoader):
-    """Loads a module from its source, always: a cached compilation would be of the unswapped one."""
+    """Always loads a module from its source, since cached bytecode would be unswapped."""
 
     def get_code(self, fullname: str) -> CodeType | None:
         path = self.get_filename(fullname)
@@ -68,7 +68,7 @@ class SwappingLoader(importlib.machinery.SourceFileLoader):
 
 
 swapped: list[str] = []
-"""Each module in which something was swapped, with the number of imports: an empty list means nothing was tested."""
+"""Each swapped module with its number of swapped imports. If this is empty, nothing was tested."""
 
 
 class SwappingFinder(importlib.abc.MetaPathFinder):
@@ -93,7 +93,7 @@ class SwappingFinder(importlib.abc.MetaPathFinder):
 
 
 def install(packages: Sequence[str]) -> None:
-    """From now on, modules of these packages are swapped when they are imported for the first time."""
+    """Swaps the imports in these packages' modules when they are first imported."""
     early = [
         name for name in sys.modules if any(name == package or name.startswith(f"{package}.") for package in packages)
     ]

@@ -18,7 +18,7 @@ import pytest
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGES = ("dthreading", "replicas")
 
-# Modules whose behaviour depends on nothing but what they are handed: a directory (ends with "/") or a file.
+# Modules whose behaviour depends only on their inputs. An entry is a file, or a directory if it ends with "/".
 PURE = (
     "replicas/paxos/",
     "replicas/objects/",
@@ -28,17 +28,17 @@ PURE = (
     "dthreading/_client/session/",
 )
 
-# What a pure module may not import: the clock, randomness, sockets, threads, and whatever brings them along.
+# What a pure module may not import: the clock, randomness, sockets, threads, and modules that import those.
 IMPURE_MODULES = frozenset({
     "_random", "_socket", "_thread", "asyncio", "concurrent", "datetime", "dns", "fcntl", "mmap", "multiprocessing",
     "os", "pathlib", "queue", "random", "sched", "secrets", "select", "selectors", "shutil", "signal", "socket",
     "socketserver", "sqlite3", "ssl", "subprocess", "sys", "tempfile", "threading", "time", "uuid", "uvloop",
 })  # fmt: skip
 
-# Names that a pure module may not use: they differ from process to process, or reach outside.
+# Built-ins that a pure module may not use, because they differ between processes or do I/O.
 IMPURE_CALLS = frozenset({"hash", "id", "open", "input", "print", "eval", "exec", "__import__"})
 
-# Pure modules may load these though they import something impure, because they take only its classes.
+# Pure modules may load these despite their impure imports, which are used only for their classes.
 HARMLESS = {
     "dthreading.errors": frozenset({"queue", "threading"}),
     # Dates and UUIDs are data.
@@ -46,8 +46,8 @@ HARMLESS = {
     "dthreading.wire.classes.data": frozenset({"datetime", "uuid"}),
 }
 
-# The arrows. A module of the first column may import, within our two packages, only what the second one names.
-# The most specific line counts. A name stands for the module and all below it, with "=" for the module alone.
+# The layers. A module on the left may import only what is named on the right, within our two packages. The most
+# specific line applies. A name includes its submodules, unless it starts with "=".
 SHARED = ("dthreading.wire", "dthreading._system", "dthreading.errors")
 CLIENT_LAYERS = (
     "local", "primitives", "proxies", "calls", "connection", "discovery", "naming", "process", "session", "settings",
@@ -63,7 +63,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     ),
     "replicas.database": ("replicas.database", "replicas.paxos", "dthreading.wire", "dthreading._system"),
     "replicas.storage": ("replicas.storage", "replicas.paxos", *SHARED),
-    # A process that a replica tells what it knows.
+    # A separate process, which a replica keeps informed.
     "replicas.dns": ("replicas.dns", "dthreading.wire", "dthreading._system"),
     "replicas.daemon": (
         "=replicas", "replicas.daemon", "replicas.dns.view", "replicas.replica", "replicas.machine",
@@ -71,7 +71,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
         "replicas.database", *SHARED,
     ),
     "replicas": ("replicas", *SHARED),
-    "replicas.cli": ("replicas", "=dthreading"),  # compares the versions of the two packages, and needs no more of it
+    "replicas.cli": ("replicas", "=dthreading"),  # only to compare the versions of the two packages
     "dthreading.errors": (),
     "dthreading._moved": (),
     "dthreading._system": ("dthreading._system", "dthreading.errors"),
@@ -96,16 +96,16 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "dthreading": ("dthreading",),
 }  # fmt: skip
 
-# Where `dthreading` may reach for `replicas`, and then inside functions only.
+# The only place where `dthreading` may import `replicas`, and only inside functions.
 MAY_START_REPLICAS = "dthreading.testing"
 
-# An object knows the queues in which its callers wait, and who waits knows the object.
+# The one allowed cycle: an object refers to its wait queues, and a waiter refers to its object.
 KNOW_EACH_OTHER = frozenset({"replicas.objects.base", "replicas.objects.wait_queue"})
 
 
 @dataclass(frozen=True, slots=True)
 class Import:
-    """One imported module, absolute, and whether the import stands inside a function."""
+    """The absolute name of an imported module, and whether the import is inside a function."""
 
     target: str
     line: int
@@ -113,7 +113,7 @@ class Import:
 
 
 def module_name(path: Path) -> str:
-    """`replicas/paxos/log.py` is `replicas.paxos.log`; a package is its own name."""
+    """Convert `replicas/paxos/log.py` to `replicas.paxos.log`, and an `__init__.py` to its package's name."""
     parts = path.relative_to(ROOT).with_suffix("").parts
     return ".".join(parts[:-1] if parts[-1] == "__init__" else parts)
 
@@ -127,12 +127,12 @@ TREES = {name: ast.parse(path.read_text(encoding="utf-8"), str(path)) for name, 
 
 
 def is_type_checking(node: ast.AST) -> bool:
-    """`if TYPE_CHECKING:`, whose body never runs."""
+    """Return whether this is an `if TYPE_CHECKING:`, whose body never runs."""
     return isinstance(node, ast.If) and "TYPE_CHECKING" in ast.unparse(node.test)
 
 
 def imports_of(name: str, *, types_too: bool = False) -> Iterator[Import]:
-    """What `name` imports when it runs; with `types_too` also what it imports for annotations alone."""
+    """Yield a module's run-time imports, and with `types_too` also those that are only for annotations."""
     package = name if SOURCES[name].name == "__init__.py" else name.rpartition(".")[0]
     pending: list[tuple[ast.AST, bool]] = [(TREES[name], False)]
     while pending:
@@ -175,7 +175,7 @@ def is_pure(name: str) -> bool:
 
 
 def test_imports_follow_layer_order() -> None:
-    """A module imports only what lies further in than itself, so each can be read and tested without those outside."""
+    """A module imports only from lower layers, so each can be read and tested without the higher ones."""
     wrong = []
     for name, path in SOURCES.items():
         rule = max((prefix for prefix in ARROWS if below(name, prefix)), key=len)
@@ -188,7 +188,7 @@ def test_imports_follow_layer_order() -> None:
 
 
 def test_no_import_cycles() -> None:
-    """Not even for their types: a reader can take the files one at a time, from the innermost outwards."""
+    """This includes imports for annotations, so that the files can be read one at a time from the bottom up."""
     needs = {
         name: {found.target for found in imports_of(name, types_too=True) if found.target in SOURCES} - {name}
         for name in SOURCES
@@ -199,7 +199,7 @@ def test_no_import_cycles() -> None:
 
 
 def reached(needs: dict[str, set[str]], start: str) -> set[str]:
-    """Whatever `start` needs, at any distance."""
+    """Return the direct and indirect dependencies of `start`."""
     seen: set[str] = set()
     pending = list(needs[start])
     while pending:
@@ -214,7 +214,7 @@ PURE_MODULES = [name for name in SOURCES if is_pure(name)]
 
 
 def test_pure_modules_import_nothing_nondeterministic() -> None:
-    """The replicated state and the sans-IO cores read no clock, chance, socket or thread, not even at second hand."""
+    """The replicated state and the sans-IO cores use no clock, randomness, socket or thread, even indirectly."""
     wrong = []
     seen = set(PURE_MODULES)
     pending = [(name, name) for name in PURE_MODULES]
@@ -231,7 +231,7 @@ def test_pure_modules_import_nothing_nondeterministic() -> None:
 
 
 def test_pure_modules_use_no_nondeterministic_builtins() -> None:
-    """`hash()` is salted for each process, `id()` is an address, a set has no order: none of them may decide."""
+    """`hash()` is salted per process, `id()` is an address, and a set has no order, so none may affect a result."""
     wrong = []
     for name in PURE_MODULES:
         for node in ast.walk(TREES[name]):
@@ -253,7 +253,7 @@ def is_set(node: ast.expr) -> bool:
 
 
 def test_listed_pure_modules_exist() -> None:
-    """A rule about a file that was renamed would hold for ever and say nothing."""
+    """A rule about a renamed file would pass vacuously."""
     missing = [pure for pure in PURE if not (ROOT / pure).exists()]
     assert not missing
     named = {name.lstrip("=") for rule in ARROWS.items() for name in (rule[0], *rule[1])}
@@ -308,7 +308,7 @@ assert not heavy, heavy
 
 @pytest.mark.parametrize("program", [LOCK_LIGHTLY, START_LIGHTLY], ids=["client", "replica"])
 def test_process_imports_only_needed_modules(program: str) -> None:
-    """Whoever uses the first lock of a program waits for that, and so does each run of tests that has a group."""
+    """Import time delays a program's first lock, and every test run that starts a group."""
     installed = {sysconfig.get_path("purelib"), sysconfig.get_path("platlib")}
     paths = os.pathsep.join([str(ROOT), *installed])
     # -S: what an editable installation loads by itself is nobody's concern.
@@ -330,5 +330,5 @@ def test_process_imports_only_needed_modules(program: str) -> None:
     ],
 )
 def test_modules_named_in_stored_data_do_not_move(name: str) -> None:
-    """Classes and their pickled states have these names in them; what is written and read by one tree shows no move."""
+    """Stored classes and pickled states contain these names. A round trip in one version would not detect a move."""
     assert pkgutil.resolve_name(name).__module__ == name.partition(":")[0]

@@ -11,15 +11,15 @@ ROOT = Path(__file__).resolve().parents[2]
 CODE = ("dthreading", "replicas", "examples", "benchmarks", "tests", "compat")
 
 FUNCTION_LINES_MAX = 70
-"""Without its docstring. Past this, look for the second idea in the function."""
+"""The limit, not counting the docstring. A longer function probably does two things."""
 
-# The ratchet. What stands here was longer when it was looked at, and for a reason; it may become shorter, and then its
-# number must be lowered here, and it may not become longer. Nothing is added without saying why in the commit.
+# Exceptions to the limit, with their lengths. These may only decrease, and the number must be lowered when they do. A
+# commit that adds an entry must say why.
 LONGER_FUNCTIONS: dict[str, int] = {}
 
 
 def tracked() -> list[Path]:
-    """What belongs to the project: every file that git knows or would add."""
+    """Return every file that git tracks or would add."""
     command = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "-z"]
     listing = subprocess.run(command, cwd=ROOT, check=False, capture_output=True, text=True)
     if listing.returncode == 0:
@@ -40,7 +40,7 @@ def label(path: Path) -> str:
 
 
 def functions(path: Path) -> dict[str, int]:
-    """The length of each function in lines, docstring left out, by `file:Class.function`."""
+    """Return the length of each function without its docstring, keyed by `file:Class.function`."""
     found: dict[str, int] = {}
 
     def visit(node: ast.AST, scope: str) -> None:
@@ -65,7 +65,7 @@ def body_lines(function: ast.FunctionDef | ast.AsyncFunctionDef) -> int:
 
 
 def test_functions_are_within_length_limit() -> None:
-    """A function fits on a screen; one `match` that holds all branching of a step may be near the line."""
+    """A function fits on a screen. One with a single large `match` may come close to the limit."""
     lengths = {name: length for path in PYTHON for name, length in functions(path).items()}
     grown = {
         name: length for name, length in lengths.items() if length > LONGER_FUNCTIONS.get(name, FUNCTION_LINES_MAX)
@@ -76,7 +76,7 @@ def test_functions_are_within_length_limit() -> None:
 
 
 def test_files_start_with_spdx_line_and_docstring() -> None:
-    """One SPDX line, then a docstring that says what the file alone owns. No banners."""
+    """A file starts with one SPDX line and then a docstring that names its job, with no banner."""
     wrong = []
     for path in PYTHON:
         text = TEXTS[path]
@@ -88,7 +88,7 @@ def test_files_start_with_spdx_line_and_docstring() -> None:
 
 
 def test_no_bare_except() -> None:
-    """`except:` also takes KeyboardInterrupt and SystemExit; whoever means that writes BaseException and says why."""
+    """A bare `except:` also catches KeyboardInterrupt and SystemExit. If that is intended, write BaseException."""
     wrong = [
         f"{label(path)}:{node.lineno}"
         for path in PYTHON
@@ -99,7 +99,7 @@ def test_no_bare_except() -> None:
 
 
 def test_no_tabs_trailing_whitespace_or_missing_final_newline() -> None:
-    """No tabs outside make and shell, no blanks at the end of a line, one newline at the end of a file."""
+    """Only makefiles and shell scripts have tabs, no line ends with a space, and each file ends with one newline."""
     wrong = []
     for path in FILES:
         if path.suffix not in {".py", ".md", ".toml", ".yml"}:

@@ -24,7 +24,7 @@ SOURCES = {
 
 @pytest.fixture
 def package(tmp_path, monkeypatch):
-    """Writes a package and gives its name; nothing of it, or of the hook, is left behind."""
+    """Write a package and yield its name. The package and the hook are removed afterwards."""
     for folder, name in (("swapped_of_tests", "swapped_of_tests"), ("other_of_tests", "other_of_tests")):
         for path, text in SOURCES.items():
             target = tmp_path / folder / path
@@ -41,7 +41,7 @@ def package(tmp_path, monkeypatch):
 
 
 def test_hook_swaps_imports_of_given_package_only(package):
-    """In all their forms, at the top and inside functions, and nowhere else."""
+    """Every form of import is swapped, at module level and inside functions."""
     hook.install([package])
     swapped = importlib.import_module(package)
     assert swapped.threading is dthreading
@@ -58,14 +58,14 @@ def test_hook_swaps_imports_of_given_package_only(package):
 
 
 def test_hook_reports_swapped_imports(package):
-    """A run in which nothing was swapped has tested nothing, and must not pass for one that has."""
+    """A run in which nothing was swapped has tested nothing, so that must be detectable."""
     hook.install([package])
     importlib.import_module(f"{package}.plain")
     assert hook.swapped == [f"{package}: 3", f"{package}.inner: 1"]
 
 
 def test_install_after_import_raises(package):
-    """It would keep the real ones in silence."""
+    """Otherwise the package would silently keep the standard modules."""
     importlib.import_module(package)
     with pytest.raises(RuntimeError, match=package):
         hook.install([package])

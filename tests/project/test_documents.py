@@ -42,7 +42,7 @@ def blocks(page: Path, language: str) -> list[re.Match[str]]:
 
 
 def rows(page: str, heading: str, root: Path = ROOT) -> list[list[str]]:
-    """The cells of the first table under a heading, without its two head lines."""
+    """Return the cells of the first table under a heading, without its two header lines."""
     _, _, rest = (root / "docs" / page).read_text(encoding="utf-8").partition(f"## {heading}\n")
     assert rest, f"{page} has no heading {heading!r}"
     lines = [line for line in rest.partition("\n## ")[0].splitlines() if line.startswith("|")]
@@ -54,7 +54,7 @@ def rows(page: str, heading: str, root: Path = ROOT) -> list[list[str]]:
 
 @pytest.fixture(scope="module")
 def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]]:
-    """A replica of our own on a Unix socket, and the environment of programs that are to use it."""
+    """Run a replica on a Unix socket, and yield the environment for its clients."""
     folder = tmp_path_factory.mktemp("group")
     address = f"unix:{folder}/s"
     outside = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
@@ -77,7 +77,7 @@ def servers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, str]
 PYTHON_PAGES = [
     page
     for page in PAGES
-    # Those pages have whole programs, which come with the embedded group: other tests play them.
+    # These pages have complete programs that use the embedded group, which other tests run.
     if label(page) not in {"ARCHITECTURE.md", "docs/objects.md", "docs/recipes.md", "docs/tutorial.md"}
     and not page.name.startswith("howto-")
     and any(block["file"] is None for block in blocks(page, "python"))
@@ -85,7 +85,7 @@ PYTHON_PAGES = [
 
 
 def program_of(page: Path) -> str:
-    """The blocks of a page, from the top, as one program; on the page's own lines, so that a traceback names those."""
+    """Join a page's blocks into one program, keeping the page's line numbers for tracebacks."""
     lines: list[str] = []
     text = page.read_text(encoding="utf-8")
     for block in blocks(page, "python"):
@@ -97,7 +97,7 @@ def program_of(page: Path) -> str:
 
 @pytest.mark.parametrize("page", PYTHON_PAGES, ids=label)
 def test_python_blocks_in_docs_run(page: Path, servers: dict[str, str], tmp_path: Path) -> None:
-    """A reader who copies a page's blocks, from the top, into a file and runs it meets no error."""
+    """A page's blocks, copied in order into one file, run without an error."""
     script = tmp_path / f"{page.stem}_page.py"
     script.write_text(program_of(page), encoding="utf-8")
     environment = {**servers, "DTHREADING_NAMESPACE": label(page)}
@@ -111,7 +111,7 @@ NAMED_BLOCKS = [(page, block) for page in PAGES for block in blocks(page, "pytho
 def test_example_file_runs_in_two_processes(
     page: Path, block: re.Match[str], servers: dict[str, str], tmp_path: Path
 ) -> None:
-    """The first use in the README: two processes count to a hundred together."""
+    """In the README's first example, two processes count to a hundred together."""
     (tmp_path / block["file"]).write_text(block["text"], encoding="utf-8")
     environment = {**servers, "DTHREADING_NAMESPACE": f"{label(page)} {block['file']}"}
     command = [sys.executable, block["file"]]
@@ -125,13 +125,14 @@ RECIPES = (ROOT / "docs" / "recipes.md").read_text(encoding="utf-8").split("\n##
 
 @pytest.mark.parametrize("recipe", RECIPES, ids=lambda recipe: recipe.partition("\n")[0])
 def test_recipe_prints_documented_output(recipe: str, servers: dict[str, str], tmp_path: Path) -> None:
-    """Its program, run by its command, as processes that begin together. Whose line comes first is up to them."""
+    """Each recipe is run by its own command, as concurrent processes, so the order of the lines is ignored."""
     program, command, promised = (found["text"] for found in BLOCK.finditer(recipe))
     command = command.removeprefix("$ ")
     name = command.split()[1]
     (tmp_path / name).write_text(program, encoding="utf-8")
     environment = {**servers, "DTHREADING_NAMESPACE": name, "DTHREADING_NAMING": "strict"}
-    environment.pop("PYTHONUNBUFFERED", None)  # with it a line and its end are two writes, and others' come in between
+    # Unbuffered, a line and its newline are separate writes that can interleave.
+    environment.pop("PYTHONUNBUFFERED", None)
     typed = ["/bin/sh", "-c", command.replace("python ", f"{sys.executable} -W error ")]
     done = subprocess.run(
         typed, cwd=tmp_path, env=environment, capture_output=True, text=True, timeout=RUN_S, check=False
@@ -141,7 +142,7 @@ def test_recipe_prints_documented_output(recipe: str, servers: dict[str, str], t
 
 
 def test_documented_conftest_isolates_xdist_workers(servers: dict[str, str], tmp_path: Path) -> None:
-    """The page's `conftest.py` keeps pytest-xdist's workers apart: each finds only the item that it has put itself."""
+    """With the page's `conftest.py`, each pytest-xdist worker finds only the item that it has put itself."""
     (conftest,) = [
         block["text"] for block in blocks(ROOT / "docs" / "testing.md", "python") if "def pytest_" in block["text"]
     ]
@@ -167,7 +168,7 @@ def code(text: str) -> str:
 
 
 def test_reference_lists_client_settings() -> None:
-    """Each argument of `configure` with its variable, each further variable, and nothing that does not exist."""
+    """It lists each argument of `configure` with its variable, all other variables, and nothing else."""
     expected = [(name, config.VARIABLES.get(name, "")) for name in inspect.signature(config.configure).parameters]
     expected += [("", name) for name in (config.NAMING_VARIABLE, config.REDELIVER_VARIABLE, config.KEEP_VARIABLE)]
     found = rows("reference.md", "Settings of the client")
@@ -182,7 +183,7 @@ DEFAULTS_ELSEWHERE = {
     "data_dir": code("~/.local/state/dthreading/server"),
     "secret_file": code("~/.config/dthreading/secret"),
 }
-"""Defaults that the option's own help does not say, or says at length."""
+"""Defaults that the option's help omits, or describes at length."""
 
 
 def option_rows() -> list[list[str]]:
@@ -203,7 +204,7 @@ def option_rows() -> list[list[str]]:
 
 
 def test_server_help_shows_actual_defaults() -> None:
-    """What `--help` says of a default is what the server does without the option."""
+    """Each default in `--help` is what the server does without the option."""
     chosen = options.parse([], {})
     told = {
         action.dest: number[1]
@@ -222,7 +223,7 @@ def limit_row(name: str, value: int, docstring: str) -> list[str]:
 
 
 def named_numbers(path: Path) -> list[list[str]]:
-    """The constants of a module, with the first sentence below each. The reason that follows stays in the code."""
+    """Return a module's constants, each with the first sentence of its docstring."""
     body = ast.parse(path.read_text(encoding="utf-8")).body
     found = []
     for node, after in zip(body, [*body[1:], None], strict=True):
@@ -234,7 +235,7 @@ def named_numbers(path: Path) -> list[list[str]]:
 
 
 def share_rows() -> list[list[str]]:
-    """The fields of `Shares`, each with the sentence below it."""
+    """Return the fields of `Shares`, each with its docstring."""
     tree = ast.parse((ROOT / "replicas" / "replica" / "clients" / "quota_limits.py").read_text(encoding="utf-8"))
     (declared,) = (node for node in tree.body if isinstance(node, ast.ClassDef))
     found = []
@@ -255,13 +256,13 @@ TABLES = {
 
 @pytest.mark.parametrize("heading", TABLES)
 def test_reference_tables_match_code(heading: str) -> None:
-    """Every option and limit stands in the reference with its default, and nothing that does not exist."""
+    """The reference lists every option and limit with its default, and nothing else."""
     expected = TABLES[heading]()
     assert rows("reference.md", heading) == expected, "see `python -m tests.project.test_documents`"
 
 
 def rewrite_reference() -> None:
-    """Put the code's tables into the page: `python -m tests.project.test_documents`."""
+    """Regenerate the page's tables from the code: `python -m tests.project.test_documents`."""
     path = ROOT / "docs" / "reference.md"
     text = path.read_text(encoding="utf-8")
     for heading, expected in TABLES.items():
@@ -270,7 +271,7 @@ def rewrite_reference() -> None:
 
 
 def test_reference_lists_every_environment_variable() -> None:
-    """Whatever the code reads from the environment is a setting that the reference has."""
+    """Every environment variable that the code reads is in the reference."""
     read = set()
     for package in ("dthreading", "replicas"):
         for path in (ROOT / package).rglob("*.py"):
@@ -280,7 +281,7 @@ def test_reference_lists_every_environment_variable() -> None:
 
 
 def test_contributor_doc_lists_every_test_variable() -> None:
-    """Who wants more worlds or runs than the default finds how to ask for it, and nothing that is gone."""
+    """The variables that request more simulations or runs are all documented, and no obsolete ones are."""
     asked = re.compile(r"""environ\.get\("([A-Z_]+)"(?:, "\d+")?\)(?: or|\)|$)""", re.MULTILINE)
     read = {name for path in (ROOT / "tests").rglob("*.py") for name in asked.findall(path.read_text(encoding="utf-8"))}
     page = (ROOT / "docs" / "development.md").read_text(encoding="utf-8")
@@ -289,7 +290,7 @@ def test_contributor_doc_lists_every_test_variable() -> None:
 
 
 def test_documented_exit_codes_match_server() -> None:
-    """What a supervisor is told about an exit code is what the server means by it."""
+    """The documented exit codes have the meanings that the server gives them."""
     from replicas.daemon.process.exits import EXIT_CODES_HELP
 
     said = {number: meaning for number, meaning, _ in rows("operations.md", "Stopping and starting")}
@@ -301,7 +302,7 @@ def test_documented_exit_codes_match_server() -> None:
 
 
 def test_every_error_class_is_documented() -> None:
-    """With the built-in class that it can be caught as, when it is raised, and what to do."""
+    """Each entry gives the built-in base class, when the error is raised, and what to do."""
     page = (ROOT / "docs" / "errors.md").read_text(encoding="utf-8")
     errors = [
         value
@@ -320,21 +321,21 @@ def test_every_error_class_is_documented() -> None:
 
 
 def anchors(page: Path) -> set[str]:
-    """What a link may name of a page: its headings, as the places where Markdown is read spell them."""
+    """Return the anchors of a page's headings, as Markdown renderers spell them."""
     headings = re.findall(r"^#+ (.*)$", page.read_text(encoding="utf-8"), re.MULTILINE)
     return {re.sub(r"[^\w\s-]", "", heading).lower().replace(" ", "-") for heading in headings}
 
 
 @pytest.mark.parametrize("page", PAGES, ids=label)
 def test_no_duplicate_tables(page: Path) -> None:
-    """As when one was pasted over its neighbour."""
+    """This catches a table that was pasted over its neighbour."""
     tables = re.findall(r"(?:^\|.*\n)+", page.read_text(encoding="utf-8"), re.MULTILINE)
     assert len(tables) == len(set(tables))
 
 
 @pytest.mark.parametrize("page", PAGES, ids=label)
 def test_links_resolve(page: Path) -> None:
-    """A link between our pages names a file, and a heading of it, that are there."""
+    """Each link between our pages names an existing file and heading."""
     for target, anchor in re.findall(r"\]\(([^)#\s]*)(?:#([\w-]+))?\)", page.read_text(encoding="utf-8")):
         if "://" not in target:
             path = page.parent / target if target else page
@@ -344,9 +345,9 @@ def test_links_resolve(page: Path) -> None:
 
 @pytest.mark.parametrize("page", ["ARCHITECTURE.md", "CONTRIBUTING.md", "docs/performance.md"])
 def test_files_named_in_docs_exist(page: str) -> None:
-    """By their whole path or its end, as in `wire/auth/handshake.py` and `tests/faults/sim/`."""
+    """A file may be named by its whole path or a suffix, as in `wire/auth/handshake.py` and `tests/faults/sim/`."""
     named = re.findall(r"`([\w.-]+(?:/[\w.-]+)+\.\w+|[\w./-]+/)`", (ROOT / page).read_text(encoding="utf-8"))
-    # A clone's own folders, and not what was built or installed in it.
+    # Only the repository's own folders, not anything built or installed in it.
     tops = ("benchmarks", "compat", "deploy", "docs", "dthreading", "examples", "replicas", "tests")
     there = {f"/{path.relative_to(ROOT).as_posix()}" for top in tops for path in (ROOT / top).rglob("*.*")}
     assert named
@@ -354,7 +355,7 @@ def test_files_named_in_docs_exist(page: str) -> None:
 
 
 def the_map() -> str:
-    """Each package with the first sentence of its docstring."""
+    """List each package with the first sentence of its docstring."""
     lines = []
     for folder in sorted(
         path.parent for top in ("dthreading", "replicas") for path in (ROOT / top).rglob("__init__.py")
@@ -367,14 +368,14 @@ def the_map() -> str:
 
 
 def test_architecture_map_matches_code() -> None:
-    """One can see the architecture from the folder names, and the page says of each what its own docstring says."""
+    """The map lists every package, and describes each with its own docstring."""
     assert blocks(ROOT / "ARCHITECTURE.md", "text")[0]["text"] == the_map(), (
         "see `python -m tests.project.test_documents`"
     )
 
 
 def rewrite_map() -> None:
-    """Put that into the page."""
+    """Regenerate the map in ARCHITECTURE.md."""
     path = ROOT / "ARCHITECTURE.md"
     text = path.read_text(encoding="utf-8").replace(blocks(path, "text")[0]["text"], the_map())
     path.write_text(text, encoding="utf-8")
@@ -391,7 +392,7 @@ def test_readme_first_screen_has_commands_and_sharing_rule() -> None:
 
 
 def test_every_distributed_class_has_doc_section() -> None:
-    """What changes when the import is swapped is said class by class."""
+    """The effects of swapping the import are documented for each class."""
     headings = re.findall(r"^## (.*)$", (ROOT / "docs" / "primitives.md").read_text(encoding="utf-8"), re.MULTILINE)
     said = {name for heading in headings for name in re.findall(r"\w+", heading)}
     mirrored = "Lock RLock Condition Semaphore BoundedSemaphore Event Barrier Queue LifoQueue PriorityQueue SimpleQueue"

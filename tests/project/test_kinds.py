@@ -31,7 +31,7 @@ def test_kind_has_public_class_local_class_and_model(kind):
 
 @EACH
 def test_replica_class_matches_kind_family(kind):
-    """Commands and the pytest plugin go by the family, and replicas by the class."""
+    """Commands and the pytest plugin use the family, and replicas use the class."""
     cls = objects.KINDS[kind.name]
     assert cls.operations[kind.load()._proxy_probe[0]].reads
     assert cls.excludes == (kind.family in {Family.LOCK, Family.SEMAPHORE})

@@ -28,7 +28,7 @@ PROGRAMS = {
 
 
 def plain(text: str) -> str:
-    """As roff takes it for text."""
+    """Escape text for roff."""
     text = text.replace("\\", r"\e").replace("-", r"\-").replace("`", r"\(ga")
     return re.sub(r"^([.'])", r"\\&\1", text, flags=re.MULTILINE)
 
@@ -38,7 +38,7 @@ def command_of(action: argparse.Action) -> dict[str, argparse.ArgumentParser]:
 
 
 def arguments(parser: argparse.ArgumentParser, without: frozenset[str] = frozenset()) -> Iterator[str]:
-    """One paragraph for each."""
+    """Yield a paragraph for each argument."""
     for action in parser._actions:
         if action.help == argparse.SUPPRESS or action.dest in without or command_of(action):
             continue
@@ -49,7 +49,7 @@ def arguments(parser: argparse.ArgumentParser, without: frozenset[str] = frozens
 
 
 def commands(parser: argparse.ArgumentParser, common: frozenset[str], above: str = "") -> Iterator[str]:
-    """Each command, with those below it, and what only it takes."""
+    """Yield each command with its subcommands and its own arguments."""
     for action in parser._actions:
         helps = {choice.dest: choice.help for choice in getattr(action, "_choices_actions", ())}
         for name, command in command_of(action).items():

@@ -27,7 +27,7 @@ RUN_S = 60
 
 
 def typed(heading: str) -> list[tuple[str, list[str]]]:
-    """The commands of a section, each with the output that the page shows below it."""
+    """Return the commands of a section, each with the output that the page shows for it."""
     _, found, rest = PAGE.partition(f"# {heading}\n")
     assert found, f"operations.md has no heading {heading!r}"
     text = re.split(r"^##+ ", rest, maxsplit=1, flags=re.MULTILINE)[0]
@@ -42,7 +42,7 @@ def typed(heading: str) -> list[tuple[str, list[str]]]:
 
 
 class Terminal:
-    """A folder in the place of /var/lib/dthreading, free ports in the place of the page's, and what was started."""
+    """Runs the page's commands with a temporary folder for /var/lib/dthreading and with free ports."""
 
     def __init__(self, folder: Path, stack: contextlib.ExitStack) -> None:
         self.folder = folder
@@ -53,7 +53,7 @@ class Terminal:
         self.environment = {**outside, "PYTHONPATH": str(ROOT), "DTHREADING_SECRET_FILE": str(folder / "secret")}
 
     def here(self, text: str) -> str:
-        """The page's text with our addresses and folders in it."""
+        """Substitute the test's addresses and folders in the page's text."""
         return PORT.sub(self._ours, text).replace("/var/lib/dthreading", str(self.folder))
 
     def _ours(self, address: re.Match[str]) -> str:
@@ -62,7 +62,7 @@ class Terminal:
         return self._addresses[address[0]]
 
     def type(self, command: str, told: str = "") -> str:
-        """What a command wrote to standard output; nothing yet if it runs on in the background."""
+        """Run a command and return its standard output, which is empty for a background command."""
         program, *arguments = shlex.split(self.here(command).removesuffix("&"))
         if program == "export":
             name, _, value = arguments[0].partition("=")
@@ -75,7 +75,7 @@ class Terminal:
             self._stack.callback(process.wait, RUN_S)
             self._stack.callback(process.kill)
             self.processes.append(process)
-            until(lambda: listens(arguments[arguments.index("--listen") + 1]))  # who types sees when it does
+            until(lambda: listens(arguments[arguments.index("--listen") + 1]))  # an operator would wait for this too
             return ""
         done = self._run(words, told)
         log_text = (self.folder / "log").read_text()
@@ -88,7 +88,7 @@ class Terminal:
         )
 
     def until_members(self, *ids: str) -> None:
-        """Asks until the members are these, and all of them up."""
+        """Wait until exactly these members exist and all are up."""
 
         def are_these() -> bool:
             _, *rows = (row.split() for row in self.type("dthreading members list").splitlines())
@@ -97,7 +97,7 @@ class Terminal:
         until(are_these)
 
     def until_well(self) -> None:
-        """Until `dthreading status` finds nothing wrong: one replica may not know yet who leads."""
+        """Wait until `dthreading status` reports no problem, since a replica may not know the leader yet."""
         until(lambda: self._run([sys.executable, "-m", PROGRAMS["dthreading"], "status"]).returncode == 0)
 
     def kill(self, process: subprocess.Popen[bytes]) -> None:
@@ -106,7 +106,7 @@ class Terminal:
 
 
 def listens(address: str) -> bool:
-    """Whether anybody does."""
+    """Return whether anything listens at that address."""
     host, _, port = address.rpartition(":")
     with socket.socket() as client:
         return client.connect_ex((host, int(port))) == 0
@@ -120,7 +120,7 @@ def terminal(tmp_path: Path) -> Iterator[Terminal]:
 
 @pytest.fixture
 def three(terminal: Terminal) -> Terminal:
-    """The page's group of three: its first command, given for each of them."""
+    """Start the page's group of three, by running its first command for each replica."""
     ((first, _),) = typed("Running replicas")
     for number in (1, 2, 3):
         mine = first.replace("--listen 127.0.0.1:7450", f"--listen 127.0.0.1:{7449 + number}")
@@ -132,7 +132,7 @@ def three(terminal: Terminal) -> Terminal:
 
 
 def test_documented_membership_commands_work(terminal: Terminal) -> None:
-    """Whoever types the commands of the page, one after the other, has the members that it shows."""
+    """Running the page's commands in order gives the members that it shows."""
     for command, shown in typed("Adding, replacing and removing"):
         said = terminal.type(command)
         if shown:
@@ -140,7 +140,7 @@ def test_documented_membership_commands_work(terminal: Terminal) -> None:
 
 
 def test_documented_recovery_from_lost_disk_and_lost_majority(three: Terminal) -> None:
-    """The replica with a lost disk is replaced; then only the first one is left, and becomes a group of its own."""
+    """The replica with a lost disk is replaced. Then only the first one is left, and it becomes a group by itself."""
     replaced, examined, recovered = (command for command, _ in typed("When a disk is lost"))
     three.kill(three.processes[1])
     shutil.rmtree(three.folder / "2")
@@ -157,7 +157,7 @@ def test_documented_recovery_from_lost_disk_and_lost_majority(three: Terminal) -
 
 
 def test_documented_replacement_of_corrupt_replica(three: Terminal) -> None:
-    """It has ended by then; here it is killed."""
+    """A corrupt replica would have exited by itself; here it is killed."""
     three.kill(three.processes[1])
     for command, _ in typed("When a replica diverges"):
         said = three.type(command)

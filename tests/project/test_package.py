@@ -39,7 +39,7 @@ def information(wheel: zipfile.ZipFile, name: str) -> str:
 
 
 def test_wheel_contains_two_packages_and_pytest_plugin(wheel: zipfile.ZipFile) -> None:
-    """`tests`, `compat` and `examples` are no importable names on a user's machine."""
+    """`tests`, `compat` and `examples` must not be importable on a user's machine."""
     tops = {name.partition("/")[0] for name in wheel.namelist()}
     assert {top for top in tops if not top.endswith((".dist-info", ".data"))} == {
         "dthreading",
@@ -56,13 +56,13 @@ def test_wheel_contains_two_packages_and_pytest_plugin(wheel: zipfile.ZipFile) -
 
 
 def test_client_depends_only_on_msgpack(wheel: zipfile.ZipFile) -> None:
-    """Everything else is asked for by an extra."""
+    """All other dependencies are in extras."""
     needed = Parser().parsestr(information(wheel, "METADATA")).get_all("Requires-Dist", [])
     assert [line for line in needed if "extra ==" not in line] == ["msgpack>=1.2.1"]
 
 
 def test_wheel_has_entry_points_and_license(wheel: zipfile.ZipFile) -> None:
-    """The commands that the documents name, and the licence."""
+    """It has the commands that the documentation names, and the licence."""
     scripts = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
     assert set(scripts) == {"dthreading", "dthreading-server"}
     for name, target in scripts.items():
@@ -74,7 +74,7 @@ def test_wheel_has_entry_points_and_license(wheel: zipfile.ZipFile) -> None:
 
 
 def test_wheel_includes_docs_with_working_links(wheel: zipfile.ZipFile, tmp_path: Path) -> None:
-    """Who has only the installed package finds each page, and the links from one to another lead somewhere."""
+    """The installed package contains every page, and the links between them resolve."""
     command = [sys.executable, "-m", "pip", "install", "--quiet", "--no-deps", "--no-index", "--target", str(tmp_path)]
     subprocess.run([*command, str(wheel.filename)], check=True, capture_output=True, timeout=100)
 
@@ -94,7 +94,7 @@ def test_wheel_includes_docs_with_working_links(wheel: zipfile.ZipFile, tmp_path
     for page in pages.values():
         assert page.is_relative_to(tmp_path.resolve())
         for link in re.findall(r"\]\(([^)#:\s]+\.md)(?:#[\w-]+)?\)", page.read_text(encoding="utf-8")):
-            if "benchmarks/" not in link:  # which are run from a clone
+            if "benchmarks/" not in link:  # the benchmarks are run from a clone
                 assert (page.parent / link).exists(), (page.name, link)
     assert docs("mistakes") == docs("troubleshooting")
     assert docs("errors") == pages["errors"].read_text(encoding="utf-8")

@@ -100,13 +100,13 @@ BUSY = """
 
 
 class Busy:
-    """Clients at work, who know the members of the beginning only.
+    """Busy clients that know only the initial members.
 
     Args:
-        folder: where they run, and leave their histories.
-        count: how many processes.
-        pace_s: how long each thread rests between two rounds.
-        environments: more of theirs; the first client has the first one, and so on in turns.
+        folder: where they run and write their histories.
+        count: the number of processes.
+        pace_s: how long each thread pauses between two rounds.
+        environments: extra environments, assigned to the clients in rotation.
 
     """
 
@@ -122,9 +122,9 @@ class Busy:
         self.folder = folder
         self.programs = Programs(cluster.client_environment(DTHREADING_LEASE="20"), folder)
         self.calls = 0
-        """How many were judged."""
+        """The number of calls that were checked."""
         self.undecided = ""
-        """Of which objects the search for an order was given up, if of any."""
+        """The objects for which the linearizability check gave up, if any."""
         self.clients: list[Program] = [
             self.programs(BUSY, str(number), str(count), str(pace_s), script="busy", **environment)
             for number, environment in zip(range(count), itertools.cycle(environments), strict=False)
@@ -135,26 +135,28 @@ class Busy:
             client.tell("go")
 
     def counts(self) -> list[list[int]]:
-        """Of each client how many rounds of work it has done, and how often it has met the others."""
+        """Return each client's number of rounds of work and of barrier waits."""
         for client in self.clients:
             client.tell("how")
         return [list(map(int, client.hears().split())) for client in self.clients]
 
     def longest(self) -> float:
-        """The longest time that any round has taken since this was asked last."""
+        """Return the longest duration of any round since the last call of this method."""
         for client in self.clients:
             client.tell("longest")
         return max(float(client.hears()) for client in self.clients)
 
     def go_on(self, rounds: int = 3) -> None:
-        """All of them get on, by so many rounds of each kind."""
+        """Wait until every client has done that many more rounds of each kind."""
         goals = [count + rounds for each in self.counts() for count in each]
         while any(now < goal for now, goal in zip((now for each in self.counts() for now in each), goals, strict=True)):
-            time.sleep(0.01)  # the question is asked again, and its answer is what ends the loop
+            time.sleep(0.01)  # a polling interval; the counts end the loop
 
     def end(self) -> float:
-        """They end well; the longest time that any round of theirs has taken. The lock's fences only grow, and there is
-        an order of all calls, object by object, that explains every answer.
+        """Stop the clients, and return their longest round.
+
+        Check that they exit cleanly, that the lock's fences only increase, and that each object's history is
+        linearizable.
         """
         for client in self.clients:
             client.tell("end")
@@ -171,7 +173,7 @@ class Busy:
         return max(float(words[0]) for words in said)
 
     def judge(self) -> None:
-        """Whether what all of them were told could have been."""
+        """Check that the clients' combined history is linearizable."""
         texts = [path.read_text() for path in sorted(self.folder.glob("history-*.json"))]
         assert len(texts) == len(self.clients)
         history = History.merged(map(History.from_json, texts))
@@ -182,5 +184,5 @@ class Busy:
             self.undecided = str(error)
 
     def close(self) -> None:
-        """Nothing of them is left."""
+        """Kill the clients that are still running."""
         self.programs.close()

@@ -20,7 +20,7 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def group(cluster: Cluster, request: pytest.FixtureRequest) -> Group:
-    """The file's group, whole at the beginning of each test."""
+    """The module's group, healed at the start of each test."""
     cluster.mend()
     return Group(cluster, request.node.name)
 

@@ -24,7 +24,7 @@ from typing import Any, Self
 from tests.cluster import READY_S, Cluster, Node
 
 PATIENCE_S = READY_S
-"""For whatever must come at all."""
+"""The timeout for anything that is certain to happen."""
 
 PRELUDE = """\
 import os, signal, sys, time
@@ -42,20 +42,21 @@ def told():
 
 
 def until(condition: Callable[[], object], timeout_s: float = PATIENCE_S) -> None:
-    """Ask again and again until it is so."""
+    """Poll until `condition` is true, and fail after `timeout_s`."""
     deadline = time.monotonic() + timeout_s
     while not condition():
-        assert time.monotonic() < deadline, f"not so after {timeout_s} s"
+        assert time.monotonic() < deadline, f"the condition is still false after {timeout_s} s"
         time.sleep(0.01)
 
 
 class Program:
-    """One client process.
+    """A client process.
 
     Args:
-        arguments: the interpreter's, e.g. the path of a script.
-        environment: all of it.
-        folder: where it runs, and where its standard error goes.
+        arguments: the interpreter's arguments, such as the path of a script.
+        environment: its complete environment.
+        folder: its working directory, where its standard error is also saved.
+        label: the name of the file for its standard error.
         python: the interpreter.
 
     """
@@ -91,14 +92,14 @@ class Program:
         self.close()
 
     def hears(self, *expected: str) -> str:
-        """The next line it says, which must be the expected one; or each of them in turn."""
+        """Read one line of output for each expected line and check it, or one unchecked line. Return the last."""
         for line in expected or (None,):
             said = self._line()
             assert line is None or said == line, f"said {said!r}, not {line!r}\n{self.complaints()}"
         return said
 
     def tell(self, line: str = "go") -> None:
-        """A line on its standard input."""
+        """Write a line to its standard input."""
         assert self.process.stdin is not None
         self.process.stdin.write(line.encode() + b"\n")
         self.process.stdin.flush()
@@ -108,47 +109,54 @@ class Program:
         self.process.send_signal(number)
 
     def kill(self) -> None:
-        """SIGKILL, and wait until it is gone."""
+        """Send SIGKILL and wait for the process to exit."""
         self.process.kill()
         self.process.wait(PATIENCE_S)
 
     def stop(self) -> None:
-        """SIGSTOP, and wait until the system says that it stands still."""
+        """Send SIGSTOP and wait until the process is stopped."""
         self.process.send_signal(signal.SIGSTOP)
         until(lambda: state_of(self.pid) == "T")
 
     def go_on(self) -> None:
-        """SIGCONT."""
+        """Send SIGCONT."""
         self.process.send_signal(signal.SIGCONT)
 
     def ends(self, status: int = 0, *, says: tuple[str, ...] = (), complains: str | None = "") -> None:
-        """It ends by itself: with this status, after these lines, and with this in its complaints (None: whatever)."""
+        """Wait for the program to exit, and check how it ended.
+
+        Args:
+            status: the expected exit status.
+            says: the expected remaining lines of output.
+            complains: text that its standard error must contain; "" requires it to be empty, and None skips the check.
+
+        """
         for line in says:
             self.hears(line)
         try:
             code = self.process.wait(PATIENCE_S)
         except subprocess.TimeoutExpired:
-            raise AssertionError(f"it did not end\n{self.complaints()}") from None
+            raise AssertionError(f"the program did not exit\n{self.complaints()}") from None
         complaints = self.complaints()
-        assert code == status, f"ended with {code}\n{complaints}"
+        assert code == status, f"exit status {code}\n{complaints}"
         rest = self._rest()
-        assert not rest, f"said {rest!r} in the end"
+        assert not rest, f"unexpected output at exit: {rest!r}"
         if complains is not None:
             assert (complains in complaints) if complains else not complaints, complaints
 
     def complaints(self) -> str:
-        """What it has written to standard error."""
+        """Return what the program has written to standard error."""
         return self.errors.read_text(errors="replace")
 
     def close(self) -> None:
-        """Nothing of it, nor of the children in its process group, is left."""
+        """Kill the program if it is still running, and close its pipes."""
         if self.process.poll() is None:
             self.process.send_signal(signal.SIGCONT)
             self.process.kill()
             self.process.wait()
         for stream in (self.process.stdin, self.process.stdout):
             assert stream is not None
-            with contextlib.suppress(BrokenPipeError):  # what was told to a process that was killed before it read it
+            with contextlib.suppress(BrokenPipeError):  # it may have been killed before it read its input
                 stream.close()
 
     def _line(self) -> str:
@@ -158,9 +166,9 @@ class Program:
             selector.register(self.process.stdout, selectors.EVENT_READ)
             while b"\n" not in self._buffer:
                 ready = selector.select(max(0.0, deadline - time.monotonic()))
-                assert ready, f"it says nothing\n{self.complaints()}"
+                assert ready, f"the program printed no line in time\n{self.complaints()}"
                 read = os.read(self.process.stdout.fileno(), 65536)
-                assert read, f"it ended, having said {self._buffer!r}\n{self.complaints()}"
+                assert read, f"the program exited after printing {self._buffer!r}\n{self.complaints()}"
                 self._buffer += read
         line, _, self._buffer = self._buffer.partition(b"\n")
         return line.decode()
@@ -171,11 +179,11 @@ class Program:
 
 
 class Programs:
-    """Starts programs of one test against one group, in one namespace, and clears them away.
+    """Starts the programs of one test against one group and namespace, and kills them afterwards.
 
     Args:
-        environment: where the group is.
-        folder: where the scripts are written; they may write beside themselves.
+        environment: the variables that locate the group.
+        folder: where the scripts are written; they may write their own files there.
 
     """
 
@@ -193,20 +201,20 @@ class Programs:
     def __call__(
         self, lines: str, *arguments: str, options: tuple[str, ...] = (), script: str = "program", **environment: Any
     ) -> Program:
-        """Start a script of these lines, after the usual imports.
+        """Start a script that consists of `PRELUDE` and these lines.
 
         Args:
-            lines: the program.
+            lines: the source of the program.
             arguments: its `sys.argv[1:]`.
-            options: the interpreter's.
-            script: its name; two programs that share unnamed objects need the same.
-            environment: more of it, e.g. DTHREADING_LEASE=1; None takes a variable away.
+            options: options for the interpreter.
+            script: the script's name, which must be the same for programs that share unnamed objects.
+            environment: extra variables, such as DTHREADING_LEASE=1; None removes a variable.
 
         """
         path = self.folder / f"{script}.py"
         written = path.with_suffix(".new")
         written.write_text(PRELUDE + textwrap.dedent(lines))
-        written.rename(path)  # in one step: another program of that name may be reading its text right now
+        written.rename(path)  # atomically, since another program of that name may be reading the file
         return self.run([*options, str(path), *arguments], script, **environment)
 
     def run(self, arguments: list[str], label: str = "program", **environment: Any) -> Program:
@@ -218,57 +226,57 @@ class Programs:
         return program
 
     def close(self) -> None:
-        """Kill what still runs."""
+        """Kill the programs that are still running."""
         for program in self._started:
             program.close()
 
 
 class Group:
-    """A group of replicas as the tests of one namespace see it."""
+    """A group of replicas, as seen by the tests of one namespace."""
 
     def __init__(self, cluster: Cluster, namespace: str) -> None:
         self.cluster = cluster
         self.namespace = namespace
 
     def environment(self, *nodes: Node, **more: str) -> dict[str, str]:
-        """That of a client; with `nodes`, of one that knows these alone."""
+        """Return a client's environment. With `nodes`, the client knows only those servers."""
         given = self.cluster.client_environment(DTHREADING_NAMESPACE=self.namespace, **more)
         if nodes:
             given["DTHREADING_SERVERS"] = ",".join(node.address for node in nodes)
         return given
 
     def rows(self, name: str = "") -> list[dict[str, Any]]:
-        """What the leader shows of this namespace's objects, as `dthreading locks --json` does."""
+        """Return the leader's listing of this namespace's objects, as `dthreading locks --json` shows it."""
         rows = self.cluster.leader().ask("locks", name)
         return [row for row in rows if row["namespace"] == self.namespace]
 
     def row(self, name: str) -> dict[str, Any]:
-        """The one object of that name; {} where there is none."""
+        """Return the listing of the object with that name, or {} if there is none."""
         rows = [row for row in self.rows(name) if row["name"] == name]
         assert len(rows) <= 1, rows
         return rows[0] if rows else {}
 
     def until(self, condition: Callable[[], object]) -> None:
-        """Ask again and again until it is so."""
+        """Poll until `condition` is true."""
         self.cluster.until(condition)
 
     def until_waiting(self, name: str, count: int) -> None:
-        """So many wait for the object."""
+        """Wait until the object has `count` waiters."""
         self.until(lambda: self.row(name).get("waiting") == count)
 
     def until_free(self, name: str) -> None:
-        """Nobody holds it."""
+        """Wait until the object has no holder."""
         self.until(lambda: not self.row(name).get("holders"))
 
     def followers(self) -> list[Node]:
-        """Those that run and do not lead."""
+        """Return the running replicas other than the leader."""
         leader = self.cluster.leader()
         return [node for node in self.cluster.nodes if node.running and node is not leader]
 
 
 @contextlib.contextmanager
 def temporary_home() -> Iterator[Path]:
-    """A home of its own, with a path short enough for a socket; the embedded group that was started in it is ended."""
+    """Yield a temporary home folder with a path short enough for a socket, then stop its embedded group."""
     folder = Path(tempfile.mkdtemp(prefix="dth-", dir="/tmp"))
     try:
         yield folder
@@ -278,7 +286,7 @@ def temporary_home() -> Iterator[Path]:
 
 
 def end_embedded(home: Path) -> None:
-    """The embedded group of that user is asked to stop, and has: it takes its socket along, wherever that is."""
+    """Stop the embedded group of that home folder with SIGTERM, so that it removes its socket, and wait for it."""
     for pid in processes_with("--embedded", str(home)):
         with contextlib.suppress(ProcessLookupError):
             os.kill(pid, signal.SIGTERM)
@@ -286,14 +294,14 @@ def end_embedded(home: Path) -> None:
 
 
 def unconfigured_environment(home: Path, **more: str) -> dict[str, str]:
-    """The environment of a user who has configured nothing."""
+    """Return the environment of a user who has configured nothing."""
     ours = ("DTHREADING_", "XDG_", "PYTHON")
     outside = {name: value for name, value in os.environ.items() if not name.startswith(ours)}
     return {**outside, "HOME": str(home), **more}
 
 
 def state_of(pid: int) -> str:
-    """The letter that the system shows of a process: R, S, T, Z; "" when there is none."""
+    """Return the state of a process (R, S, T or Z), or "" if it does not exist."""
     try:
         text = Path(f"/proc/{pid}/stat").read_text()
     except OSError:
@@ -302,12 +310,12 @@ def state_of(pid: int) -> str:
 
 
 def processes_with(*words: str) -> list[int]:
-    """Those whose command line contains all of these."""
+    """Return the ids of the processes whose command line contains all of these words."""
     found = []
     for entry in Path("/proc").iterdir():
         try:
             line = (entry / "cmdline").read_bytes().replace(b"\0", b" ").decode(errors="replace")
-        except OSError:  # not a process, or one that has just ended
+        except OSError:  # not a process, or one that has just exited
             continue
         if entry.name.isdigit() and all(word in line for word in words):
             found.append(int(entry.name))

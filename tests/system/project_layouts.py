@@ -20,11 +20,11 @@ from tests.system.programs import PRELUDE, Program, end_embedded
 ROOT = Path(__file__).resolve().parents[2]
 
 HOLD = "say(lock.acquire(blocking=False))\ntold()\n"
-"""Says whether it got the lock, and keeps it."""
+"""Prints whether it got the lock, and holds it."""
 
 
 def python(version: str) -> str:
-    """The interpreter of that version, e.g. "3.13"; skips the test where there is none."""
+    """Return the interpreter of a version such as "3.13", or skip the test if there is none."""
     if sys.version_info[:2] == tuple(map(int, version.split("."))):
         return sys.executable
     found = subprocess.run([ROOT / ".ci" / "find-python", version], capture_output=True, text=True, check=False)
@@ -34,20 +34,20 @@ def python(version: str) -> str:
 
 
 class Layout:
-    """A home of its own, with its embedded group, and folders beside it.
+    """A separate home folder with its embedded group, and project folders next to it.
 
     Args:
-        version: the interpreter's.
+        version: the version of the interpreter.
 
     """
 
     def __init__(self, version: str) -> None:
         self.python = python(version)
-        self._all = Path(tempfile.mkdtemp(prefix="dth-", dir="/tmp")).resolve()  # short: a socket's path must be
+        self._all = Path(tempfile.mkdtemp(prefix="dth-", dir="/tmp")).resolve()  # a socket's path must be short
         self.folder = self._all
         self.home = self._all / "home"
         self.home.mkdir()
-        packages = self._all / "site-packages"  # msgpack alone, which does without its extension on another version
+        packages = self._all / "site-packages"  # only msgpack, which works without its C extension on another version
         packages.mkdir()
         (packages / "msgpack").symlink_to(Path(msgpack.__file__).parent)
         outside = {
@@ -65,24 +65,24 @@ class Layout:
         shutil.rmtree(self._all, ignore_errors=True)
 
     def move(self) -> None:
-        """From here on the folder is another one, where nothing was ever locked."""
+        """Switch to a new folder, in which no lock was ever used."""
         self.folder = Path(tempfile.mkdtemp(dir=self._all))
 
     def stop(self) -> None:
-        """Nothing that was started runs any more."""
+        """Kill all programs that were started."""
         for program in self._programs:
             program.close()
         self._programs.clear()
 
     def write(self, files: dict[str, str]) -> None:
-        """Files below the folder; the text of each begins with the usual imports."""
+        """Write files under the folder, each starting with the usual imports."""
         for name, text in files.items():
             path = self.folder / name
             path.parent.mkdir(parents=True, exist_ok=True)
             path.write_text((PRELUDE if text else "") + textwrap.dedent(text))
 
     def make_environment(self, name: str) -> str:
-        """A virtual environment in that folder; the path of its site-packages, below ours."""
+        """Create a virtual environment in that folder, and return the relative path of its site-packages."""
         made = self.folder / name
         subprocess.run([self.python, "-m", "venv", "--without-pip", made], check=True)
         (site,) = made.glob("lib/*/site-packages")
@@ -94,11 +94,11 @@ class Layout:
         """Start the interpreter.
 
         Args:
-            arguments: for it.
-            within: the folder to start it in.
-            environment: the virtual environment whose interpreter it is.
-            typed: what is typed in then, line by line.
-            variables: more of the process's environment; PYTHONPATH comes before the usual one.
+            arguments: its arguments.
+            within: its working directory.
+            environment: the virtual environment whose interpreter to use.
+            typed: lines for its standard input.
+            variables: extra environment variables; a PYTHONPATH is put before the usual one.
 
         """
         given = {**self.environment, **variables}
@@ -114,14 +114,14 @@ class Layout:
         return program
 
     def ask(self, *command: str) -> str:
-        """What `dthreading` prints."""
+        """Run `dthreading` and return its output."""
         arguments = [self.python, "-m", "dthreading.commands", *command]
         done = subprocess.run(arguments, env=self.environment, capture_output=True, text=True, check=True, timeout=60)
         return done.stdout
 
 
 def one_lock(*programs: Program) -> bool:
-    """Whether only one of these programs, which all HOLD one, has got its lock."""
+    """Return whether only one of these programs, which all run `HOLD`, got its lock."""
     said = sorted(program.hears() for program in programs)
     assert said in (["True"] * len(said), ["False"] * (len(said) - 1) + ["True"]), said
     return said[0] == "False"

@@ -34,14 +34,14 @@ BUGS: dict[str, tuple[Mutant, ...]] = {"paxos": paxos_bugs.BUGS, "lock": mutants
 
 
 def scope_of(kind: type, text: str) -> Any:
-    """The scope that "ballots=2,slots=1" means."""
+    """Parse a scope such as "ballots=2,slots=1"."""
     fields = ast.parse(f"dict({text})", mode="eval").body
     assert isinstance(fields, ast.Call)
     return kind(**{str(field.arg): ast.literal_eval(field.value) for field in fields.keywords})
 
 
 def show_bugs(model: str, part: str) -> int:
-    """A table of all bugs, and how many were not found."""
+    """Search for each mutant whose name contains `part`, print a table, and return how many were missed."""
     missed = 0
     for mutant in BUGS[model]:
         if part not in mutant.name:
@@ -57,7 +57,7 @@ def show_bugs(model: str, part: str) -> int:
 
 
 def main() -> int:
-    """Exit code 1: a fault was found, or a mutant was not."""
+    """Run the command. Return 1 if a violation was found, or a mutant was not."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.model_check", description=__doc__)
     parser.add_argument("model", choices=MODELS)
     parser.add_argument("what", metavar="scope", help='fields of the scope as name=value, or "bugs"')

@@ -23,13 +23,13 @@ from tests.faults.model_check.fingerprints import fingerprint
 from tests.faults.model_check.process_states import Addition, Move, Output, Place, Process
 
 BITS = 24
-"""Of a packed state, for each process: 16 million different (object, inbox) pairs are more than memory holds."""
+"""The bits for each process in a packed state. 16 million (object, inbox) pairs would not fit in memory anyway."""
 _MASK = (1 << BITS) - 1
 
 
 @dataclass(slots=True)
 class Result:
-    """What came of a search."""
+    """The result of a search."""
 
     states: int = 0
     transitions: int = 0
@@ -44,7 +44,7 @@ class Result:
     replay: str = ""
 
     def row(self) -> str:
-        """The figures in a line."""
+        """Format the statistics as one line."""
         end = "all of it" if self.complete else ("FAULT" if self.fault else "cut short")
         return (
             f"{self.states:>11,} states {self.transitions:>12,} transitions, depth {self.depth:>3}, "
@@ -53,13 +53,13 @@ class Result:
 
 
 class Explorer:
-    """The product of the processes.
+    """Explores the product of the processes' state spaces.
 
     Args:
         processes: one for each place.
-        judge: raises AssertionError over the facts of all places; asked once for each combination of facts.
-        at_rest: the same, for states in which nothing is bound to happen.
-        budgets: the most that all places together may spend of each.
+        judge: checks the facts of all places and raises AssertionError; called once for each combination of facts.
+        at_rest: the same, for quiescent states, in which no event is certain to happen.
+        budgets: the limit of each budget, shared by all places.
 
     """
 
@@ -111,7 +111,7 @@ class Explorer:
             yield Move(shift, outs, price, process.restless(event), event, "")
 
     def _sayings(self, index: int, configuration: int) -> list[Move]:
-        """Those of its moves that only say something."""
+        """Return the moves of a place that only send messages."""
         place = self.places[index]
         sayings = place.sayings[configuration]
         if sayings is None:
@@ -121,7 +121,7 @@ class Explorer:
         return sayings
 
     def _closing(self, packed: int) -> Iterator[tuple[int, int, Move]]:
-        """Whatever can be said without any change is said: the state after each such move, who makes it, and which."""
+        """Apply all moves that only send messages. Yield the state after each, the place that moved, and the move."""
         state = self._unpack(packed)
         growing = self._closes
         while growing:
@@ -166,7 +166,7 @@ class Explorer:
         return shift
 
     def _affordable(self, state: list[int], price: int) -> bool:
-        """Whether what all places have spent, and `price` besides, is within every budget."""
+        """Return whether what all places have spent, plus `price`, is within every budget."""
         total = price
         for place, configuration in zip(self.places, state, strict=True):
             total += place.spent[configuration]
@@ -180,7 +180,7 @@ class Explorer:
     # --- all of them
 
     def run(self, *, states_max: int = 1 << 62, seconds_max: float = 1e9) -> Result:
-        """Searches until everything was seen, a fault was found, or enough was done."""
+        """Search until all states were visited, a violation was found, or a limit was reached."""
         begun = time.process_time()
         result = self.result
         start = []
@@ -225,7 +225,7 @@ class Explorer:
         return state
 
     def _expand(self, packed: int, following: list[int]) -> tuple[int, str, str] | None:
-        """Puts every new neighbour into `following`; (state, event, error) of what must not happen."""
+        """Append each new successor to `following`. Return (state, event, error) for a violation."""
         state = self._unpack(packed)
         parents = self._parents
         closes = self._closes
@@ -291,7 +291,7 @@ class Explorer:
     # --- the way to a state
 
     def _tell(self, packed: int, event: str, error: str) -> None:
-        """The shortest way to the fault, in words, and as numbers that `follow` takes."""
+        """Record the shortest trace to the violation, as text and as the numbers that `follow` takes."""
         path = [packed]
         while (before := self._parents[path[-1]]) >= 0:
             path.append(before)
@@ -324,7 +324,7 @@ class Explorer:
         return found
 
     def _sentences(self, packed: int, index: int, move: Move) -> str:
-        """The move that led there, and what could be said then without a change."""
+        """Describe a move, and the messages that could then be sent without a change of state."""
         sayings = [self._sentence(index, move) for _, index, move in self._closing(packed)]
         return "\n    then ".join([self._sentence(index, move), *sayings])
 
@@ -338,7 +338,7 @@ class Explorer:
         return f"{process.name}: {process.words(move.event)}{''.join(said)}"
 
     def follow(self, replay: str) -> Iterator[str]:
-        """Goes the way of `Result.replay` again, with live objects that are never copied, and says each step."""
+        """Replay `Result.replay` on live objects that are never copied, and yield a description of each step."""
         begun = [place.process.start() for place in self.places]
         start = [
             place.configuration(place.intern(live), place.process.empty())
@@ -352,7 +352,7 @@ class Explorer:
             place.process.react(begun[index], move.event)
             copied = place.look(place.configurations[self._unpack(state)[index]][0])
             same = fingerprint(begun[index]) == fingerprint(copied)
-            assert same, "an object that was copied behaves in another way than one that was not"
+            assert same, "a copied object behaves differently from the original"
             yield self._sentences(moved, index, move)
         facts = self._facts(self._unpack(state))
         fault = self._ask(self._judge, state, facts)

@@ -28,24 +28,24 @@ _VALUES = (
     "dthreading.wire.",
     "tests.faults.model_check.",
 )
-"""Where named tuples are values all the way down, so that each is its own fingerprint."""
+"""Modules whose named tuples are deeply immutable, so that each is its own fingerprint."""
 
 _leaves: set[type] = {int, str, bytes, float, bool, type(None)}
-"""Types whose values are their own fingerprints. Named tuples of values join them when they are met."""
+"""Types whose values are their own fingerprints. Immutable named tuples are added when first seen."""
 
 _CONSTANT = (Configuration, Timing)
-"""Never copied, for nothing changes them."""
+"""Immutable types, which are never copied."""
 
 
 def fingerprint(root: Any) -> Hashable:
-    """What `root` is, all the way down."""
+    """Return a hashable value that represents the whole state of `root`."""
     return _Freezer().freeze(root)
 
 
 class _Freezer:
     def __init__(self) -> None:
         self._seen: dict[int, int] = {}
-        self._kept: list[Any] = []  # or an id might be used again while we look
+        self._kept: list[Any] = []  # keeps objects alive, so that their ids are not reused
 
     def freeze(self, value: Any) -> Any:
         kind = type(value)
@@ -63,7 +63,7 @@ class _Freezer:
             return kind.__name__ if kind is Timing else value.name
         if isinstance(value, types.FunctionType | types.MethodType | type):
             return value.__qualname__
-        if isinstance(value, int | str | bytes):  # an enum's member
+        if isinstance(value, int | str | bytes):  # an enum member
             return (kind.__name__, str(value))
         if isinstance(value, enum.Enum):
             return str(value)
@@ -96,7 +96,7 @@ _ATTRIBUTES: dict[type, tuple[str, ...]] = {}
 
 
 def attributes(kind: type) -> tuple[str, ...]:
-    """The slots of a class and of its bases."""
+    """Return the slots of a class and of its bases."""
     known = _ATTRIBUTES.get(kind)
     if known is None:
         found: list[str] = []
@@ -119,7 +119,7 @@ class _Pickler(pickle.Pickler):
         return _constants.index(value)
 
     def reducer_override(self, value: Any) -> Any:
-        if isinstance(value, itertools.count):  # the standard library has announced to pickle them no more
+        if isinstance(value, itertools.count):  # pickling these is deprecated
             return itertools.count, (int(repr(value)[len("count(") : -1]),)
         return NotImplemented
 
@@ -130,12 +130,12 @@ class _Unpickler(pickle.Unpickler):
 
 
 def save(value: Any) -> bytes:
-    """A copy of `value` to make copies of."""
+    """Serialize `value`, for `restore` to make copies from."""
     buffer = io.BytesIO()
     _Pickler(buffer, protocol=5).dump(value)
     return buffer.getvalue()
 
 
 def restore(saved: bytes) -> Any:
-    """A fresh copy."""
+    """Return a new copy of a saved value."""
     return _Unpickler(io.BytesIO(saved)).load()

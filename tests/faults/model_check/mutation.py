@@ -18,7 +18,7 @@ from tests.faults.mutants.catalogue import ROOT, spoil
 
 @dataclass(frozen=True, slots=True)
 class Mutant:
-    """What is planted where, as in tests/faults/mutants, and the scope in which it must be found."""
+    """A mutation, as in tests/faults/mutants, and the scope in which the search must find it."""
 
     name: str
     function: str
@@ -27,7 +27,7 @@ class Mutant:
 
     @contextlib.contextmanager
     def planted(self) -> Iterator[None]:
-        """The code has this bug."""
+        """Apply the mutation for the duration of the context."""
         trees: dict[Path, ast.Module] = {}
         for fault, given in self.faults.items():
             path, method = spoil(self.name, trees, self.function, fault, given)

@@ -13,75 +13,77 @@ from typing import Any, Generic, NamedTuple, TypeVar
 from tests.faults.model_check.fingerprints import fingerprint, restore, save
 
 LIVE_MAX = 4096
-"""Objects of a place that are kept to be looked at: what comes up together is near each other."""
+"""How many objects of a place are cached for inspection. Accesses have good locality."""
 
 
 class Beyond(Exception):
-    """The move leads out of the scope: it is not made."""
+    """The move would leave the scope, so it is not made."""
 
 
 class Output(NamedTuple):
-    """What a process says in one move."""
+    """A message that a process sends in one move."""
 
     target: int
     message: Hashable
 
 
 class Process:
-    """One place of the model. The object is created, moved and judged here; the explorer only copies it."""
+    """One place of the model. It creates, advances and checks its object; the explorer only copies the object."""
 
     name: str
-    """For people."""
+    """The name shown in traces."""
 
     forgets_nothing = False
-    """Whether its inbox is a set out of which nothing is ever taken but what has no effect any more: then to have heard
-    more is never to be able to do less, which `Explorer` makes use of.
+    """Whether the inbox is a set that only drops messages that can have no effect.
+
+    Receiving more messages then never disables a move, which `Explorer` exploits.
     """
 
     def start(self) -> Any:
-        """The object at the beginning."""
+        """Return the initial object."""
         raise NotImplementedError
 
     def empty(self) -> Hashable:
-        """The inbox at the beginning."""
+        """Return the initial inbox."""
         raise NotImplementedError
 
     def receive(
         self, live: Any, inbox: Any, messages: Sequence[Hashable], idle: Callable[[Hashable], bool]
     ) -> Hashable:
-        """The inbox after messages have come (or after the object has changed, without any).
+        """Return the inbox after `messages` have arrived, or with none, after the object has changed.
 
-        What can have no effect any more need not be kept; `idle` says whether an event has none on the object as it is.
+        Messages that can no longer have an effect may be dropped. `idle` tells whether an event has no effect on the
+        object in its current state.
         """
         raise NotImplementedError
 
     def choices(self, live: Any, inbox: Any) -> Iterator[tuple[Hashable, Hashable]]:
-        """Every move that is possible: (event, the inbox that it leaves)."""
+        """Yield every possible move as (event, remaining inbox)."""
         raise NotImplementedError
 
     def react(self, live: Any, event: Any) -> list[Output]:
-        """Makes the move. Raises Beyond, or AssertionError (and anything else) for what must not happen."""
+        """Make a move. Raise `Beyond` if it leaves the scope; any other exception is a violation."""
         raise NotImplementedError
 
     def spent(self, live: Any) -> tuple[int, ...]:
-        """What it has used of each budget that all share."""
+        """Return how much of each shared budget the object has used."""
         return ()
 
     def facts(self, live: Any) -> Hashable:
-        """What the invariants over all processes look at."""
+        """Return the facts that the global invariants check."""
         raise NotImplementedError
 
     def restless(self, event: Hashable) -> bool:
-        """Whether the event is bound to happen: a state in which none is possible is at rest."""
+        """Return whether the event is certain to happen. A state without such an event is quiescent."""
         return True
 
     def words(self, event: Hashable) -> str:
-        """The event for people."""
+        """Describe an event."""
         return str(event)
 
 
 class Addition:
-    """Messages that come to one place at once, and what that makes of each configuration of it."""
+    """Messages that arrive at one place together, and their effect on each of its configurations."""
 
     __slots__ = ("messages", "shifts", "target")
 
@@ -92,16 +94,16 @@ class Addition:
 
 
 class Move(NamedTuple):
-    shift: int  # what to add to the packed state, besides what the additions say
+    shift: int  # what to add to the packed state, besides the additions
     outs: tuple[Addition, ...]
-    price: int  # what it spends of the budgets, packed
+    price: int  # its cost in each budget, packed
     restless: bool
     event: Hashable
     error: str
 
     @property
     def only_says(self) -> bool:
-        """Whether nothing changes by it but others' inboxes."""
+        """Whether the move changes only other places' inboxes."""
         return not self.shift and not self.price and not self.error
 
 
@@ -109,15 +111,15 @@ P = TypeVar("P", bound=Process)
 
 
 class Place(Generic[P]):
-    """One process, its objects and its configurations (object, inbox), numbered as they are met."""
+    """A process with its objects and its (object, inbox) configurations, numbered in order of discovery."""
 
     def __init__(self, process: P) -> None:
         self.process = process
         self.saved: list[bytes] = []
-        self.spent: list[int] = []  # of each configuration
-        self.facts: list[int] = []  # of each configuration
-        self._spent_of: list[int] = []  # of each object
-        self._facts_of: list[int] = []  # of each object
+        self.spent: list[int] = []  # by configuration
+        self.facts: list[int] = []  # by configuration
+        self._spent_of: list[int] = []  # by object
+        self._facts_of: list[int] = []  # by object
         self._numbers: dict[Hashable, int] = {}
         self._fact_numbers: dict[Hashable, int] = {}
         self.fact_values: list[Hashable] = []
@@ -144,11 +146,11 @@ class Place(Generic[P]):
 
     @property
     def reached(self) -> set[Hashable]:
-        """The fingerprints of all objects that came up."""
+        """Return the fingerprints of all objects reached."""
         return set(self._numbers)
 
     def look(self, number: int) -> Any:
-        """The object of that number, to be looked at only."""
+        """Return the object with that number, which must not be modified."""
         live = self._live.get(number)
         if live is None:
             if len(self._live) > LIVE_MAX:
@@ -157,7 +159,7 @@ class Place(Generic[P]):
         return live
 
     def receive(self, number: int, inbox: Hashable, messages: Sequence[Hashable]) -> int:
-        """The configuration when messages have come to the object of that number."""
+        """Return the configuration after messages have arrived at the object with that number."""
 
         def idle(event: Hashable) -> bool:
             return self.react(number, event) == (number, [], "")
@@ -177,7 +179,7 @@ class Place(Generic[P]):
         return found
 
     def react(self, number: int, event: Hashable) -> tuple[int, list[Output], str]:
-        """(object after, what it says, what must not happen). The object is -1 where there is no such move."""
+        """Return (next object, outputs, violation). The object is -1 if the move is not possible."""
         known = self.reactions.get((number, event))
         if known is None:
             live = restore(self.saved[number])

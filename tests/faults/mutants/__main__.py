@@ -24,27 +24,27 @@ from tests.faults.mutants.search import Found, search
 from tests.faults.mutants.trial import SIMULATIONS
 
 SEEDS = 200
-"""Within so many simulations of a simulation every bug is to be caught."""
+"""Every mutant should be caught within this many seeds of a simulation."""
 
 
 def chosen(mutants: dict[str, Mutant], names: Sequence[str]) -> list[Mutant]:
-    """The bugs of these names and areas; all, when none is named."""
+    """Return the mutants with these names or in these areas, or all if none is given."""
     areas = {mutant.area for mutant in mutants.values()}
     unknown = [name for name in names if name not in mutants and name not in areas]
     if unknown:
-        raise SystemExit(f"no bug and no area is called {unknown[0]!r}; areas are {', '.join(sorted(areas))}")
+        raise SystemExit(f"there is no mutant or area {unknown[0]!r}; the areas are {', '.join(sorted(areas))}")
     return [mutant for mutant in mutants.values() if not names or mutant.name in names or mutant.area in names]
 
 
 def rows(mutant: Mutant, seeds: range, only: str | None, known: Recorded | None) -> list[list[str]]:
-    """The simulations in which a bug is looked for: the known one, then one row for each simulation."""
+    """Return the runs to try for a mutant: the recorded one, then a row of seeds for each simulation."""
     simulations = mutant.simulations if only is None else (only,)
     sims = [[f"{simulation}:{seed}" for seed in seeds] for simulation in simulations]
     return sims if known is None or known.simulation is None else [[known.simulation.name], *sims]
 
 
 def row(found: Found) -> str:
-    """One line of the table."""
+    """Format one line of the table."""
     mutant, (tried, simulation), cpu_s, trouble = found
     start = f"{mutant.name:40} {mutant.area:9}"
     if trouble:
@@ -55,7 +55,7 @@ def row(found: Found) -> str:
 
 
 def catcher(mutant: Mutant) -> str:
-    """What is recorded of it, for people."""
+    """Describe what is recorded as catching a mutant."""
     known = records.read().get(mutant.name)
     if known is not None and known.simulation is not None:
         return f"caught by {known.simulation.name}, {known.tried} worlds from the first: {known.simulation.check}"
@@ -63,7 +63,7 @@ def catcher(mutant: Mutant) -> str:
 
 
 def report(found: list[Found]) -> bool:
-    """The table, and what it comes to; whether all bugs are caught by a simulation, or by a test as recorded."""
+    """Print the table and a summary. Return whether every mutant is caught by a simulation or by its test."""
     print(f"{'bug':40} {'area':9} worlds until {'':13} processor  check")
     print(*map(row, found), sep="\n")
     unfit = [one for one in found if one.trouble]

@@ -45,15 +45,15 @@ SIMULATIONS: Final = {
     "endings": ("programs",),
     "transport": ("guests",),
     "naming": (),  # no simulation has name servers
-    "private": (),  # whatever simulated clients have is the group's
+    "private": (),  # simulated clients have only shared objects
     "page": (),  # no simulation has browsers
     "long_queues": (),  # no simulation has queues of several blocks, or an embedded group
 }
-"""Which simulations look for the bugs of an area, the cheap one first. Where nothing is said it is whole groups."""
+"""The simulations to search for each area's mutants, cheapest first. The default is "group"."""
 
 
 class DoesNotApplyError(Exception):
-    """The product has no such function any more, or several, or the fault finds nothing in it."""
+    """The mutant matches no function of the product, or several, or its mutation changes nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,24 +65,24 @@ class Mutant:
     wrong: str
     function: str
     fault: tuple[str, str]
-    """A key of FAULTS, and what it is given."""
+    """The mutation operator, a key of FAULTS, and its argument."""
     unit: str = ""
-    """A test that catches it, whether a simulation does or not; "" where none is known. See units.py."""
+    """A test that catches it, whether or not a simulation does, or "". See unit_runner.py."""
 
     @property
     def simulations(self) -> tuple[str, ...]:
-        """Where it is looked for, in that order."""
+        """The simulations to search, in order."""
         return SIMULATIONS.get(self.area, ("group",))
 
     def module(self) -> tuple[Path, ast.Module]:
-        """The file that has the function, and its code with the bug in it."""
+        """Return the file that contains the function, and its mutated syntax tree."""
         trees: dict[Path, ast.Module] = {}
         path, _ = spoil(self.name, trees, self.function, *self.fault)
         return path, trees[path]
 
 
 def spoil(mutant: str, trees: dict[Path, ast.Module], function: str, fault: str, given: str) -> tuple[Path, Function]:
-    """Makes a function wrong, in the tree of its file. `trees` has what was read so far, so that faults add up."""
+    """Mutate a function in its file's syntax tree. `trees` caches the parsed files, so that mutations accumulate."""
     folder, name = function.split()
     owner, _, short = name.rpartition(".")
     definition = re.compile(rf"def _*{short}\b")
@@ -114,11 +114,11 @@ def _functions(scope: ast.Module | ast.ClassDef, owner: str, name: str) -> Itera
 
 
 def load() -> dict[str, Mutant]:
-    """All bugs by name, area by area."""
+    """Return all mutants by name, area by area."""
     mutants: dict[str, Mutant] = {}
     for path in sorted(AREAS.glob("*.toml")):
         for name, table in tomllib.loads(path.read_text(encoding="utf-8")).items():
-            assert name not in mutants, f"two bugs are called {name!r}"
+            assert name not in mutants, f"two mutants are called {name!r}"
             (fault,) = [(key, table.pop(key)) for key in FAULTS if key in table]
             mutants[name] = Mutant(name, path.stem, fault=fault, **table)
     return mutants

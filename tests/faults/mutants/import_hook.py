@@ -18,20 +18,20 @@ from typing import Final
 from tests.faults.mutants.catalogue import ROOT, Mutant
 
 MUTANT_MARK: Final = " with the bug "
-"""In the file names of changed modules, for tracebacks; before it stands the file that was changed."""
+"""Marks mutated modules in tracebacks. It follows the path of the original file."""
 
 
 class MutantImporter(importlib.abc.MetaPathFinder, importlib.abc.Loader):
-    """Finds and loads these modules, before anybody else is asked for them."""
+    """Finds and loads the mutated modules, ahead of all other finders."""
 
     def __init__(self, name: str, modules: Mapping[Path, ast.Module]) -> None:
         self._code: dict[str, CodeType] = {}
         self._files: dict[str, str] = {}
         self.unmutated: set[str] = set()
-        """Those that nobody has imported yet."""
+        """The modules that have not been imported yet."""
         for path, tree in modules.items():
             module = ".".join(path.relative_to(ROOT).with_suffix("").parts)
-            assert module not in sys.modules, f"{module} is imported already, without its bug"
+            assert module not in sys.modules, f"{module} was imported before it could be mutated"
             self._files[module] = str(path)
             self._code[module] = compile(tree, f"{path}{MUTANT_MARK}{name}", "exec")
             self.unmutated.add(module)
@@ -50,12 +50,12 @@ class MutantImporter(importlib.abc.MetaPathFinder, importlib.abc.Loader):
 
 
 def install_mutant(mutant: Mutant) -> MutantImporter:
-    """From now on the product has this bug, in this process."""
+    """Apply a mutant to the product for the rest of this process."""
     return _install(MutantImporter(mutant.name, dict([mutant.module()])))
 
 
 def install_control(mutants: Sequence[Mutant]) -> MutantImporter:
-    """Loads the modules that these bugs would change in the same way, and as they are."""
+    """Load the modules that these mutants would change through the same hook, but unchanged."""
     paths = {mutant.module()[0] for mutant in mutants}
     return _install(MutantImporter("control", {path: ast.parse(path.read_bytes()) for path in paths}))
 

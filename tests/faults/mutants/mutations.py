@@ -17,22 +17,22 @@ SIMPLE: Final = ast.Expr | ast.Assign | ast.AugAssign | ast.AnnAssign | ast.Dele
 
 
 def skips(function: Function, names: str) -> int:
-    """Leaves out each call, assignment, deletion and raise in which these names stand."""
+    """Remove each call, assignment, deletion and raise that contains these names."""
     return _replace(function, _statements(function, names), ast.Pass)
 
 
 def true(function: Function, names: str) -> int:
-    """Takes each check in which these names stand to be true."""
+    """Replace each check that contains these names with True."""
     return _replace(function, _checks(function, names), _always)
 
 
 def false(function: Function, names: str) -> int:
-    """Takes each check in which these names stand to be false."""
+    """Replace each check that contains these names with False."""
     return _replace(function, _checks(function, names), lambda: ast.Constant(value=False))
 
 
 def confuses(function: Function, names: str) -> int:
-    """Given "durable with last", reads the second wherever it should read the first."""
+    """Given "durable with last", read the second name wherever the code reads the first."""
     right, wrong = names.split(" with ")
     places = 0
     for node in _nodes(function):
@@ -43,13 +43,13 @@ def confuses(function: Function, names: str) -> int:
 
 
 def replaces(function: Function, names: str) -> int:
-    """Given "prepare: self.lead()", does the second in the place of each statement that `skips` would leave out."""
+    """Given "prepare: self.lead()", put that code in place of each statement that `skips` would remove."""
     names, code = names.split(": ", 1)
     return _replace(function, _statements(function, names), lambda: ast.If(_always(), ast.parse(code).body, []))
 
 
 def returns(function: Function, expression: str) -> int:
-    """Does nothing, and returns this."""
+    """Replace the body with a return of this expression."""
     function.body = [ast.Return(ast.parse(expression, mode="eval").body)]
     return 1
 
@@ -57,7 +57,7 @@ def returns(function: Function, expression: str) -> int:
 FAULTS: Final[dict[str, Callable[[Function, str], int]]] = {
     fault.__name__: fault for fault in (skips, true, false, confuses, replaces, returns)
 }
-"""Each changes the function, and says in how many places."""
+"""Each operator changes the function and returns the number of places changed."""
 
 
 def _always() -> ast.expr:
@@ -84,7 +84,7 @@ def _statements(function: Function, names: str) -> list[ast.AST]:
 
 
 def _checks(function: Function, names: str) -> list[ast.AST]:
-    """The smallest comparisons, conditions and operands of `and`, `or` and `not` in which the names stand."""
+    """Return the smallest comparisons, conditions and boolean operands that contain the names."""
     checks: list[ast.AST] = []
     for node in _nodes(function):
         match node:

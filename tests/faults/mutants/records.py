@@ -15,7 +15,7 @@ RECORDED: Final = Path(__file__).resolve().parent / "recorded.json"
 
 
 class SimulationRun(NamedTuple):
-    """One simulation that was run, and how it ended; as trial.py prints it."""
+    """A simulation run and its result, as trial.py prints it."""
 
     simulation: str
     seed: int
@@ -24,21 +24,21 @@ class SimulationRun(NamedTuple):
 
     @property
     def name(self) -> str:
-        """As trial.py is told of it."""
+        """The name by which trial.py accepts this run."""
         return f"{self.simulation}:{self.seed}"
 
 
 class Recorded(NamedTuple):
-    """What is known of one bug."""
+    """The recorded result for one mutant."""
 
     tried: int
-    """Worlds run until the first that failed, that one included; or all, when none did."""
+    """The number of runs up to and including the first failure, or of all runs if none failed."""
     simulation: SimulationRun | None
-    """The cheapest that failed of those that were looked at. None: the bug escapes."""
+    """The cheapest failing run that was found, or None if the mutant escapes."""
 
 
 def read() -> dict[str, Recorded]:
-    """By the names of the bugs."""
+    """Return the records by mutant name."""
     if not RECORDED.exists():
         return {}
     records: dict[str, dict[str, Any]] = json.loads(RECORDED.read_text(encoding="utf-8"))
@@ -49,7 +49,7 @@ def read() -> dict[str, Recorded]:
 
 
 def write(recorded: dict[str, Recorded]) -> None:
-    """One bug a line, in the order of their names, so that a change reads well."""
+    """Write one line per mutant, sorted by name, so that diffs are readable."""
     lines = []
     for name, record in sorted(recorded.items()):
         simulation = record.simulation._asdict() if record.simulation is not None else None

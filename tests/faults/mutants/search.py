@@ -16,13 +16,11 @@ from tests.faults.mutants.records import Recorded, SimulationRun
 from tests.faults.mutants.trial import BROKEN, NO_BUG
 
 CATCHES: Final = 2
-"""Failing simulations that are compared, so that the one that is recorded is cheap to run again."""
+"""How many failing runs are compared, so that the recorded one is cheap to repeat."""
 
 
 def run_units(pairs: Sequence[tuple[str, str]], *, control: bool = False) -> list[Outcome]:
-    """Runs each of these tests with that bug planted; with `control` all together, with the same modules
-    as they are.
-    """
+    """Run each test against its mutant. With `control`, run all of them together against unmutated modules."""
     command = [
         sys.executable,
         "-m",
@@ -35,42 +33,42 @@ def run_units(pairs: Sequence[tuple[str, str]], *, control: bool = False) -> lis
 
 
 class Outcome(NamedTuple):
-    """How tests ended that were run with a bug planted; as units.py prints it."""
+    """The result of running tests against a mutant, as unit_runner.py prints it."""
 
     bug: str
     failed: str | None
     """The first test that failed."""
     ran: int
     broken: str | None
-    """Why this proves nothing."""
+    """Why the result is invalid, if it is."""
 
     @property
     def caught(self) -> bool:
-        """Whether a test failed, and for a reason that counts."""
+        """Whether a test failed for a valid reason."""
         return self.failed is not None and self.broken is None
 
 
 class Found(NamedTuple):
-    """How the search for one bug ended."""
+    """The result of the search for one mutant."""
 
     bug: Mutant
     recorded: Recorded
     cpu_s: float
     trouble: str = ""
-    """Why nothing can be said of it: the bug does not fit the product any more, or its trial could not begin."""
+    """Why there is no result: the mutant no longer applies, or its trial could not start."""
 
 
 def trial(mutant: str, simulations: Sequence[str], catches: int = 1) -> list[SimulationRun]:
-    """Runs these simulations with that bug planted, in a process of their own, until so many have failed."""
+    """Run these simulations against a mutant in a subprocess, until `catches` of them have failed."""
     command = [sys.executable, "-m", "tests.faults.mutants.trial", mutant, *simulations, "--catches", str(catches)]
-    # What a str hashes to must not differ from one run of a seed to the next.
+    # String hashes must be the same in every run of a seed.
     environment = {**os.environ, "PYTHONHASHSEED": "0"}
     ended = subprocess.run(command, cwd=ROOT, env=environment, check=False, capture_output=True, text=True)
     ran = [SimulationRun(**json.loads(line)) for line in ended.stdout.splitlines() if line.startswith("{")]
     if ended.returncode:
         if not ran and "most recent call first" not in ended.stderr:
             raise RuntimeError(f"the trial of {mutant!r} could not begin:\n{ended.stderr}")
-        # The process itself has ended, in the simulation after the last that it told of.
+        # The process crashed, in the simulation after the last one that it reported.
         simulation, _, seed = simulations[len(ran)].partition(":")
         last = (ended.stderr.strip().splitlines() or ["nothing was said"])[-1].strip()
         ran.append(
@@ -81,16 +79,15 @@ def trial(mutant: str, simulations: Sequence[str], catches: int = 1) -> list[Sim
 
 @functools.cache
 def unsound(simulation: str) -> str | None:
-    """The check that this simulation fails without a mutant, if any. Such a simulation catches no mutant."""
+    """Return the check that this simulation fails without a mutant, if any. Such a failure catches no mutant."""
     (ran,) = trial(NO_BUG, [simulation])
     return ran.check
 
 
 def search(mutant: Mutant, simulations: Sequence[Sequence[str]], *, compare: bool = False) -> Found:
-    """Looks for a simulation that catches `mutant`, row after row; with `compare`, for a cheap one among the first of a
-    row.
+    """Search row by row for a run that catches `mutant`. With `compare`, prefer the cheapest of the first failures.
 
-    What fails must pass without the bug, or it is passed over.
+    A run that also fails without the mutant is skipped.
     """
     cpu_s, tried = 0.0, 0
     for row in simulations:
@@ -120,5 +117,5 @@ def search(mutant: Mutant, simulations: Sequence[Sequence[str]], *, compare: boo
 
 
 def passes(simulations: Sequence[str]) -> list[SimulationRun]:
-    """Runs these simulations without any bug; those that fail all the same."""
+    """Run these simulations without a mutant, and return those that fail."""
     return [simulation for simulation in trial(NO_BUG, simulations, catches=0) if simulation.check is not None]

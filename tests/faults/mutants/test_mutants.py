@@ -29,8 +29,10 @@ RECORDED = records.read()
 CAUGHT = {name: record.simulation for name, record in RECORDED.items() if record.simulation is not None}
 
 FURTHER: Final = 20
-"""Worlds that are tried where the recorded one has become another: any change of the product shifts what follows from a
-seed. So many more than it took when the bug was searched for; what needs yet more is caught by luck, and says so here.
+"""Extra seeds to try, beyond what the search needed, when the recorded run no longer catches a mutant.
+
+Any change to the product can change what a seed does. A mutant that needs more was caught only by chance, and fails the
+test.
 """
 
 SEARCH_AGAIN = "record it again with: python -m tests.faults.mutants --record "
@@ -38,7 +40,7 @@ SEARCH_AGAIN = "record it again with: python -m tests.faults.mutants --record "
 
 @pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS.keys())
 def test_mutant_applies_to_current_source(bug: Mutant) -> None:
-    """One function has its name and a place for its fault, and becomes another program by it."""
+    """Exactly one function matches the mutant, and the mutation changes its code."""
     assert bug.wrong.endswith(".")
     assert set(SIMULATIONS) >= set(bug.simulations)
     path, tree = bug.module()
@@ -46,15 +48,16 @@ def test_mutant_applies_to_current_source(bug: Mutant) -> None:
 
 
 def test_every_mutant_has_a_recorded_result() -> None:
-    """Also one that escapes is recorded, as that."""
+    """A mutant that escapes is recorded too."""
     assert set(RECORDED) == set(BUGS), SEARCH_AGAIN
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("name", CAUGHT)
 def test_mutant_is_caught_by_recorded_simulation(name: str) -> None:
-    """Deterministic: the same seeds, the same simulations, the same ends. Where the recorded simulation has become
-    another, the test has to catch it that is named in the bug's entry; or some more simulations, where none is.
+    """Runs are deterministic, but a change to the product can change the recorded one.
+
+    The mutant's unit test must then catch it or, if it has none, one of some further seeds.
     """
     simulation, unit = CAUGHT[name], BUGS[name].unit
     further = [
@@ -67,39 +70,36 @@ def test_mutant_is_caught_by_recorded_simulation(name: str) -> None:
     assert ran.check is not None, (
         f"neither {simulation.name} nor the first {len(further)} catch {name}; {SEARCH_AGAIN}{name}"
     )
-    assert not ran.check.startswith(BROKEN), f"{name} must be written anew: {ran.check}"
+    assert not ran.check.startswith(BROKEN), f"{name} must be rewritten: {ran.check}"
 
 
 def _are_caught_by_tests(pairs: list[tuple[str, str]]) -> None:
-    """Each bug by the test that stands beside it; or, where what that draws has become something else, by the whole of
-    it.
-    """
+    """Check that each mutant is caught by its test, or by another parameter of that test if its inputs have changed."""
     for outcome, (name, unit) in zip(search.run_units(pairs), pairs, strict=True):
         if not outcome.caught and "[" in unit:
             (outcome,) = search.run_units([(name, unit.partition("[")[0])])  # noqa: PLW2901
-        assert outcome.broken is None, f"{name} must be written anew, or its test: {outcome.broken}"
+        assert outcome.broken is None, f"{name} or its test must be rewritten: {outcome.broken}"
         assert outcome.failed is not None, f"{unit} does not catch {name} any more"
 
 
 TOGETHER = 8
-"""So many simulations, or tests, are run by one process: enough to be worth its start, and few enough to end soon on a
-busy machine."""
+"""The simulations or tests per process: enough to pay for its start, and few enough to finish on a busy machine."""
 
 
 ONLY_UNITS = [(bug.name, bug.unit) for bug in BUGS.values() if bug.unit and bug.name not in CAUGHT]
-"""What no simulation catches and a test does."""
+"""The mutants that a test catches but no simulation does."""
 
 
 @pytest.mark.deep
 @pytest.mark.parametrize("first", range(0, len(ONLY_UNITS), TOGETHER))
 def test_mutants_that_escape_simulation_are_caught_by_unit_tests(first: int) -> None:
-    """By the one that is recorded."""
+    """Each is caught by the test named in its entry."""
     _are_caught_by_tests(ONLY_UNITS[first : first + TOGETHER])
 
 
 @pytest.mark.deep
 def test_unit_tests_pass_without_mutants() -> None:
-    """With the same modules planted as they are: a test that looks at a file's name, say, would catch any bug."""
+    """The modules are loaded through the hook unchanged. A test that checked a file name would catch any mutant."""
     pairs = [(bug.name, bug.unit) for bug in BUGS.values() if bug.unit]
     (outcome,) = search.run_units(pairs, control=True)
     assert outcome.failed is None, outcome
@@ -113,7 +113,7 @@ TESTED_ANYWAY: Final = {
     "members": CHANGING,
     "programs": PROGRAM_SEEDS,
 }
-"""So many first simulations of these simulations are tests of their own, which fail by themselves."""
+"""How many initial seeds of these simulations are already run by other tests."""
 
 SIMULATION_RUNS = sorted(
     {
@@ -127,7 +127,7 @@ SIMULATION_RUNS = sorted(
 @pytest.mark.deep
 @pytest.mark.parametrize("first", range(0, len(SIMULATION_RUNS), TOGETHER))
 def test_recorded_simulations_pass_without_mutants(first: int) -> None:
-    """Else it would be the simulations that fail, and not the bugs that are caught."""
+    """Otherwise a failing run would not show that a mutant was caught."""
     assert not search.passes(SIMULATION_RUNS[first : first + TOGETHER])
 
 
@@ -135,7 +135,7 @@ def test_recorded_simulations_pass_without_mutants(first: int) -> None:
 
 
 def test_broken_test_or_mutant_does_not_count_as_caught() -> None:
-    """What the control shows, and what is told from a failure that counts."""
+    """The control run passes, and an invalid failure is distinguished from a real one."""
     name, unit = next((bug.name, bug.unit) for bug in BUGS.values() if bug.unit)
     (nothing_ran,) = search.run_units([(name, unit.partition("::")[0] + "::test_that_is_not_there")])
     assert not nothing_ran.caught
@@ -152,7 +152,7 @@ def test_broken_test_or_mutant_does_not_count_as_caught() -> None:
     ("function", "name"), [("no_such_function", "self"), ("Log.page", "nothing"), ("__init__", "self")]
 )
 def test_inapplicable_mutant_raises(function: str, name: str) -> None:
-    """A function that is gone, one without a place for the fault, and a name that several have plant nothing."""
+    """The cases are a missing function, one with nothing to mutate, and an ambiguous name."""
     with pytest.raises(DoesNotApplyError, match="'strange' does not apply any more"):
         Mutant("strange", "paxos", "It is.", f"replicas/paxos {function}", ("skips", name)).module()
 
@@ -169,7 +169,7 @@ def test_inapplicable_mutant_raises(function: str, name: str) -> None:
     ],
 )
 def test_mutation_changes_only_its_target(fault: str, given: str, before: str, after: str) -> None:
-    """The smallest check, the whole statement, and no assert."""
+    """An operator changes the smallest check or the whole statement, and never an assert."""
     source = (
         "def f():\n    assert ballot > 0\n    if not self.ready or ballot > self.promised:\n        self._sync()\n"
         "    self.log = last\n    self.log.clear()"
@@ -180,7 +180,7 @@ def test_mutation_changes_only_its_target(fault: str, given: str, before: str, a
 
 
 def test_mutant_affects_only_its_own_process() -> None:
-    """The tree is left as it was, so any number of bugs can be tried at one time, and whoever edits it is not met."""
+    """No file is modified, so mutants can run concurrently and while the tree is being edited."""
     name, simulation = next(iter(CAUGHT.items()))
     path, _ = BUGS[name].module()
     before = path.read_bytes()
@@ -192,13 +192,13 @@ def test_mutant_affects_only_its_own_process() -> None:
 
 
 def test_trial_that_cannot_start_raises() -> None:
-    """A simulator that cannot be imported, or a name that is not known, is no bug that was caught."""
+    """An import error in the simulator, or an unknown name, does not count as a catch."""
     with pytest.raises(RuntimeError, match="could not begin"):
         search.trial("no such bug", ["group:0"])
 
 
 def test_mutant_using_undefined_name_does_not_count_as_caught() -> None:
-    """It would be caught by any simulation, and prove nothing: the product has changed under it, at the other end."""
+    """Any simulation would fail on it, which proves nothing: the mutant is out of date."""
     bug = Mutant("strange", "paxos", "It is.", "replicas/paxos Log.__init__", ("returns", "gone"))
     path, tree = bug.module()
     names: dict[str, Any] = {"__name__": "replicas.paxos.strange"}
@@ -209,7 +209,7 @@ def test_mutant_using_undefined_name_does_not_count_as_caught() -> None:
 
 
 def test_simulation_failing_without_mutant_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else one fault of the product, or of the simulator, would make every bug look caught."""
+    """Otherwise one bug in the product or the simulator would make every mutant look caught."""
     fails = {"any bug": {"group:1", "group:2"}, NO_BUG: {"group:1"}}
 
     def trial(bug: str, simulations: list[str], catches: int = 1) -> list[SimulationRun]:
@@ -230,7 +230,7 @@ def test_simulation_failing_without_mutant_does_not_count(monkeypatch: pytest.Mo
 
 
 def test_interpreter_crash_counts_as_caught(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Some bugs end in the interpreter's own death: the simulation that was under way when it happened is named."""
+    """Some mutants crash the interpreter. The simulation that was running is reported."""
     ended = subprocess.CompletedProcess(
         [], -6, '{"simulation": "group", "seed": 0, "check": null, "cpu_s": 0.1}\n', "x"
     )

@@ -28,31 +28,30 @@ from tests.faults.mutants.import_hook import MUTANT_MARK, install_mutant
 NO_BUG: Final = "-"
 
 SIMULATION_CPU_S: Final = 40
-"""Many times what a simulation of an unharmed product takes. Time of the processor, so a busy machine changes nothing.
-"""
+"""Many times what an unmutated simulation takes. It is CPU time, so a busy machine does not matter."""
 
 SIMULATION_WALL_S: Final = 600
-"""A simulation that uses no processor and does not end either: the process is ended, and says where it stood."""
+"""A simulation that hangs without using CPU is ended after this time, with a traceback."""
 
 MEMORY_BYTES: Final = 3 << 30
-"""Address space. A simulation takes a tenth of it."""
+"""The address space limit. A simulation uses a tenth of it."""
 
 LOOK_ON: Final = 3
-"""After the first simulation that fails, how many more are tried for a cheaper one, when more than one is asked for."""
+"""How many more simulations are tried after the first failure, when looking for a cheaper one."""
 
 CHANGING: Final = 500
-"""Of so many simulations of whole groups those in which members change have numbers of their own."""
+"""The runs with membership changes among this many group seeds are numbered separately."""
 
 BROKEN: Final = "the bug itself is broken: "
-"""So begins the check of a simulation that failed because a bug names what the product does not know (any more)."""
+"""The prefix of a failure caused by a mutant that uses a name that the product no longer has."""
 
 
 class RunawayError(BaseException):
-    """Out of time. Not an Exception: nothing in the product may take it for its own."""
+    """The simulation ran out of time. It is not an Exception, so that the product cannot catch it."""
 
 
 def _consensus() -> Callable[[int], Any]:
-    # Not by way of replay.py, which imports all that a whole group needs: a third of a short trial's time.
+    # Avoid replay.py, whose imports would take a third of a short trial's time.
     simulation = importlib.import_module("tests.faults.sim.consensus.simulation")
     sizes, sim = simulation.SIZES, simulation.ConsensusSimulation
     return lambda seed: sim(seed, replicas=sizes[seed % len(sizes)]).run()
@@ -64,26 +63,26 @@ def _group() -> Callable[[int], Any]:
 
 
 def _members() -> Callable[[int], Any]:
-    """The simulations of whole groups in which members come and go, and no others: every fifth one, or so."""
+    """Return a runner for the group simulations with membership changes, which are about one in five."""
     running = importlib.import_module("tests.faults.sim.runner")
     changing = [seed for seed in range(CHANGING) if running.DRAWN.plan(seed).actions]
     return lambda number: running.run_group(changing[number])
 
 
 def _classes() -> Callable[[int], Any]:
-    """Those in which there are users' classes."""
+    """Return a runner for the simulations with user classes."""
     plan = importlib.import_module("tests.faults.sim.group.plan")
     return _some(plan.CLASSES_FIRST, plan.CLASSES_EVERY, "brings")
 
 
 def _guests() -> Callable[[int], Any]:
-    """Those whose clients come by the network, and have to show who they are."""
+    """Return a runner for the simulations whose clients connect over the network and must authenticate."""
     plan = importlib.import_module("tests.faults.sim.group.plan")
     return _some(plan.GUARDED_FIRST, plan.GUARDED_EVERY, "visits")
 
 
 def _some(first: int, every: int, having: str) -> Callable[[int], Any]:
-    """Of those whole groups the ones whose plan has something of that."""
+    """Return a runner for the group simulations whose plan has a non-empty `having` attribute."""
     running = importlib.import_module("tests.faults.sim.runner")
 
     def seeds() -> Iterator[int]:
@@ -93,55 +92,55 @@ def _some(first: int, every: int, having: str) -> Callable[[int], Any]:
 
 
 def _programs() -> Callable[[int], Any]:
-    """Those in which programs run, as users write them."""
+    """Return a runner for the simulations of user programs."""
     running = importlib.import_module("tests.faults.sim.runner")
     return lambda seed: running.run_group(seed, running.PROGRAMS)
 
 
 def _coroutines() -> Callable[[int], Any]:
-    """Those in which tasks of asyncio are cancelled."""
+    """Return a runner for the simulations in which asyncio tasks are cancelled."""
     running = importlib.import_module("tests.faults.sim.runner")
     return lambda seed: running.run_group(seed, running.COROUTINES)
 
 
 def _read_write() -> Callable[[int], Any]:
-    """Those in which threads share a ReadWriteLock."""
+    """Return a runner for the ReadWriteLock simulations."""
     running = importlib.import_module("tests.faults.sim.runner")
     return lambda seed: running.run_group(seed, running.READ_WRITE)
 
 
 def _containers() -> Callable[[int], Any]:
-    """Those in which threads share a Dict and a List."""
+    """Return a runner for the Dict and List simulations."""
     running = importlib.import_module("tests.faults.sim.runner")
     return lambda seed: running.run_group(seed, running.CONTAINERS)
 
 
 def _queues() -> Callable[[int], Any]:
-    """Those with batches and `with task()` blocks."""
+    """Return a runner for the simulations with batches and `with task()` blocks."""
     running = importlib.import_module("tests.faults.sim.runner")
     return lambda seed: running.run_group(seed, running.QUEUES)
 
 
 def _deadlocks() -> Callable[[int], Any]:
-    """Those in which threads and tasks wait for each other."""
+    """Return a runner for the deadlock simulations."""
     running = importlib.import_module("tests.faults.sim.runner")
     return lambda seed: running.run_group(seed, running.DEADLOCKS)
 
 
 def _database() -> Callable[[int], Any]:
-    """Those whose log a database keeps."""
+    """Return a runner for the simulations whose log is kept in a database."""
     running = importlib.import_module("tests.faults.sim.runner")
     return lambda seed: running.run_group(seed, running.DATABASE)
 
 
 def _keeping() -> Callable[[int], Any]:
-    """Those in which locks stay in their processes."""
+    """Return a runner for the kept lock simulations."""
     running = importlib.import_module("tests.faults.sim.runner")
     return lambda seed: running.run_group(seed, running.KEEPING)
 
 
 def _limits() -> Callable[[int], Any]:
-    """Those in which the limits of semaphores and queues change."""
+    """Return a runner for the simulations in which the limits of semaphores and queues change."""
     scenario = importlib.import_module("tests.faults.sim.scenarios.changed_limits")
     return lambda seed: scenario.LimitsSimulation(scenario.plan_of(seed)).run()
 
@@ -175,7 +174,7 @@ def _out_of_time(_signal: int, _frame: FrameType | None) -> None:
 
 
 def _said(error: BaseException) -> str:
-    """The first line of a failure, and who raised it: a check of the simulator, or an assertion of the product."""
+    """Return the first line of a failure and where it was raised, in the simulator or in the product."""
     if isinstance(error, RunawayError | MemoryError):
         return f"it runs away: more than {SIMULATION_CPU_S} s of processor or {MEMORY_BYTES >> 30} GB for one world"
     while error.__cause__ is not None:
@@ -197,7 +196,7 @@ def _said(error: BaseException) -> str:
 
 
 def _one_simulation(run: Callable[[int], Any], seed: int) -> tuple[str | None, float]:
-    """By which check this simulation fails (None: it passes), and the seconds of processor that it took."""
+    """Run one seed. Return the check that failed, or None, and the CPU seconds used."""
     before = time.process_time()
     faulthandler.dump_traceback_later(SIMULATION_WALL_S, exit=True)
     signal.setitimer(signal.ITIMER_PROF, SIMULATION_CPU_S)
@@ -215,7 +214,7 @@ def _one_simulation(run: Callable[[int], Any], seed: int) -> tuple[str | None, f
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Exit code 0 however the simulations end; whoever asked reads the lines."""
+    """Print a line for each simulation. The exit status is 0 whether or not they fail."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.mutants.trial", description=__doc__)
     parser.add_argument("bug", help="its name, or - for none")
     parser.add_argument("simulations", nargs="+", metavar="group:7", help="simulation and seed")

@@ -26,14 +26,14 @@ from tests.faults.mutants.import_hook import MUTANT_MARK, MutantImporter, instal
 from tests.faults.mutants.search import Outcome
 
 TEST_S = 60
-"""After so long a test hangs, which it does not without the bug."""
+"""A test that takes longer than this is considered to hang because of the mutant."""
 
 
 IMPORTED_BEFORE = "ignore:Module already imported so cannot be rewritten:pytest.PytestAssertRewriteWarning"
 
 
 class FirstFailure:
-    """Notes which test failed first, how many ran, and whether a failure is the bug's own."""
+    """Records the first failing test, the number of tests run, and whether the mutant itself is broken."""
 
     def __init__(self) -> None:
         self.test: str | None = None
@@ -41,7 +41,7 @@ class FirstFailure:
         self.ran = 0
 
     def pytest_exception_interact(self, call: Any, report: Any) -> None:
-        """A test, or the import of its file, has raised."""
+        """Record an exception from a test or from the import of its file."""
         error = call.excinfo.value
         frames = traceback.extract_tb(error.__traceback__)
         if isinstance(error, NameError | AttributeError) and frames and MUTANT_MARK in frames[-1].filename:
@@ -55,7 +55,7 @@ class FirstFailure:
 
 
 def run(name: str, importer: MutantImporter, tests: Sequence[str]) -> Outcome:
-    """In this process, which nobody uses for anything else."""
+    """Run the tests in this process, which must not be used for anything else."""
     seen = FirstFailure()
     options = ["-x", "-q", "-p", "no:cacheprovider", f"--timeout={TEST_S}", "-W", IMPORTED_BEFORE]
     code = pytest.main([*options, *tests], plugins=[seen])
@@ -67,7 +67,7 @@ def run(name: str, importer: MutantImporter, tests: Sequence[str]) -> Outcome:
 
 
 def run_apart(name: str, planting: Callable[[], MutantImporter], tests: Sequence[str]) -> Outcome:
-    """In a process that is forked for it, and says nothing else."""
+    """Run the tests in a forked process whose output is discarded."""
     reading, writing = os.pipe()
     child = os.fork()
     if child == 0:
@@ -89,7 +89,7 @@ def run_apart(name: str, planting: Callable[[], MutantImporter], tests: Sequence
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Exit code 0 however they end; whoever asked reads the lines."""
+    """Print a line for each mutant. The exit status is 0 whether or not the tests fail."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.mutants.unit_runner", description=__doc__)
     parser.add_argument("pairs", nargs="+", metavar="BUG=TEST")
     parser.add_argument("--control", action="store_true", help="plant the product as it is")

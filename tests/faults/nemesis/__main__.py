@@ -15,7 +15,7 @@ from tests.faults.nemesis.harness import LINKS, Fire
 
 
 def main() -> int:
-    """Returns 1 if something was found."""
+    """Run the command. Return 1 if a violation was found."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.nemesis", description=__doc__)
     parser.add_argument("--minutes", type=float, default=3.0, help="for each nemesis and each size of group")
     parser.add_argument("--kind", action="append", choices=[*NEMESES, "all"], help="only this one")

@@ -33,18 +33,19 @@ from dthreading.testing.history import History
 from dthreading.testing.resource import Outdated, Resource
 
 ROUND_S: Final = 9.0
-"""For so long all use the same objects: three leases, so that what a session leaves behind is met by others."""
+"""How long all clients use the same objects: three leases, so that others meet what a lost session leaves behind."""
 THREADS: Final = 8
 PERMITS: Final = 2
 PARTIES: Final = 2
 TABLES: Final = 4
-"""Sets of objects side by side: so that one who keeps something holds up a few, and each history stays short."""
+"""The number of independent sets of objects, so that a slow holder blocks only a few clients and histories stay short.
+"""
 LINGERS: Final = 0.1
-"""How many of those who have something keep it for a while."""
+"""The probability that a holder keeps what it has for a while."""
 
 
 def present_round() -> int:
-    """The same in all processes of one machine."""
+    """Return the number of the current round, which is the same in all processes of a machine."""
     return int(time.monotonic() / ROUND_S)
 
 
@@ -77,7 +78,7 @@ class Table:
 
 
 class Round:
-    """The objects of some seconds."""
+    """The objects of one round."""
 
     def __init__(self, number: int, history: History, folder: Path) -> None:
         self.tables = [Table(f"{number}-{table}", history, folder) for table in range(TABLES)]
@@ -85,7 +86,7 @@ class Round:
 
 
 class Client:
-    """See above."""
+    """The threads of a client process and the history that they record."""
 
     def __init__(self, label: str, folder: Path, seed: str) -> None:
         self.label = label
@@ -98,10 +99,10 @@ class Client:
         self.awaited = present_round()
         self.items = 0
         self.joined: dict[str, Any] = {}
-        """Queues that somebody here waits for."""
+        """The queues that a thread of this process is joining."""
 
     def run(self) -> None:
-        """Until somebody says a line, and every thread has come back."""
+        """Work until a line arrives on standard input, then wait for every thread."""
         workers = [plain.Thread(target=self.guarded, args=(self.work,), name=f"worker {n}") for n in range(THREADS)]
         waiter = plain.Thread(target=self.guarded, args=(self.wait_for_rounds,), name="waiter")
         sweeper = plain.Thread(target=self.guarded, args=(self.sweep,), name="sweeper", daemon=True)
@@ -118,7 +119,7 @@ class Client:
         print("done", flush=True)
 
     def guarded(self, what: Callable[[], None]) -> None:
-        """What no document promises ends the fire."""
+        """Run a function, and exit the process if it raises an undocumented error."""
         try:
             what()
         except BaseException:
@@ -126,7 +127,7 @@ class Client:
             os._exit(1)
 
     def round(self, number: int) -> Round:
-        """The objects of that round. Whoever comes to them first says that the one before is over."""
+        """Return the objects of a round. The first thread to reach it marks the previous round as over."""
         with self.opening:
             known = number in self.rounds
             if not known:
@@ -136,20 +137,20 @@ class Client:
         return self.rounds[number]
 
     def surely(self, call: Callable[[], object]) -> None:
-        """Again, where nobody knows whether it has happened. Twice is as good as once."""
+        """Repeat an idempotent call until its outcome is known."""
         while True:
             with contextlib.suppress(OutcomeUnknown, GroupUnreachable):
                 call()
                 return
 
     def wait_for_rounds(self) -> None:
-        """Who waits for long, while everything else goes wrong."""
+        """Wait for the end of each round, to exercise long waits during faults."""
         while not self.ending.is_set():
             self.awaited = present_round()
             self.round(self.awaited).over.wait()
 
     def sweep(self) -> None:
-        """Takes what comes back to queues that are joined: an item whose getter's session has ended may."""
+        """Drain the queues that are being joined, since an item can be requeued when its getter's session ends."""
         while True:
             time.sleep(1)
             for jobs in list(self.joined.values()):
@@ -168,12 +169,12 @@ class Client:
         ]  # fmt: skip
         while not self.ending.is_set():
             action = rng.choice(actions)
-            # Those are what tells of the group; of the objects, the history judges whether they may say this.
+            # These errors are about the group. The history checker decides whether they were allowed.
             with contextlib.suppress(DThreadingError):
                 action(rng.choice(self.round(present_round()).tables), rng)
 
     def count(self, now: Table, rng: random.Random) -> None:
-        """A counter that is guarded by a fence: the resource notices whoever comes too late."""
+        """Increment a counter that is guarded by a fence, so that the resource detects a stale writer."""
         with contextlib.suppress(Outdated), now.lock:
             fence = now.lock.fence
             value = now.store.read(fence)
@@ -181,7 +182,7 @@ class Client:
             now.store.write(value + 1, fence)
 
     def linger(self, rng: random.Random) -> None:
-        """Now and then whoever has something keeps it for a while, and may die with it."""
+        """Occasionally sleep while holding something, so that the process may be killed with it."""
         if rng.random() < LINGERS:
             time.sleep(rng.random())
 
@@ -232,7 +233,7 @@ class Client:
             now.meeting.reset()
 
     def send(self, now: Table, rng: random.Random) -> None:
-        """Whoever takes one has put one: there is always something to take."""
+        """Put an item and then get one, so that there is always an item to get."""
         line = rng.choice(now.queues)
         self.surely(lambda: line.put(self.item(rng)))
         if rng.random() < 0.2:
@@ -253,9 +254,7 @@ class Client:
         return [rng.randrange(5), f"{self.label} {plain.current_thread().name} {self.items}"]
 
     def finish_jobs(self, now: Table, rng: random.Random) -> None:
-        """A queue of one's own: all its tasks are done, or lost with a session. Whoever cannot say how many there are
-        does not wait for them.
-        """
+        """Fill, drain and join a queue of this thread's own. It is not joined if the number of tasks is uncertain."""
         self.items += 1
         name = f"jobs {now.number} {self.label} {plain.current_thread().name} {self.items}"
         jobs: Any = self.history.watch(queue.Queue(name=name), made_with=(0, False))
@@ -263,7 +262,7 @@ class Client:
             jobs.put(self.item(rng))
         for _ in range(2):
             jobs.get()
-            with contextlib.suppress(LockLost, OutcomeUnknown):  # it is not this session's any more
+            with contextlib.suppress(LockLost, OutcomeUnknown):  # the task no longer belongs to this session
                 jobs.task_done()
         self.joined[name] = jobs
         try:
@@ -292,5 +291,5 @@ class Client:
 
 
 if __name__ == "__main__":
-    faulthandler.enable()  # whoever is left waiting says where
+    faulthandler.enable()  # a stuck client prints its stacks on SIGABRT
     Client(sys.argv[1], Path(sys.argv[2]), sys.argv[3]).run()

@@ -25,34 +25,34 @@ from dthreading.testing.nemesis import Nemesis, Striker
 from tests.faults.nemesis.history_check import Judgement, judge
 
 LEASE_S: Final = 3.0
-"""Of the clients: long enough for a busy machine, and short enough to be lost often."""
+"""The clients' lease: long enough for a busy machine, and short enough to be lost often."""
 CLIENTS: Final = 4
 END_S: Final = 60.0
-"""For whoever still waits once all is well again: twenty leases."""
+"""How long clients may take to finish after the faults end: twenty leases."""
 
 
 LINKS: Final = frozenset({"partition-leader", "one-way-cuts"})
-"""The nemeses that need machines."""
+"""The nemeses that need separate machines."""
 
 
 class Here:
-    """This machine, in the place of one that a client has for itself."""
+    """A stand-in for a client's machine that runs processes locally."""
 
     def __init__(self, group: Group, name: str) -> None:
         self.name = name
         self._keeper = group.keeper
 
     def start(self, *words: Any, **options: Any) -> subprocess.Popen[Any]:
-        """As `Host.start`."""
+        """Start a process, like `Host.start`."""
         return self._keeper.start(list(map(str, words)), **options)
 
     def run(self, *words: Any, **options: Any) -> None:
-        """As `Host.run`."""
+        """Run a command, like `Host.run`."""
         subprocess.run(list(map(str, words)), check=True, **options)
 
 
 class Client:
-    """One machine, and the process on it: again and again a new one."""
+    """A client machine and its process, which is restarted repeatedly."""
 
     def __init__(self, fire: Fire, host: Host | Here) -> None:
         self.fire = fire
@@ -92,14 +92,14 @@ class Client:
 
 
 class Fire:
-    """See above.
+    """One run of the nemesis test.
 
     Args:
-        folder: an empty one, for all that is recorded.
-        size: how many replicas there are.
-        kinds: the nemeses that strike them.
-        seed: of what is left to chance.
-        machines: whether everybody has a machine of his own.
+        folder: an empty folder for the recordings.
+        size: the number of replicas.
+        kinds: the nemeses that inject faults into the replicas.
+        seed: the seed of the random choices.
+        machines: whether each process has its own simulated machine.
 
     """
 
@@ -110,12 +110,12 @@ class Fire:
         self.kinds = kinds if machines else tuple([kind for kind in kinds if kind not in LINKS])
         self.seed = str(seed)
         self.struck: Counter[str] = Counter()
-        """What happened to clients."""
+        """The number of faults of each kind injected into clients."""
         self.story = ""
         self.judgement = Judgement()
 
     def run(self, seconds: float) -> Judgement:
-        """Lets it burn for so long, and judges."""
+        """Inject faults for `seconds`, then check the histories."""
         with self.make_group() as self.group:
             self.clients = [Client(self, self.machine(f"c{number}")) for number in range(1, CLIENTS + 1)]
             self.group.wait_until_ready()
@@ -137,18 +137,18 @@ class Fire:
         return Nemesis(self.group, *self.kinds, every=LEASE_S, lasts=3 * LEASE_S, seed=int(self.seed))
 
     def machine(self, name: str) -> Host | Here:
-        """For a client."""
+        """Return a machine for a client."""
         return self.group.machine(name) if isinstance(self.group, MachineGroup) else Here(self.group, name)
 
     def bring_classes(self) -> None:
-        """As an operator does."""
+        """Add the user classes with the operator's command."""
         words = (sys.executable, "-m", "dthreading.commands", "objects", "add")
         environment = {**os.environ, **self.group.environment()}
         for name in ("Counter", "Stack", "Election"):
             self.clients[0].host.run(*words, f"{ready.__file__}:{name}", env=environment, capture_output=True)
 
     def burn(self, seconds: float) -> None:
-        """The group is struck by its nemesis, and the clients by another hand."""
+        """Run the nemesis against the group, and inject faults into the clients meanwhile."""
         rng = random.Random(self.seed)
         ends = time.monotonic() + seconds
         with self.make_nemesis() as nemesis:
@@ -177,7 +177,7 @@ class Fire:
             client.host.mend()
 
     def end(self) -> list[str]:
-        """All is well: everybody is told to end, and must be able to. Who is not?"""
+        """Tell all clients to finish now that the faults are over, and report those that cannot."""
         for client in self.clients:
             assert client.process is not None
             assert client.process.stdin is not None
@@ -196,7 +196,7 @@ class Fire:
         ]
 
     def abort(self) -> None:
-        """They say where they are, and end."""
+        """Abort the remaining clients, which print their stacks."""
         for client in self.clients:
             if client.process is not None and client.process.poll() is None:
                 client.process.send_signal(signal.SIGABRT)

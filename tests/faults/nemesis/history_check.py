@@ -21,21 +21,21 @@ from dthreading.testing.resource import Resource
 OF_THE_GROUP: Final = frozenset({"LockLost", "OutcomeUnknown", "GroupUnreachable", "ObjectGone", "InternalError"})
 
 UNREACHABLE: Final = "GroupUnreachable"
-"""Of a call that waits for nothing, where nobody has answered for one lease."""
+"""Raised by a non-blocking call when no replica has answered for one lease."""
 
 PROMISED: Final[dict[str, frozenset[str]]] = {
-    # guarantees.md, section 2, row by row. What is asked again in a new session has nothing to tell.
+    # The rows of guarantees.md, section 2. A call that is retried in a new session raises nothing.
     **dict.fromkeys(("acquire", "get", "join", "locked", "is_set", "qsize", "value"), frozenset()),
     **dict.fromkeys(("release", "notify", "notify_all"), frozenset({"LockLost"})),
     **dict.fromkeys(("put", "set", "clear", "reset", "abort"), frozenset({"OutcomeUnknown"})),
     "task_done": frozenset({"LockLost", "OutcomeUnknown"}),
     "wait": frozenset(),
-    # Methods of users' classes.
+    # Methods of user classes.
     **dict.fromkeys(("add", "push", "pop", "lead", "resign"), frozenset({"OutcomeUnknown"})),
 }
 
 BY_KIND: Final[dict[tuple[str, str], frozenset[str]]] = {
-    ("RLock", "acquire"): frozenset({"LockLost"}),  # by the thread that holds it
+    ("RLock", "acquire"): frozenset({"LockLost"}),  # for the thread that holds it
     ("Semaphore", "release"): frozenset({"LockLost", "OutcomeUnknown"}),
     ("BoundedSemaphore", "release"): frozenset({"LockLost", "OutcomeUnknown"}),
     ("Condition", "wait"): frozenset({"LockLost"}),
@@ -43,12 +43,12 @@ BY_KIND: Final[dict[tuple[str, str], frozenset[str]]] = {
 
 
 class Judgement:
-    """What came of it."""
+    """The result of checking a run."""
 
     def __init__(self) -> None:
         self.calls = 0
         self.told: Counter[str] = Counter()
-        """Errors that tell of the group, and how often they were heard."""
+        """How often each error about the group was raised."""
         self.writes = 0
         self.refused = 0
         self.undecided: list[str] = []
@@ -63,7 +63,7 @@ class Judgement:
 
 
 def judge(folder: Path) -> Judgement:
-    """All that was recorded there."""
+    """Check all histories recorded in a folder."""
     verdict = Judgement()
     histories = [History.from_journal(path) for path in sorted(folder.glob("*.journal"))]
     for history in histories:
@@ -74,7 +74,7 @@ def judge(folder: Path) -> Judgement:
                 verdict.faults.append(f"no document promises that {kind}.{call.operation} raises {call.value}: {call}")
         history.calls = [call for call in history.calls if not _has_not_happened(call)]
     merged = History.merged(histories)
-    for name in merged._roots():  # one by one: so a fault of one object hides none of another
+    for name in merged._roots():  # separately, so that one violation does not hide another
         calls, finding = merged.judge(name, settled=True)
         if finding.verdict is Verdict.VIOLATION:
             verdict.faults.append(describe(name, merged.objects[name], calls, finding))
@@ -101,7 +101,7 @@ def _errors(history: History) -> Iterator[tuple[str, Call]]:
 
 
 def _has_not_happened(call: Call) -> bool:
-    """What GroupUnreachable says of a call, but for those whose grant was given back, and may have been seen."""
+    """Return whether GroupUnreachable means that the call had no effect. An undone grant may have been visible."""
     return call.value == UNREACHABLE and call.operation not in {"acquire", "get"}
 
 

@@ -16,7 +16,7 @@ BURNS_S = 30.0
 
 
 def have_machines() -> bool:
-    """Whether this system has some."""
+    """Return whether this system can simulate machines."""
     try:
         MachineGroup(1).close()
     except NotHere:
@@ -27,7 +27,7 @@ def have_machines() -> bool:
 @pytest.mark.deep
 @pytest.mark.parametrize("size", [3, 5])
 def test_client_histories_are_valid_under_faults(size: int, tmp_path: Path) -> None:
-    """And is promised; nobody is left waiting, and no write comes too late."""
+    """Every result is linearizable and documented, no client is left waiting, and no stale write is accepted."""
     fire = Fire(tmp_path, size, tuple(NEMESES), seed=size, machines=have_machines())
     judgement = fire.run(BURNS_S)
     assert not judgement.faults, "\n\n".join([str(judgement), fire.story, *judgement.faults])

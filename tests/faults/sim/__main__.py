@@ -22,9 +22,9 @@ from tests.faults.sim.summary import NOTHING, Tally
 
 SIMULATIONS_A_TASK = 5
 PROGRESS_S = 60.0
-"""So often somebody who looks on is told how far it is."""
+"""The interval between progress reports."""
 SHRINK_AT_MOST = 10
-"""Failures that are made small; after so many, one fault is most likely behind them all."""
+"""How many failures are shrunk. Beyond that, they most likely have the same cause."""
 
 
 def _tasks(options: argparse.Namespace) -> Iterator[range]:
@@ -37,7 +37,7 @@ def _tasks(options: argparse.Namespace) -> Iterator[range]:
 
 
 def _results(options: argparse.Namespace) -> Iterator[tuple[Tally, list[tuple[int, str]]]]:
-    """Never many tasks ahead: the time may be over."""
+    """Yield the results of the tasks, submitting only a few ahead so that the time limit is respected."""
     with ProcessPoolExecutor(options.jobs, initializer=signal.signal, initargs=(signal.SIGINT, signal.SIG_IGN)) as pool:
         pending = deque[Future[tuple[Tally, list[tuple[int, str]]]]]()
         try:
@@ -52,13 +52,13 @@ def _results(options: argparse.Namespace) -> Iterator[tuple[Tally, list[tuple[in
 
 
 def _error_of(traceback: str) -> str:
-    """Its error's first line: behind it stand what notes say, and how to see it again."""
+    """Return the first line of the error in a traceback, without its notes and replay instructions."""
     _, *lines = traceback.splitlines()
     return next((line[:200] for line in lines if line and not line[0].isspace()), "nothing was said")
 
 
 def main(argv: list[str] | None = None) -> int:
-    """The command."""
+    """Run the command."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.sim", description=__doc__)
     parser.add_argument("--minutes", type=float, default=0.0, help="go on for so long")
     parser.add_argument("--worlds", type=int, default=100, help="or run so many")
@@ -85,7 +85,7 @@ def main(argv: list[str] | None = None) -> int:
         print(f"seed {seed}: {what}")
         if count < SHRINK_AT_MOST:
             print("the smallest world that fails like this:", shrunk(seed, chosen).command(seed))
-    # What should be met in a long run is said of all other simulations.
+    # The coverage goals do not apply to the simulations of programs.
     print(*(line for line in total.lines() if not (options.programs and line.endswith("NEVER"))), sep="\n")
     print(f"{len(failures)} failed" if failures else "none failed")
     return int(bool(failures))

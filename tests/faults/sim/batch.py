@@ -11,7 +11,7 @@ from tests.faults.sim.summary import NOTHING, Tally
 
 
 def simulations(seeds: range, options: Options = DRAWN) -> tuple[Tally, list[tuple[int, str]]]:
-    """Run these one after another; what they came to, and the failures."""
+    """Run these seeds in sequence, and return their totals and failures."""
     tally = NOTHING
     failures: list[tuple[int, str]] = []
     for seed in seeds:

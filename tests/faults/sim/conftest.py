@@ -14,13 +14,12 @@ import pytest
 
 CONSENSUS_SEEDS = 250
 GROUP_SEEDS = 500
-"""Two cores take about two minutes for all."""
+"""These take about two minutes on two cores."""
 PROGRAM_SEEDS = 60
-"""Worlds in which programs run. Their threads take turns, which is dear on a busy machine, so fewer of them are played
-soon."""
+"""Fewer simulations of programs are run, since switching between their real threads is slow on a busy machine."""
 
 SOON = 10
-"""So many first seeds of each are not deep: what is badly wrong shows in them."""
+"""The first seeds of each kind are not marked deep, so that the quick tests catch gross errors."""
 PROGRAMS_SOON = 3
 
 
@@ -31,7 +30,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 
 
 def _seeds(config: pytest.Config, default: int) -> range:
-    # Without tests/faults/sim on the command line the options are not known, so everything has a default here, too.
+    # The options exist only if tests/faults/sim is on the command line, so each needs a default here too.
     asked = config.getoption("--sim-seeds", None)
     count = int(asked if asked is not None else os.environ.get("SIM_SEEDS") or default)
     first = int(config.getoption("--sim-first", 0))

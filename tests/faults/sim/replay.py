@@ -21,12 +21,12 @@ from tests.faults.sim.trace_format import Narrowed
 
 
 def command(seed: int, replicas: int) -> str:
-    """What to type to see this seed of bare consensus again."""
+    """Return the command that replays this consensus seed."""
     return f"python -m tests.faults.sim.replay consensus {seed} --replicas {replicas}"
 
 
 def run(seed: int, replicas: int | None = None) -> ConsensusSimulation:
-    """Run a seed of bare consensus; a failure names the command that repeats it."""
+    """Run a consensus seed. A failure includes the command that replays it."""
     replicas = replicas or SIZES[seed % len(SIZES)]
     simulation = ConsensusSimulation(seed, replicas=replicas)
     try:
@@ -68,7 +68,7 @@ def _parser() -> argparse.ArgumentParser:
 
 
 def main(argv: list[str] | None = None) -> int:
-    """Exit code 1: it failed, as it was to be shown."""
+    """Run the command. Return 1 if the replayed simulation fails."""
     options = _parser().parse_args(argv)
     story: deque[str] = deque(maxlen=options.lines)
     tell = Narrowed(story.append, options.object, options.session)

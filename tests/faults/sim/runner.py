@@ -36,7 +36,7 @@ MENU = Menu(
 
 
 class Options(NamedTuple):
-    """What a simulation is drawn with besides its seed. None: it is drawn, too."""
+    """The options that determine a plan besides its seed. None means that the value is drawn."""
 
     replicas: int | None = None
     clients: int | None = None
@@ -44,24 +44,24 @@ class Options(NamedTuple):
     core_only: bool | None = None
     without: tuple[str, ...] = ()
     programs: bool = False
-    """Worlds in which programs run; of the others only `without` is for them."""
+    """Select the scenario of user programs. Of the other options, only `without` applies to a scenario."""
     coroutines: bool = False
-    """The same for programs of asyncio."""
+    """Select the asyncio scenario."""
     read_write: bool = False
-    """The same for those with a ReadWriteLock."""
+    """Select the ReadWriteLock scenario."""
     queues: bool = False
-    """The same for clients that use batches and blocks."""
+    """Select the scenario of batches and blocks."""
     deadlocks: bool = False
-    """And for those that deadlock."""
+    """Select the deadlock scenario."""
     database: bool = False
-    """The same for simulations whose log a database keeps."""
+    """Select the scenario whose log is kept in a database."""
     keeping: bool = False
-    """The same for programs that keep their locks."""
+    """Select the kept lock scenario."""
     containers: bool = False
-    """The same for programs that share a Dict and a List."""
+    """Select the Dict and List scenario."""
 
     def plan(self, seed: int) -> Plan:
-        """The simulation of a seed."""
+        """Return the plan of a seed."""
         if self.database:
             return database_world.plan_of(seed).without(self.without)
         if self.containers:
@@ -88,7 +88,7 @@ class Options(NamedTuple):
         ).without(self.without)
 
     def command(self, seed: int) -> str:
-        """What to type to see this simulation again."""
+        """Return the command that replays this simulation."""
         kinds = ("containers", "queues", "read_write", "deadlocks", "database", "keeping", "coroutines", "programs")
         what = next((kind for kind in kinds if getattr(self, kind)), "group")
         words = [f"python -m tests.faults.sim.replay {what.replace('_', '-')} {seed}"]
@@ -112,7 +112,7 @@ KEEPING = Options(keeping=True)
 
 
 def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Simulation:
-    """The simulation of that plan, of the kind that it needs."""
+    """Create the right kind of simulation for a plan."""
     if plan.database:
         return database_world.DatabaseSimulation(plan, story)
     if plan.containers:
@@ -137,7 +137,7 @@ def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Sim
 
 
 def run_group(seed: int, options: Options = DRAWN, story: Callable[[str], None] | None = None) -> Simulation:
-    """Run a simulation to its end; whatever is raised tells how to see it again."""
+    """Run a simulation to its end. Any exception gets a note with the replay command."""
     simulation = simulation_of(options.plan(seed), story)
     try:
         simulation.run()
@@ -148,7 +148,7 @@ def run_group(seed: int, options: Options = DRAWN, story: Callable[[str], None] 
 
 
 def fails(seed: int, options: Options) -> tuple[str, ...] | None:
-    """Where a simulation fails: the kind of the error and the place that raised it. None: it does not."""
+    """Return the type and location of a simulation's failure, or None if it passes."""
     try:
         simulation_of(options.plan(seed)).run()
     except Exception as error:
@@ -161,9 +161,9 @@ def fails(seed: int, options: Options) -> tuple[str, ...] | None:
 
 
 def shrunk(seed: int, options: Options, told: Callable[[Collection[str]], None] = lambda _: None) -> Options:
-    """Leave out mishaps and clients while the same failure stays (Zeller's ddmin, over the names of a plan's parts)."""
+    """Omit faults and clients as long as the same failure remains (Zeller's ddmin over the parts of the plan)."""
     failure = fails(seed, options)
-    assert failure is not None, "this world does not fail"
+    assert failure is not None, "this simulation does not fail"
     kept = options.plan(seed).parts
     left_out = set(options.without)
     chunk = max(1, len(kept) // 2)

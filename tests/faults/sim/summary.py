@@ -21,7 +21,7 @@ from tests.faults.sim.group.operator_actions import ACTIONS
 from tests.faults.sim.injectors import MISHAPS, UPSETS
 
 _NOT_SIMULATED = frozenset({"Challenge", "CloseAtEnd", "Query", "Answer"})
-"""Of version 0.1.0's handshake and of people's queries: the daemon's tests have these."""
+"""Messages of the 0.1.0 handshake and of operators' queries, which the daemon's tests cover."""
 
 
 def _kinds(module: object) -> Iterable[str]:
@@ -31,7 +31,7 @@ def _kinds(module: object) -> Iterable[str]:
 
 
 def expected() -> list[str]:
-    """All that must be met in a long run."""
+    """Return the events that a long run must cover."""
     kinds = {*_kinds(wire), *_kinds(paxos), *_kinds(peers)} - _NOT_SIMULATED
     struck = [f"mishap: {kind}" for kind in (*MISHAPS, *UPSETS)]
     return [
@@ -45,7 +45,7 @@ def expected() -> list[str]:
 
 
 class Tally(NamedTuple):
-    """What one or many simulations came to."""
+    """The totals of one or more simulations."""
 
     simulations: int
     simulated_s: float
@@ -54,7 +54,7 @@ class Tally(NamedTuple):
     seen: Counter[str]
 
     def plus(self, other: Tally) -> Tally:
-        """Both together."""
+        """Return the sum of two tallies."""
         return Tally(
             self.simulations + other.simulations,
             self.simulated_s + other.simulated_s,
@@ -64,7 +64,7 @@ class Tally(NamedTuple):
         )
 
     def lines(self) -> Iterable[str]:
-        """For people."""
+        """Yield the lines of the report."""
         yield f"{self.simulations} worlds, {self.simulated_s / 3600:.1f} simulated hours, {self.calls} calls checked"
         if self.simulated_s:
             yield f"{self.cpu_s:.0f} s of CPU, {self.cpu_s / self.simulated_s * 1000:.1f} ms for a simulated second"
@@ -75,7 +75,7 @@ class Tally(NamedTuple):
 
     @property
     def never(self) -> list[str]:
-        """What should have been met and was not."""
+        """Return the expected events that never occurred."""
         return [what for what in expected() if not self.seen[what]]
 
 

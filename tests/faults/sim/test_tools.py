@@ -24,7 +24,7 @@ pytestmark = pytest.mark.deep
 
 ROOT = Path(__file__).resolve().parents[3]
 SEEDS = (5, 14, 35)
-"""Cheap ones."""
+"""Seeds that are cheap to run."""
 
 TRACES = f"""
 from tests.faults.sim.runner import run_group
@@ -43,7 +43,7 @@ def _traces(hash_seed: str) -> str:
 
 
 def test_trace_is_independent_of_hash_seed() -> None:
-    """An iteration over a set, in the product or in the simulator, would tell another story in another process."""
+    """Iterating over a set, in the product or the simulator, would give a different trace in another process."""
     assert _traces("1") == _traces("2")
 
 
@@ -52,7 +52,7 @@ SHORT = Options(replicas=3, trouble_s=20)
 
 @pytest.fixture
 def seed(monkeypatch: pytest.MonkeyPatch) -> int:
-    """Of a simulation that fails: with a planted fault that takes one kind of mishap after another kind."""
+    """The seed of a simulation that is made to fail when one kind of fault follows another."""
     before = injectors.strike
 
     def strike(simulation: Simulation, kind: str, rng: random.Random) -> None:
@@ -67,7 +67,7 @@ def test_failing_simulation_is_shrunk(seed: int, capsys: pytest.CaptureFixture[s
     small = runner.shrunk(seed, SHORT)
     plan = small.plan(seed)
     assert [mishap.kind for mishap in plan.mishaps] == ["cut", "mend"]
-    assert len(SHORT.plan(seed).parts) > len(plan.parts) == 2, "it takes no client"
+    assert len(SHORT.plan(seed).parts) > len(plan.parts) == 2, "no client is needed for the failure"
     assert replay(small.command(seed).split()[3:]) == 1
     assert "it was cut and mended" in capsys.readouterr().out
 

@@ -12,13 +12,13 @@ from dthreading.wire.codec import TAGS
 from dthreading.wire.messages import Attach
 
 SHOWN_BYTES_MAX = 60
-"""Of a value within a message; a snapshot's part would fill the screen."""
+"""The limit for a value in a message, since a snapshot part would fill the screen."""
 
 
 class Narrowed:
-    """Passes on the lines about one object, one session, or all. What befalls machines and links is always told.
+    """Filters the trace to one object or one session. Faults of machines and links are always shown.
 
-    Messages name objects by session and handle; the Attach that passes first says which these are.
+    Messages name objects by session and handle, which the filter learns from the Attach messages.
     """
 
     def __init__(self, tell: Callable[[str], None], name: str | None = None, session: int | None = None) -> None:
@@ -50,19 +50,19 @@ class Narrowed:
 
 @runtime_checkable
 class Enveloped(Protocol):
-    """Bytes on a client's connection."""
+    """An encoded message on a client's connection."""
 
     body: bytes
 
 
 def kind_of(message: Any) -> str:
-    """What a message is, or the one in the envelope: its tag stands behind the head of a short array."""
+    """Return the type name of a message or of its encoded body, whose tag follows a one-byte array header."""
     body = getattr(message, "body", None)
     return TAGS[body[1]].__name__ if body else type(message).__name__
 
 
 def words(message: Any) -> str:
-    """A message as one line: its kind and its fields, long values cut."""
+    """Format a message as one line with its type and fields, truncating long values."""
     if isinstance(message, Enveloped):
         return words(codec.decode(message.body))
     if not hasattr(message, "_asdict"):

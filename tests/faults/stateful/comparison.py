@@ -30,11 +30,11 @@ OURS = SimpleNamespace(
 Work = Callable[[dict[str, Any], "Simulation"], Any]
 
 compared = [0]
-"""How many steps have been compared, in all duels of this process."""
+"""The number of steps compared so far in this process."""
 
 
 class Simulation:
-    """What a program can reach besides the primitives, in either simulation; an action may wait at the gate."""
+    """The state besides the primitives that a program can reach, on either side. An action may wait at the gate."""
 
     def __init__(self, baton: Baton) -> None:
         self.gate = BatonLock(baton)
@@ -51,17 +51,17 @@ class Simulation:
 
 
 Make = Callable[[Any, Simulation, Callable[[str], dict[str, Any]]], dict[str, Any]]
-"""Given the module, the simulation and what gives an object's name: the objects, by what the steps call them."""
+"""Makes the objects, keyed by the names that steps use, from the module, the simulation and a naming function."""
 
 
 class Side:
-    """One of the two."""
+    """One side of the comparison: the standard library's or ours."""
 
     def __init__(self, threads: int) -> None:
         self.baton = Baton(threads)
         self.simulation = Simulation(self.baton)
         self.objects: list[dict[str, Any]] = []
-        """For each thread what its process has."""
+        """For each thread, the objects of its process."""
 
     def begin(self, thread: int, work: Callable[[dict[str, Any], Simulation], Any]) -> None:
         self.baton.begin(self.baton.workers[thread], lambda: work(self.objects[thread], self.simulation))
@@ -72,7 +72,7 @@ class Side:
 
 
 class Duel:
-    """Both, with `threads` threads, which belong to `process_count` processes in ours."""
+    """Both sides, each with `threads` threads. On our side these belong to `process_count` processes."""
 
     def __init__(self, threads: int, process_count: int, make: Make, reads: Callable[[dict[str, Any]], Any]) -> None:
         self.threads = range(threads)
@@ -91,11 +91,11 @@ class Duel:
         self.story: list[str] = []
 
     def _surroundings(self) -> AbstractContextManager[object]:
-        """In which ours is made and used."""
+        """Return the context in which our objects are created and used."""
         return nullcontext()
 
     def _make_ours(self, make: Make, process_count: int) -> list[dict[str, Any]]:
-        """What each process has."""
+        """Create our objects for each process."""
         return [
             self.processes.make(process, lambda: make(OURS, self.ours.simulation, lambda name: {"name": name}))
             for process in range(process_count)
@@ -109,10 +109,10 @@ class Duel:
         return self.theirs, self.ours
 
     def has_stale_hold(self, thread: int) -> bool:
-        """Whether the thread's process has a Lock on record that somebody else's process has released since.
+        """Return whether the thread's process has a recorded hold on a Lock that another process has since released.
 
-        Whoever names such a hold hears LockLost and changes nothing; in the standard library, which knows no holders of
-        a Lock, it would release it under whoever has it now. This is meant, so it is not compared.
+        Releasing such a hold raises LockLost and changes nothing, whereas the standard library, which does not track a
+        Lock's holder, would release the current one. The difference is intended, so it is not compared.
         """
         it = self.ours.objects[thread]["it"]
         if it._proxy_kind != "Lock":
@@ -121,60 +121,62 @@ class Duel:
         return lock is not None and any(hold.fence != lock.fence for hold in it._proxy_holds._by_thread.values())
 
     def is_acting(self) -> bool:
-        """Whether a barrier's action is running."""
+        """Return whether a barrier's action is running."""
         it = self.ours.objects[0]["it"]
         found = self.processes.group.machine.find(it._proxy_target.namespace, "it")
         return it._proxy_kind == "Barrier" and found is not None and found.runner is not None
 
     @property
     def may_act_for_long(self) -> bool:
-        """Whether a barrier's action would wait at the gate: there it keeps out whom an interrupt has just struck."""
+        """Return whether a barrier's action would wait at the gate, which would block a thread that was just
+        interrupted.
+        """
         return self.theirs.simulation.gate.locked()
 
     @property
     def idle(self) -> list[int]:
-        """The threads that may be given something to do."""
+        """The threads that can be given a step."""
         return [thread for thread in self.threads if self.theirs.state(thread) != ("waits",)]
 
     def step(self, thread: int, text: str, work: Callable[[dict[str, Any], Simulation], Any]) -> None:
-        """The thread does that in both simulations."""
+        """Run a step in a thread on both sides, and compare."""
         for side in self.sides:
             side.begin(thread, work)
         self._compare(f"thread {thread}: {text}")
 
     def everywhere(self, text: str, act: Callable[[Side], Any]) -> None:
-        """Something happens to both simulations."""
+        """Apply an event to both sides, and compare."""
         for side in self.sides:
             act(side)
             side.baton.settle()
         self._compare(text)
 
     def pass_time(self, seconds: float) -> None:
-        """So much."""
+        """Advance both clocks."""
         self.everywhere(f"{seconds} s pass", lambda side: side.baton.pass_time(seconds))
 
     # --- what strikes in the middle of a call
 
     @property
     def waiting(self) -> list[int]:
-        """The threads that may be interrupted: those that wait, but for those whom a running action keeps out."""
+        """The threads that can be interrupted: the waiting ones, unless a barrier's action is running."""
         if self.is_acting():
             return []
         return [thread for thread in self.threads if self.theirs.state(thread) == ("waits",)]
 
     def interrupt(self, thread: int) -> None:
-        """Ctrl-C where it waits."""
+        """Raise KeyboardInterrupt in a waiting thread."""
         self.everywhere(f"Ctrl-C in thread {thread}", lambda side: side.baton.interrupt(side.baton.workers[thread]))
 
     def race_interrupt(self, struck: int, thread: int, text: str, work: Work, *, on_the_way: bool) -> None:
-        """Ctrl-C in `struck`, and `thread` does something that may let it go on.
+        """Interrupt `struck` while `thread` does something that may wake it.
 
         Args:
-            struck: waits.
-            thread: does `work` in both simulations, before anybody has heard of the interrupt.
-            text: says what.
-            work: that.
-            on_the_way: `struck` has left, and the group has not heard so; else it has not had its turn yet.
+            struck: the waiting thread.
+            thread: the thread that runs `work` on both sides, before the interrupt has any visible effect.
+            text: a description of `work`.
+            work: the step to run.
+            on_the_way: whether `struck` has left and its withdrawal is in flight; otherwise it has not run yet.
 
         """
         for side in self.sides:
@@ -195,7 +197,7 @@ class Duel:
         self._compare(f"Ctrl-C in thread {struck}, {how}, and thread {thread}: {text}")
 
     def race_timeouts(self, seconds: float, thread: int, text: str, work: Work) -> None:
-        """Time passes, and `thread` does something before anybody has heard whose time is up."""
+        """Advance the clocks, and run a step in `thread` before the timeouts have any visible effect."""
         self.theirs.baton.delay(seconds)
         self.theirs.begin(thread, work)
         self.processes.group.on_the_way = deque()
@@ -206,7 +208,7 @@ class Duel:
         self._compare(f"{seconds} s pass, and at their end thread {thread}: {text}")
 
     def restore(self) -> None:
-        """Our replica begins again from its snapshot."""
+        """Restart our replica from its snapshot."""
         self.processes.group.begin_again()
         self._compare("the replica restarts from its snapshot")
 
@@ -225,5 +227,5 @@ class Duel:
             )
 
     def end(self) -> None:
-        """Threads and processes leave."""
+        """End all threads and processes."""
         self._stack.close()

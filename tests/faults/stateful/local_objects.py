@@ -21,13 +21,15 @@ from dthreading._client.proxies import local
 from tests.faults.stateful.scheduler import Baton, BatonLock, FreeLock, Worker, current
 
 POLL_S = 1e6
-"""How often a local waiter checks whether the lock has moved. Never by himself in a duel, since he stands
-behind others then: `Baton.expire` has him look.
+"""How often a local waiter checks whether the lock was shared.
+
+In a comparison it never does so by itself, since that would change its position in the queue; `Baton.expire` triggers
+the check.
 """
 
 
 class BatonRLock(BatonLock):
-    """`_thread.RLock` among workers. Whoever is handed it has it before his turn comes."""
+    """`_thread.RLock` for workers. A waiter owns it as soon as it is handed over, before that waiter runs."""
 
     def __init__(self, baton: Baton) -> None:
         super().__init__(baton)
@@ -47,7 +49,7 @@ class BatonRLock(BatonLock):
 
     def release(self) -> None:
         if self._owner != _thread.get_ident():
-            _thread.RLock().release()  # its error
+            _thread.RLock().release()  # raises the standard error
         self._count -= 1
         if not self._count:
             self._hand_over()
@@ -71,7 +73,7 @@ class BatonRLock(BatonLock):
 
 
 class BatonWaiter(conditions.Waiter):
-    """Who waits for a private condition, among workers."""
+    """A worker that waits on a private condition."""
 
     latest: ClassVar[dict[Worker | None, BatonWaiter]] = {}
 
@@ -81,18 +83,20 @@ class BatonWaiter(conditions.Waiter):
 
     @property
     def comes_back(self) -> bool:
-        """Whether it waits for the lock."""
+        """Whether it is waiting to reacquire the lock."""
         return self.notified is not None and not self.has_reacquired
 
     def sleep(self) -> None:
-        """Others have their turn, however little time there is."""
+        """Let other workers run, however short the timeout."""
         if not self.asleep.acquire(False):
             self.asleep.acquire_within(self.left())
 
 
 class BarrierLock(FreeLock):
-    """The RLock that a private Barrier keeps while its action runs: free for whoever has his turn first. Who let go of
-    it by `release`, and not at the end of a `with`, waits on a condition of it, and comes back before those outside.
+    """The RLock that a private Barrier holds while its action runs, which goes to whichever worker runs first.
+
+    A worker that calls `release`, rather than leaving a `with`, waits on one of its conditions and has priority over
+    new arrivals.
     """
 
     def __init__(self, baton: Baton) -> None:
@@ -130,7 +134,7 @@ class BarrierLock(FreeLock):
 
 
 def _clock() -> float:
-    """In place of `time.monotonic`, for everybody."""
+    """Replace `time.monotonic` in all threads."""
     worker = current()
     return _monotonic() if worker is None or worker.baton is None else worker.baton.time()
 
@@ -140,7 +144,7 @@ _monotonic = monitor.monotonic
 
 @contextmanager
 def local_objects(baton: Baton) -> Iterator[None]:
-    """Whatever is made meanwhile, in this thread and by the workers, can be local there. Nothing else is."""
+    """Let the objects that this thread and the workers create in this context, and no others, be private."""
     making = _thread.get_ident()
 
     def lock() -> Any:
@@ -173,5 +177,5 @@ def local_objects(baton: Baton) -> Iterator[None]:
 
 
 def _but(module: Any, **others: Callable[[], Any]) -> Any:
-    """That module, with these in the place of its own."""
+    """Return a copy of a module's namespace with some names replaced."""
     return SimpleNamespace(**{**vars(module), **others})

@@ -35,7 +35,7 @@ HAS_SHUTDOWN = hasattr(queue, "ShutDown")
 
 
 def _classes(module: Any, names: set[str]) -> Any:
-    """The code of these classes of that module, to be run elsewhere."""
+    """Compile these classes of a module, to execute them in another namespace."""
     tree = ast.parse(inspect.getsource(module))
     body = [node for node in tree.body if isinstance(node, ast.ClassDef) and node.name in names]
     missing = names - {node.name for node in body}
@@ -48,16 +48,16 @@ _QUEUE = _classes(queue, {"Queue", "LifoQueue", "PriorityQueue", "_PySimpleQueue
 
 
 class _Leaving:
-    """Mixed into Condition."""
+    """A mixin for Condition."""
 
     goes_on = False
-    """Who was notified and is struck does what it waited for, and hears of it then; but not locally."""
+    """Whether a notified and interrupted waiter completes its operation before raising; not for private objects."""
 
     def _goes_on(self, baton: Baton) -> bool:
         return self.goes_on and not baton.is_local
 
     def wait(self, timeout: float | None = None) -> bool:
-        """As the standard library's, but for the line before the lock is taken again."""
+        """Wait as the standard library does, except for one step before the lock is reacquired."""
         if not self._is_owned():
             raise RuntimeError("cannot wait on un-acquired lock")
         waiter = self._new_lock()
@@ -66,9 +66,9 @@ class _Leaving:
         saved = self._release_save()
         baton, passes_on = waiter._baton, False
         hands_on = baton.is_local or isinstance(self._lock, FreeLock)
-        baton.strike()  # put off before, and now it would wait again
+        baton.strike()  # a deferred interrupt is raised before waiting again
         try:
-            # Where no time is given, too, whoever got the lock just now comes first: it may there, and so it does here.
+            # Even with a zero timeout, a thread that has just got the lock runs first, as the real scheduler allows.
             return waiter.acquire_within(None if timeout is None else max(0.0, timeout))
         except KeyboardInterrupt:
             if waiter not in self._waiters and self._goes_on(baton):
@@ -89,7 +89,7 @@ class _Leaving:
 
 
 class _Breaking:
-    """Mixed into Barrier."""
+    """A mixin for Barrier."""
 
     def _wait(self, timeout: float | None) -> None:
         try:
@@ -101,7 +101,7 @@ class _Breaking:
 
 
 class _Putting:
-    """Mixed into the queues."""
+    """A mixin for the queues."""
 
     baton: Baton
 
@@ -117,11 +117,11 @@ class _Putting:
 
 
 class ShutDown(Exception):
-    """Of queues before 3.13."""
+    """`queue.ShutDown` for Python versions before 3.13."""
 
 
 class _ShuttingDown:
-    """Mixed into the queues of an interpreter before 3.13: its put and get, and that one's shutdown."""
+    """A mixin that adds the shutdown of 3.13 to the put and get of older queues."""
 
     is_shutdown = False
 
@@ -141,7 +141,7 @@ class _ShuttingDown:
         return super().get(block, timeout)
 
     def _wait(self, wait: Any, may_go_on: Any, timeout: float | None = None) -> None:
-        """3.13 looks after each wait."""
+        """Wait, then check for shutdown as 3.13 does."""
         wait(timeout)
         if self.is_shutdown and not may_go_on():
             raise ShutDown
@@ -160,7 +160,7 @@ class _ShuttingDown:
 
 
 def reference(baton: Baton) -> SimpleNamespace:
-    """The module, as it were: Lock, RLock, Condition, ..., Queue, LifoQueue, PriorityQueue."""
+    """Return a namespace with the reference classes: Lock, RLock, Condition, ..., Queue, LifoQueue, PriorityQueue."""
     lock, inner = partial(BatonLock, baton), partial(FreeLock, baton)
     names: dict[str, Any] = {**vars(threading), "_allocate_lock": lock, "Lock": inner, "_time": baton.time}
     exec(_THREADING, names)
@@ -187,7 +187,7 @@ def reference(baton: Baton) -> SimpleNamespace:
 
 
 def _checking(rlock: Any) -> Any:
-    """The one in Python does not look at its arguments where it need not wait; the one in C, which all have, does."""
+    """Make the pure Python RLock check its arguments even when it need not wait, as the usual C version does."""
 
     class RLock(rlock):
         def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:

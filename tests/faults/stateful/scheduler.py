@@ -22,11 +22,11 @@ from dthreading.errors import LockLost
 
 
 class Unwind(BaseException):
-    """The run is over; whoever still waits is to leave."""
+    """Raised in the workers that are still waiting when a run ends."""
 
 
 class Worker:
-    """A thread that takes turns. It outlives its runs, since threads are dear."""
+    """A scheduled thread. It is reused across runs, because threads are expensive to start."""
 
     def __init__(self) -> None:
         self.go = _thread.allocate_lock()
@@ -53,8 +53,10 @@ class Worker:
 
 
 def as_standard(error: BaseException) -> tuple[str, str]:
-    """An error's class and message. Releasing a free Lock is a RuntimeError; if another process has released the
-    caller's hold, ours is the subclass LockLost, which says so and then gives the standard message.
+    """Return an error's class and message as the standard library would have them.
+
+    If another process has released the caller's hold, we raise LockLost, a RuntimeError whose message ends with the
+    standard one.
     """
     if isinstance(error, LockLost) and re.search(r"another process .*\(release unlocked lock\)$", str(error)):
         return "RuntimeError", "release unlocked lock"
@@ -70,12 +72,12 @@ _idle: list[Worker] = []
 
 
 def current() -> Worker | None:
-    """The worker that runs here; None in the thread that gives out the turns."""
+    """Return the worker of this thread, or None in the scheduler's thread."""
     return _current.worker
 
 
 class Baton:
-    """One run of some workers."""
+    """The scheduler for one run of some workers."""
 
     def __init__(self, workers: int) -> None:
         self.now = 0.0
@@ -87,7 +89,7 @@ class Baton:
         self.on_turn: Callable[[Worker], None] = lambda _: None
         """Called before a worker runs."""
         self.is_local = False
-        """What ours is compared with is private as yet: then Ctrl-C does to it what it does in the standard library."""
+        """Whether our object is still private, in which case Ctrl-C affects it as it does the standard library's."""
         self._able: deque[Worker] = deque()
         self._waiting: dict[Worker, float | None] = {}
         self._woken: set[Worker] = set()
@@ -98,18 +100,18 @@ class Baton:
     # --- for whoever gives out the turns
 
     def begin(self, worker: Worker, work: Callable[[], Any]) -> None:
-        """`work` is the worker's from now on, and everybody who can goes on until nobody can."""
+        """Give a worker its work, and run until no worker can proceed."""
         assert worker.work is None
         worker.work, worker.outcome = work, ()
         self._able.append(worker)
         self.settle()
 
     def settle(self) -> None:
-        """Turns, until all wait or are idle."""
+        """Run until all workers are waiting or idle."""
         self.pass_time(0)
 
     def pass_time(self, seconds: float) -> None:
-        """Waits whose time is up end, one after the other, each with all that it brings about."""
+        """Advance the clock, ending the waits that time out one at a time, each with all its consequences."""
         end = self.now + seconds
         while True:
             while self._able:
@@ -124,38 +126,38 @@ class Baton:
         self.now = end
 
     def expire(self, workers: Iterable[Worker]) -> None:
-        """The time of these is up now, if there is an end to it."""
+        """Time out these workers now, if their waits have a timeout."""
         for worker in [one for one in workers if self._waiting.get(one) is not None]:
             del self._waiting[worker]
             self._able.append(worker)
         self.settle()
 
     def delay(self, seconds: float) -> None:
-        """So much time passes, and whoever's time is up by then notices that after the next thing that is done."""
+        """Advance the clock without running anything. Workers notice their timeouts after the next step."""
         self.now += seconds
 
     def doom(self, worker: Worker) -> None:
-        """It waits, and Ctrl-C strikes it as soon as it goes on, for whatever reason."""
+        """Arrange for a waiting worker to get KeyboardInterrupt as soon as it resumes."""
         assert worker in self._waiting
         self._struck.add(worker)
 
     def interrupt(self, worker: Worker) -> None:
-        """Ctrl-C strikes it now, where it waits."""
+        """Raise KeyboardInterrupt in a waiting worker now."""
         self.doom(worker)
         if worker not in self._shielded:
             del self._waiting[worker]
             self._able.append(worker)
 
     def is_doomed(self, worker: Worker) -> bool:
-        """Whether Ctrl-C is on its way to it."""
+        """Return whether a worker has an interrupt pending."""
         return worker in self._struck
 
     def is_waiting(self, worker: Worker) -> bool:
-        """Whether it is in the middle of a call, which cannot go on."""
+        """Return whether a worker is blocked in a call."""
         return worker.work is not None
 
     def end(self) -> None:
-        """Whoever waits leaves; the workers are free for the next run."""
+        """Unwind the waiting workers, and free all workers for the next run."""
         self._over = True
         for worker in list(self._waiting):
             while worker.work is not None:
@@ -170,9 +172,9 @@ class Baton:
     # --- for the workers
 
     def wait(self, seconds: float | None = None) -> bool:
-        """Blocks the calling worker until it is woken: True; or until its time is up: False."""
+        """Block the calling worker. Return True if it was woken, or False if it timed out."""
         worker = current()
-        assert worker is not None, "who gives out the turns must not wait"
+        assert worker is not None, "the scheduler's thread must not wait"
         if self._over:
             raise Unwind
         self._waiting[worker] = None if seconds is None else self.now + seconds
@@ -187,21 +189,21 @@ class Baton:
         return woken
 
     def strike(self) -> None:
-        """Ctrl-C, if it has come for the calling worker."""
+        """Raise KeyboardInterrupt if one is pending for the calling worker."""
         worker = current()
         if worker in self._struck:
             self._struck.discard(worker)
             raise KeyboardInterrupt
 
     def put_off(self) -> None:
-        """What has just struck the calling worker strikes it later."""
+        """Defer the interrupt that the calling worker has just received."""
         worker = current()
         assert worker is not None
         self._struck.add(worker)
 
     @contextmanager
     def shield(self) -> Iterator[None]:
-        """Here the calling worker is not to be interrupted; at the next place it is."""
+        """Defer interrupts of the calling worker until after this context."""
         worker = current()
         assert worker is not None
         self._shielded.add(worker)
@@ -211,19 +213,19 @@ class Baton:
             self._shielded.discard(worker)
 
     def wake(self, worker: Worker) -> None:
-        """It need wait no longer; it goes on when its turn comes."""
+        """Make a waiting worker runnable."""
         if worker in self._waiting:
             del self._waiting[worker]
             self._woken.add(worker)
             self._able.append(worker)
 
     def time(self) -> float:
-        """In place of `time.monotonic`."""
+        """Replace `time.monotonic`."""
         return self.now
 
 
 class BatonLock:
-    """`_thread.lock` among workers: first come, first served, handed from one to the next."""
+    """`_thread.lock` for workers, handed directly to the next waiter in FIFO order."""
 
     def __init__(self, baton: Baton) -> None:
         self._baton = baton
@@ -232,7 +234,7 @@ class BatonLock:
 
     def acquire(self, blocking: bool = True, timeout: float = -1) -> bool:
         if blocking is not True or timeout != -1:
-            _thread.allocate_lock().acquire(blocking, timeout)  # its errors, and nothing else
+            _thread.allocate_lock().acquire(blocking, timeout)  # only to check the arguments
         if not self._locked:
             self._locked = True
             return True
@@ -241,19 +243,19 @@ class BatonLock:
         return self.acquire_within(None if timeout == -1 else timeout)
 
     def acquire_within(self, seconds: float | None) -> bool:
-        """Of a lock that is locked: waits, be it for no time at all, in which others have their turn."""
+        """Wait for a lock that is held. Other workers run first, even with a zero timeout."""
         worker = current()
         assert worker is not None
         assert self._locked
         self._line.append(worker)
         try:
             if self._baton.wait(seconds):
-                return True  # whoever released it has left it locked, and ours
+                return True  # the releaser left it locked for us
         except KeyboardInterrupt:
             if worker in self._line:
                 self._line.remove(worker)
             else:
-                self.release()  # it was ours already: the next one has it
+                self.release()  # it was already handed to us, so pass it on
             raise
         self._line.remove(worker)
         return False
@@ -277,8 +279,9 @@ class BatonLock:
 
 
 class FreeLock(BatonLock):
-    """Not handed to the next, but free for whoever has its turn first; and a Condition's waiters, who were in already,
-    come before those who are not. `_thread.lock` may do this as well.
+    """A lock that goes to whichever worker runs first, instead of being handed over.
+
+    A Condition's returning waiters have priority over new arrivals. Both are allowed for `_thread.lock`.
     """
 
     def __init__(self, baton: Baton) -> None:
@@ -286,7 +289,7 @@ class FreeLock(BatonLock):
         self._returning: deque[Worker] = deque()
 
     def acquire_within(self, seconds: float | None) -> bool:
-        assert seconds is None, "the standard library's classes wait for their inner locks for ever"
+        assert seconds is None, "the standard library's classes wait for their inner locks without a timeout"
         return self._acquire(self._line)
 
     def _acquire(self, line: deque[Worker]) -> bool:
@@ -300,7 +303,7 @@ class FreeLock(BatonLock):
                 if worker in line:
                     line.remove(worker)
                 elif not self._locked:
-                    self._let_in()  # somebody else instead
+                    self._let_in()  # wake another waiter instead
                 raise
         self._locked = True
         return True
@@ -315,7 +318,7 @@ class FreeLock(BatonLock):
         if line:
             self._baton.wake(line.popleft())
 
-    # What a Condition asks of its lock, where the lock has it.
+    # The methods that a Condition uses if its lock has them.
 
     def _release_save(self) -> None:
         self.release()

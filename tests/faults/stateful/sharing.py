@@ -24,12 +24,12 @@ from tests.faults.stateful.scheduler import Worker
 
 
 def by_pickle(it: Any) -> Any:
-    """Whoever shares it goes on with what comes out. An action cannot be pickled, so its barrier is copied."""
+    """Share the object by pickling it. A barrier with an action cannot be pickled, so it is copied."""
     return copy.copy(it) if hasattr(it, "_action") else pickle.loads(pickle.dumps(it))
 
 
 def by_reading(it: Any) -> Any:
-    """Of a lock its `fence`, of all else a method of the shared class."""
+    """Share a lock by reading its `fence`, and any other object by calling a method of the shared class."""
     if hasattr(type(it), "fence"):
         assert it.fence is None or it.fence > 0
     else:
@@ -38,13 +38,13 @@ def by_reading(it: Any) -> Any:
 
 
 def by_fork(it: Any) -> Any:
-    """What happens in the parent. What the child gets from there, `hand_over` gives to another process."""
+    """Share the object as the parent of a fork does. `hand_over` gives the child's copy to another process."""
     forking._before_fork()
     return it
 
 
 def parcel(objects: dict[str, Any]) -> Callable[[], dict[str, Any]]:
-    """All of them, for another process to unpack."""
+    """Pack the objects, and return a function with which another process unpacks them."""
     if not hasattr(objects["it"], "_action"):
         return partial(pickle.loads, pickle.dumps(objects))
     revive, arguments = objects["it"].__reduce_ex__(4)
@@ -60,7 +60,7 @@ WAYS: tuple[tuple[str, Callable[[Any], Any]], ...] = (
 
 
 class MovingDuel(Duel):
-    """The threads of the other process have nothing until it is handed over."""
+    """A comparison in which the second process has no objects until they are handed over."""
 
     def _surroundings(self) -> AbstractContextManager[object]:
         self.is_private = self.theirs.baton.is_local = True
@@ -76,7 +76,7 @@ class MovingDuel(Duel):
     # --- the move
 
     def share(self, thread: int, way: int) -> None:
-        """The thread does it. Whoever moves a private barrier waits for the end of its action."""
+        """Share the object from a thread. Sharing a private barrier waits for its action to finish."""
         how, move = WAYS[way % len(WAYS)]
         names = sorted(self.ours.objects[thread])
         name = names[way // len(WAYS) % len(names)]
@@ -91,7 +91,7 @@ class MovingDuel(Duel):
         self._each(thread, f"shares {name} by {how}", theirs, ours)
 
     def hand_over(self, thread: int) -> None:
-        """The threads of the other process get a copy from this one."""
+        """Give the threads of the other process a copy of this thread's objects."""
         parcels: list[Any] = []
         self._each(
             thread,
@@ -110,7 +110,7 @@ class MovingDuel(Duel):
 
     @property
     def is_handed_over(self) -> bool:
-        """Whether all threads have it."""
+        """Whether all threads have the objects."""
         return all(self.ours.objects)
 
     @property
@@ -119,18 +119,19 @@ class MovingDuel(Duel):
 
     @property
     def _at_home(self) -> list[Worker]:
-        """Those who wait there for a lock."""
+        """The workers that are waiting for the lock locally."""
         return list(getattr(getattr(self.original, "_local_lock", None), "_line", ()))
 
     @property
     def are_some_local(self) -> bool:
-        """Whether a lock has moved while it was held, and others wait for it locally as yet. They look for it now and
-        then: so whoever asks the group meanwhile may have it before them, and they may have it late.
+        """Whether a lock was shared while it was held, and some threads are still waiting for it locally.
+
+        They poll, so they may get it late, or after a thread that has asked the group meanwhile.
         """
         return not isinstance(self.original, Local) and bool(self._at_home)
 
     def let_them_look(self) -> None:
-        """After that they wait in the group."""
+        """Make the local waiters poll, after which they wait in the group."""
         self.ours.baton.expire(self._at_home)
         self._compare("those who wait locally look for the lock")
 
@@ -141,7 +142,9 @@ class MovingDuel(Duel):
 
     @property
     def waiting(self) -> list[int]:
-        """Whoever is interrupted as he comes back to the lock from a private condition stands last in its line then."""
+        """Exclude threads reacquiring a private condition's lock, which an interrupt would move to the end of its
+        queue.
+        """
         waiting = super().waiting
         workers, latest = self.ours.baton.workers, BatonWaiter.latest
         back = [thread for thread in waiting if workers[thread] in latest and latest[workers[thread]].comes_back]

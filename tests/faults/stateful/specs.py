@@ -19,7 +19,7 @@ Operation = tuple[str, Work]
 
 @dataclass(frozen=True, repr=False)
 class Spec:
-    """One kind, as made and used in one duel."""
+    """How one kind of object is created and used in a comparison."""
 
     name: str
     make: Make
@@ -27,14 +27,14 @@ class Spec:
     reads: Callable[[dict[str, Any]], Any]
 
     def may(self, duel: Duel, thread: int, text: str) -> bool:
-        """Whether that operation can be compared, as things are: see where the answer is no."""
+        """Return whether an operation can be compared in the current state. The comments explain the exceptions."""
         if "maxsize =" in text:
-            # There a waiting putter hears of a new bound with the next get, here at once; and if the queue is still
-            # full then, it stands at the end of the line there, here where it stood.
+            # In the standard library a waiting putter sees a new bound at the next get, and goes to the back if the
+            # queue is still full. Ours sees it immediately, and keeps its position.
             queue = duel.ours.objects[0]["it"]
             return not queue.full() and queue.qsize() <= int(text.rpartition(" ")[2])
         if "it.wait(" in text and text != "it.wait()" and duel.is_acting():
-            # There the time of who comes during the action counts from when that has ended, here from the call.
+            # In the standard library a timeout starts when the running action ends; ours starts at the call.
             return False
         return "acquire" in text or not duel.has_stale_hold(thread)
 
@@ -43,18 +43,18 @@ class Spec:
 
 
 def call(name: str, method: str, *arguments: Any, **named: Any) -> Operation:
-    """A method of one of the objects."""
+    """Return an operation that calls a method of one of the objects."""
     shown = ", ".join([*map(repr, arguments), *(f"{key}={value!r}" for key, value in named.items())])
     return f"{name}.{method}({shown})", lambda objects, _: getattr(objects[name], method)(*arguments, **named)
 
 
 def assign(name: str, attribute: str, value: Any) -> Operation:
-    """An attribute is set."""
+    """Return an operation that sets an attribute."""
     return f"{name}.{attribute} = {value!r}", lambda objects, _: setattr(objects[name], attribute, value)
 
 
 def in_simulation(attribute: str, value: Any) -> Operation:
-    """Something that only this process knows."""
+    """Return an operation that changes state local to this process."""
     return f"{attribute} = {value!r}", lambda _, simulation: setattr(simulation, attribute, value)
 
 
@@ -83,7 +83,7 @@ RLOCK = Spec(
 
 
 def within(name: str, method: str, *arguments: Any) -> Operation:
-    """`with lock: condition.method()`, which most programs do."""
+    """Return the common operation `with lock: condition.method()`."""
 
     def work(objects: dict[str, Any], _: Simulation) -> Any:
         with objects[name]:
@@ -93,7 +93,7 @@ def within(name: str, method: str, *arguments: Any) -> Operation:
 
 
 def waiters(condition: Any) -> int:
-    """How many wait to be notified."""
+    """Return the number of threads waiting for a notification."""
     return len(condition._waiters) if hasattr(condition, "_waiters") else condition._proxy_peek("waiters")
 
 
@@ -245,4 +245,4 @@ SPECS: tuple[tuple[Spec, ...], ...] = (
     tuple(queue("PriorityQueue", maxsize) for maxsize in (0, 2)),
     (SIMPLE_QUEUE,),
 )
-"""By kind, the ways in which it is made."""
+"""For each kind of object, the ways in which it is created."""

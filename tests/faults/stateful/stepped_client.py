@@ -28,11 +28,11 @@ from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from tests.faults.stateful.scheduler import Baton, Worker, current
 
 NEVER = 0.0
-"""The sessions' time: leases do not run out here."""
+"""The sessions' constant time, so that leases never expire."""
 
 
 class SteppedGroup:
-    """The replicated state; what is said to it is applied at once, and its answers are heard at once."""
+    """The replicated state machine. Commands are applied, and replies delivered, immediately."""
 
     def __init__(self, baton: Baton) -> None:
         self.baton = baton
@@ -40,7 +40,7 @@ class SteppedGroup:
         self.clients: list[SteppedClient] = []
         self._by_session: dict[int, SteppedClient] = {}
         self.on_the_way: deque[tuple[SteppedClient, bytes]] | None = None
-        """Withdrawals that have been said and are not heard yet; None: they are heard at once."""
+        """The withdrawals in flight, or None if they are delivered immediately."""
         self._apply(EntryKind.LEADS, encode_ballot(Ballot(1, 1)))
 
     def client(self, label: str) -> SteppedClient:
@@ -49,7 +49,7 @@ class SteppedGroup:
         return client
 
     def said(self, client: SteppedClient, frame: bytes) -> None:
-        """The frame's bytes are the command, as for a replica."""
+        """Handle a client's frame, whose bytes are the command, as on a replica."""
         body = frame[4:]
         message = decode(body)
         if self.on_the_way is not None and isinstance(message, wire.Withdraw):
@@ -68,19 +68,19 @@ class SteppedGroup:
             self._by_session[session].hear(decode(encode(message)))
 
     def arrive(self) -> None:
-        """What was on the way is heard."""
+        """Deliver the withdrawals in flight."""
         frames, self.on_the_way = self.on_the_way or (), None
         for client, frame in frames:
             self.said(client, frame)
             client.exchange()
 
     def begin_again(self) -> None:
-        """The replica restarts from its snapshot: nobody may notice."""
+        """Restart the replica from its snapshot, which must be invisible to clients."""
         self.machine = Machine.restore([self.machine.dump()])
 
 
 class SteppedClient:
-    """`runtime.Client`, as far as proxies know it: one process, with a session of its own."""
+    """The part of `runtime.Client` that proxies use: one process with its own session."""
 
     def __init__(self, group: SteppedGroup, label: str) -> None:
         self.settings = config.current()
@@ -131,7 +131,7 @@ class SteppedClient:
 
     def _begin(self, call: PendingCall) -> PendingCall:
         if self.over:
-            raise GroupUnreachable("the run is over")  # whoever was in the middle of a call leaves at once
+            raise GroupUnreachable("the run is over")  # a thread in the middle of a call leaves immediately
         if not self._session.begin(call):
             self._session.submit(call)
         self.exchange()
@@ -173,7 +173,7 @@ class SteppedClient:
         self.exchange()
 
     def tell(self, *_: Any) -> bool:
-        """Nothing is said ahead here: nobody would hear that it was refused, and all answers are compared."""
+        """Refuse to send without waiting, since a refusal would go unnoticed and all results must be compared."""
         return False
 
     def call_each(self, target: Target, operation: str, each: Any, policy: CallPolicy) -> None:
@@ -184,7 +184,7 @@ class SteppedClient:
         while not call.completed:
             assert call.policy.parks, f"{call.operation} must not wait"
             if not self._group.baton.wait(seconds):
-                assert call.parked_at is not None, "who waits was told so"
+                assert call.parked_at is not None, "a waiting call must have been told that it is parked"
                 self._session.withdraw(call, call.policy.expired)
                 self.exchange()
                 seconds = None
@@ -204,7 +204,7 @@ class SteppedClient:
                 kept(answer)
 
     def exchange(self) -> None:
-        """All that is to be said is said, and whoever has got an answer is woken, in the order of the answers."""
+        """Send all pending messages, and wake the answered threads in the order of their answers."""
         while self._outbox:
             self._group.said(self, self._outbox.popleft())
         for client in self._group.clients:
@@ -228,7 +228,7 @@ class SteppedClient:
 
 
 class Processes:
-    """Which process runs is which client its proxies find, and which records of what they hold."""
+    """Switches between simulated processes, each with its own client and its own record of holds."""
 
     def __init__(self, baton: Baton, processes: int) -> None:
         self.group = SteppedGroup(baton)
@@ -237,12 +237,12 @@ class Processes:
         self._records: list[Any] = [WeakValueDictionary() for _ in range(processes)]
 
     def enter(self, process: int) -> None:
-        """From here on its code runs."""
+        """Make a process the current one."""
         self._clients[runtime._CLIENT] = self.clients[process]
         vars(process_records)["_known"] = self._records[process]
 
     def make(self, process: int, make: Callable[[], dict[str, Any]]) -> dict[str, Any]:
-        """Its proxies."""
+        """Create the proxies of a process."""
         self.enter(process)
         made = make()
         for proxy in made.values():
@@ -250,7 +250,7 @@ class Processes:
         return made
 
     def end(self) -> None:
-        """Whoever was in the middle of a call leaves, and nothing is on record."""
+        """Unwind the calls in progress and clear all records."""
         for client in self.clients:
             client.over = True
         self.group.baton.end()
@@ -261,7 +261,7 @@ class Processes:
 
 @contextmanager
 def processes(baton: Baton, count: int) -> Iterator[Processes]:
-    """So many processes with one group, while the context lasts; their clock is the baton's."""
+    """Yield `count` processes that share one group and use the scheduler's clock."""
     former = runtime._clients.pop(runtime._CLIENT, None)
     real_clock = dthreading._client.primitives.conditions.monotonic
     real_records = process_records._known

@@ -29,23 +29,23 @@ from tests.faults.stateful.specs import EVENT, LOCK, RLOCK, SIMPLE_QUEUE, Spec, 
 from tests.faults.stateful.test_stateful import try_all
 
 EXAMPLES = 400
-"""Most faults are found in the first sixty; it takes more to come to a wait that is granted and struck."""
+"""Most mutants are found in the first sixty examples. A wait that is granted and interrupted takes more."""
 
 InstallMutant = Callable[[pytest.MonkeyPatch], None]
 
 
 def method(cls: type, name: str, function: Callable[..., Any]) -> InstallMutant:
-    """A method of the object is another."""
+    """Return a mutant that replaces a method."""
     return lambda patch: patch.setattr(cls, name, function)
 
 
 def operation(cls: type[Replicated], name: str, function: Callable[..., Any]) -> InstallMutant:
-    """An operation is another, for the wire."""
+    """Return a mutant that replaces an operation in the class's dispatch table."""
     return lambda patch: patch.setitem(cls.operations, name, replace(cls.operations[name], function=function))
 
 
 def unpark_last(self: WaitQueue) -> Any:
-    """The last in line, as if it were a stack."""
+    """Wake the last waiter instead of the first."""
     if not self._waiters:
         return None
     _, waiter = self._waiters.popitem()
@@ -61,7 +61,7 @@ honest_notify = Condition._notify
 
 
 def notify_timed_out(self: Condition, waiter: Any) -> None:
-    """A waiter whose time is up stays in the line."""
+    """Leave a waiter that has timed out in the queue."""
 
 
 def release_one(self: Semaphore, n: int) -> None:
@@ -79,7 +79,7 @@ def set_first(self: Event, call: Any) -> None:
 
 
 def forget_waiter(self: Ownable, waiter: Any) -> None:
-    """It stands nowhere."""
+    """Drop a waiter without queueing it."""
 
 
 def leave_all_levels(self: dthreading.RLock, *_: Any) -> None:
@@ -104,7 +104,7 @@ def reset_quietly(self: Barrier, call: Any) -> Any:
 
 
 def forget_entrance(self: Barrier) -> None:
-    """Whoever came during the action stays outside."""
+    """Never admit the threads that arrived during the action."""
 
 
 def shutdown_getters_only(self: Queue, call: Any, immediate: bool) -> None:
@@ -118,7 +118,7 @@ def lessen_quietly(self: Queue, n: int) -> None:
 
 
 def let_in_nobody(self: Queue) -> None:
-    """There is room, and nobody is told."""
+    """Do not wake putters when there is room."""
 
 
 def one_more(self: Queue) -> bool:
@@ -126,7 +126,7 @@ def one_more(self: Queue) -> bool:
 
 
 def pop_largest(self: Sorted) -> Any:
-    """The wrong end."""
+    """Pop from the wrong end."""
     self._length -= 1
     entry = self._blocks[-1].pop()
     if not self._blocks[-1]:
@@ -135,7 +135,7 @@ def pop_largest(self: Sorted) -> Any:
 
 
 def enter_quietly(self: SimpleQueue, priority: Any, item: bytes, putter: int) -> None:
-    """Whoever waits for it is not told."""
+    """Store an item without waking a getter."""
     self.serial += 1
     self.store.append((priority, self.serial, item, putter))
 
@@ -149,21 +149,21 @@ def unbounded(self: BoundedSemaphore, n: int) -> None:
 
 
 def keep_what_was_granted(self: Replicated, *_: Any) -> None:
-    """Whoever was granted it has gone."""
+    """Do not undo a grant whose caller has gone."""
 
 
 def lose_item(self: SimpleQueue, operation: str, session: int, call_slot: int, answer: Any) -> None:
-    """Nobody has it."""
+    """Drop an undone item instead of requeueing it."""
     self.deliveries.taken_back(session, call_slot)
     self._remove_if_done(session)
 
 
 def leave_quietly(self: Barrier, waiter: Any, line: Any) -> None:
-    """The others go on waiting for it."""
+    """Leave a barrier without breaking it."""
 
 
 def unnotify(self: Condition, waiter: Any) -> None:
-    """Its time is up only after it was notified."""
+    """Report a timeout to a waiter that was already notified."""
     if waiter.queue is not self.waiting:
         depth, _, number = waiter.payload
         waiter.amend((depth, False, number))
@@ -175,13 +175,13 @@ honest_withdrawn = Condition.withdrawn
 
 
 def pass_on_once_more(self: Condition, waiter: Any) -> None:
-    """Whose time is up wakes another, as if it had been notified."""
+    """Let a waiter that timed out wake another, as if it had been notified."""
     honest_withdrawn(self, waiter)
     honest_notify(self, 1)
 
 
 def forget_the_undo(self: ClientSession, call_slot: Any, call: Any) -> None:
-    """What was granted in the last moment is not asked back."""
+    """Do not undo a grant that raced with an interrupt."""
     if not call.completed:
         honest_undo(self, call_slot, call)
 
@@ -223,7 +223,7 @@ FAULTS: tuple[tuple[str, Spec, InstallMutant], ...] = (
     ("spec", "install_mutant"), [fault[1:] for fault in FAULTS], ids=[fault[0] for fault in FAULTS]
 )
 def test_comparison_finds_mutant(spec: Spec, install_mutant: InstallMutant, monkeypatch: pytest.MonkeyPatch) -> None:
-    """In the first programs that are tried: the search is not the thing here, so nothing is made shorter."""
+    """Each is found within the first examples. Shrinking is turned off, since only detection matters."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     install_mutant(monkeypatch)
     with pytest.raises(AssertionError):

@@ -14,7 +14,7 @@ from tests.faults.stateful.specs import LOCK, Operation, Spec, assign, call, con
 
 @pytest.fixture
 def play(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
-    """`play(spec, (thread, operation), ...)` compares after each."""
+    """Yield `play(spec, (thread, operation), ...)`, which compares both sides after each step."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     duels = []
 
@@ -32,7 +32,7 @@ def play(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
 def test_queue_checks_shutdown_before_timeout_argument(play, kind):
-    """It is looked at before the arguments are: ShutDown, not ValueError. But get() while there are items."""
+    """The result is ShutDown rather than ValueError, except for get() while items remain."""
     play(
         queue(kind, 1),
         (0, call("it", "put", 1)),
@@ -45,7 +45,7 @@ def test_queue_checks_shutdown_before_timeout_argument(play, kind):
 
 
 def test_negative_put_timeout_is_checked_against_current_maxsize(play):
-    """Another process has given the queue a bound, or taken it away."""
+    """Another process has set or removed the queue's bound."""
     play(
         queue("Queue", 0),
         (0, assign("it", "maxsize", 3)),
@@ -57,8 +57,9 @@ def test_negative_put_timeout_is_checked_against_current_maxsize(play):
 
 @pytest.fixture
 def private(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
-    """`private(spec)` begins a duel of three threads, whose object is private as yet. With two processes the second of
-    them is in another one.
+    """Yield `private(spec)`, which starts a comparison of three threads on an object that is still private.
+
+    With two processes, the second thread is in the other process.
     """
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     duels = []
@@ -76,7 +77,7 @@ BY_COPY = 0
 
 
 def test_private_lock_waiter_survives_sharing(private):
-    """It was shared while somebody had it, and another process releases it."""
+    """The lock is shared while it is held, and another process releases it."""
     duel = private(LOCK, processes=2)
     duel.step(0, *call("it", "acquire"))
     duel.step(2, *call("it", "acquire"))
@@ -87,7 +88,7 @@ def test_private_lock_waiter_survives_sharing(private):
 
 
 def test_private_condition_waiters_survive_sharing(private):
-    """Who waits for another one over the same lock does, too."""
+    """So do the waiters of another condition on the same lock."""
     duel = private(conditions("Lock"))
     duel.step(0, *within("full", "wait"))
     duel.step(1, *within("empty", "wait"))
@@ -97,7 +98,7 @@ def test_private_condition_waiters_survive_sharing(private):
 
 
 def test_private_condition_notify_skips_timed_out_waiter(private):
-    """He waits for the lock by then."""
+    """By then the waiter is waiting for the lock."""
     duel = private(conditions("RLock"))
     duel.step(0, *within("full", "wait", 1))
     duel.step(1, *within("full", "wait"))
@@ -108,7 +109,7 @@ def test_private_condition_notify_skips_timed_out_waiter(private):
 
 
 def test_private_semaphore_passes_on_permit_of_interrupted_waiter(private):
-    """He was to have it in that very moment: the next one has it."""
+    """The interrupt comes just as the permit is handed over, so the next waiter gets it."""
     duel = private(semaphore("Semaphore", 0))
     duel.step(0, *call("it", "acquire"))
     duel.step(1, *call("it", "acquire"))
@@ -116,7 +117,7 @@ def test_private_semaphore_passes_on_permit_of_interrupted_waiter(private):
 
 
 def test_task_done_before_get_survives_sharing(private):
-    """It makes no sense, and is counted all the same."""
+    """The call makes no sense, but is still counted."""
     duel = private(queue("LifoQueue", 0))
     duel.step(0, *call("it", "put", 1))
     duel.step(0, *call("it", "task_done"))
@@ -125,7 +126,7 @@ def test_task_done_before_get_survives_sharing(private):
 
 
 def test_waiter_keeps_remaining_timeout_after_sharing(private):
-    """Also where he has waited more than once, since others were faster."""
+    """This holds even if it has waited several times because other threads were faster."""
     duel = private(semaphore("Semaphore", 0))
     duel.step(0, *call("it", "acquire", timeout=2.5))
     duel.pass_time(1)

@@ -34,18 +34,20 @@ RACE_INTERRUPT = (13, 14)
 INTERRUPT = 12
 MOVE = (10, 11)
 SPANS_S = (0.25, 0.5, 1, 3)
-"""Beside the timeouts of 1, 1.5, 2 and 2.5 seconds: before them, at them, after."""
+"""Time steps that end before, at and after the timeouts of 1, 1.5, 2 and 2.5 seconds."""
 
 
 def is_two_words(text: str) -> bool:
-    """A Condition's wait with no time at all: ours are two words, to wait and to wait no longer, and what is on its way
-    may come between them, where the standard library has one step. Either may have the lock first.
+    """Return whether this is a Condition's wait with no timeout left.
+
+    It is one step in the standard library, but two messages for us, a wait and a withdrawal. Another message can come
+    between them, so either side may get the lock first.
     """
     return text.startswith(("full.wait", "empty.wait")) and text.endswith(("(0)", "(-1)", " 0)", " -1)"))
 
 
 def machine_for(specs: tuple[Spec, ...], kind: type[Duel] = Duel) -> type[RuleBasedStateMachine]:
-    """Programs that use one object of one of these makes."""
+    """Return a state machine whose programs use one object made from one of these specs."""
     most = max(len(spec.operations) for spec in specs)
 
     class Program(RuleBasedStateMachine):
@@ -59,7 +61,7 @@ def machine_for(specs: tuple[Spec, ...], kind: type[Duel] = Duel) -> type[RuleBa
         @precondition(lambda self: self.duel is not None)
         @rule(turn=st.integers(0, 19), which=st.integers(0, 3), operation=st.integers(0, most - 1))
         def step(self, turn: int, which: int, operation: int) -> None:
-            """One rule for all, since chance would give each of several an equal share."""
+            """Take a step. This is a single rule, because Hypothesis would give several rules equal weight."""
             duel = self.duel
             assert duel is not None
             if turn in MOVE and isinstance(duel, MovingDuel) and duel.idle:
@@ -88,7 +90,7 @@ def machine_for(specs: tuple[Spec, ...], kind: type[Duel] = Duel) -> type[RuleBa
                     duel.step(thread, text, work)
 
         def move(self, duel: MovingDuel, thread: int, way: int) -> None:
-            """It is shared, and then handed to the other process."""
+            """Share the object, or once it is shared, hand it to the other process."""
             if duel.is_private or duel.is_handed_over:
                 duel.share(thread, way)
             elif not duel.is_acting():
@@ -122,7 +124,7 @@ def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Duel] = Duel, **h
 @pytest.mark.timeout(0 if ASKED else 120)
 @pytest.mark.parametrize("specs", SPECS, ids=lambda specs: specs[0].name)
 def test_objects_match_standard_library(specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch) -> None:
-    """Results, exceptions and their texts, who waits and who does not, sizes and flags."""
+    """Results, exceptions and their messages, blocked threads, sizes and flags are compared."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     before = compared[0]
     try_all(specs, EXAMPLES)
@@ -135,7 +137,7 @@ def test_objects_match_standard_library(specs: tuple[Spec, ...], monkeypatch: py
 def test_objects_match_standard_library_when_shared_midway(
     specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is private at first, and shared while threads wait, hold it, or have filled it."""
+    """The object starts private, and is shared while threads wait for it, hold it, or have filled it."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     before = compared[0]
     try_all(specs, EXAMPLES, MovingDuel)

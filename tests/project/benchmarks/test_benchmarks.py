@@ -27,7 +27,7 @@ pytestmark = pytest.mark.skipif(not sys.platform.startswith("linux"), reason="th
 in_git = pytest.mark.skipif(not (ROOT / ".git").exists(), reason="there are no revisions here")
 TINY = ("--quick", "--seconds", "0.03")
 RUN_S = 300
-"""Far beyond what it takes: a machine may be busy."""
+"""A generous timeout, since the machine may be busy."""
 
 
 def bench(*arguments: str) -> subprocess.CompletedProcess[str]:
@@ -37,7 +37,7 @@ def bench(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.deep
 def test_speed_benchmarks_produce_figures_tables_and_plots(tmp_path: Path) -> None:
-    """Every figure is a positive number, each kind of object was measured, and what is asked stands beside it."""
+    """Every figure is a finite, non-negative number with a target, and each kind of object was measured."""
     found = tmp_path / "found.json"
     result = bench("pair", "rates", "raw", "moments", "--json", str(found), "--svg", str(tmp_path / "plots"))
     assert result.returncode == 0, result.stdout + result.stderr
@@ -62,7 +62,7 @@ def test_speed_benchmarks_produce_figures_tables_and_plots(tmp_path: Path) -> No
 
 @in_git
 def test_released_version_is_benchmarked_as_baseline() -> None:
-    """Its replicas, clients and commands are its own, whatever has moved since."""
+    """The release supplies its own replicas, clients and commands, whatever has moved since."""
     result = bench("--base", FIRST, "pair", "hand-offs-8")
     if f"{FIRST}: fatal" in result.stderr:
         pytest.skip(f"a shallow clone: {result.stderr.strip()}")
@@ -97,7 +97,7 @@ def goal(value: float, **bounds: float) -> Figure:
     ],
 )
 def test_targets_table_reports_missed_targets(figure: Figure, verdict: str) -> None:
-    """Also the measured figure, what it is relative to, the ratio and what was asked."""
+    """A row also has the measurement, its baseline, the ratio and the requirement."""
     row = targets.table([figure]).rows[0]
     assert row[-1] == verdict
     assert row[:3] == ["a thing", "1 ms", "RTT 50 us"]
@@ -105,7 +105,7 @@ def test_targets_table_reports_missed_targets(figure: Figure, verdict: str) -> N
 
 
 def test_targets_against_peers_use_peer_results() -> None:
-    """Less time is better and more in a second is; what was not measured is neither kept nor missed."""
+    """Lower times and higher rates are better. A target without a measurement is neither met nor missed."""
     ours = {"W1": {"p50_us": 500.0}, "W2 16": {"ops_per_s": 9000.0}}
     systems = {
         "dthreading": {"cells": ours},
@@ -120,13 +120,13 @@ def test_targets_against_peers_use_peer_results() -> None:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_every_benchmark_starts(name: str) -> None:
-    """Most take too long to be tests, and what they stand on moves."""
+    """Most benchmarks are too slow to run as tests, but the code that they import can change."""
     assert callable(importlib.import_module(f"benchmarks.{NAMES[name]}").run)
 
 
 @pytest.mark.parametrize("lines", [False, True])
 def test_plot_is_well_formed_and_labelled(lines: bool) -> None:
-    """Title, unit, what is across and what each colour means; and colours for a dark page."""
+    """It has the title, the unit, the axis labels, a legend, and colours for a dark page."""
     plot = Plot("x", "Pairs & <more>", "us", ["one", "two"], {"floor": [10.0, 1000.0], "pair": [25.0, 1.5]}, lines)
     text = svg.draw(plot)
     root = ET.fromstring(text)
@@ -139,7 +139,7 @@ def test_plot_is_well_formed_and_labelled(lines: bool) -> None:
 
 
 def test_cpu_placements_separate_leader_from_others() -> None:
-    """SAME is one CPU for all; DIFF has two, with nothing in common; free is anywhere."""
+    """SAME uses one CPU for everything, DIFF uses two disjoint ones, and FREE uses all."""
     assert cpu_placement.leader_cpus(Placement.SAME) == cpu_placement.other_cpus(Placement.SAME)
     assert cpu_placement.other_cpus(Placement.FREE) == cpu_placement.ALL
     if Placement.DIFF in cpu_placement.possible():

@@ -55,7 +55,7 @@ def run(program: str) -> str:
 
 
 def test_bytecode_counter_counts_each_thread_once() -> None:
-    """What was run before, and what was run unwatched, is not among them."""
+    """Code that ran earlier, or while counting was paused, is not included."""
     counts = Counts.from_json(run(PROGRAM))
     assert counts.calls["far.py:near"] == 300
     assert counts.calls["far.py:far"] == 3
@@ -76,7 +76,7 @@ def test_counts_since_returns_difference() -> None:
 
 @pytest.mark.parametrize("threads", [0, 2])
 def test_bytecodes_per_command_are_counted(threads: int) -> None:
-    """All three processes are counted while they serve, and a command is that of the product: no more, no less."""
+    """All three processes are counted, and the number of commands is exact."""
     found = opcodes.measure(memory=True, threads=threads, pairs=4, windows=1)
     assert set(found) == {"leader", "follower", "client"}
     for one in found.values():
@@ -89,7 +89,7 @@ def test_bytecodes_per_command_are_counted(threads: int) -> None:
 
 
 def test_bytes_per_connection_are_counted() -> None:
-    """As many as were sent, in each direction; a process that has no part in it gets none."""
+    """The counts equal the bytes sent in each direction, and an uninvolved process has none."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         port = listening.getsockname()[1]
         program = f"""if True:
@@ -121,9 +121,9 @@ def test_bytes_per_command_are_counted() -> None:
     assert 10 < size < 100
     assert segments >= 100
     for follower in ("follower 1", "follower 2"):
-        assert found.wire["leader", follower].size / 100 > size, "a command goes to each follower, whole"
+        assert found.wire["leader", follower].size / 100 > size, "each follower must receive the whole command"
     for log, _, asked in found.disk.values():
-        # How many are in a sector depends on how late each replica is; that all are there does not.
+        # The number of commands per sector depends on timing, but all of them must be logged.
         assert asked >= log >= 100 * 10
         assert log % 512 == 0
 
@@ -140,7 +140,7 @@ def test_elections_under_cpu_load_are_counted() -> None:
 
 
 def test_abandoned_sessions_remain_and_closed_ones_do_not() -> None:
-    """Nothing would be measured beside sessions that were closed."""
+    """The session benchmark would measure nothing if its sessions were closed."""
     with group(memory=True) as cluster, Crowd(cluster) as crowd:
         crowd.abandon(crowd.open(3))
         assert crowd.members == []
@@ -160,14 +160,14 @@ def sample(minute: float, **changed: Any) -> soak.Sample:
 
 
 def judged(samples: list[soak.Sample]) -> set[str]:
-    """What is said to be missed."""
+    """Return the targets that these samples miss."""
     section = Section("drift")
     soak.judge(section, samples, Options(quick=False, commands=1), held_to_time=True)
     return {figure.what for figure in section.figures if figure.kept is False}
 
 
 def test_drift_is_distinguished_from_steady_run() -> None:
-    """And from a machine that became busier, where waiting for a core has grown as much as the latency."""
+    """Drift is also distinguished from a busier machine, where the wait for a core grows as much as the latency."""
     assert judged([sample(minute) for minute in range(30)]) == set()
     slower = [sample(minute, p50_us=1000.0 + 20 * minute) for minute in range(30)]
     assert judged(slower) == {"growth of p50 beyond that"}

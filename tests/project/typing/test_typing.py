@@ -13,8 +13,8 @@ HERE = Path(__file__).parent
 @pytest.mark.timeout(300)
 @pytest.mark.parametrize("version", ["3.11", "3.13"])
 def test_user_programs_pass_mypy_strict(version: str) -> None:
-    """`x: threading.Lock` and `Queue[int]` mean what they say, misuse is an error, and later versions' names are there,
-    whichever version runs this.
+    """`x: threading.Lock` and `Queue[int]` work as annotations, misuse is an error, and the names of later Python
+    versions exist on all versions.
     """
     pytest.importorskip("mypy")
     command = [

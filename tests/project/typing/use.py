@@ -25,7 +25,7 @@ simple = queue.SimpleQueue[bytes]()
 
 @dataclass
 class Worker:
-    """Annotations of fields and of parameters."""
+    """A class with annotated fields and parameters."""
 
     guard: threading.Lock | threading.RLock
     tasks: queue.Queue[str]
@@ -42,7 +42,7 @@ class Worker:
 
 
 def use() -> None:
-    """What comes out has the types that a user counts on."""
+    """Results have the types that a user expects."""
     assert_type(lock.acquire(timeout=0.5), bool)
     assert_type(lock.fence, int | None)
     assert_type(lock.name, str)
@@ -70,7 +70,7 @@ def look_up(prices: threading.ReadWriteLock) -> None:
 
 
 def fail() -> None:
-    """Errors are caught by the classes that users know."""
+    """Errors are caught by the familiar classes."""
     try:
         numbers.get_nowait()
     except (queue.Empty, queue.ShutDown):
@@ -88,7 +88,7 @@ if sys.version_info >= (3, 12):
 threading.configure(servers="one:7000,two:7000", namespace="shop", lease=5)
 threading.delete("orders")
 
-# What must not pass: each line is an error, and mypy says so when one of these comments becomes unused.
+# Each of these lines must be an error. Otherwise mypy reports its ignore comment as unused.
 threading.Lock(1)  # type: ignore[arg-type]
 threading.Lock("orders")  # type: ignore[arg-type]
 numbers.put("one")  # type: ignore[arg-type]

@@ -101,7 +101,7 @@ class Service:
 
 Service(jobs, box).jobs.put(Job(3))
 
-# What must not pass.
+# These lines must be errors.
 jobs.put(3)  # type: ignore[arg-type]
 named("jobs", Jobs, minutes=3)  # type: ignore[call-arg]
 named("jobs", Jobs, "a")  # type: ignore[arg-type]

@@ -14,7 +14,7 @@ from tests.cluster import ROOT, Cluster
 from tests.system.programs import Group, Programs, state_of, temporary_home, unconfigured_environment, until
 
 PATIENT = {"DTHREADING_LEASE": 120, "DTHREADING_PATIENCE": 240, "DTHREADING_NAMING": "auto"}
-"""No busy machine outlasts these."""
+"""Timeouts that are long enough for any busy machine."""
 
 HEAD = f"""
         import dthreading.asyncio as asyncio
@@ -38,7 +38,7 @@ CANCELLING = f"""{HEAD}
 
 
 def test_random_cancellations_leak_nothing(group: Group, start: Programs) -> None:
-    """On asyncio's loop and on uvloop, while the leader is killed."""
+    """This runs on asyncio's loop and on uvloop, while the leader is killed."""
     programs = [start(CANCELLING, loop, **PATIENT) for loop in ("asyncio", "uvloop")]
     for program in programs:
         program.hears("begun")
@@ -48,7 +48,7 @@ def test_random_cancellations_leak_nothing(group: Group, start: Programs) -> Non
 
 
 def test_waiting_tasks_do_not_block_release(start: Programs) -> None:
-    """More of them than an executor has threads, in several loops at once and one after the other."""
+    """There are more tasks than an executor has threads, in several loops, both concurrent and consecutive."""
     lines = f"""{HEAD}
         lock = asyncio.Lock()
         inside, served = [], []
@@ -75,7 +75,7 @@ def test_waiting_tasks_do_not_block_release(start: Programs) -> None:
 
 
 def test_last_request_is_sent_though_loop_closes(tmp_path: Path) -> None:
-    """Though the loop is closed at once, and the program has to start its group first."""
+    """The loop is closed immediately, and the program first has to start its group."""
     lines = f"""{HEAD}
         async def main():
             event = asyncio.Event(name="done")
@@ -92,7 +92,7 @@ def test_last_request_is_sent_though_loop_closes(tmp_path: Path) -> None:
 
 
 def test_requests_are_sent_while_loop_is_blocked(group: Group, start: Programs) -> None:
-    """Also the last of many."""
+    """This includes the last of many requests."""
     lines = f"""{HEAD}
         async def main():
             permits = asyncio.Semaphore(0, name="permits")
@@ -110,7 +110,7 @@ def test_requests_are_sent_while_loop_is_blocked(group: Group, start: Programs) 
 
 
 def test_why_shows_stacks_of_tasks(start: Programs) -> None:
-    """Who holds, and who waits."""
+    """It shows both the holder and the waiter."""
     lines = f"""{HEAD}
         async def main():
             lock = asyncio.Lock(name="lock")
@@ -136,7 +136,7 @@ def test_why_shows_stacks_of_tasks(start: Programs) -> None:
 
 
 def test_ctrl_c_cancels_waiting_tasks(group: Group, start: Programs) -> None:
-    """A party leaves its barrier whole."""
+    """A cancelled party leaves its barrier unbroken."""
     lines = f"""{HEAD}
         async def main():
             await upgraded()
@@ -157,7 +157,7 @@ def test_ctrl_c_cancels_waiting_tasks(group: Group, start: Programs) -> None:
 
 @pytest.mark.parametrize("method", ["fork", "spawn"])
 def test_private_queue_is_passed_to_process_pool(start: Programs, method: str) -> None:
-    """While the parent waits for it, holds a lock, and has another task waiting for that."""
+    """Meanwhile the parent waits on the queue, holds a lock, and has another task waiting for that lock."""
     lines = f"""{HEAD}
         import multiprocessing
         from concurrent.futures import ProcessPoolExecutor
@@ -190,7 +190,7 @@ def test_private_queue_is_passed_to_process_pool(start: Programs, method: str) -
 
 
 def test_forked_child_does_not_release_parents_permit(start: Programs) -> None:
-    """When it comes to the end of the parent's block."""
+    """The child reaches the end of the parent's block."""
     lines = f"""{HEAD}
         async def main():
             permits = asyncio.Semaphore(1, name="permits")
@@ -211,7 +211,7 @@ def test_forked_child_does_not_release_parents_permit(start: Programs) -> None:
 
 @pytest.mark.parametrize("way", ["awaited", "in a task of its own"])
 def test_uvloop_subprocess_does_not_share_private_objects(start: Programs, way: str) -> None:
-    """It runs the hooks of a fork. A fork under it shares as ever."""
+    """uvloop runs the fork hooks to start a subprocess. A real fork under uvloop still shares objects."""
     lines = f"""{HEAD}
         import uvloop
         from dthreading._client.proxies.local import Local
@@ -232,7 +232,7 @@ def test_uvloop_subprocess_does_not_share_private_objects(start: Programs, way: 
 
 
 def test_unreachable_group_does_not_block_loop(tmp_path: Path) -> None:
-    """What is awaited can be cancelled, what answers gives up, and what was said happens when it is back."""
+    """Awaited calls can be cancelled, synchronous ones give up, and sent requests take effect when it is back."""
     lines = f"""{HEAD}
         from dthreading._client.calls import event_loops
         event_loops.BLOCK_MAX_S = 1.0
@@ -271,7 +271,7 @@ def test_unreachable_group_does_not_block_loop(tmp_path: Path) -> None:
 
 
 def test_unsent_request_is_abandoned_after_lease(tmp_path: Path, nobody: str) -> None:
-    """Who awaits it hears so; else the log does, and the process ends."""
+    """An awaiting task gets an error. Otherwise the failure is logged, and the process can exit."""
     lines = f"""{HEAD}
         async def main():
             try:
@@ -288,7 +288,7 @@ def test_unsent_request_is_abandoned_after_lease(tmp_path: Path, nobody: str) ->
 
 
 def test_import_loads_few_modules(start: Programs) -> None:
-    """And private objects nothing that a call needs."""
+    """Private objects load none of the modules that a call needs."""
     lines = """if True:
         import asyncio, sys
         before = set(sys.modules)

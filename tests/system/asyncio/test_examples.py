@@ -18,10 +18,10 @@ EXAMPLES = ROOT / "examples"
 
 
 def upload(worker: Path, user: str) -> socket.socket:
-    """One that lasts until its one byte is sent."""
+    """Start an upload that lasts until its one byte is sent."""
     connection = socket.socket(socket.AF_UNIX)
     connection.settimeout(PATIENCE_S)
-    with contextlib.chdir(worker.parent):  # a socket's path is short
+    with contextlib.chdir(worker.parent):  # a socket's path must be short
         until(lambda: connection.connect_ex(worker.name) == 0)
     connection.sendall(f"POST /uploads/{user} HTTP/1.1\r\nHost: a\r\nContent-Length: 1\r\n\r\n".encode())
     return connection
@@ -35,7 +35,7 @@ def status(connection: socket.socket, rest: bytes = b"") -> int:
 
 
 def test_job_runs_on_one_worker_and_limit_is_global(group: Group, start: Programs, tmp_path: Path) -> None:
-    """The job goes on with the other worker when its own is killed."""
+    """The other worker takes over the job when the first is killed."""
     sockets, log = [tmp_path / "a.socket", tmp_path / "b.socket"], tmp_path / "nightly.log"
     command = ["-m", "uvicorn", "--app-dir", str(EXAMPLES), "web_service:app", "--uds"]
     workers = {(one := start.run([*command, path.name], DAY_S=0.05)).pid: one for path in sockets}
@@ -49,7 +49,7 @@ def test_job_runs_on_one_worker_and_limit_is_global(group: Group, start: Program
 
     held: list[socket.socket] = []
     for worker in sockets:
-        while True:  # on a busy machine one may be refused though there is room
+        while True:  # on a busy machine an upload may be refused although there is room
             held.append(upload(worker, "ada"))
             until(lambda: is_answered(held[-1]) or group.row("uploads of ada").get("value") == 2 - len(held))
             if not is_answered(held[-1]):
@@ -69,7 +69,7 @@ def is_answered(connection: socket.socket) -> bool:
 
 
 def test_pool_redoes_job_of_killed_worker(group: Group, start: Programs, tmp_path: Path) -> None:
-    """The first file is a pipe, which keeps its reader until somebody writes to it."""
+    """The first file is a pipe, which blocks its reader until something is written to it."""
     script, pipe, plain = str(EXAMPLES / "worker_pool.py"), tmp_path / "pipe", tmp_path / "plain"
     os.mkfifo(pipe)
     plain.write_bytes(b"plain")

@@ -18,7 +18,7 @@ ROOT = Path(__file__).resolve().parents[3]
 
 @pytest.fixture(scope="session")
 def installed(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
-    """The variables by which a process finds its packages and its commands."""
+    """Install it, and return the environment in which a process finds its packages and commands."""
     site = tmp_path_factory.mktemp("concoord") / "site-packages"
     offline = ["--no-deps", "--no-index", "--no-build-isolation"]
     install = [sys.executable, "-m", "pip", "install", *offline, "--target", site, ROOT / "compat" / "concoord"]

@@ -29,7 +29,7 @@ def until(holds: Callable[[], object]) -> None:
 
 
 class Terminal:
-    """One in which a command goes on running."""
+    """A terminal with a running command."""
 
     def __init__(self, process: subprocess.Popen[bytes]) -> None:
         self.process = process
@@ -48,7 +48,7 @@ class Terminal:
                 self._changed.notify_all()
 
     def expect(self, text: str) -> str:
-        """Waits until it shows that; returns what came before."""
+        """Wait for that text in the output, and return what came before it."""
         with self._changed:
             self._changed.wait_for(lambda: text in self._unread or self._has_ended, PATIENCE_S)
             assert text in self._unread, self._unread
@@ -56,7 +56,7 @@ class Terminal:
             return before
 
     def begin(self, line: str) -> None:
-        """Types a line at Python's prompt."""
+        """Type a line at Python's prompt."""
         self.process.stdin.write(f"{line}\n".encode())
         self.process.stdin.flush()
 
@@ -68,7 +68,7 @@ class Terminal:
         return self.answer()
 
     def play(self, session: str) -> None:
-        """Types each line behind a prompt, and reads what stands below it; or ends with that, after a traceback."""
+        """Type each prompted line, and check the output shown below it. After a traceback only the end is compared."""
         for step in session.split(PROMPT)[1:]:
             line, _, expected = (part.strip() for part in step.partition("\n"))
             said = self.type(line)
@@ -79,7 +79,7 @@ class Terminal:
             ), (line, said)
 
     def kill(self) -> None:
-        """As `kill -9` does: that process alone."""
+        """Kill only this process, as `kill -9` does."""
         self.process.kill()
         self.process.wait()
 
@@ -94,7 +94,7 @@ class Terminal:
 
 
 class Desk(contextlib.ExitStack):
-    """A user with a home of his own, in which he types."""
+    """A user with a separate home folder, in which commands are run."""
 
     def __init__(self, home: Path, installed: dict[str, str]) -> None:
         super().__init__()
@@ -138,7 +138,7 @@ class Desk(contextlib.ExitStack):
         return terminal
 
     def place(self) -> str:
-        """The options for an address that nobody else is given."""
+        """Return the options for a reserved address."""
         return "-a {} -p {}".format(*self.enter_context(reserved()).split(":"))
 
     def group(self, dotted: str, size: int = 1, options: str = "") -> list[Terminal]:

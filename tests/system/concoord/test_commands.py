@@ -98,7 +98,7 @@ def test_token_is_checked(desk: Desk) -> None:
 
 
 def test_program_uses_separate_group_per_object(desk: Desk) -> None:
-    """Also in a forked child. A replica of the one does not join the other."""
+    """This also holds in a forked child. A replica of one group does not join the other."""
     (counter,), (queue,) = desk.group(COUNTER), desk.group("concoord.object.queue.Queue")
     python = desk.python(f"""
         >>> import os; from concoord.proxy.counter import Counter; from concoord.proxy.queue import Queue
@@ -118,7 +118,7 @@ def test_program_uses_separate_group_per_object(desk: Desk) -> None:
 
 
 def test_replicas_start_in_any_order(desk: Desk) -> None:
-    """Also the very first time, when there is no secret yet."""
+    """This includes the very first start, when there is no secret yet."""
     place = desk.place()
     joining = f"concoord replica -o {COUNTER} -b 127.0.0.1:{place.split()[-1]}"
     joiners = [desk.start(f"{joining} {desk.place()}") for _ in range(2)]
@@ -128,7 +128,7 @@ def test_replicas_start_in_any_order(desk: Desk) -> None:
 
 
 def test_durable_state_survives_restart_of_all_replicas(desk: Desk) -> None:
-    """All replicas are killed, and their commands typed again."""
+    """All replicas are killed, and restarted with the same commands."""
     first = desk.replica(founding := f"concoord replica -o {COUNTER} {desk.place()} -w")
     second = desk.replica(joining := f"concoord replica -o {COUNTER} {desk.place()} -w -b {first.address}")
     opening = f'>>> from concoord.proxy.counter import Counter; c = Counter("{first.address}")\n'
@@ -168,7 +168,7 @@ def test_log_goes_to_log_daemon_and_is_kept_without_one(desk: Desk, nobody: str)
 
 
 def test_route53_records_use_given_credentials(desk: Desk) -> None:
-    """Which is moto's server on loopback here."""
+    """Route 53 is replaced by moto's server on loopback."""
     server = ThreadedMotoServer(ip_address="127.0.0.1", port=0, verbose=False)
     server.start()
     desk.callback(server.stop)

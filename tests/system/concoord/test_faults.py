@@ -57,7 +57,7 @@ class House:
 
 
 class House:
-    """Its replicas, and whoever visits them."""
+    """The replicas of the test class, and their clients."""
 
     def __init__(self, desk: Desk, size: int) -> None:
         (desk.home / "house.py").write_text(HOUSE)
@@ -96,13 +96,13 @@ def house(built: tuple[House, Terminal]) -> House:
 
 @pytest.fixture
 def one(built: tuple[House, Terminal]) -> Terminal:
-    """A visitor who finds the house as new."""
+    """A client that finds the object in its initial state."""
     assert built[1].type("h.__concoordinit__()") == ""
     return built[1]
 
 
 ELSEWHERE = """>>> import os; os.environ["DTHREADING_SERVERS"] = "unix:/nowhere"\n"""
-"""The program has another group, so this one is reached by a relay."""
+"""The program uses another group, so this one is reached through a relay."""
 
 EITHER_WAY = pytest.mark.parametrize("way", ["", ELSEWHERE], ids=["direct", "relayed"])
 
@@ -145,7 +145,9 @@ def test_barrier_releases_all_parties(one: Terminal) -> None:
 
 @EITHER_WAY
 def test_condition_wait_releases_all_levels_until_notified(house: House, one: Terminal, way: str) -> None:
-    """Not when another one takes the lock; and who was interrupted takes no notification away."""
+    """It does not return merely because another client takes the lock, and an interrupted waiter consumes no
+    notification.
+    """
     take = "h.do('condition', 'acquire')"
     first = house.visitor(way)
     first.type(take)
@@ -202,7 +204,7 @@ def test_client_with_wrong_secret_is_refused(house: House) -> None:
     ("kind", "way"), [("batch", ""), ("async", ""), ("async", ELSEWHERE)], ids=["2", "3", "3 relayed"]
 )
 def test_batched_calls_run_in_order_with_own_results(house: House, one: Terminal, kind: str, way: str) -> None:
-    """And all of them before their program ends."""
+    """All of them run before the program exits."""
     visitor = house.desk.python(f"""{way}
         >>> from concoord.{kind}clientproxy import ClientProxy
         >>> call = ClientProxy("{house.servers}").invoke_command_async
@@ -220,7 +222,7 @@ def test_idle_client_uses_little_cpu(one: Terminal) -> None:
 
 
 def test_calls_run_exactly_once_when_leader_is_killed(desk: Desk) -> None:
-    """Each call has happened once, and the answer of the one that waited comes."""
+    """Each call takes effect once, and a waiting call still gets its answer."""
     house = House(desk, 3)
     one, waiter = house.visitor(), house.visitor()
     one.type("h.do('lock', 'acquire')")

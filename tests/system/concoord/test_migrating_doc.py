@@ -34,7 +34,7 @@ def serve(name: str, desk: Desk, port: str) -> None:
             desk.start(f"java -Xmx128m -cp {':'.join(map(str, JARS))} {main} ./zoo.cfg").expect("checkIntervalMs")
         case "redis-py":
             pytest.importorskip("redis")
-            # One program, which goes by its name. Debian's package with the first name would start a service.
+            # One binary, which behaves according to its name. Debian's redis-server package would start a service.
             program = shutil.which("redis-server") or shutil.which("redis-check-rdb") or pytest.skip("no Redis")
             (desk.home / "redis-server").symlink_to(program)
             desk.start(f"./redis-server --bind 127.0.0.1 --port {port}").expect("Ready to accept")

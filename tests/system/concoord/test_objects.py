@@ -18,7 +18,7 @@ NAMES = """Counter Lock RLock Semaphore BoundedSemaphore Condition Barrier Queue
 
 
 class Kept:
-    """One of them; its methods are called by process `by`, and give a result or a `Ticket`."""
+    """An object whose methods are called on behalf of process `by`, and return a result or a `Ticket`."""
 
     class Ticket(int): ...
 
@@ -37,7 +37,7 @@ class Kept:
 
 @pytest.mark.parametrize("name", NAMES)
 def test_builtin_objects_have_proxy_and_str_and_pass_safety_check(name: str, installed: dict[str, str]) -> None:
-    """But for the one that opens sockets."""
+    """The exception is the object that opens sockets."""
     package = Path(installed["PYTHONPATH"], "concoord")
     cls = classes.load(f"concoord.object.{name.lower()}.{name}")
     assert (package / "proxy" / f"{name.lower()}.py").read_text() == proxygenerator.proxy_of(cls)

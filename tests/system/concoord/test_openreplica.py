@@ -70,7 +70,7 @@ def test_user_class_is_deployed_to_empty_nodes(installed: dict[str, str]) -> Non
 
 
 class Typist:
-    """Types at an `openreplica` whose `dthreading up` only reads its file, and ends with `code`."""
+    """Runs an `openreplica` whose `dthreading up` only reads its file and exits with `code`."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, folder: Path) -> None:
         self.plans: list[Plan] = []

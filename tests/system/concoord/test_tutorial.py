@@ -31,7 +31,7 @@ class TenCounter:
 
 @pytest.fixture
 def desk(desk: Desk) -> Desk:
-    """In namespaces, where the system asks 127.0.0.1 for names, as if the domain had been delegated to it."""
+    """A desk in its own namespaces, whose resolver is 127.0.0.1, as if the domain had been delegated to it."""
     if not shutil.which("ip") or subprocess.run(f"{UNSHARE} true", shell=True, check=False).returncode:
         pytest.skip("this user can make no network namespace, or has no `ip`")
     (desk.home / "resolv.conf").write_text("nameserver 127.0.0.1\n")
@@ -64,7 +64,7 @@ def test_counter_survives_kill_of_one_of_three_replicas(desk: Desk) -> None:
         >>> c.getvalue()
         1
     """)
-    desk.replica(f"{COUNTER} -b 127.0.0.1:14001 -a 127.0.0.1 -p 14000")  # it comes back, with nothing
+    desk.replica(f"{COUNTER} -b 127.0.0.1:14001 -a 127.0.0.1 -p 14000")  # it returns without its data
     until(lambda: desk.run("dthreading members list --servers 127.0.0.1:14000").count(" up") == 3)
     assert python.type("c.getvalue()") == "1"
 
@@ -91,7 +91,7 @@ def test_replica_answers_dns_queries(desk: Desk) -> None:
 
 
 def test_proxy_is_generated_for_user_class(desk: Desk) -> None:
-    """Whose user needs the proxy alone."""
+    """A client of the class needs only the proxy."""
     (desk.home / "foo").mkdir()
     (desk.home / "foo" / "tencounter.py").write_text(TEN)
     without = desk.variables["PYTHONPATH"]

@@ -21,7 +21,7 @@ RUN_S = 500
 
 
 def tell(*parts: str, home: Path) -> subprocess.CompletedProcess[str]:
-    """Run the demo with its temporary folders, and the embedded group's, below `home`."""
+    """Run the demo with its temporary folders, and the embedded group's, under `home`."""
     outside = {name: value for name, value in os.environ.items() if not name.startswith("DTHREADING_")}
     environment = {
         **outside,
@@ -43,12 +43,12 @@ def tell(*parts: str, home: Path) -> subprocess.CompletedProcess[str]:
 
 
 def processes_in(folder: Path) -> dict[int, str]:
-    """The ids and command lines of processes that still have to do with `folder`."""
+    """Return the ids and command lines of the processes that still refer to `folder`."""
     found = {}
     for path in Path("/proc").glob("[0-9]*/cmdline"):
         try:
             line = path.read_bytes().replace(b"\0", b" ").decode(errors="replace")
-        except OSError:  # it has just ended
+        except OSError:  # it has just exited
             continue
         if str(folder) in line:
             found[int(path.parent.name)] = line
@@ -57,7 +57,7 @@ def processes_in(folder: Path) -> dict[int, str]:
 
 @pytest.fixture
 def home(tmp_path: Path) -> Iterator[Path]:
-    """A folder for one run. The embedded group started in it would leave a little later; here it is asked to."""
+    """A folder for one run. Its embedded group is stopped afterwards, instead of being left to exit by itself."""
     yield tmp_path
     deadline = time.monotonic() + 30
     while embedded := processes_in(tmp_path / "state"):
@@ -72,7 +72,7 @@ def home(tmp_path: Path) -> Iterator[Path]:
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="the server is for Linux")
 @pytest.mark.deep
 def test_demo_survives_kills_and_cleans_up(home: Path) -> None:
-    """Leader and lock holder killed, results equal, every process and folder gone."""
+    """The leader and a lock holder are killed, the results are equal, and no process or folder is left."""
     done = tell("group", "local", home=home)
     assert done.returncode == 0, done.stdout[-8000:]
     for words in (
@@ -98,7 +98,7 @@ def test_demo_survives_kills_and_cleans_up(home: Path) -> None:
 
 
 def test_demo_reports_failed_step_and_cleans_up(tmp_path: Path) -> None:
-    """A program that breaks ends the demo with code 1 and one line, not with a hang or a traceback of the driver's."""
+    """A failing program ends the demo with status 1 and one line, not with a hang or the driver's traceback."""
     examples = tmp_path / "examples"
     examples.mkdir()
     for name in ("demo.py", "stage.py"):

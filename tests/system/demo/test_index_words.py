@@ -23,7 +23,7 @@ TOTALS = {"alpha": (3, 2), "beta": (2, 2), "gamma": (1, 1), "_private": (1, 1)}
 
 @pytest.fixture
 def program(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> ModuleType:
-    """A fresh copy of the module, on a library of three files."""
+    """A fresh copy of the module, with a library of three files."""
     library = tmp_path / "library"
     for name, text in {**TEXTS, "site-packages/other.py": "omega\n"}.items():
         (library / name).parent.mkdir(parents=True, exist_ok=True)
@@ -48,7 +48,7 @@ def totals(program: ModuleType) -> dict[str, tuple[int, int]]:
 
 
 def test_program_imports_only_standard_library() -> None:
-    """It imports the standard library alone, and its two imports stand on lines of their own."""
+    """Its two swappable imports are also on lines of their own."""
     text = PROGRAM.read_text(encoding="utf-8")
     assert "dthreading" not in text
     assert text.count("\nimport threading\n") == 1
@@ -64,7 +64,7 @@ def test_program_imports_only_standard_library() -> None:
 
 
 def test_program_counts_words_of_each_file(program: ModuleType) -> None:
-    """Threads in one process: every file once, nothing that was installed beside the library, totals over all."""
+    """With threads in one process, each library file is counted once, installed packages are not, and totals add up."""
     program.main()
     assert totals(program) == TOTALS
     database = sqlite3.connect(program.DATABASE)
@@ -78,7 +78,7 @@ def test_program_counts_words_of_each_file(program: ModuleType) -> None:
 
 
 def test_repeated_task_is_idempotent(program: ModuleType) -> None:
-    """Redelivery hands a task to a second worker when the first died after writing and before saying so."""
+    """A task is redelivered if its first worker dies after writing but before calling task_done."""
     program.prepare_counting()
     for file in [*TEXTS, *TEXTS]:
         program.count_file(file)
@@ -89,7 +89,7 @@ def test_repeated_task_is_idempotent(program: ModuleType) -> None:
 
 
 def test_broken_barrier_is_retried(program: ModuleType) -> None:
-    """When a party dies at the barrier it breaks for all; they come back, and the next meeting succeeds."""
+    """A party that dies breaks the barrier for all. They retry, and the next attempt succeeds."""
     meeting = threading.Thread(target=program.meet_the_workers)
     meeting.start()
     program.tasks.get()
@@ -107,7 +107,7 @@ def test_broken_barrier_is_retried(program: ModuleType) -> None:
 
 
 def test_late_redelivered_barrier_task_blocks_no_worker(program: ModuleType) -> None:
-    """A worker that died just after the barrier let it go leaves its invitation behind; whoever gets it goes on."""
+    """A worker that dies just after the barrier leaves its task unfinished. The worker that gets it must not wait."""
     program.prepare_counting()
     program.begin_merging()
     program.tasks.put(("meet", ""))
@@ -120,7 +120,7 @@ def test_late_redelivered_barrier_task_blocks_no_worker(program: ModuleType) -> 
 
 
 def test_unknown_role_prints_usage() -> None:
-    """An unknown role is answered with the usage, and nothing is written."""
+    """An unknown role prints the usage, and writes no file."""
     done = subprocess.run(
         [sys.executable, str(PROGRAM), "dance"], check=False, capture_output=True, text=True, timeout=60
     )

@@ -28,7 +28,7 @@ UNIT = (ROOT / "deploy" / "dthreading.service").read_text(encoding="utf-8")
 
 
 def judged(program: str, *words: str) -> str:
-    """All that it says; it must be content."""
+    """Run a validator, require it to succeed, and return all its output."""
     if shutil.which(program) is None:
         pytest.skip(f"there is no {program} here")
     done = subprocess.run([program, *words], capture_output=True, text=True, check=False)
@@ -42,7 +42,7 @@ def test_shipped_unit_file_matches_installed_unit() -> None:
 
 @pytest.mark.parametrize("more", [{}, {"has_low_port": True, "data": "/srv/100% ours"}])
 def test_systemd_accepts_unit_file(more: dict[str, object], tmp_path: Path) -> None:
-    """It only warns of a line that it does not know, and of the other units of this machine as well."""
+    """systemd only warns about an unknown line, and also warns about this machine's other units."""
     program = tmp_path / "a 100% place" / "dthreading-server"
     program.parent.mkdir()
     program.touch(0o755)
@@ -61,7 +61,7 @@ def test_alerts_fire_for_missing_replicas() -> None:
 
 
 def test_replica_sends_systemd_ready_and_watchdog(tmp_path: Path) -> None:
-    """That it is ready, also before the others are there, and that it is alive."""
+    """It reports readiness even before the other replicas are up, and then sends watchdog messages."""
     cluster = Cluster(3, directory=tmp_path / "cluster")
     options = ["--cluster", cluster.servers, "--data-dir", tmp_path / "data", "--secret-file", tmp_path / "secret"]
     watched = {"WATCHDOG_USEC": str(int(service_of(UNIT)["WatchdogSec"]) * 1_000_000)}
@@ -85,7 +85,7 @@ def test_replica_sends_systemd_ready_and_watchdog(tmp_path: Path) -> None:
 
 
 def test_unit_does_not_restart_on_fatal_exit_codes() -> None:
-    """All codes of the table but those after which a restart may help."""
+    """These are all documented codes except those after which a restart may help."""
     table = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
     codes = re.findall(r"^\| (\d) \| ", table, re.MULTILINE)
     needing = [code for code in codes if code not in {"0", "1", "2"}]

@@ -141,7 +141,7 @@ def test_install_restores_from_backup(root: Path, tmp_path: Path) -> None:
 
 
 def test_install_steps_run_on_any_host_until_first_failure() -> None:
-    """All that they need is in them, so a host may be at the other end of ssh."""
+    """The steps are self-contained, so the host may be remote."""
     ran: list[Step] = []
 
     def host(command: Any, stdin: bytes) -> subprocess.CompletedProcess[bytes]:

@@ -22,7 +22,7 @@ machines: list[Machine] = []
 
 
 class Remembered(Machine):
-    """One that the signal finds."""
+    """A machine that registers itself for the signal handler."""
 
     def __init__(self, *arguments: object) -> None:
         super().__init__(*arguments)  # type: ignore[arg-type]
@@ -30,7 +30,7 @@ class Remembered(Machine):
 
 
 def spoil(number: int, frame: FrameType | None) -> None:
-    """One bit of one object flips."""
+    """Flip one bit of one object."""
     del number, frame
     for machine in machines:
         for known in machine.registry.objects.values():

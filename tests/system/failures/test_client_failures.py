@@ -26,22 +26,22 @@ WAIT = """
 """
 
 SHORT = "1"
-"""The lease, in seconds, of whoever is to lose it."""
+"""The lease in seconds of a client that is meant to lose it."""
 
 NEVER = "600"
-"""The lease of whoever must be found to have gone by its end alone: no test waits that long."""
+"""A lease that no test waits for, for clients whose exit must be detected directly."""
 
 
 UNKNOWN = """
     import dthreading._system.processes
     dthreading._system.processes.pid_space = bytes
 """
-"""Nobody can tell whose session it is, as where there is no /proc, or in another container."""
+"""Makes the session's process unidentifiable, as without /proc or in another container."""
 
 
 @pytest.mark.parametrize("at", ["the leader", "a follower"])
 def test_killed_local_holder_frees_lock_immediately(group: Group, start: Programs, at: str) -> None:
-    """On its own machine; the lease is longer than anybody would wait."""
+    """The holder runs on a replica's machine, with a lease longer than the test would wait."""
     node = group.cluster.leader() if at == "the leader" else group.followers()[0]
     holder = start(HOLD + "    told()\n", script="holder", DTHREADING_LEASE=NEVER, DTHREADING_SERVERS=node.address)
     holder.hears("holds")
@@ -52,7 +52,7 @@ def test_killed_local_holder_frees_lock_immediately(group: Group, start: Program
 
 
 def test_killed_remote_holder_frees_lock_after_lease(group: Group, start: Programs) -> None:
-    """Where no replica sees its process."""
+    """No replica can see the holder's process."""
     holder = start(UNKNOWN + HOLD + "    told()\n", script="holder", DTHREADING_LEASE=SHORT)
     holder.hears("holds")
     waiter = start(WAIT, script="waiter")
@@ -62,7 +62,7 @@ def test_killed_remote_holder_frees_lock_after_lease(group: Group, start: Progra
 
 
 def test_stopped_holder_keeps_lock_and_exec_releases_it(group: Group, start: Programs) -> None:
-    """The latter is the same process, with another session: it keeps what it has got since."""
+    """After exec() the same process has a new session, which keeps what it has acquired since."""
     stopped = start(HOLD.replace("orders", "stopped") + "    told()\n", script="stopped", DTHREADING_LEASE=NEVER)
     stopped.hears("holds")
     stopped.stop()
@@ -92,7 +92,7 @@ def test_stopped_holder_keeps_lock_and_exec_releases_it(group: Group, start: Pro
 
 
 def test_child_sharing_socket_does_not_keep_lock(group: Group, start: Programs) -> None:
-    """Forked by a C library, so that no hook of Python's has run in it, and the connection does not end."""
+    """The child is forked by a C library, so no Python hook runs in it and the connection stays open."""
     holder = start(
         HOLD
         + """
@@ -135,7 +135,7 @@ ENDS = {
 
 @pytest.mark.parametrize("way", ENDS)
 def test_process_exit_frees_lock_immediately(group: Group, start: Programs, way: str) -> None:
-    """Whichever way out it takes, with exit hooks or without; the lease is longer than anybody would wait."""
+    """This holds for every way to exit, with or without exit hooks. The lease is longer than the test would wait."""
     last, status, complaint = ENDS[way]
     holder = start(HOLD + f"    told()\n    {last}\n", script="holder", DTHREADING_LEASE=NEVER)
     holder.hears("holds")
@@ -147,7 +147,7 @@ def test_process_exit_frees_lock_immediately(group: Group, start: Programs, way:
 
 
 def test_killed_waiter_never_gets_lock(group: Group, start: Programs) -> None:
-    """Its place in the queue ends with its lease, before or after its turn has come."""
+    """It leaves the wait queue when its lease expires, whether or not the lock was granted to it meanwhile."""
     holder = start(HOLD + "    told()\n    lock.release()\n", script="holder")
     holder.hears("holds")
     victim = start(WAIT, script="victim", DTHREADING_LEASE=SHORT)
@@ -204,7 +204,7 @@ STOPPED = """
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_process_stopped_past_lease_is_told_lock_is_lost(group: Group, start: Programs, kind: str) -> None:
-    """SIGSTOP, a lid, a swapped-out machine: nothing it does afterwards frees the hold of whoever came next."""
+    """After SIGSTOP, a suspend or swapping, nothing that the process does can release the next holder's lock."""
     holder = start(STOPPED, kind, script="holder", DTHREADING_LEASE=SHORT, DTHREADING_NAMING="auto")
     holder.hears("holds")
     other = start(
@@ -227,7 +227,7 @@ def test_process_stopped_past_lease_is_told_lock_is_lost(group: Group, start: Pr
     holder.tell()
     said = [holder.hears() for _ in range(5)]
     records = [line for line in said if line.startswith("dthreading ")]
-    # A late release of an RLock goes one level up, as it would have; the next one is one too many.
+    # A late release of an RLock still unwinds one level, so the next release is one too many.
     second = "LockLost" if kind == "Lock" else "RuntimeError"
     assert [line for line in said if line not in records] == ["LockLost", "LockLost", second, "callback Lost"]
     (record,) = records
@@ -297,7 +297,8 @@ def test_session_loss_is_reported_only_if_something_was_held(
     worker.hears("0")
     group.until_waiting("work", 1)
     worker.stop()
-    with start("while not queue.Queue(name='work').qsize(): time.sleep(0.02)", script="asker"):  # or it is spared
+    # Otherwise it gets a grace period.
+    with start("while not queue.Queue(name='work').qsize(): time.sleep(0.02)", script="asker"):
         group.until(lambda: not group.row("work").get("waiting"))
     worker.go_on()
     start("queue.Queue(name='work').put('a job')").ends()
@@ -306,7 +307,7 @@ def test_session_loss_is_reported_only_if_something_was_held(
 
 
 def test_lease_jeopardy_and_recovery_are_logged(group: Group, start: Programs) -> None:
-    """While no majority is there a lease may run out; the log says so before, and when it is over."""
+    """Without a majority a lease may expire. The log warns of that beforehand, and reports the recovery."""
     holder = start(
         """
         import logging
@@ -339,7 +340,7 @@ def test_lease_jeopardy_and_recovery_are_logged(group: Group, start: Programs) -
 
 
 def test_killed_waiter_passes_notification_on_and_breaks_barrier(group: Group, start: Programs) -> None:
-    """A notified waiter that dies hands its notification on; a barrier at which somebody died breaks."""
+    """A notified waiter that dies passes its notification on, and a party that dies breaks its barrier."""
     waiter_of = """
         condition = threading.Condition(name="ready")
         with condition:
@@ -392,7 +393,7 @@ def test_killed_waiter_passes_notification_on_and_breaks_barrier(group: Group, s
 def test_lease_loss_terminates_process_when_configured(
     group: Group, start: Programs, word: str, status: int, complaint: str
 ) -> None:
-    """In the middle of whatever it does, without a call of ours that could raise."""
+    """It happens wherever the program is, without a dthreading call that could raise."""
     program = start(
         f"""
         threading.configure(on_lost={word!r})
@@ -414,7 +415,7 @@ def test_lease_loss_terminates_process_when_configured(
 
 
 def test_fence_is_set_while_held_and_increases(group: Group, start: Programs) -> None:
-    """Over all locks, also after one was deleted and made again."""
+    """Fences increase across all locks, even after one is deleted and recreated."""
     program = start("""
         lock = threading.Lock(name="orders")
         fences = []

@@ -57,7 +57,7 @@ def test_holder_that_execs_other_program_frees_lock(alone: Programs) -> None:
 
 
 def contained(start: Programs, lines: str, *, booted_anew: bool = False) -> Program:
-    """The first process of a new container, all of which ends when that is killed."""
+    """Start a program as the first process of a new container, which ends when that process is killed."""
     unshare = [shutil.which("unshare") or "false", "-Urpf", "--mount-proc", "--kill-child"]
     if subprocess.run([*unshare, "true"], check=False, capture_output=True).returncode:
         pytest.skip("this machine makes no namespaces")
@@ -71,7 +71,7 @@ def contained(start: Programs, lines: str, *, booted_anew: bool = False) -> Prog
 
 @pytest.mark.parametrize("booted_anew", [False, True])
 def test_restarted_container_acquires_lock_immediately(alone: Programs, booted_anew: bool) -> None:
-    """The embedded group has ended with the last one."""
+    """The embedded group ended with the previous container."""
     first = contained(alone, TRY + "    told()\n")
     first.hears("True")
     first.kill()
@@ -81,7 +81,7 @@ def test_restarted_container_acquires_lock_immediately(alone: Programs, booted_a
 
 @pytest.mark.parametrize("holder_is", ["in a container", "without descriptors"])
 def test_live_holder_keeps_lock_across_replica_restart(alone: Programs, holder_is: str) -> None:
-    """Though it cannot speak for itself: its main thread waits in C, and lets no other run."""
+    """The holder cannot send anything: its main thread blocks in C code and lets no other thread run."""
     first = contained(alone, TRY.replace("only one", "another") + "    told()\n")
     first.hears("True")
     replicas = set(processes_with("--embedded", alone.environment["HOME"]))
@@ -105,7 +105,7 @@ def test_replica_outside_container_detects_container_exit(group: Group, start: P
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
 def test_stopped_holder_keeps_uncontended_lock(group: Group, start: Programs, kind: str) -> None:
-    """With the same fence, and another thread of it goes on waiting."""
+    """It keeps the same fence, and another of its threads keeps waiting."""
     holder = start(
         f"""
         lock, news = threading.{kind}(name="kept"), threading.Event(name="news")
@@ -172,7 +172,7 @@ def test_daemon_inherits_no_holds_and_keeps_its_own(alone: Programs, way: str) -
 
 
 def test_daemon_that_does_not_fork_keeps_lock(alone: Programs) -> None:
-    """As under systemd: it only closes all descriptors."""
+    """As under systemd, it only closes all descriptors."""
     then = """
     import daemon
     with daemon.DaemonContext(detach_process=False, stdin=sys.stdin, stdout=sys.stdout, stderr=sys.stderr):

@@ -20,7 +20,7 @@ from tests.system.busy_clients import Busy
 
 @pytest.fixture
 def cluster() -> Iterator[Cluster]:
-    """Three that compare their states all the time."""
+    """Three replicas that audit their states continuously."""
     three = Cluster(3)
     for node in three.nodes:
         node.program = "tests.system.failures.corruptible_server"
@@ -29,7 +29,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def use(client: Raw, handle: int, times: int = 20) -> None:
-    """Something is applied, so there is something to compare."""
+    """Apply some commands, so that there is something to compare."""
     for _ in range(times):
         fence = client.call(handle, "acquire", True, 1)
         client.call(handle, "release", fence)
@@ -67,7 +67,7 @@ def test_corrupt_object_is_reported_and_replica_replaced(cluster: Cluster) -> No
         use(client, often)
     message = f"this replica, {victim.number}, differs from that of the majority in Lock 'precious' of namespace '"
     lines = [line for line in victim.log_text().splitlines() if message in line]
-    assert len(lines) == 2, "one line of the log, and the sentence that ends every process"
+    assert len(lines) == 2, "expected one log line and the exit message"
     said = f"replica {victim.number} differs from that of the majority in Lock 'precious'"
     cluster.until(lambda: said in leader.log_text())
 
@@ -77,7 +77,7 @@ def test_corrupt_object_is_reported_and_replica_replaced(cluster: Cluster) -> No
     assert message in checked.stderr
     assert "no damage" not in checked.stdout
     victim.start(wait=False)
-    assert victim.wait() == 7, "not again, although the state would be right once more"
+    assert victim.wait() == 7, "it must not start again, although its state would be correct"
     assert victim.log_text().count(message) == 3
 
     new = cluster.add_learner().listen()
@@ -91,7 +91,7 @@ def test_corrupt_object_is_reported_and_replica_replaced(cluster: Cluster) -> No
 
 
 def test_corrupt_leader_stops(cluster: Cluster) -> None:
-    """Its followers are the majority, and one of them leads on; the client's next call goes there."""
+    """Its followers are the majority, so one of them takes over and gets the client's next call."""
     victim = cluster.leader()
     with cluster.client(victim) as client:
         client.open(600_000)
@@ -110,7 +110,7 @@ def test_corrupt_leader_stops(cluster: Cluster) -> None:
 
 
 def test_corrupt_leader_fails_no_client_call(cluster: Cluster, tmp_path: Path) -> None:
-    """It sends them away and hands over before it ends: no call fails, and none is told what could not be."""
+    """It redirects its clients and hands over before it exits, so no call fails or returns an impossible result."""
     busy = Busy(cluster, tmp_path, count=3)
     try:
         busy.go_on()

@@ -10,11 +10,11 @@ import pytest
 from tests.system.programs import Group, Programs
 
 LONG = "600"
-"""The lease of whoever must outlive the start of three replicas, however busy the machine is."""
+"""A lease that outlasts the start of three replicas on any busy machine."""
 
 
 def test_killing_all_replicas_keeps_holds_items_and_waiters(group: Group, start: Programs) -> None:
-    """The machine room loses its power: a held lock stays held, items stay queued, a waiting call is answered later."""
+    """As after a power failure: a held lock stays held, items stay queued, and a waiting call is answered later."""
     holder = start(
         """
         lock = threading.Lock(name="held")
@@ -78,7 +78,7 @@ def test_killing_all_replicas_keeps_holds_items_and_waiters(group: Group, start:
     getter.hears("waits")
     holder.tell()
     waiter.hears("granted")
-    # Where the replicas take long to start, each of them has said that it waits.
+    # If the replicas are slow to start, each client logs that it is waiting.
     getter.ends(says=("late",), complains=None)
     holder.ends(says=("released",), complains=None)
     waiter.tell()
@@ -109,7 +109,7 @@ COUNTER = """
 
 
 def test_counter_is_exact_while_leaders_are_killed(group: Group, start: Programs) -> None:
-    """No lost update and no double hold, whatever the leader was doing when it died."""
+    """No update is lost and the lock is never held twice, whatever the leader was doing when it died."""
     (start.folder / "counter").write_text("0")
     turns, count = 120, 4
     programs = [start(COUNTER, str(turns), script="counter") for _ in range(count)]
@@ -132,7 +132,7 @@ def test_counter_is_exact_while_leaders_are_killed(group: Group, start: Programs
 
 
 def test_client_is_served_through_follower(group: Group, start: Programs) -> None:
-    """It leads nobody, and passes everything on."""
+    """The follower forwards everything to the leader."""
     follower = group.followers()[0]
     program = start(
         """
@@ -154,7 +154,7 @@ def test_client_is_served_through_follower(group: Group, start: Programs) -> Non
 
 
 def test_client_fails_over_when_its_replica_is_killed(group: Group, start: Programs) -> None:
-    """Whichever it is: the client goes on through another that is listed, with the same session and the same hold."""
+    """Whichever replica it is, the client continues through another listed one, with the same session and hold."""
     leader, (first, second) = group.cluster.leader(), group.followers()
     lines = """
         lock = threading.Lock(name=sys.argv[1])
@@ -179,7 +179,7 @@ def test_client_fails_over_when_its_replica_is_killed(group: Group, start: Progr
 
 
 def test_client_with_one_address_learns_other_members(group: Group, start: Programs) -> None:
-    """Killed is the only replica that it was told of; the group has named the others meanwhile."""
+    """The only configured replica is killed after the client has learned of the others."""
     follower = group.followers()[0]
     program = start(
         """
@@ -245,8 +245,8 @@ MINORITY = """
 
 
 def test_without_majority_nonblocking_calls_fail_and_others_wait(group: Group, start: Programs) -> None:
-    """What waits for nothing raises after a lease; the rest goes on waiting, and is answered when the group is back."""
-    # Long enough for the calls to begin within it, on a busy machine as well.
+    """A non-blocking call raises after a lease. Other calls keep waiting, and are answered when the group is back."""
+    # Long enough for the calls to start within it, even on a busy machine.
     program = start(MINORITY, DTHREADING_LEASE="5", DTHREADING_PATIENCE="0.2")
     program.hears("ready")
     for node in group.followers():
@@ -255,7 +255,7 @@ def test_without_majority_nonblocking_calls_fail_and_others_wait(group: Group, s
     for name in ("acquire(False)", "locked", "is_set", "qsize", "get_nowait"):
         program.hears(f"{name} GroupUnreachable")
     program.hears("set OutcomeUnknown", "put_nowait OutcomeUnknown")
-    # A leader that has not missed its followers yet answers it early; the lock goes with the session either way.
+    # A leader that has not yet missed its followers answers early. Either way the lock ends with the session.
     assert program.hears() in {"release LockLost", "release None"}
     program.hears("waits")
     group.cluster.start()
@@ -264,7 +264,7 @@ def test_without_majority_nonblocking_calls_fail_and_others_wait(group: Group, s
 
 
 def test_rolling_restart_causes_no_client_error_or_warning(group: Group, start: Programs) -> None:
-    """An upgrade: SIGTERM and start again, each when the one before is ready. Programs hear no error and no warning."""
+    """As in an upgrade, each replica gets SIGTERM and is restarted once the previous one is ready."""
     program = start("""
         import threading as plain
         stop = plain.Event()
@@ -297,7 +297,7 @@ def test_rolling_restart_causes_no_client_error_or_warning(group: Group, start: 
 
 
 def test_clients_fail_over_from_stopped_leader(group: Group, start: Programs) -> None:
-    """SIGSTOP: its connections stay open and say nothing."""
+    """After SIGSTOP its connections stay open but silent."""
     program = start(
         """
         lock = threading.Lock(name="x")
@@ -371,7 +371,7 @@ def test_every_kind_of_wait_survives_leader_death(group: Group, start: Programs)
 
 @pytest.mark.parametrize("lock", ["Lock", "RLock"])
 def test_timed_condition_wait_expires_while_group_is_unreachable(group: Group, start: Programs, lock: str) -> None:
-    """Its lock was never freed, so it is held afterwards as after any other wait."""
+    """Its lock was never released, so it is held afterwards, as after any other wait."""
     program = start(
         """
         changed = threading.Condition(getattr(threading, sys.argv[1])(name="changed lock"))

@@ -55,10 +55,10 @@ def steps_of(page: str) -> deque[File | Command]:
 
 
 class Reader(contextlib.ExitStack):
-    """A user with an empty folder and one shell, who has configured nothing.
+    """A user with an empty folder, one shell and no configuration.
 
     Attributes:
-        replacements: text of the page, such as a fixed port, and what the test uses in its place.
+        replacements: maps text of the page, such as a fixed port, to what the test uses instead.
 
     """
 
@@ -70,7 +70,7 @@ class Reader(contextlib.ExitStack):
         self.folder = home / "work"
         self.folder.mkdir()
         self._errors = home / "stderr"
-        # Nothing else is inherited: a proxy, a broker or an exporter of the user's would take the tests elsewhere.
+        # Nothing else is inherited, since the user's proxy, broker or exporter would send the tests elsewhere.
         environment = {"HOME": str(home), "LANG": "C.UTF-8", "TMPDIR": str(home)}
         environment["PATH"] = f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}"
         with self._errors.open("w") as errors:
@@ -140,7 +140,7 @@ class Reader(contextlib.ExitStack):
         return path.read_text(encoding="utf-8") if path.exists() else ""
 
     def wait_for(self, name: str, text: str, count: int = 1) -> None:
-        """Waits until a file contains the text so many times."""
+        """Waits until a file contains the text `count` times."""
         try:
             until(lambda: self.read(name).count(text) >= count)
         except AssertionError:

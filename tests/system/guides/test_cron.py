@@ -30,7 +30,7 @@ def job(containing: str) -> str:
 
 @pytest.fixture
 def host(reader: Reader) -> Reader:
-    """A reader who has followed the page, with a group of one replica and scripts that run until they are told."""
+    """A reader who has followed the page, with one replica and scripts that run until they are told to stop."""
     address = reader.replace_port(7450)
     reader.replacements = {
         "one:7450,two:7450,three:7450": address,

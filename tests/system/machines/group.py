@@ -16,19 +16,19 @@ SECRET = Path(".config/dthreading/secret")
 
 
 def empty(machines: Machines, name: str) -> Machine:
-    """A machine whose folder is its user's home."""
+    """Return a machine whose folder is its user's home."""
     machine = machines(name)
     machine.environment["HOME"] = str(machine.folder)
     return machine
 
 
 def until_well(machine: Machine) -> None:
-    """Until `dthreading status` finds nothing wrong: a lock takes most of the replicas, the last may be late."""
+    """Wait until `dthreading status` reports no problem. A lock needs only a majority, so a replica may be late."""
     until(lambda: machine.run("dthreading", "status", check=False).returncode == 0, ())
 
 
 class OperatedGroup:
-    """Three machines for a replica each, and as many more as are asked for."""
+    """Three machines with one replica each, and client machines on demand."""
 
     def __init__(self, machines: Machines, *options: str) -> None:
         self.options = options
@@ -42,24 +42,24 @@ class OperatedGroup:
         self._machines = machines
 
     def client(self, name: str = "client") -> Machine:
-        """Another machine, which has the secret."""
+        """Return another machine, which has the secret."""
         machine = empty(self._machines, name)
         machine.environment["DTHREADING_SERVERS"] = self.servers
         machine.put(self.secret, str(SECRET))
         return machine
 
     def start(self) -> None:
-        """The same command on each host."""
+        """Start the replicas, with the same command on each host."""
         self.replicas = [
             host.start("dthreading-server", "--cluster", self.servers, *self.options) for host in self.hosts
         ]
 
     def leader(self) -> Machine:
-        """Who leads, as it says of itself; waits until there is one."""
+        """Wait until a replica reports itself as the leader, and return its machine."""
         return until(self._leader, ())
 
     def _leader(self) -> Machine | None:
-        for asker in self.hosts:  # one that is cut off hears nobody but itself
+        for asker in self.hosts:  # a host that is cut off reaches only itself
             said = asker.run("dthreading", "status", "--json", "--servers", self.servers, check=False).stdout
             replicas = json.loads(said)["replicas"] if said.startswith("{") else []
             leaders = {replica["asked"] for replica in replicas if replica.get("role") == "leader"}

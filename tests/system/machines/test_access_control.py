@@ -39,7 +39,7 @@ def client(group: OperatedGroup) -> Machine:
 
 
 def granted(group: OperatedGroup, client: Machine, *options: str) -> str:
-    """The client has such a grant from now on, and no secret; the grant's line."""
+    """Replace the client's secret with a grant made with these options, and return the grant."""
     line = group.hosts[0].run("dthreading", "grant", *options).stdout
     (client.folder / SECRET).write_text(line)
     return line
@@ -54,7 +54,7 @@ def logged(group: OperatedGroup, text: str) -> bool:
 
 
 def rewrite_secrets(group: OperatedGroup, text: str) -> None:
-    """Every replica goes by that text when this returns; each of them looks at its own file, at a moment of its own."""
+    """Write the secret file on every host, and wait until each replica has reread it."""
     changed = "the secret file has changed"
     marks = [replica.stderr.count(changed) for replica in group.replicas]
     for host in group.hosts:
@@ -87,7 +87,7 @@ def test_tampered_grant_is_rejected(group: OperatedGroup, client: Machine) -> No
     (client.folder / SECRET).write_text(line.replace("orders*", "*"))
 
     def refused() -> bool:
-        """Again and again: a replica logs ten such lines in ten seconds, and others have written theirs."""
+        """Retry, since a replica logs at most ten such lines in ten seconds and other tests have caused some."""
         assert result_of(client).startswith("NotAuthenticated ")
         return logged(group, "its secret is another than this server's")
 
@@ -100,7 +100,7 @@ def test_wrong_secret_raises_not_authenticated(group: OperatedGroup, client: Mac
 
 
 def test_tls_man_in_the_middle_is_detected(group: OperatedGroup, client: Machine) -> None:
-    """It speaks TLS to both sides, and would read along."""
+    """The relay speaks TLS to both sides, and could read the traffic."""
     client.put(group.secret, str(SECRET))
     running = client.start("python", Path(__file__).with_name("tls_relay.py"), f"{group.hosts[0].address}:7450")
     address = running.wait_for("127.0.0.2:")
@@ -140,7 +140,7 @@ print(sum(calls), *failed, flush=True)
 
 
 def test_secret_rotation_under_load_fails_no_call(group: OperatedGroup) -> None:
-    """One file, copied to every host three times, and nothing is started again."""
+    """One file is copied to every host three times, and nothing is restarted."""
     client = group.client("busy")
     old, new = (client.folder / SECRET).read_text().strip(), "ab" * 32
     program = client.start("python", "-c", BUSY)
@@ -165,4 +165,4 @@ def test_revoked_grant_loses_access_immediately(group: OperatedGroup, client: Ma
     rewrite_secrets(group, group.secret.read_text() + "revoked spare\n")
     until(lambda: logged(group, "the grant spare was revoked"))
     assert "the grant spare was revoked" in result_of(client)
-    program.close()  # it may have ended by itself
+    program.close()  # it may have exited already

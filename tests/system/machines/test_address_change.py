@@ -10,7 +10,7 @@ from tests.system.machines.group import SECRET, empty
 
 
 def test_replica_is_reached_after_its_hostname_changes_address(machines: Machines, tmp_path: Path) -> None:
-    """Nobody starts it again; the name means another address, and that is all. It may be the former one again."""
+    """The replica is not restarted. Its name just resolves to another address, which may later be the old one again."""
     server, client = (empty(machines, name) for name in ("server", "client"))
     names = tmp_path / "hosts"
     names.write_text(f"127.0.0.1 localhost\n{server.address} locks\n")

@@ -26,7 +26,7 @@ for _ in sys.stdin:
 
 
 def test_dead_connection_is_detected_long_before_lease_expires(machines: Machines) -> None:
-    """Of those who call and of those who only wait; of replicas that have nothing to say to each other, too."""
+    """This holds for active and for waiting clients, and between idle replicas."""
     group = OperatedGroup(machines)
     group.start()
     clients = [group.client(name) for name in ("one", "two")]

@@ -12,7 +12,7 @@ from tests.system.machines.test_group_setup import COUNTS
 
 @pytest.mark.deep
 def test_dns_discovery_works_with_any_machine_down(machines: Machines) -> None:
-    """Asked at port 53 of all addresses of theirs, of both kinds: an answer comes from the one that was asked."""
+    """Port 53 is queried at all their IPv4 and IPv6 addresses, and each answer comes from the queried address."""
     group = OperatedGroup(machines, "--domain", "locks.example.org", "--dns-listen", "[::]:53")
     group.start()
     client = group.client()

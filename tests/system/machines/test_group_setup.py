@@ -17,7 +17,7 @@ print(lock.fence or "done", flush=True)
 
 
 def test_group_setup_on_three_empty_hosts_over_ipv6(machines: Machines) -> None:
-    """From three empty hosts to the first lock. By IPv6, since all other groups here have addresses of IPv4."""
+    """This goes from three empty hosts to the first lock. It uses IPv6, since all other groups here use IPv4."""
     group = OperatedGroup(machines)
     group.servers = ",".join(f"[{machine.host.addresses[1]}]:7450" for machine in group.hosts)
     group.start()
@@ -26,4 +26,5 @@ def test_group_setup_on_three_empty_hosts_over_ipv6(machines: Machines) -> None:
     until_well(client)
     assert client.run("dthreading", "status").stdout.count(" follower ") == 2
     machines.network.delay(0.050)
-    client.run("python", "-c", COUNTS.format(times=1), env={"DTHREADING_LEASE": "2"})  # a try has less than it takes
+    # One attempt gets less time than it needs.
+    client.run("python", "-c", COUNTS.format(times=1), env={"DTHREADING_LEASE": "2"})

@@ -51,7 +51,7 @@ print("done", flush=True)
 
 
 def test_statefulset_matches_kubernetes_schema() -> None:
-    """Of the newest Kubernetes that the validator knows; a word that Kubernetes does not know is a mistake, too."""
+    """The schema is that of the newest Kubernetes that the validator knows, and unknown fields are errors."""
     version = kubernetes_validate.latest_version()
     for document in DOCUMENTS.values():
         kubernetes_validate.validate(document, version, strict=True)
@@ -68,7 +68,7 @@ def test_service_and_statefulset_names_are_consistent() -> None:
 
 
 class Cluster:
-    """What Kubernetes gives pods: names, a disk each, and the secret."""
+    """What Kubernetes provides to pods: names, a disk each, and the secret."""
 
     def __init__(self, machines: Machines, folder: Path) -> None:
         self.machines = machines
@@ -93,12 +93,12 @@ class Cluster:
         return f"{pod}.{SET['serviceName']}.{NAMESPACE}.svc"
 
     def told(self) -> None:
-        """The name server knows the pods that there are, ready or not."""
+        """Publish the names of all existing pods, ready or not."""
         lines = [f"{self.pods[name].address} {self.name(name)}" for name in self.replicas]
         self.names.write_text("\n".join(["127.0.0.1 localhost", *lines, ""]))
 
     def inside(self, *words: str, disk: Path | None = None) -> list[str]:
-        """A program that knows those names and no others. With a `disk` it can write there alone."""
+        """Return a command that resolves only those names. With a `disk`, it can write nowhere else."""
         binds = f"mount --bind {self.names} /etc/hosts && mount --bind {self.nowhere} /etc/resolv.conf"
         if disk is not None:
             assert CONTAINER["securityContext"]["readOnlyRootFilesystem"]
@@ -106,7 +106,7 @@ class Cluster:
         return ["unshare", "--mount", "sh", "-c", f'{binds} && exec "$@"', "sh", *words]
 
     def start(self, name: str, *, formed: bool = False) -> None:
-        """As the file says. `formed`: with the change that the page names for a group that there is."""
+        """Start a pod as the manifest says. With `formed`, apply the documented change for an existing group."""
         pod = self.pods[name]
         values = {"POD": name, "NAMESPACE": NAMESPACE}
         assert {variable["name"] for variable in CONTAINER["env"]} == set(values)
@@ -128,14 +128,14 @@ class Cluster:
         self.told()
 
     def wait_ready(self, name: str) -> None:
-        """By the probe that Kubernetes sends to the pod's address."""
+        """Wait for the readiness probe that Kubernetes sends to the pod's address."""
         pod, probe = self.pods[name], CONTAINER["readinessProbe"]["httpGet"]
         port = next(port["containerPort"] for port in CONTAINER["ports"] if port["name"] == probe["port"])
         url = f"http://{pod.address}:{port}{probe['path']}"
         pod.run("python", "-c", PROBE, url)
 
     def restart(self, name: str, address: str, *, formed: bool = False) -> None:
-        """The pod is replaced by one of the same name."""
+        """Replace a pod with one of the same name."""
         assert self.replicas.pop(name).stop() == 0
         self.told()
         self.pods[name].host.move(address)
@@ -144,9 +144,9 @@ class Cluster:
 
 @pytest.mark.deep
 def test_pods_form_group_and_survive_rolling_restart(machines: Machines, tmp_path: Path) -> None:
-    """The controller's order: all at once, then one after the other from the last to the first, each when the one
-    before is ready. Then one has lost its disk, and takes its own place anew. A program outside works all the time, and
-    no call of it fails.
+    """The pods start all at once, and restart from last to first, each when the previous one is ready, as the
+    controller does it. Then one loses its disk and replaces itself. An outside program runs throughout, and none of its
+    calls fails.
     """
     cluster = Cluster(machines, tmp_path)
     for name in NAMES:

@@ -11,7 +11,7 @@ from tests.system.machines.group import ROOT, empty, until_well
 
 NAMES = ("one", "two", "three", "four")
 
-# What a shell on one host finds in the place of ssh and scp: the homes of all lie beside each other.
+# Stand-ins for ssh and scp, which work because the homes of all hosts are in one folder.
 SSH = """#!/bin/sh
 cd "{homes}/$1" && shift && exec "$@"
 """
@@ -21,7 +21,7 @@ SCP = """#!/bin/sh
 
 
 def typed() -> list[tuple[list[str], str, list[str]]]:
-    """On which hosts, what, and the output that the page shows."""
+    """Return each of the page's commands with its hosts and its expected output."""
     page = (ROOT / "docs" / "operations.md").read_text(encoding="utf-8")
     block, *_ = re.findall(r"^```text\n(one\$ .*?)^```$", page, re.MULTILINE | re.DOTALL)
     commands: list[tuple[list[str], str, list[str]]] = []

@@ -14,7 +14,7 @@ from dthreading.wire.auth.tls_channel import client_context
 
 
 def main(target: str) -> None:
-    """Pass connections on until killed."""
+    """Relay connections until killed."""
     _, pem = make_certificate(b"r" * 32, "relay")
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     with tempfile.NamedTemporaryFile() as file:

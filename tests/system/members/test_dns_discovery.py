@@ -29,10 +29,10 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def start(cluster: Cluster, tmp_path: Path) -> Iterator[Programs]:
-    """Starts programs that know a resolver, as all machines do, and the name."""
+    """Starts programs that know only the group's name and a resolver."""
 
     def passed_on(packet: bytes) -> bytes | None:
-        """As resolvers do: the first answer of a name server of that zone which knows it."""
+        """Act as a resolver: return the first answer from one of the zone's name servers."""
         for node in cluster.nodes:
             port = re.search(r"answers questions of DNS for \S+ at 127\.0\.0\.1:(\d+)", node.log_text())
             if node.running and port is not None:
@@ -71,7 +71,7 @@ USER = """
 
 
 def test_dns_clients_survive_replacement_of_all_members(cluster: Cluster, start: Programs) -> None:
-    """One uses the group meanwhile, one stands still all the time, and one is started afterwards."""
+    """One client is active meanwhile, one is stopped throughout, and one starts afterwards."""
     busy = start(USER.replace('"held"', '"busy"').replace('"other"', '"another"'), script="busy")
     away = start(USER, script="away")
     busy.hears("holds")
@@ -88,4 +88,4 @@ def test_dns_clients_survive_replacement_of_all_members(cluster: Cluster, start:
     late.ends(says=("late",), complains=None)
     for program in (busy, away):
         program.tell("end")
-        program.ends(says=("released",), complains=None)  # a busy machine may look a name up for long, and that is said
+        program.ends(says=("released",), complains=None)  # on a busy machine a slow lookup may be logged

@@ -29,13 +29,13 @@ def busy(cluster: Cluster, tmp_path: Path) -> Iterator[Busy]:
 
 
 def learners(cluster: Cluster, count: int) -> list[Node]:
-    """So many, started and listening; whether they are members already is another question."""
+    """Start `count` learners and wait until they listen. They may or may not be members yet."""
     nodes = [cluster.add_learner() for _ in range(count)]
     return [node.listen() for node in nodes]
 
 
 def well(cluster: Cluster, *arguments: str) -> str:
-    """`dthreading members ...` does what it was told."""
+    """Run `dthreading members ...`, require it to succeed, and return its output."""
     result = cluster.members(*arguments)
     assert result.returncode == 0, (
         result.stdout
@@ -46,13 +46,13 @@ def well(cluster: Cluster, *arguments: str) -> str:
 
 
 def members(cluster: Cluster) -> dict[int, str]:
-    """Ids and addresses, as the group has them."""
+    """Return the members' addresses by id."""
     return {row["replica"]: row["address"] for row in json.loads(well(cluster, "list", "--json"))["members"]}
 
 
 @pytest.mark.deep
 def test_grow_replace_all_and_shrink_under_load(cluster: Cluster, busy: Busy) -> None:
-    """The machines under a group that is in use are all others in the end, and the clients have noticed nothing."""
+    """Every machine of a busy group is replaced, and the clients notice nothing."""
     first = cluster.nodes[0]
     well(cluster, "add", *(node.address for node in learners(cluster, 2)))
     assert len(members(cluster)) == 3
@@ -65,7 +65,7 @@ def test_grow_replace_all_and_shrink_under_load(cluster: Cluster, busy: Busy) ->
     for number, node in enumerate(old):
         (new,) = learners(cluster, 1)
         if number % 2:
-            new.wait_ready()  # it has become a member by itself before anybody said whose place it takes
+            new.wait_ready()  # it joined by itself before the replacement was requested
         well(cluster, "replace", node.address, new.address)
         assert node.wait() == 6, node.log_text()
         busy.go_on()
@@ -83,7 +83,7 @@ def test_grow_replace_all_and_shrink_under_load(cluster: Cluster, busy: Busy) ->
 
 
 class Command:
-    """`dthreading members ...` that runs while other things happen."""
+    """A `dthreading members ...` command that runs in the background."""
 
     def __init__(self, cluster: Cluster, *arguments: str) -> None:
         servers = ",".join(node.address for node in cluster.nodes if node.running)
@@ -98,39 +98,40 @@ class Command:
         self.process = self._start()
 
     def begins(self) -> str:
-        """It waits for something now: the sentence; "" when it was done before it had to wait."""
+        """Wait until it reports what it is waiting for, and return that line, or "" if it finished without waiting."""
         assert self.process.stderr is not None
         return self.process.stderr.readline()
 
     def killed(self) -> None:
-        """It dies without a word, and is given again."""
+        """Kill the command and run it again."""
         self.process.kill()
         self.process.communicate()
         self.process = self._start()
 
     def ends(self) -> None:
-        """It ends well."""
+        """Wait for the command to succeed."""
         said, complaints = self.process.communicate(timeout=60)
         assert self.process.returncode == 0, said + complaints
 
 
 def killed(node: Node) -> None:
-    """It dies without a word, and its supervisor starts it again."""
+    """Kill a replica and restart it, as its supervisor would."""
     node.kill()
     node.start(wait=False)
 
 
 @pytest.mark.deep
 def test_membership_change_completes_despite_kills(cluster: Cluster, busy: Busy) -> None:
-    """A learner while it is let in, the leader while it lets others in, the leader while its place is taken; and the
-    command each time.
+    """A learner is killed while it is admitted, the leader while it admits others, and the leader while it is replaced.
+
+    The command is killed each time too.
     """
     one = cluster.nodes[0]
     two, three = learners(cluster, 2)
     growing = Command(cluster, "add", two.address, three.address)
     growing.begins()
     killed(two)
-    cluster.until(lambda: two.ask("status"))  # the command asks it what it is, and has little patience there
+    cluster.until(lambda: two.ask("status"))  # the command queries it with a short timeout
     growing.killed()
     growing.ends()
     busy.go_on()
@@ -177,7 +178,7 @@ def test_membership_change_completes_despite_kills(cluster: Cluster, busy: Busy)
 
 
 def test_retried_interrupted_command_yields_one_member(cluster: Cluster) -> None:
-    """Ctrl-C ends the waiting, not the change."""
+    """Ctrl-C ends only the waiting, not the change."""
     (two,) = learners(cluster, 1)
     for _ in range(3):
         command = Command(cluster, "add", two.address)

@@ -20,7 +20,7 @@ from tests.cluster import ROOT, Cluster, Node
 
 @pytest.fixture(scope="module")
 def three() -> Iterator[Cluster]:
-    """A group of three that was changed once: replica 3 is gone, replica 4 has come."""
+    """A group of three in which replica 4 has replaced replica 3."""
     with Cluster(3) as cluster:
         last = cluster.nodes[2]
         new = joined(cluster)
@@ -37,19 +37,19 @@ def other() -> Iterator[Cluster]:
 
 
 def joined(cluster: Cluster, *options: str, joins: str = "") -> Node:
-    """A learner that listens."""
+    """Start a learner and wait until it listens."""
     return cluster.add_learner(joins, *options).listen()
 
 
 def done(cluster: Cluster, *arguments: str) -> str:
-    """It is done: what it says."""
+    """Run a `members` command that must succeed, and return its output."""
     result = cluster.members(*arguments)
     assert result.returncode == 0, result.stdout + result.stderr
     return result.stdout.strip()
 
 
 def refused(cluster: Cluster, *arguments: str, servers: str = "") -> str:
-    """It is refused, in one sentence, and no member has come or gone."""
+    """Run a `members` command that must be refused with one message and change nothing. Return the message."""
     before = ids(cluster)
     result = cluster.members(*arguments, servers=servers)
     assert result.returncode == 2, result.stdout + result.stderr
@@ -62,14 +62,14 @@ def refused(cluster: Cluster, *arguments: str, servers: str = "") -> str:
 
 
 def ids(cluster: Cluster) -> list[int]:
-    """Members and learners."""
+    """Return the ids of the members and learners."""
     rows = json.loads(done(cluster, "list", "--json"))["members"]
     return [row["replica"] for row in rows]
 
 
 @contextlib.contextmanager
 def gone_after(node: Node) -> Iterator[Node]:
-    """The node's process does not outlive the test, nor does its place in the list."""
+    """Stop the node and remove it from the cluster's list at the end of the context."""
     try:
         yield node
     finally:
@@ -80,7 +80,7 @@ def gone_after(node: Node) -> Iterator[Node]:
 
 
 def ended(node: Node, code: int) -> str:
-    """The process has ended with that code: its last sentence."""
+    """Check that the process exits with that code, and return the last line of its log."""
     assert node.wait() == code, node.log_text()
     return node.log_text().strip().splitlines()[-1]
 
@@ -89,7 +89,7 @@ def ended(node: Node, code: int) -> str:
 
 
 def test_add_existing_member_succeeds_with_notice(three: Cluster) -> None:
-    """That is no mistake that needs repairing: it is a member, and that is said."""
+    """This is not an error: the command reports that it is already a member."""
     node = three.nodes[0]
     assert done(three, "add", node.address) == f"{node.address} is a member: replica 1"
     assert ids(three) == [1, 2, 4]
@@ -106,7 +106,7 @@ def test_add_invalid_address_is_refused(three: Cluster) -> None:
 
 
 def test_add_replica_of_other_group_is_refused(three: Cluster, tmp_path: Path) -> None:
-    """It shares the secret, but it was started without --join, and is a group of its own."""
+    """It has the same secret, but was started without --join, so it is a separate group."""
     alone = Cluster(1, directory=tmp_path / "alone")
     alone.secret_file.write_bytes(three.secret_file.read_bytes())
     with alone:
@@ -127,7 +127,7 @@ def test_remove_unknown_member_is_refused(three: Cluster) -> None:
 
 
 def test_remove_is_idempotent(three: Cluster) -> None:
-    """Asked again: it is so."""
+    """Repeating the command succeeds."""
     assert done(three, "remove", "3").startswith("replica 3 is no member any more: the members are 1 at ")
 
 
@@ -145,7 +145,7 @@ def test_transfer_leader_without_valid_target_is_refused(three: Cluster, other: 
 
 
 def test_remove_that_would_lose_majority_is_refused(three: Cluster) -> None:
-    """Two members would be left of which one is down: nothing could be decided any more."""
+    """Two members would be left, one of them down, so nothing could be decided."""
     leader = three.leader()
     down, up = (node for node in three.nodes if node.running and node is not leader)
     down.kill()
@@ -202,7 +202,7 @@ def test_join_with_wrong_secret_fails(three: Cluster, other: Cluster) -> None:
 
 
 def test_join_unreachable_address_logs_and_retries(three: Cluster, nobody: str) -> None:
-    """It says so and tries again: what it was told to join may be starting."""
+    """The replica that it was told to join may still be starting."""
     with gone_after(joined(three, joins=nobody)) as node:
         three.until(lambda: f"cannot join by way of {nobody} (Connection refused)" in node.log_text())
         assert "is the address right" in node.log_text()
@@ -229,7 +229,7 @@ def test_join_with_data_directory_of_other_group_is_refused(three: Cluster, othe
 
 
 def test_data_directory_of_removed_member_is_refused(three: Cluster) -> None:
-    """As it was started before, or as a learner: its id is used up."""
+    """Its id is retired, whether it starts with its old options or as a learner."""
     removed = three.nodes[2]
     assert not removed.running
     removed.start(wait=False)
@@ -241,7 +241,7 @@ def test_data_directory_of_removed_member_is_refused(three: Cluster) -> None:
 
 
 def test_member_with_lost_disk_rejoins_only_by_operator_command(three: Cluster) -> None:
-    """It must not take its own old place by itself; an operator says that it shall, and it gets a new id."""
+    """It must not resume its old place by itself. After the operator's command it gets a new id."""
     leader = three.leader()
     victim = next(node for node in three.nodes if node.running and node is not leader)
     was = victim.id_known
@@ -299,7 +299,7 @@ def test_join_between_durable_and_in_memory_is_refused(three: Cluster, tmp_path:
 
 
 def test_concurrent_replace_of_one_member_keeps_group_size(three: Cluster) -> None:
-    """One of them is told who has come first; the group has as many members as before, whoever it was."""
+    """One operator is told that the other was first. Either way the group keeps its size."""
     before = ids(three)
     victim = before[0]
     first, second = three.add_learner(), three.learner()
@@ -315,14 +315,14 @@ def test_concurrent_replace_of_one_member_keeps_group_size(three: Cluster) -> No
         told = (f"the place of replica {victim}", "nobody can take its place", f"`dthreading members remove {victim}`")
         assert any(words in message for words in told), message
         done(three, "remove", (first, second)[loser].address)
-    else:  # the second came when all was over; then it is one more member, which that operator is told
+    else:  # the second came after the change, so it added a member and was told so
         done(three, "remove", second.address)
     assert victim not in ids(three)
     assert len(ids(three)) == len(before)
 
 
 def members_command(cluster: Cluster, *arguments: str) -> subprocess.Popen[str]:
-    """`dthreading members ...`, begun."""
+    """Start `dthreading members ...` without waiting for it."""
     servers = ",".join(node.address for node in cluster.nodes if node.running)
     return subprocess.Popen(
         [sys.executable, "-m", "dthreading.commands", "members", *arguments],
@@ -335,7 +335,7 @@ def members_command(cluster: Cluster, *arguments: str) -> subprocess.Popen[str]:
 
 
 def test_stale_member_started_with_new_list_uses_stored_members() -> None:
-    """It has never heard of that list, says so, and goes by its directory."""
+    """It logs that it does not know that list, and uses the members in its directory."""
     with Cluster(3) as cluster:
         away = cluster.nodes[2]
         away.kill()
@@ -347,13 +347,13 @@ def test_stale_member_started_with_new_list_uses_stored_members() -> None:
         away.start(wait=False)
         newest = new.ask("status")["chosen"]
         cluster.until(lambda: away.ask("status")["applied"] >= newest)
-        assert away.ask("status")["replica"] == 3, "it is who it was"
+        assert away.ask("status")["replica"] == 3, "it must keep its id"
         assert "which it has never known as its group" in away.log_text()
 
 
 @pytest.mark.parametrize("came", ["with a list", "by joining"])
 def test_stored_members_override_command_line_options(came: str, other: Cluster, nobody: str) -> None:
-    """They were right once, or are somebody's try to keep them up to date."""
+    """The options may be outdated, or an attempt to keep them current."""
     with Cluster(3 if came == "with a list" else 1) as cluster:
         if came == "by joining":
             done(cluster, "add", joined(cluster).address, joined(cluster).address)
@@ -376,7 +376,7 @@ def test_stored_members_override_command_line_options(came: str, other: Cluster,
                 node.kill()
                 node.log_file.unlink()
                 node.start()
-                # It looks who leads after a second, when whom it was to join has long answered.
+                # It checks for the leader after a second, long after the replica that it was told to join has answered.
                 cluster.until(lambda: " leads\n" in node.log_text())
                 now = node.ask("status")
                 assert (now["cluster"], now["replica"]) == (was["cluster"], was["replica"]), node.options

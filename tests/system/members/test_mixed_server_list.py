@@ -25,7 +25,7 @@ except threading.WrongGroup as error:
 
 @pytest.fixture
 def stray(cluster: Cluster) -> Iterator[Node]:
-    """A group of one, with the secret of the others."""
+    """A group of one that has the same secret as the others."""
     alone = Cluster(1, memory=True)
     alone.terms.secret_file = cluster.secret_file
     with alone:
@@ -37,7 +37,7 @@ def group_of(node: Node) -> str:
 
 
 def test_client_refuses_servers_of_two_groups_and_names_both(group: Group, start: Programs, stray: Node) -> None:
-    """Whichever it meets first: else two programs would hold one lock."""
+    """It refuses whichever it reaches first. Otherwise two programs could hold the same lock."""
     members = group.cluster.nodes
     for servers in ((*members, stray), (stray, *members)):
         program = start(TRY, DTHREADING_SERVERS=",".join(node.address for node in servers))
@@ -49,14 +49,14 @@ def test_client_refuses_servers_of_two_groups_and_names_both(group: Group, start
 
 
 def test_listed_server_that_is_not_a_member_is_harmless(group: Group, start: Programs) -> None:
-    """It was taken out, or it is a member under another name."""
+    """The server was removed, or is a member under another name."""
     members = [f"localhost:{node.address.rpartition(':')[2]}" for node in group.cluster.nodes]
     for others in (("127.0.0.1:1",), (group.cluster.nodes[0].address, "ip6-localhost:1")):
         start(TRY, DTHREADING_SERVERS=",".join((*members, *others))).ends(says=("True",))
 
 
 def test_status_lists_members_then_non_members(group: Group, stray: Node) -> None:
-    """And ends with 1. All members are shown, also those that were not configured."""
+    """It exits with 1, and also shows the members that were not configured."""
     first = group.cluster.nodes[0]
     done = run(group, "dthreading.commands", "status", DTHREADING_SERVERS=f"{stray.address},{first.address}")
     assert done.returncode == 1
@@ -73,7 +73,7 @@ def test_status_lists_members_then_non_members(group: Group, stray: Node) -> Non
 
 
 def test_leaderless_old_group_is_not_treated_as_second_group(tmp_path: Path) -> None:
-    """A replica of it that came back without a majority leads nobody, so nobody has a lock from it."""
+    """A replica that returns without a majority cannot lead, so it cannot grant any lock."""
     with Cluster(3) as three:
         for node in three.nodes:
             node.stop()

@@ -19,7 +19,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def replaced(cluster: Cluster, *old: Node) -> list[Node]:
-    """Newcomers in the places of these."""
+    """Replace these members with new replicas, and return those."""
     new = []
     for node in old:
         other = cluster.add_learner().listen()
@@ -48,7 +48,7 @@ HOLDER = """
 
 
 def test_clients_find_group_with_one_valid_address(cluster: Cluster, tmp_path: Path) -> None:
-    """One that stood still meanwhile and one that is started afterwards; and then the last old address goes, too."""
+    """One client was stopped meanwhile and one starts afterwards. Then the last old address is replaced too."""
     programs = Programs(cluster.client_environment(DTHREADING_LEASE="120"), tmp_path)
     try:
         holder = programs(HOLDER, script="holder")
@@ -71,7 +71,7 @@ def test_clients_find_group_with_one_valid_address(cluster: Cluster, tmp_path: P
 
 
 def test_member_down_while_others_were_replaced_rejoins(cluster: Cluster) -> None:
-    """It knows nobody of the present group, and nobody whom it knows is there; the others find it, and it votes."""
+    """None of the members that it knows still exists. The new ones find it, and it votes."""
     first, second, third = cluster.nodes
     third.kill()
     fourth, fifth = replaced(cluster, first, second)
@@ -92,7 +92,7 @@ def test_member_down_while_others_were_replaced_rejoins(cluster: Cluster) -> Non
 
 
 def test_learner_down_while_members_were_replaced_rejoins(cluster: Cluster) -> None:
-    """Killed when it was just admitted, back when all whom it had been told of are gone."""
+    """It is killed just after its admission, and returns when all the members that it knew are gone."""
     first, second, third = cluster.nodes
     away = cluster.add_learner()
     away.start(wait=False)

@@ -88,7 +88,7 @@ def here(request: pytest.FixtureRequest) -> Iterator[Layout]:
 
 
 def _said(here: Layout, *scripts: str, **variables: str) -> list[str]:
-    """By each of these, which run side by side."""
+    """Run these scripts concurrently, and return their warnings."""
     said = []
     for script in scripts:
         program = here.run(script, **variables)
@@ -110,7 +110,7 @@ def test_second_process_warns_and_suggests_name(here: Layout) -> None:
         "Lock(name=f'shop.store.rows[{key}]')",
     ]
     assert len(second.splitlines()) == 7
-    assert not list(here.home.iterdir()), "it takes no group"
+    assert not list(here.home.iterdir()), "no group may be started"
 
 
 def test_no_warning_for_intentionally_private_locks(here: Layout) -> None:

@@ -26,7 +26,7 @@ def machine(request: pytest.FixtureRequest) -> Iterator[Layout]:
 
 @pytest.fixture
 def here(machine: Layout) -> Iterator[Layout]:
-    """The machine, with an empty folder and nothing running."""
+    """The machine, with an empty folder and no running programs."""
     machine.move()
     yield machine
     machine.stop()
@@ -46,7 +46,7 @@ def test_two_scripts_share_objects_of_common_module(here: Layout) -> None:
 
 
 def test_module_objects_are_shared_however_module_is_started(here: Layout) -> None:
-    """With -m, by its path, imported, by way of a link, from another folder, and with next to no environment."""
+    """It is run with -m, by path, by import, through a link, from another folder, and with a minimal environment."""
     here.write({
         "code/shop/__init__.py": "",
         "code/shop/worker.py": UNNAMED + HOLD,
@@ -63,7 +63,7 @@ def test_module_objects_are_shared_however_module_is_started(here: Layout) -> No
 
 
 def test_two_projects_under_one_launcher_share_nothing(here: Layout) -> None:
-    """As a web server or a supervisor starts them: the program is the same, and so are all names."""
+    """As under a web server or a supervisor, the launcher and all names are the same."""
     here.write({"launcher.py": "sys.path.insert(0, '')\nimport app"})
     for text in (UNNAMED, NAMED):
         here.write({"one/app.py": text + HOLD, "two/app.py": text + HOLD})
@@ -103,7 +103,7 @@ def test_scripts_of_project_share_named_user_objects(here: Layout) -> None:
 
 
 def test_project_root_defaults_to_folder_above_packages(here: Layout) -> None:
-    """And what everybody may write to is nobody's project, as /tmp; nor are the dotfiles in a home folder."""
+    """A world-writable folder such as /tmp is no project root, and dotfiles in a home folder do not make one."""
     here.write({
         "pyproject.toml": "",
         "plain/shop/__init__.py": "",
@@ -133,7 +133,7 @@ def test_interactive_session_uses_project_of_working_directory(here: Layout) -> 
 
 
 def test_explicit_namespace_applies_to_all_objects(here: Layout) -> None:
-    """For a project that is moved, or released into another folder each time."""
+    """This is for a project that is moved, or deployed to a new folder each time."""
     for text in (UNNAMED, NAMED):
         here.write({"old/start.py": text + HOLD, "new/start.py": text + HOLD})
         assert one_lock(*(here.run(f"{folder}/start.py", DTHREADING_NAMESPACE="shop") for folder in ("old", "new")))
@@ -226,7 +226,7 @@ CHILDREN = """
 
 @pytest.mark.parametrize("method", ["fork", "spawn", "forkserver"])
 def test_children_share_all_objects_of_parent(here: Layout, site: str, method: str) -> None:
-    """Also those of a fork server that was started from elsewhere, and with other settings."""
+    """This includes the children of a fork server that was started elsewhere with other settings."""
     here.write({f"{site}/library.py": UNNAMED, "one/start.py": CHILDREN})
     program = here.run("one/start.py", method, environment="venv")
     program.ends(says=("[False, False, False, False]",), complains=None)
@@ -267,8 +267,8 @@ TESTS = """
 
 
 def test_pytest_run_is_isolated_from_other_programs(here: Layout) -> None:
-    """Neither with the program that runs beside it nor with another run, whether the tests use the locks themselves or
-    start a program that does. The workers of one run share, and so does what they start.
+    """A test run shares nothing with a concurrent program or another run, whether its tests use locks directly or start
+    a program that does. The workers of one run share, and so do the programs that they start.
     """
     here.write({
         "shop/pyproject.toml": "",
@@ -276,7 +276,7 @@ def test_pytest_run_is_isolated_from_other_programs(here: Layout) -> None:
         "shop/serve.py": "import till\nsay(till.lock.acquire(False), till.own.acquire(False))\ntold()",
         "shop/test_shop.py": TESTS,
     })  # fmt: skip
-    # Of whatever version: pytest and xdist are Python alone, unlike others that lie there.
+    # pytest and xdist are pure Python, unlike other packages there, so any interpreter can load them.
     given = {"PYTHONPATH": str(Path(pytest.__file__).parent.parent), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"}
     options = ("-m", "pytest", "-q", "-p", "no:cacheprovider", "-p", "xdist")
     here.run("serve.py", within="shop").hears("True True")
@@ -310,7 +310,7 @@ DISCOVER = "unittest.TextTestRunner().run(unittest.defaultTestLoader.discover('.
     ],
 )  # fmt: skip
 def test_tests_are_isolated_from_server_however_they_are_run(command: str) -> None:
-    """And share with the program that they start, also before they have used a lock themselves."""
+    """They do share with a program that they start, even before they have used a lock themselves."""
     with Layout("3.11") as here:
         here.write({
             "till.py": NAMED,

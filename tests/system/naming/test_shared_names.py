@@ -15,7 +15,7 @@ from tests.system.programs import Group, Programs
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[Cluster]:
-    """Automatic objects outlive their users by the server's lease; here by half a second."""
+    """Automatically named objects outlive their users by the server's lease, which is half a second here."""
     with Cluster(3, options=("--lease", "0.5")) as three:
         yield three
 
@@ -42,7 +42,7 @@ ONE_SCRIPT = """
 
 
 def test_unnamed_objects_of_one_script_are_shared(group: Group, start: Programs) -> None:
-    """The program as anybody writes it: module level and class bodies, no names."""
+    """This is an ordinary program, with unnamed objects at module level and in class bodies."""
     first = start(ONE_SCRIPT, "first", script="jobs")
     first.hears("holds jobs.lock jobs.Work.items jobs.Work.ready")
     second = start(ONE_SCRIPT, "second", script="jobs")
@@ -53,7 +53,7 @@ def test_unnamed_objects_of_one_script_are_shared(group: Group, start: Programs)
 
 
 def test_script_with_non_utf8_file_name_works(group: Group, start: Programs) -> None:
-    """A file that was named on another system: its bytes are no UTF-8, and the group knows text only."""
+    """The file name is not valid UTF-8, while the group accepts only text."""
     odd = os.fsdecode(b"caf\xe9")
     first = start(ONE_SCRIPT, "first", script=odd)
     first.hears(r"holds caf\udce9.lock caf\udce9.Work.items caf\udce9.Work.ready")
@@ -65,7 +65,7 @@ def test_script_with_non_utf8_file_name_works(group: Group, start: Programs) -> 
 
 
 def test_package_module_objects_are_shared_however_it_is_run(group: Group, start: Programs, tmp_path: Path) -> None:
-    """`import pkg.locks`, `python -m pkg`, `from pkg import locks`: one module text, one object."""
+    """`import pkg.locks`, `python -m pkg` and `from pkg import locks` all give the same object."""
     package = tmp_path / "pkg"
     package.mkdir()
     (package / "__init__.py").write_text("")
@@ -81,7 +81,7 @@ def test_package_module_objects_are_shared_however_it_is_run(group: Group, start
 
 
 def test_instance_attribute_objects_are_private(group: Group, start: Programs) -> None:
-    """`self.lock = Lock()`: the commonest way; each is its own, and the user is told once per place."""
+    """With the common `self.lock = Lock()`, each lock is separate, and the user is warned once per call site."""
     lines = """
         class Worker:
             def __init__(self):
@@ -96,7 +96,7 @@ def test_instance_attribute_objects_are_private(group: Group, start: Programs) -
     programs = [start(lines, script="workers") for _ in range(2)]
     for program in programs:
         program.hears("held")
-    assert not group.rows("workers:"), "they stay in their process"
+    assert not group.rows("workers:"), "they must stay in their process"
     for program in programs:
         program.tell()
         program.ends(complains="Lock(name='workers.Worker.lock')")
@@ -158,7 +158,7 @@ SECOND_RUN = """
 
 
 def test_second_run_resets_unnamed_and_keeps_named_objects(group: Group, start: Programs) -> None:
-    """As with `threading`, one lease after the first run; until then it is as the first one left it."""
+    """Unnamed objects start fresh, as with `threading`, once a lease has passed since the first run."""
     stays = start("kept = queue.Queue(name='stays'); kept.put('here')", script="stays")
     stays.ends()
     first = start(SECOND_RUN, script="job", DTHREADING_LEASE="600")
@@ -179,7 +179,7 @@ def test_killed_run_leaves_no_automatically_named_objects(group: Group, start: P
 
 
 def test_automatically_named_object_lives_while_any_process_runs(group: Group, start: Programs) -> None:
-    """One process waits, others come and go with more than a lease between them."""
+    """One process waits, while others come and go at intervals longer than a lease."""
     waiter = start(
         """
         items = queue.Queue()
@@ -215,7 +215,7 @@ def test_same_name_for_two_kinds_raises_object_mismatch(group: Group, start: Pro
 
 
 def test_delete_wakes_waiters_and_frees_name(group: Group, start: Programs) -> None:
-    """For operators: whoever waits is told, and the name is free."""
+    """When an operator deletes an object, its waiters get an error and its name is free."""
     waiter = start(
         """
         from dthreading.errors import ObjectGone

@@ -38,7 +38,7 @@ def here(machine: Layout) -> Iterator[Layout]:
 
 
 def test_each_run_starts_with_fresh_objects(here: Layout) -> None:
-    """As soon as the last one has ended; while one goes on, others find what it has."""
+    """This holds as soon as the previous run has ended. While a run lasts, other processes share its objects."""
     here.write({"job.py": USE + "    say(seen)", "stay.py": "import job\ntold()"})
     for _ in range(3):
         here.run("job.py").ends(says=(NEW,), complains=None)
@@ -89,7 +89,7 @@ WORKERS = """
 
 @pytest.mark.parametrize("method", ["os.fork", "fork", "spawn", "forkserver"])
 def test_sequential_child_workers_share_objects(here: Layout, method: str) -> None:
-    """Though the process that starts them uses nothing of it, and does not even import it. The next run begins anew."""
+    """This holds even if the parent never uses or imports the objects. The next run starts fresh."""
     here.write({"job.py": USE})
     (here.folder / "serve.py").write_text("import os, sys\n" + textwrap.dedent(WORKERS))
     for _ in range(2):
@@ -97,7 +97,7 @@ def test_sequential_child_workers_share_objects(here: Layout, method: str) -> No
 
 
 def test_last_process_warns_of_discarded_items(here: Layout) -> None:
-    """Once, with the way to keep them. A parent that has used nothing itself may be the last as well."""
+    """It warns once, and says how to keep them. The last process may be a parent that used nothing itself."""
     here.write({
         "line.py": "work = queue.Queue()\nempty = queue.Queue()\nkept = queue.Queue(name='kept')",
         "put.py": "import line\nline.work.put(1)\nline.kept.put(1)\nsay('put')\ntold()",
@@ -115,7 +115,7 @@ def test_last_process_warns_of_discarded_items(here: Layout) -> None:
 
 
 def test_named_objects_of_test_run_live_as_long_as_the_run(here: Layout) -> None:
-    """Though its programs come one after the other; so runs leave nothing behind."""
+    """They persist between the run's consecutive programs, and are removed when the run ends."""
     put = "items = queue.Queue(name='items')\nsay(items.qsize())\nitems.put(1)"
     test = (
         "import subprocess\ndef test():\n    for _ in range(2): subprocess.run([sys.executable, 'put.py'], check=True)"

@@ -51,7 +51,7 @@ OLDER = "the group has version 2 of box.Box, and this program version 1: start i
 
 
 class Project:
-    """A user's folder, where `box.py` is edited and run."""
+    """A user's folder, in which `box.py` is edited and run."""
 
     def __init__(self, folder: Path, home: Path) -> None:
         self.folder = folder
@@ -65,7 +65,7 @@ class Project:
         )  # fmt: skip
 
     def run(self, text: str) -> str:
-        """The last line that it writes."""
+        """Run the program with this text, and return its last line of output."""
         return self.start(text).communicate(timeout=PATIENCE_S)[0].splitlines()[-1]
 
 
@@ -86,7 +86,7 @@ def test_newer_class_upgrades_objects_and_old_clients_get_error(project: Project
 
 
 def test_edited_class_with_same_version_keeps_objects(project: Project) -> None:
-    """Edit, run, edit, run."""
+    """The class is edited between runs."""
     assert project.run(f"{FIRST}box.put('a')\nprint(box.all())") == "['a']"
     edited = FIRST.replace("append(item)", "append(item * 2)")
     assert project.run(f"{edited}box.put('b')\nprint(box.all())") == "['a', 'bb']"
@@ -141,7 +141,7 @@ def test_failed_class_upgrade_keeps_state(project: Project) -> None:
 
 
 def test_concurrent_first_calls_use_same_object(project: Project) -> None:
-    """Both find that the group has never heard of the class, and both mean the same object after that."""
+    """Both find that the group does not know the class yet, and both then use the same object."""
     classes = "".join(
         f"""
 @replicated

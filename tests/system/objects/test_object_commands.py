@@ -69,7 +69,7 @@ def test_class_is_added_used_shown_and_removed(group: Group, tmp_path: Path) -> 
 
 
 def test_running_program_continues_once_class_is_added(group: Group, tmp_path: Path) -> None:
-    """It hears that the class is missing until an operator has typed what it says, and needs no start after that."""
+    """It gets an error until an operator runs the suggested command, and needs no restart after that."""
     (tmp_path / "shop").mkdir()
     (tmp_path / "shop" / "early.py").write_text(f"{TEXT}{EARLY}", encoding="utf-8")
     early = subprocess.Popen(

@@ -33,7 +33,7 @@ def start(folder: Path, home: Path, name: str) -> subprocess.Popen[str]:
 
 
 def said(folder: Path, home: Path, name: str, text: str) -> str:
-    """What a program with this text writes."""
+    """Run a program with this text, and return its output."""
     (folder / name).write_text(text, encoding="utf-8")
     return start(folder, home, name).communicate(timeout=PATIENCE_S)[0]
 
@@ -76,5 +76,5 @@ if __name__ == "__main__":
 
 @pytest.mark.parametrize("how", ["fork", "spawn"])
 def test_unused_object_can_be_passed_to_process(how: str, home: Path, tmp_path: Path) -> None:
-    """The group does not know its class then."""
+    """The group does not know the object's class yet."""
     assert said(tmp_path, home, "handed.py", HANDED.format(how)) == "1\n"

@@ -69,7 +69,7 @@ WILD = """
 
 @pytest.fixture
 def program(group: Group, start: Programs) -> Iterator[Program]:
-    """Evaluates what it is told."""
+    """A program that evaluates the lines that it is sent."""
     started = start(WILD, script="wild")
     added = run(group, "dthreading.commands", "objects", "add", f"{start.folder / 'wild.py'}:Wild")
     assert added.returncode == 0, added.stderr
@@ -105,7 +105,7 @@ def test_worker_crash_fails_only_the_causing_call(program: Program) -> None:
 
 
 def test_data_larger_than_pipe_buffer_reaches_worker_and_returns(program: Program) -> None:
-    """As an argument, a change, the state for the next worker, and an answer."""
+    """The data travels as an argument, a change, the state for the next worker, and a result."""
     assert asked(program, "wild.swap(noise := os.urandom(3 << 20))") == "b''"
     assert asked(program, "wild.exits()").startswith("RuntimeError")
     assert asked(program, "wild.swap(b'') == noise") == "True"

@@ -39,7 +39,7 @@ def run(group: Group, *arguments: str, **environment: str) -> subprocess.Complet
 
 
 def refusal(node: Node, servers: str = "", data: Path | None = None) -> str:
-    """What a server says that refuses to start at this node's address: one line."""
+    """Start a server at this node's address, and return the one line with which it refuses to start."""
     with node.site.listening() as listening:
         arguments = ["--listen-fd", str(listening.fileno()), "--data-dir", str(data or node.data)]
         arguments += ["--secret-file", str(node.cluster.secret_file), *(["--cluster", servers] if servers else [])]
@@ -56,7 +56,7 @@ def refusal(node: Node, servers: str = "", data: Path | None = None) -> str:
 
 
 def test_holders_and_waiters_are_shown_with_pids(group: Group, start: Programs) -> None:
-    """`kill` needs something to work with."""
+    """An operator needs the pid for `kill`."""
     lines = "lock = threading.Lock(name='orders'); say('begins'); lock.acquire(); say('holds'); told()"
     holder = start(lines, script="holder")
     holder.hears("begins", "holds")
@@ -115,7 +115,7 @@ def test_client_with_wrong_secret_gets_clear_error(group: Group, start: Programs
 
 @pytest.mark.parametrize("kind", ["missing", "readable by others", "nonsense"])
 def test_unusable_secret_file_gets_clear_error(start: Programs, tmp_path: Path, kind: str) -> None:
-    """The sentence names the file, and what to do."""
+    """The message names the file and says what to do."""
     secret = tmp_path / "secret"
     if kind != "missing":
         secret.write_text("not hex" if kind == "nonsense" else secrets.token_hex(32))
@@ -161,7 +161,7 @@ def test_other_service_at_server_address_gets_clear_error(start: Programs, web_s
         DTHREADING_LEASE="1",
     )
     said = program.hears()
-    assert said.startswith(("ProtocolError", "GroupUnreachable"))  # it answers nonsense, or waits for a line
+    assert said.startswith(("ProtocolError", "GroupUnreachable"))  # it answers garbage, or waits for a line
     assert web_server in said
     program.ends(complains=None)
 
@@ -195,7 +195,7 @@ def test_invalid_setting_error_names_variable(start: Programs, variable: str, va
 
 
 def test_waiting_for_unreachable_group_is_reported(start: Programs) -> None:
-    """A wrong address, or replicas that were not started: a program must not hang in silence."""
+    """With a wrong address, or replicas that were not started, a program must not hang silently."""
     program = start(
         """
         import logging
@@ -215,7 +215,7 @@ def test_waiting_for_unreachable_group_is_reported(start: Programs) -> None:
 
 
 def test_wrong_or_shared_data_directory_gets_clear_error(tmp_path: Path) -> None:
-    """Another's data, and one directory for two."""
+    """The cases are another replica's data, and one directory for two replicas."""
     with Cluster(3) as cluster:
         first, second, third = cluster.nodes
         assert f"{first.data} is in use by another process" in refusal(second, data=first.data)
@@ -225,7 +225,7 @@ def test_wrong_or_shared_data_directory_gets_clear_error(tmp_path: Path) -> None
 
 
 def test_replicas_with_different_secrets_log_why_no_group_forms(tmp_path: Path) -> None:
-    """Both logs name the other one and the secret."""
+    """Each log names the other replica and the secret."""
     with contextlib.ExitStack() as stack:
         cluster = Cluster(3)
         stack.callback(cluster.close)
@@ -257,7 +257,7 @@ def test_sigint_while_group_forms_exits_immediately() -> None:
 
 
 def test_status_warns_of_majority_in_one_zone() -> None:
-    """Nobody has to look for it: status says so. Where no zone was named there is nothing to say."""
+    """There is no warning if no zones are configured."""
     cluster = Cluster(3, memory=True)
     warning = "2 of the 3 members are in the zone 'north': when that is gone, nothing is decided"
     for node, zone in zip(cluster.nodes, ("north", "north", "south"), strict=True):
@@ -284,7 +284,7 @@ def test_zone_warning_for_each_member_distribution() -> None:
 def test_versions_are_shown_only_while_they_differ(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """A replica of version 0.1.0 does not say which one it is."""
+    """A replica of version 0.1.0 does not report its id."""
     leader = {"address": "one:7450", "cluster": "g", "role": "leader", "applied": 5, "chosen": 5, "version": "0.1.0"}
     monkeypatch.setattr(status, "problems", lambda *_: ())
     monkeypatch.setattr(status, "settings_of", lambda _: config.current())

@@ -63,7 +63,7 @@ def test_concurrent_programs_share_one_embedded_group(home: Path, start: Program
 
 
 def test_embedded_group_starts_for_each_way_to_run_python(home: Path, start: Programs) -> None:
-    """A script, -c, a module, a package, standard input line by line, an interactive session."""
+    """The ways are a script, -c, a module, a package, standard input, and an interactive session."""
     folder = start.folder
     (folder / "pkg").mkdir()
     text = "import dthreading\nlock = dthreading.Lock()\nwith lock:\n    print(lock.name, flush=True)\n\n"
@@ -87,8 +87,8 @@ def test_embedded_group_starts_for_each_way_to_run_python(home: Path, start: Pro
 
 
 def test_user_modules_do_not_shadow_replica_imports(home: Path, start: Programs) -> None:
-    """A user's own `replicas` or `secrets`, a backport of argparse that pip puts beside every package: harmless to the
-    program, so to its group.
+    """A user's own `replicas` or `secrets`, or an installed backport of argparse, does not break the program, so it
+    must not break its group.
     """
     beside, own = start.folder / "site", start.folder / "own"
     shutil.copytree(ROOT / "dthreading", beside / "dthreading")
@@ -101,7 +101,7 @@ def test_user_modules_do_not_shadow_replica_imports(home: Path, start: Programs)
 
 
 def test_terminal_ctrl_c_does_not_reach_embedded_group(home: Path, start: Programs) -> None:
-    """It goes to the whole process group: to the program and its children, and not to the replica it started."""
+    """Ctrl-C goes to the whole process group, which includes the program's children but not its replica."""
     program = start("""
         lock = threading.Lock(name="x")
         lock.acquire()
@@ -140,7 +140,8 @@ def test_embedded_group_outlives_program_that_started_it(home: Path, start: Prog
 
 
 def test_killed_embedded_group_restarts_with_its_state(home: Path, start: Programs) -> None:
-    named = {"DTHREADING_NAMESPACE": "ours", "DTHREADING_LEASE": "120"}  # none is in jeopardy on a busy machine
+    # So that no lease is in jeopardy on a busy machine.
+    named = {"DTHREADING_NAMESPACE": "ours", "DTHREADING_LEASE": "120"}
     holder = start(
         """
         lock, items = threading.Lock(name="x"), queue.Queue(name="q")
@@ -159,7 +160,7 @@ def test_killed_embedded_group_restarts_with_its_state(home: Path, start: Progra
     waiter = start("say('waits'); say(threading.Lock(name='x').acquire())", script="waiter", **named)
     waiter.hears("waits")
     for _ in range(2):
-        killed = replicas(home)  # several, while those that lost the race for the directory are about to end
+        killed = replicas(home)  # there may be several, while the losers of the race for the directory exit
         for pid in killed:
             with contextlib.suppress(ProcessLookupError):
                 os.kill(pid, signal.SIGKILL)
@@ -172,11 +173,11 @@ def test_killed_embedded_group_restarts_with_its_state(home: Path, start: Progra
 
 
 def test_embedded_group_exits_when_idle_and_restarts_on_demand(home: Path, start: Programs) -> None:
-    """Five seconds after the last session, with nothing out of its initial state; what is kept keeps it."""
+    """It exits five seconds after the last session if all objects are in their initial state, and otherwise stays."""
     start("with threading.Lock(name='x'): say('done')").ends(says=("done",))
     until(lambda: not replicas(home))
     sockets = list(home.rglob("socket"))
-    assert not sockets, "whoever looks sees that nobody listens"
+    assert not sockets, "the socket must be removed when the group exits"
     start("queue.Queue(name='q').put('kept')", script="kept").ends()
     start("say(queue.Queue(name='q').get())", script="kept").ends(says=("kept",))
 
@@ -202,7 +203,7 @@ def _lines(program) -> list[str]:
 
 
 def test_commands_do_not_start_embedded_group(start: Programs) -> None:
-    """Looking does not start it, and says what that means."""
+    """A command reports that the group is not running, and what that means."""
     status = start.run(["-m", "dthreading.commands", "status"])
     assert status.process.wait(60) == 1
     assert "did not answer" in status.complaints()
@@ -227,7 +228,7 @@ def test_unusual_home_directory_names_work(home: Path, start: Programs, odd: str
 
 @pytest.mark.parametrize("value", ["", "relative/path"])
 def test_relative_or_empty_xdg_state_home_is_ignored(home: Path, start: Programs, value: str) -> None:
-    """By the specification of this variable: what is empty counts as not set, what is relative is ignored."""
+    """The XDG specification treats an empty value as unset, and ignores a relative one."""
     start(COUNT, XDG_STATE_HOME=value).ends(says=("done",))
     start(COUNT, script="other", XDG_STATE_HOME=None).ends(says=("done",))
     until(lambda: len(replicas(home)) == 1)
@@ -244,7 +245,7 @@ def test_read_only_home_gets_clear_error(home: Path, start: Programs) -> None:
 
 
 def test_home_that_is_not_a_directory_gets_clear_error(home: Path, start: Programs) -> None:
-    """What a home that cannot be written to looks like to root as well."""
+    """This simulates an unwritable home in a way that also works for root."""
     file = home / "file"
     file.write_text("")
     program = start(
@@ -264,7 +265,7 @@ def test_home_that_is_not_a_directory_gets_clear_error(home: Path, start: Progra
 
 
 def test_private_objects_survive_fork_without_home(home: Path, start: Programs) -> None:
-    """Nobody else can have them, so parent and child go on with what each has, as in the standard library."""
+    """They cannot be shared, so parent and child each keep their own copy, as in the standard library."""
     file = home / "file"
     file.write_text("")
     program = start(
@@ -301,7 +302,7 @@ def test_state_directory_open_to_others_is_refused(home: Path, start: Programs) 
 
 
 def test_empty_environment_and_closed_stdio_work(home: Path, start: Programs) -> None:
-    """As a cron job or a daemon runs: an empty environment, closed descriptors."""
+    """This is how a cron job or a daemon runs."""
     script = start.folder / "bare.py"
     script.write_text("import dthreading\nwith dthreading.Lock(name='x'):\n    open('ran', 'w').close()\n")
     command = f"exec '{sys.executable}' '{script}' <&- >&- 2>&-"
@@ -323,7 +324,7 @@ def test_corrupt_data_directory_is_reported_to_client(home: Path, start: Program
 
 
 def test_replica_startup_failure_is_reported_to_client(home: Path, start: Programs, tmp_path: Path) -> None:
-    """Half an installation: what its traceback ends with, and where the rest of it is."""
+    """With a broken installation, the error gives the end of the traceback and where to find the rest."""
     broken = tmp_path / "broken"
     shutil.copytree(ROOT / "dthreading", broken / "dthreading")
     (broken / "replicas").mkdir()
@@ -342,7 +343,7 @@ TELL_WHY = """
 
 
 def test_full_disk_is_reported_to_client(home: Path, start: Programs) -> None:
-    """Though the log cannot take a word of it."""
+    """This works although nothing can be written to the log."""
     limit = "    import resource; resource.setrlimit(resource.RLIMIT_FSIZE, (0, 0))"
     program = start(limit + TELL_WHY, DTHREADING_LEASE="5")
     said = program.hears()
@@ -352,7 +353,7 @@ def test_full_disk_is_reported_to_client(home: Path, start: Programs) -> None:
 
 
 def test_removed_interpreter_is_reported_to_client(home: Path, start: Programs) -> None:
-    """The program's own: its environment was made anew, say."""
+    """The program's own interpreter is gone, for example because its virtual environment was recreated."""
     program = start("    sys.executable = '/nowhere/bin/python'" + TELL_WHY, DTHREADING_LEASE="5")
     said = program.hears()
     assert "did not start" in said

@@ -32,14 +32,14 @@ import os, shutil, signal, subprocess, sys
 import dthreading, dthreading.queue
 dthreading.Lock
 """
-"""What is imported late, and may lie where only root can read it: tests are run by root's own interpreter."""
+"""Preloads lazily imported modules, which may be readable only by root when root's interpreter runs the tests."""
 
 pytestmark = pytest.mark.skipif(os.getuid() != 0, reason="only root works in other people's places")
 
 
 @pytest.fixture
 def home() -> Iterator[Path]:
-    """Ada's. (Into pytest's own folders nobody but root may go.)"""
+    """Ada's home. It is outside pytest's folders, which only root may enter."""
     with tempfile.TemporaryDirectory() as base:
         Path(base).chmod(0o755)
         path = Path(base) / "ada"
@@ -49,7 +49,7 @@ def home() -> Iterator[Path]:
 
 
 def run(program: str, home: Path, *arguments: str, **more: str) -> subprocess.CompletedProcess[str]:
-    """Root runs it with that HOME, as `sudo -E` does."""
+    """Run a program as root with that HOME, as `sudo -E` does."""
     kept = {name: value for name, value in os.environ.items() if not name.startswith(("DTHREADING_", "XDG_"))}
     return subprocess.run(
         [sys.executable, "-c", LOADED + program, *arguments],
@@ -66,7 +66,7 @@ def owners(home: Path) -> set[int]:
 
 
 def test_files_root_creates_in_home_belong_to_home_owner(home: Path) -> None:
-    """The data, the secret, and all folders on the way: afterwards the user runs the same himself."""
+    """This covers the data, the secret and all parent folders, so that the user can run the same program afterwards."""
     program = """
 from replicas import cli
 from replicas.daemon.process import distribution
@@ -88,7 +88,7 @@ sys.exit(cli.main(["--listen", "127.0.0.1:0"]))
 
 
 def test_embedded_group_of_root_is_in_roots_home(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Root unpickles what stands in his group, so it is not the user's; and the user's place stays free for his own."""
+    """Root unpickles the contents of its group, so the user must not own it. The user's own location stays free."""
     where = "from dthreading._client.discovery import embedded; print(embedded.directory())"
     for state in ({}, {"XDG_STATE_HOME": str(home / ".state")}):
         place = run(where, home, **state)
@@ -98,12 +98,12 @@ def test_embedded_group_of_root_is_in_roots_home(home: Path, monkeypatch: pytest
     assert mine.is_relative_to(home)
     make_folders(mine.parent)
     mine.mkdir()
-    assert run(where, home).stdout == as_ada.stdout, "root's group that version 0.1.0 has left there goes on"
+    assert run(where, home).stdout == as_ada.stdout, "a group of root's that version 0.1.0 left there must stay in use"
 
 
 @pytest.mark.parametrize("name", ["HOME", "XDG_STATE_HOME"])
 def test_worker_that_dropped_root_gets_clear_error(home: Path, name: str) -> None:
-    """As those of web servers do, after a fork. "Cannot be made" sounded like a broken disk."""
+    """Web server workers do this after a fork. The error must not sound like a broken disk."""
     os.chown(home, 0, 0)
     program = f"""
 import dthreading
@@ -122,7 +122,7 @@ os._exit(0)
 
 
 def test_directory_created_by_root_is_usable_by_service_user(home: Path) -> None:
-    """`dthreading-server --recover-unsafe` is run by root, and what it makes is then served by the service's user."""
+    """Root runs `dthreading-server --recover-unsafe`, and the service's user then serves the result."""
     storage = Storage.open(Directory(home / "new" / "data"))
     storage.format(bytes(16))
     storage.close()
@@ -140,7 +140,7 @@ def test_hard_linked_root_file_is_not_chowned(home: Path) -> None:
 
 @contextlib.contextmanager
 def handed(home: Path, *options: str) -> Iterator[str]:
-    """Root's replica on a socket that everybody may open, as systemd makes them; its address."""
+    """Run root's replica on a socket that anyone may open, as systemd creates them, and yield its address."""
     path = home.parent / "open.sock"
     with socket.socket(socket.AF_UNIX) as listening:
         listening.bind(str(path))
@@ -174,7 +174,7 @@ cli.main(["status"])
 
 
 def test_other_users_authenticate_with_secret_on_unix_socket(home: Path) -> None:
-    """Its own user needs none. The others shake hands as on TCP, and commands do as programs do."""
+    """The owner needs no secret. Other users authenticate as on TCP, with commands as well as programs."""
     right, wrong = home / "right", home / "wrong"
     for path, text in ((right, "5e" * 32), (wrong, "0f" * 32)):
         path.write_text(text)
@@ -198,11 +198,11 @@ def test_other_users_authenticate_with_secret_on_unix_socket(home: Path) -> None
 
 
 def test_unix_socket_without_secret_admits_only_owner(home: Path) -> None:
-    """A service may have no home to keep one in, and has served its own user so far."""
+    """A service may have no home in which to keep a secret, and has so far served only its own user."""
     with handed(home) as address:
         assert "got it" in run(LOCK, home, DTHREADING_SERVERS=address).stdout
         assert "takes its own user alone" in run(LOCK, home, str(ADA), DTHREADING_SERVERS=address).stdout
-        with socket.socket(socket.AF_UNIX) as stranger:  # who wants to encrypt, which takes a secret
+        with socket.socket(socket.AF_UNIX) as stranger:  # asks for encryption, which needs a secret
             stranger.connect(address.removeprefix("unix:"))
             stranger.sendall(b"\x16" * 100)
             assert stranger.recv(100) == b""

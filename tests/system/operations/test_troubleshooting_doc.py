@@ -35,11 +35,11 @@ def unknown(*_, **__):
 socket.getaddrinfo = unknown
 sys.exit(cli.main(sys.argv[1:]))
 """
-"""The server on a machine that knows no names."""
+"""The server on a machine that cannot resolve any name."""
 
 
 class Desk:
-    """Where an operator sits: a folder, and a replica that runs."""
+    """An operator's folder and a running replica."""
 
     def __init__(self, cluster: Cluster, folder: Path) -> None:
         self.cluster = cluster
@@ -47,14 +47,14 @@ class Desk:
         self.folder = folder
 
     def file(self, text: str, mode: int = 0o600) -> str:
-        """A new one."""
+        """Create a file and return its path."""
         path = self.folder / secrets.token_hex(4)
         path.write_text(text)
         path.chmod(mode)
         return str(path)
 
     def serve(self, *options: str, program: tuple[str, ...] = ("-m", "replicas.cli")) -> str:
-        """What a server says that does not start."""
+        """Return the message of a server that refuses to start."""
         home = {"HOME": str(self.folder)}
         defaults = ("--data-dir", str(self.folder / "data"), "--listen", "127.0.0.1:0")
         done = run([*program, *defaults, *options], home)
@@ -63,7 +63,7 @@ class Desk:
         return line
 
     def status(self, server: str = "", secret: str = "", code: int = 1) -> str:
-        """What `dthreading status` complains of."""
+        """Return the error of `dthreading status`."""
         settings = {"DTHREADING_SERVERS": server or self.node.address}
         settings["DTHREADING_SECRET_FILE"] = secret or str(self.cluster.secret_file)
         done = run(["-m", "dthreading.commands", "status"], settings)
@@ -83,7 +83,7 @@ def desk(cluster: Cluster, tmp_path: Path) -> Desk:
 
 
 def of_silence(desk: Desk) -> str:
-    """Connections are taken, and nothing comes back: all that can be seen of a firewall or a process that hangs."""
+    """Connections are accepted but never answered, as with a firewall or a hung process."""
     with socket.create_server(("127.0.0.1", 0)) as server:
         return desk.status(f"127.0.0.1:{server.getsockname()[1]}")
 
@@ -175,7 +175,7 @@ MADE: dict[str, Callable[[Desk], str]] = {
     "has passed already (it is UTC)": of_a_past_date,
     "has ended": of_an_ended_grant,
 }
-"""Each mistake, by the words that must answer it."""
+"""Each mistake, keyed by the text that its error must contain."""
 
 
 def test_doc_quotes_real_error_messages() -> None:

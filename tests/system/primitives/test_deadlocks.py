@@ -348,7 +348,7 @@ def test_apparent_deadlock_keeps_waiting(running: dict[str, Program], name: str)
 
 
 def test_deadlock_warns_once_in_both_processes_by_default(tmp_path: Path) -> None:
-    """Nobody raises unless he wants to, and the other goes on when one is ended."""
+    """Raising is opt-in, and the other process continues when one is killed."""
     with temporary_home() as home, Programs(unconfigured_environment(home, PYTHONPATH=str(ROOT)), tmp_path) as programs:
         both = programs(CROSSED, "stock", "orders", script="mill"), programs(CROSSED, "orders", "stock", script="mill")
         for program in both:

@@ -74,7 +74,7 @@ def command(group: Group, *words: str) -> subprocess.CompletedProcess[str]:
 
 @pytest.mark.parametrize("make", ["Lock", "RLock", "Condition"])
 def test_busy_threads_keep_lock_with_mutual_exclusion(start: Programs, make: str) -> None:
-    """Though one of them always waits in the group's line at first. Most of their turns take no fence."""
+    """At first one of them is always waiting in the group. Most of their acquisitions take no fence."""
     program = start(
         f"""
         import threading as threads
@@ -139,7 +139,7 @@ def test_other_process_sees_true_state_of_kept_lock(group: Group, start: Program
 
 
 def test_local_waiters_move_to_group_in_order(group: Group, start: Programs) -> None:
-    """A hold that lasts sends it back, so the group knows the holder's thread and who waits for it."""
+    """A long hold returns the lock to the group, which then knows the holding thread and its waiters."""
     program = start(
         keeping("""
         lock = threading.Lock(name="x")
@@ -212,7 +212,7 @@ def test_kept_lock_excludes_tasks_and_threads(start: Programs) -> None:
 
 
 def test_forked_child_does_not_inherit_kept_lock(start: Programs) -> None:
-    """Not even in a hook that runs before ours."""
+    """This holds even in a fork hook that runs before ours."""
     program = start.run(
         [
             *QUIET,
@@ -265,7 +265,7 @@ def test_stopped_keeper_gets_lock_lost(start: Programs) -> None:
 
 
 def test_kept_lock_is_listed_and_freed_when_keeper_is_killed(group: Group, start: Programs) -> None:
-    """Force does not take it: the keeper's threads would go on taking turns."""
+    """A forced release does not take it, since the keeper's threads would keep using it."""
     keeper = start(SPINNING, DTHREADING_LEASE=60)
     while True:
         group.until(lambda: group.row("x").get("kept"))
@@ -316,7 +316,7 @@ def test_ctrl_c_at_any_line_leaves_kept_lock_free(start: Programs, make: str) ->
 
 @pytest.mark.parametrize("use", ["with lock: lock.fence", "repr(lock)"])
 def test_finalizer_in_service_thread_can_use_kept_lock(start: Programs, use: str) -> None:
-    """It speaks in a session of its own, and while it waits nobody would answer a recall."""
+    """The finalizer uses a separate session, and no thread could answer a recall while it waits."""
     program = start(
         keeping(f"""
         from dthreading._client.calls import runtime
@@ -353,7 +353,7 @@ def test_lock_is_kept_with_new_proxy_per_use(start: Programs, make: str) -> None
 
 
 def test_forced_release_takes_hold_acquired_while_kept(group: Group, start: Programs) -> None:
-    """Though the group has never heard of the proxy that took it."""
+    """The group has never seen the proxy that acquired it."""
     program = start(
         keeping("""
         hold_kept(first := threading.Lock(name="x"))
@@ -412,7 +412,7 @@ def test_busy_threads_keep_semaphore_within_its_limit(start: Programs) -> None:
 
 
 def test_other_process_waits_behind_keepers_threads_for_permit(group: Group, start: Programs) -> None:
-    """And what the keeper holds comes back when it is killed."""
+    """The keeper's permits are also returned when it is killed."""
     keeper = start(
         keeping("""
         never_idle()
@@ -453,7 +453,7 @@ def test_other_process_waits_behind_keepers_threads_for_permit(group: Group, sta
 
 
 def test_release_without_acquire_on_kept_semaphore_goes_to_group(start: Programs) -> None:
-    """A bound holds, and what is counted outlives the process."""
+    """The bound is enforced, and the extra permits outlive the process."""
     program = start(
         keeping("""
         bounded, counter = threading.BoundedSemaphore(2, name="bounded"), threading.Semaphore(2, name="counter")
@@ -569,7 +569,7 @@ def test_deadlock_on_kept_semaphore_is_detected(start: Programs) -> None:
 
 @pytest.mark.parametrize("make", ["RLock", "Semaphore"])
 def test_new_proxy_releases_hold_of_another_proxy(start: Programs, make: str) -> None:
-    """And nothing of it stays on record, which would keep this thread out of the line for ever."""
+    """No record of the hold remains, which would keep this thread out of the wait queue forever."""
     program = start(
         keeping(f"""
         from dthreading._client.proxies.process_records import outliving
@@ -614,7 +614,7 @@ def test_hold_on_deleted_object_does_not_apply_to_recreated_one(group: Group, st
 
 @pytest.mark.parametrize("make", ["Lock", "RLock", "Semaphore"])
 def test_proxy_of_deleted_lock_cannot_use_recreated_kept_lock(start: Programs, make: str) -> None:
-    """The next one is kept only once that proxy is gone."""
+    """The new lock is kept only once that proxy is gone."""
     program = start(
         keeping(f"""
         never_idle()
@@ -656,7 +656,7 @@ def test_lock_stays_kept_when_older_proxy_is_collected(start: Programs) -> None:
 
 
 def test_deleting_own_kept_lock_gives_new_lock(start: Programs) -> None:
-    """Though the recall is late."""
+    """This works although the recall arrives late."""
     program = start(
         keeping("""
         from dthreading._client.calls import runtime

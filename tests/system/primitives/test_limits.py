@@ -30,7 +30,7 @@ def test_session_over_limit_is_refused_until_there_is_room(tmp_path: Path) -> No
         first.tell()
         first.ends()
         second.tell()
-        while (said := second.hears()) == "refused":  # the end of the first may not be in the log yet
+        while (said := second.hears()) == "refused":  # the end of the first session may not be in the log yet
             second.tell()
         assert said == "True"
 
@@ -42,7 +42,7 @@ LARGE = """
 
 
 def test_large_item_keeps_order_among_small_items(start: Programs) -> None:
-    """And outlives its putter, in a queue that was shared with the item in it, too."""
+    """It also outlives its putter, even if the queue was shared with the item already in it."""
     putter = """
     import copy
     def private():
@@ -67,7 +67,7 @@ def test_large_item_keeps_order_among_small_items(start: Programs) -> None:
 
 
 def test_failed_put_or_get_leaves_no_partial_large_item(group: Group, start: Programs) -> None:
-    """Neither by a put that finds no room, nor by a get that is interrupted behind the last part."""
+    """The cases are a put that finds no room, and a get that is interrupted after the last part."""
     program = """
     from dthreading._client.primitives import queue_items
     line = queue.Queue(1, name="images")
@@ -108,7 +108,7 @@ def test_asyncio_large_item_transfer_can_be_cancelled(start: Programs) -> None:
 
 
 def test_embedded_group_accepts_large_item(tmp_path: Path) -> None:
-    """It goes on to the machine version for that when the first part comes."""
+    """The group moves to the required machine version when the first part arrives."""
     with temporary_home() as home, Programs(unconfigured_environment(home), tmp_path) as start:
         program = "    line = queue.Queue(name='images')\n    line.put(image)\n    say(line.get() == image)\n"
         start(LARGE + program).ends(says=("True",))

@@ -46,7 +46,7 @@ TASKS = """
 def test_imported_sentinel_is_sent_by_defining_module(
     group: Group, start: Programs, tmp_path: Path, imports: str
 ) -> None:
-    """However the producer came by it. What the consumer has not imported itself, it need not have."""
+    """It does not matter how the producer imported it, and the consumer need not have imported it."""
     (tmp_path / "common.py").write_text(COMMON)
     (tmp_path / "others.py").write_text(
         "import sys\nfrom common import *\nfrom common import STOP as HALT\nsys.argv[1]\n"
@@ -57,7 +57,7 @@ def test_imported_sentinel_is_sent_by_defining_module(
 
 
 def test_receiving_script_sentinel_does_not_run_script(group: Group, start: Programs, tmp_path: Path) -> None:
-    """Who has not imported it could never recognise the sentinel, and is told where it is from."""
+    """A process that has not imported the script could never recognize the sentinel, and is told its origin."""
     (tmp_path / "common.py").write_text(COMMON)
     start("from common import jobs\nOWN = object()\njobs.put(OWN)\nsay('put')", script="producer").ends(says=("put",))
     consumer = """
@@ -72,7 +72,7 @@ def test_receiving_script_sentinel_does_not_run_script(group: Group, start: Prog
 
 @pytest.mark.parametrize("put", ["Task('a')", "(Task('a'), Task.Part('b'), Task.done)"])
 def test_main_class_matches_class_of_imported_script(group: Group, start: Programs, put: str) -> None:
-    """`python tasks.py` calls it `__main__.Task`, who imports the file `tasks.Task`: the same class, in both ways."""
+    """`python tasks.py` calls it `__main__.Task` and an importer `tasks.Task`. They match in both directions."""
     putter = TASKS.format(main=f"todo.put({put})")
     worker = """
         import tasks
@@ -88,7 +88,7 @@ def test_main_class_matches_class_of_imported_script(group: Group, start: Progra
 
 
 def test_script_inside_package_matches_its_module(group: Group, start: Programs, tmp_path: Path) -> None:
-    """Its file decides, not its name: `python app/tasks.py`, and `import app.tasks`."""
+    """The file is what counts, not the name: `python app/tasks.py` matches `import app.tasks`."""
     script = tmp_path / "app" / "tasks.py"
     script.parent.mkdir()
     script.write_text(PRELUDE + textwrap.dedent(TASKS.format(main="todo.put(Task('a'))")))
@@ -97,7 +97,7 @@ def test_script_inside_package_matches_its_module(group: Group, start: Programs,
 
 
 def test_same_named_class_of_other_script_is_refused(group: Group, start: Programs) -> None:
-    """Its fields would be those of one class and its methods those of another. The error says which file is meant."""
+    """The item would have the fields of one class and the methods of another. The error names the expected file."""
     start(TASKS.format(main="todo.put(Task('a'))"), script="tasks").ends()
     getter = """
         class Task: pass
@@ -110,14 +110,14 @@ def test_same_named_class_of_other_script_is_refused(group: Group, start: Progra
 
 
 def test_interactive_program_reads_its_own_classes(group: Group, start: Programs) -> None:
-    """It has no file. Neither has another one that is typed in, whose classes are as good as they ever were."""
+    """It has no file. Neither has a second interactive program, whose classes keep working as before."""
     lines = "import dthreading.queue as q\nclass Task: pass\nt = q.Queue(name='t')\n"
     start.run(["-c", f"{lines}t.put(Task())\nt.put(Task())\nassert type(t.get()) is Task"]).ends()
     start.run(["-c", f"{lines}assert type(t.get()) is Task"]).ends()
 
 
 def test_parent_and_children_exchange_main_classes(group: Group, start: Programs) -> None:
-    """Made by spawn they call the script `__mp_main__`."""
+    """Spawned children call the script `__mp_main__`."""
     program = """
         import multiprocessing
         class Task(str): pass

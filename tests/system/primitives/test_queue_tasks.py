@@ -32,7 +32,7 @@ def test_item_that_kills_its_workers_fails(start: Programs) -> None:
 @pytest.mark.parametrize("leave", ["os._exit(0)", "os.execv('/bin/sh', ['sh', '-c', ':'])"])
 @pytest.mark.parametrize("work", ["with jobs.task(): use_lock()", "jobs.get(); use_lock(); jobs.task_done()"])
 def test_finished_item_stays_done_after_abrupt_exit(start: Programs, work: str, leave: str) -> None:
-    """The lock's release is answered twice, and an unread answer makes the kernel drop what it has held back."""
+    """The lock's release is answered twice, and closing with an unread answer makes the kernel drop unsent data."""
     program = f"""
     jobs, lock = queue.Queue(name="jobs", redeliver=True), threading.Lock(name="results")
     def use_lock():

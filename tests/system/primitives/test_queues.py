@@ -20,7 +20,7 @@ TAKER = """
 
 @pytest.mark.parametrize("how", ["redeliver=True", "DTHREADING_REDELIVER"])
 def test_items_of_dead_getter_are_redelivered_first(group: Group, start: Programs, how: str) -> None:
-    """Not what it had done. To the head, so nobody who waits behind it overtakes."""
+    """Finished items are not redelivered. The others go to the front, so that no later item overtakes them."""
     make = "queue.Queue(name='q', redeliver=True)" if "=" in how else "queue.Queue(name='q')"
     environment = {} if "=" in how else {how: "1"}
     putter = start(
@@ -54,7 +54,7 @@ def test_items_of_dead_getter_are_redelivered_first(group: Group, start: Program
 
 
 def test_join_reports_tasks_lost_with_dead_getter(group: Group, start: Programs) -> None:
-    """Without redelivery nobody waits for the dead, and nobody is told that all was done."""
+    """Without redelivery, join neither waits for the dead getter nor claims that all tasks were done."""
     putter = start(
         """
         from dthreading.errors import TasksLost
@@ -82,7 +82,7 @@ def test_join_reports_tasks_lost_with_dead_getter(group: Group, start: Programs)
 
 
 def test_item_is_requeued_if_getter_dies_before_receiving_it(group: Group, start: Programs) -> None:
-    """In any case: it was granted to somebody who was not there any more."""
+    """This holds with or without redelivery, since the item went to a process that no longer existed."""
     victim = start("queue.Queue(name='q').get()", script="victim", DTHREADING_LEASE="1")
     group.until_waiting("q", 1)
     victim.stop()
@@ -101,7 +101,7 @@ def test_item_is_requeued_if_getter_dies_before_receiving_it(group: Group, start
 
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
 def test_last_item_of_exiting_program_is_not_requeued(group: Group, start: Programs, kind: str) -> None:
-    """Its very last call was that get, so nothing but its goodbye can tell that the item has arrived."""
+    """The get was its last call, so only its clean exit confirms that the item arrived."""
     start(
         f"""
         items = queue.{kind}(name="q")
@@ -115,7 +115,7 @@ def test_last_item_of_exiting_program_is_not_requeued(group: Group, start: Progr
 
 
 def test_interrupted_get_loses_no_item(group: Group, start: Programs) -> None:
-    """Ctrl-C again and again while items come in: each is either returned or still there, once."""
+    """With repeated Ctrl-C while items arrive, each item is either returned or still queued, exactly once."""
     getter = start(
         """
         items = queue.Queue(name="q")
@@ -157,8 +157,8 @@ def test_interrupted_get_loses_no_item(group: Group, start: Programs) -> None:
     putter.ends()
     got = int(getter.hears())
     getter.ends()
-    # What comes back comes to the head, but may come after the last word. And an interrupt between get's return and
-    # the assignment drops what was returned, as with `queue.Queue`.
+    # A requeued item goes to the front, but may get there after the final item. Also, an interrupt between get's return
+    # and the assignment drops the item, as with `queue.Queue`.
     left = group.row("q").get("size", 0)
     assert 180 - 60 <= got + left <= 180
 
@@ -239,7 +239,7 @@ def test_put_of_unpicklable_item_raises_and_adds_nothing(group: Group, start: Pr
 
 
 def test_attribute_sentinel_keeps_identity(group: Group, start: Programs) -> None:
-    """Of a class, of one inside it, or of a module's object; the getter runs another script, and has no alias of it."""
+    """It is an attribute of a class, a nested class or a module's object. The getter's script has no alias for it."""
     (start.folder / "pipes.py").write_text(
         "import types, dthreading.queue as queue\n"
         "class Closable(queue.Queue):\n"
@@ -256,7 +256,7 @@ def test_attribute_sentinel_keeps_identity(group: Group, start: Programs) -> Non
 
 
 def test_sentinel_keeps_identity_or_get_raises(group: Group, start: Programs) -> None:
-    """A global of a module is sent by its name; where that name means something else, nobody is fooled."""
+    """A module's global is sent by name. If that name means something else to the getter, the get raises."""
     putter = start(
         """
         STOP = object()
@@ -287,7 +287,7 @@ def test_sentinel_keeps_identity_or_get_raises(group: Group, start: Programs) ->
 
 
 def test_items_keep_value_and_type(group: Group, start: Programs, tmp_path) -> None:
-    """Equal and of the same type, for plain values and for classes that both sides can import."""
+    """This covers plain values, and classes that both sides can import."""
     (tmp_path / "shapes.py").write_text(
         "import dataclasses, enum\n"
         "@dataclasses.dataclass(order=True, frozen=True)\nclass Point:\n    x: int\n    y: int = 0\n"
@@ -436,7 +436,7 @@ def test_simple_queue_works_in_finalizers_and_signal_handlers(group: Group, star
     """
     )
     finalized, rang, total = map(int, program.hears().split())
-    # What the second loop took were words of any sort.
+    # The second loop took items of any kind.
     assert total == 460
     assert 0 < finalized <= 200
     assert rang <= 60
@@ -444,7 +444,7 @@ def test_simple_queue_works_in_finalizers_and_signal_handlers(group: Group, star
 
 
 def test_calls_are_reentrant_in_signal_handlers(group: Group, start: Programs) -> None:
-    """In the middle of another call of the same thread, of the same kind even."""
+    """The handler may interrupt another call of the same thread, even one of the same kind."""
     program = start(
         RINGING
         + """
@@ -469,7 +469,7 @@ def test_calls_are_reentrant_in_signal_handlers(group: Group, start: Programs) -
 
 
 def test_logging_queue_handler_and_listener_work(group: Group, start: Programs) -> None:
-    """QueueHandler in the workers, QueueListener in one place: the stdlib's recipe for many processes."""
+    """This is the standard library's recipe: a QueueHandler in each worker, and one QueueListener."""
     listener = start(
         """
         import logging, logging.handlers

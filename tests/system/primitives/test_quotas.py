@@ -14,7 +14,7 @@ from tests.system.programs import Group, Programs
 
 @pytest.fixture
 def narrow(tmp_path: Path) -> Iterator[Programs]:
-    """Programs of a group that allows 1 MB in queues and 15 calls a second, which it makes on a busy machine, too."""
+    """Programs of a group that allows 1 MB in queues and 15 calls per second, which even a busy machine reaches."""
     options = ("--queued-mb-max", "1", "--calls-per-second-max", "15")
     with (
         Cluster(1, memory=True, options=options) as cluster,

@@ -11,7 +11,7 @@ import pytest
 from tests.system.programs import Group, Programs, end_embedded
 
 QUIET = ("-W", "ignore::DeprecationWarning")
-"""Python 3.12 warns of a fork in a process with threads; that is the very case that is looked at here."""
+"""Python 3.12 warns about forking with threads, which is exactly what these tests do."""
 
 
 def test_child_holds_no_lock_and_does_not_affect_parent(group: Group, start: Programs) -> None:
@@ -46,8 +46,9 @@ def test_child_holds_no_lock_and_does_not_affect_parent(group: Group, start: Pro
 
 @pytest.mark.parametrize("make", ["Lock()", "Condition(threading.Lock())"])
 def test_child_leaving_parents_with_block_releases_nothing(group: Group, start: Programs, make: str) -> None:
-    """`sys.exit()` in the child of a fork under a lock: the parent is still at its work, and holds it. A wait of the
-    child on a condition may not free it either.
+    """The child of a fork under a lock calls `sys.exit()`, while the parent still holds the lock.
+
+    A wait on a condition in the child must not release it either.
     """
     program = start(
         f"""
@@ -80,7 +81,7 @@ def test_child_leaving_parents_with_block_releases_nothing(group: Group, start: 
 
 @pytest.mark.parametrize("make", ["Lock()", "Semaphore()"])
 def test_child_cannot_free_private_lock_held_in_threaded_parent(group: Group, start: Programs, make: str) -> None:
-    """It is shared at the fork, and nobody knows which thread has it: it may be the one that forks."""
+    """The lock is shared at the fork, and its holding thread is unknown: it may be the one that forks."""
     program = start(
         f"""
         os.environ["DTHREADING_NAMING"] = "auto"
@@ -108,8 +109,9 @@ def test_child_cannot_free_private_lock_held_in_threaded_parent(group: Group, st
     "make", ["Lock()", "RLock()", "Lock(name='x')", "RLock(name='x')", "Condition()", "Semaphore()"]
 )
 def test_fork_hooks_may_hold_lock_around_fork(group: Group, start: Programs, make: str) -> None:
-    """And release it in both processes, as with `threading`. In the child that does nothing, and is no mistake: the
-    parent still has it, and the child may have it next.
+    """They release it in both processes, as with `threading`.
+
+    In the child that does nothing and is no error: the parent still holds the lock, and the child may acquire it next.
     """
     program = start(
         f"""
@@ -139,7 +141,7 @@ def test_fork_hooks_may_hold_lock_around_fork(group: Group, start: Programs, mak
 
 
 def test_child_fork_hook_may_signal_parent(group: Group, start: Programs) -> None:
-    """Each time: that the parent has taken the first signal does not make the second one the parent's."""
+    """This works repeatedly: the parent's taking the first signal does not make the second one the parent's."""
     program = start(
         """
         started = threading.Semaphore(0)
@@ -157,7 +159,7 @@ def test_child_fork_hook_may_signal_parent(group: Group, start: Programs) -> Non
 
 @pytest.mark.parametrize("arguments", ["", "name='of a handler'"])
 def test_child_reinitializing_logging_locks_keeps_parents_holds(group: Group, start: Programs, arguments: str) -> None:
-    """`logging` does so first of all: it was there before us, and then so are its hooks."""
+    """`logging` does this first, because it was imported before dthreading and so its hooks run earlier."""
     program = start(
         f"""
         import logging
@@ -183,7 +185,7 @@ def test_child_reinitializing_logging_locks_keeps_parents_holds(group: Group, st
 
 
 def test_lock_in_childs_first_fork_hook_uses_own_session(group: Group, start: Programs) -> None:
-    """And not on its parent's connection, which would cost the parent its session."""
+    """Using the parent's connection would cost the parent its session."""
     program = start(
         """
         import logging
@@ -210,7 +212,7 @@ def test_lock_in_childs_first_fork_hook_uses_own_session(group: Group, start: Pr
 
 @pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
 def test_child_leaving_parents_with_block_releases_no_permit(group: Group, start: Programs, kind: str) -> None:
-    """The permit is the parent's, who is still at its work. What the child takes for itself it gives back."""
+    """The permit belongs to the parent, which is still using it. A permit that the child acquires is released."""
     program = start(
         f"""
         permits = threading.{kind}(2)
@@ -235,8 +237,9 @@ def test_child_leaving_parents_with_block_releases_no_permit(group: Group, start
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore", "BoundedSemaphore"])
 @pytest.mark.parametrize("uses", [False, True])
 def test_child_running_parents_finally_releases_nothing(group: Group, start: Programs, kind: str, uses: bool) -> None:
-    """`acquire()`, `try`, `finally: release()`: the child of a fork in there ends, and the parent is still at its work.
-    So it is when the child had it for itself in between.
+    """The child is forked between `acquire()` and `finally: release()`, and exits while the parent is still working.
+
+    The same holds if the child has acquired it in between.
     """
     program = start(
         f"""
@@ -274,7 +277,7 @@ def test_child_running_parents_finally_releases_nothing(group: Group, start: Pro
 
 @pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
 def test_child_may_release_permit_parent_acquired_for_it(group: Group, start: Programs, kind: str) -> None:
-    """The common way to bound how many processes there are. Such a child unwinds nobody's stack."""
+    """This is the common way to limit the number of processes. Such a child does not unwind its parent's stack."""
     program = start(
         f"""
         import multiprocessing
@@ -299,7 +302,7 @@ def test_child_may_release_permit_parent_acquired_for_it(group: Group, start: Pr
 
 
 def test_child_may_release_semaphore_with_initial_value_zero(group: Group, start: Programs) -> None:
-    """A semaphore that began with nothing counts things, which are made anywhere: by a child of who takes them, too."""
+    """A semaphore that starts at zero counts items, which any process may produce, including a consumer's child."""
     program = start(
         """
         made = threading.Semaphore(0)
@@ -339,7 +342,7 @@ def test_child_acquires_lock_released_by_parent(group: Group, start: Programs) -
 
 
 def test_child_death_does_not_end_parents_session(group: Group, start: Programs) -> None:
-    """It has a copy of the connection; its end must be no end of the parent's session."""
+    """The child has a copy of the connection, whose closing must not end the parent's session."""
     program = start(
         """
         lock = threading.Lock(name="x")
@@ -364,7 +367,7 @@ def test_child_death_does_not_end_parents_session(group: Group, start: Programs)
 @pytest.mark.parametrize("end", ["os._exit(0)", "os.kill(os.getpid(), signal.SIGTERM)"])
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
 def test_job_is_done_once_when_child_exits_abruptly(group: Group, start: Programs, kind: str, end: str) -> None:
-    """A child for each job, which takes it, does it and ends without another word to the group."""
+    """Each job has a child that gets it, does it, and exits without another message to the group."""
     program = start(
         f"""
         jobs = queue.{kind}(name="jobs")
@@ -388,7 +391,7 @@ def test_job_is_done_once_when_child_exits_abruptly(group: Group, start: Program
 
 
 def test_fork_while_other_threads_are_in_calls(group: Group, start: Programs) -> None:
-    """One waits, others are busy; the child calls at once and owes nothing to any of them."""
+    """One thread waits and others are busy. The child can call immediately, independently of them."""
     program = start(
         """
         import threading as plain
@@ -425,7 +428,7 @@ def test_fork_while_other_threads_are_in_calls(group: Group, start: Programs) ->
 
 
 def test_sigchld_handler_may_call_during_another_call(group: Group, start: Programs) -> None:
-    """SIGCHLD handlers run in the middle of calls, and call themselves."""
+    """SIGCHLD handlers run in the middle of calls, and make calls of their own."""
     program = start(
         """
         dead = queue.SimpleQueue(name="dead")
@@ -459,7 +462,9 @@ def test_sigchld_handler_may_call_during_another_call(group: Group, start: Progr
 def test_parent_sees_items_of_exited_child(
     group: Group, start: Programs, tmp_path: Path, fork: str, where: str
 ) -> None:
-    """`Process(target=work, args=(results,))`, join, get: the parent touches the queue when the child is gone."""
+    """With `Process(target=work, args=(results,))`, join and get, the parent first uses the queue after the child's
+    exit.
+    """
     nothing = {"DTHREADING_SERVERS": None, "XDG_STATE_HOME": str(tmp_path / "state")}
     program = start(
         f"""
@@ -494,7 +499,7 @@ def test_parent_sees_items_of_exited_child(
 
 @pytest.mark.parametrize("used", [True, False])
 def test_daemonized_child_keeps_objects_after_parent_exits(group: Group, start: Programs, used: bool) -> None:
-    """It is forked, and its parent ends: nobody but the daemon has these objects then, and nobody else can get them."""
+    """After the fork the parent exits, so only the daemon has these objects, and no other process can get them."""
     program = start(
         f"""
         class Daemon:

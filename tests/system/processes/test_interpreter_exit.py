@@ -27,7 +27,7 @@ BLOCKED = """
 
 @pytest.mark.parametrize("lease", ["600", "2"])
 def test_blocked_daemon_threads_do_not_delay_exit(group: Group, start: Programs, lease: str) -> None:
-    """And what the process held is free at once."""
+    """What the process held is also released immediately."""
     program = start(BLOCKED + "    told()\n", DTHREADING_LEASE=lease)
     for name, count in (("x", 2), ("q", 1), ("e", 1), ("c", 1), ("b", 1)):
         group.until_waiting(name, count)
@@ -69,7 +69,7 @@ def test_exit_does_not_wait_for_unreachable_group(group: Group, start: Programs,
 
 
 def test_program_exits_when_group_was_never_reachable(start: Programs, nobody: str) -> None:
-    """The address is right, and nobody is there: what waits for nothing says so, what waits is interrupted."""
+    """Nothing listens at the address. A non-blocking call raises, and a blocking one is interrupted."""
     program = start(
         """
         lock = threading.Lock(name="x")
@@ -120,7 +120,7 @@ def test_calls_work_in_finalizers_and_atexit(group: Group, start: Programs) -> N
 
 
 def test_two_hundred_threads_share_barrier_lock_and_queue(group: Group, start: Programs) -> None:
-    """In one process: all wait at a barrier, pass one lock around, and put and get through one queue."""
+    """In one process, all threads wait at a barrier, contend for one lock, and put and get through one queue."""
     program = start("""
         count = 200
         barrier, lock, items = threading.Barrier(count, name="b"), threading.Lock(name="x"), queue.Queue(20, name="q")
@@ -174,7 +174,7 @@ def test_import_starts_no_thread_and_opens_no_connection(group: Group, start: Pr
 
 
 def test_primitives_work_with_thread_pool_and_timers(group: Group, start: Programs) -> None:
-    """The stdlib's own machinery around our primitives."""
+    """The standard library's own machinery works with our primitives."""
     program = start("""
         from concurrent.futures import ThreadPoolExecutor
         lock, fired = threading.Lock(name="x"), threading.Event(name="fired")
@@ -195,7 +195,7 @@ def test_primitives_work_with_thread_pool_and_timers(group: Group, start: Progra
 
 
 def test_system_exit_from_signal_handler_ends_blocked_get(group: Group, start: Programs) -> None:
-    """SIGTERM turned into SystemExit, as daemons do, while the main thread waits for an item."""
+    """SIGTERM is turned into SystemExit, as daemons do, while the main thread waits for an item."""
     program = start(
         """
         lock = threading.Lock(name="x")
@@ -226,7 +226,7 @@ LOCKED_OUTPUT = """
 
 @pytest.mark.parametrize("lock", ["Lock()", "RLock()", "Condition()", "Semaphore()", "Lock(name='output')"])
 def test_lock_works_during_final_stdout_flush(group: Group, start: Programs, lock: str) -> None:
-    """Which comes when no other thread runs any more, the one that serves the client among them."""
+    """The flush happens when no other thread runs any more, including the client's service thread."""
     program = start(
         f"""{LOCKED_OUTPUT}
     sys.stdout = Output(sys.stdout, threading.{lock})

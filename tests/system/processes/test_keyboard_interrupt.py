@@ -9,8 +9,8 @@ import pytest
 
 from tests.system.programs import Group, Programs
 
-# For each: what is done first by another program that stays, the call that waits, the object it waits at, and what
-# anybody else finds afterwards.
+# For each case: the setup by another program that keeps running, the waiting call, its object, and what other processes
+# find afterwards.
 WAITS = {
     "Lock.acquire": (
         "Lock", "threading.Lock(name='x').acquire()", "threading.Lock(name='x').acquire()", "x", "",
@@ -75,7 +75,7 @@ def test_ctrl_c_ends_wait_immediately_and_withdraws_waiter(group: Group, start: 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_ctrl_c_in_condition_wait_raises_with_lock_held(group: Group, start: Programs, kind: str) -> None:
-    """As in `threading`: the `with` block around the wait releases what wait() took again."""
+    """As in `threading`, the `with` block around the wait releases the lock that wait() reacquired."""
     waiter = start(
         f"""
         condition = threading.Condition(threading.{kind}(name="lock"), name="condition")
@@ -140,8 +140,9 @@ def test_ctrl_c_in_main_thread_leaves_other_threads_waiting(group: Group, start:
 
 
 def test_repeated_ctrl_c_never_leaks_lock(group: Group, start: Programs) -> None:
-    """Wherever in the loop it strikes: before the call, in it, between grant and return, in the body, in release(). But
-    for one place: before the first instruction of __exit__ no Python code can be on its guard.
+    """Ctrl-C may come before the call, during it, between grant and return, in the body, or in release().
+
+    The one exception is just before the first instruction of __exit__, which no Python code can guard.
     """
     victim = start(
         """
@@ -210,7 +211,10 @@ def test_ctrl_c_interrupts_while_group_is_unreachable(group: Group, start: Progr
 
 
 def test_recursion_error_during_call_leaks_no_lock(group: Group, start: Programs) -> None:
-    """RecursionError may come at any depth of ours. Whoever got as far as to acquire gets as far as to release."""
+    """RecursionError may occur at any depth in our code.
+
+    A stack that is deep enough to acquire must suffice to release.
+    """
     program = start("""
         lock, rlock, semaphore = threading.Lock(name="l"), threading.RLock(name="r"), threading.Semaphore(1, name="s")
         condition = threading.Condition(name="c")

@@ -9,7 +9,7 @@ from tests.cluster import Cluster
 from tests.system.programs import Group, Programs
 
 QUIET = ("-W", "ignore::DeprecationWarning")
-"""Python 3.12 warns of a fork in a process with threads; that is the very case that is looked at here."""
+"""Python 3.12 warns about forking with threads, which is exactly what these tests do."""
 
 
 NEVER = "600"
@@ -20,7 +20,7 @@ METHODS = ("fork", "spawn", "forkserver")
 
 @pytest.mark.parametrize("method", METHODS)
 def test_private_objects_work_as_process_arguments(group: Group, start: Programs, method: str) -> None:
-    """Private objects of a function, made for one child: the commonest way programs are written."""
+    """A function creates private objects for one child, which is the most common pattern."""
     program = start(
         f"""
         import multiprocessing
@@ -58,12 +58,12 @@ def test_private_objects_work_as_process_arguments(group: Group, start: Programs
         DTHREADING_LEASE=NEVER,
     )
     program.ends(says=("45",))
-    group.until(lambda: not group.rows())  # all sessions have ended, the child's too, and long before their leases
+    group.until(lambda: not group.rows())  # all sessions have ended, including the child's, long before their leases
 
 
 @pytest.mark.parametrize("method", METHODS)
 def test_private_object_outlives_creators_proxy(group: Group, start: Programs, method: str) -> None:
-    """`Process(args=(Queue(),))`: nobody holds the proxy while the child starts, and the items must be there."""
+    """With `Process(args=(Queue(),))` no proxy exists while the child starts, but the items must survive."""
     program = start(
         f"""
         import gc, multiprocessing
@@ -89,8 +89,9 @@ def test_private_object_outlives_creators_proxy(group: Group, start: Programs, m
 
 
 def test_forked_child_can_use_object_after_parent_drops_proxy(group: Group, start: Programs) -> None:
-    """The parent has no proxy left and goes on with other things; the child has not even been given the processor yet.
-    What is in the queue must be there when it comes, and what the parent itself was given by pickle, too.
+    """The parent drops its proxy before the child has run at all.
+
+    The child must still find the queue's items, also in an object that the parent received by pickle.
     """
     program = start(
         """
@@ -120,7 +121,7 @@ def test_forked_child_can_use_object_after_parent_drops_proxy(group: Group, star
 
 
 def test_proxy_in_queue_item_outlives_senders_proxy(group: Group, start: Programs) -> None:
-    """In a queue item, with the sender's own proxy gone by the time it is read."""
+    """The sender's own proxy is gone by the time the item is read."""
     program = start(
         """
         import gc, pickle
@@ -152,7 +153,7 @@ def test_proxy_in_queue_item_outlives_senders_proxy(group: Group, start: Program
 
 
 def test_configure_under_main_guard_reaches_children(group: Group, start: Programs) -> None:
-    """Also when a library has started the fork server before."""
+    """This holds even if a library has already started the fork server."""
     servers, secret = group.cluster.servers, str(group.cluster.secret_file)
     program = start(
         f"""
@@ -213,7 +214,7 @@ def test_process_pools_share_objects_passed_as_arguments(group: Group, start: Pr
 
 
 def test_shared_objects_survive_killed_or_interrupted_child(group: Group, start: Programs) -> None:
-    """multiprocessing's terminate(), and Ctrl-C that goes to the whole process group, parent and children."""
+    """The cases are multiprocessing's terminate(), and a Ctrl-C to the whole process group."""
     program = start(
         """
         import multiprocessing
@@ -307,7 +308,7 @@ def test_pickle_from_other_group_is_refused(group: Group, start: Programs) -> No
 
 
 def test_private_object_is_not_recreated_after_users_exit(group: Group, start: Programs) -> None:
-    """It is not made anew under its name: two processes would believe that they share what they do not."""
+    """Recreating it under its name would make two processes believe that they share an object when they do not."""
     maker = start(
         """
         import pickle
@@ -340,7 +341,7 @@ def test_private_object_is_not_recreated_after_users_exit(group: Group, start: P
 
 
 def test_subprocess_child_shares_objects_with_parent(group: Group, start: Programs) -> None:
-    """A child that is another program of the same environment, and one that outlives its parent."""
+    """The cases are a different program in the same environment, and a child that outlives its parent."""
     program = start("""
         import subprocess
         lock = threading.Lock(name="x")

@@ -16,7 +16,7 @@ ADVICE = "set DTHREADING_SERVERS"
 
 @pytest.fixture(params=["macOS", "Windows"])
 def system(request: pytest.FixtureRequest, start: Programs, tmp_path: Path) -> str:
-    """Programs of this test run there."""
+    """Make this test's programs imitate that system."""
     start.environment.update(
         PYTHONPATH=str(PLAYED), PLAYED_SYSTEM=request.param, HOME=str(tmp_path), DTHREADING_NAMING="auto"
     )
@@ -102,7 +102,7 @@ def test_client_keeps_lock_when_leader_dies(system: str, group: Group, start: Pr
 
 
 def test_lost_lease_interrupts_main_thread(system: str, group: Group, start: Programs) -> None:
-    """While that waits for the group."""
+    """The main thread is waiting for the group at the time."""
     program = start(
         """
         threading.configure(on_lost="interrupt", lease=2)
@@ -135,7 +135,7 @@ def test_unix_socket_address_is_refused_on_windows(system: str, start: Programs)
 
 @on_a_mac
 def test_lease_expires_across_macos_sleep(system: str, start: Programs) -> None:
-    """`time.monotonic` has stood still, and the group has not been heard since."""
+    """`time.monotonic` stopped during the sleep, and the group has not been heard from since."""
     program = start.run(
         [
             "-c",

@@ -9,7 +9,10 @@ from tests.system.programs import Group, Programs
 
 
 def test_fork_with_private_locks_needs_no_group(group: Group, start: Programs) -> None:
-    """A process of one thread has one at its fork, since CPython warns of others; then both sides share the locks."""
+    """A single-threaded process still has one thread at the fork, or CPython would warn.
+
+    Both sides then share the locks.
+    """
     program = start(
         """
         from dthreading._client.calls import runtime
@@ -37,7 +40,7 @@ def test_fork_with_private_locks_needs_no_group(group: Group, start: Programs) -
 
 
 def test_unpicklable_queue_stays_with_parent_after_fork(group: Group, start: Programs) -> None:
-    """The fork succeeds. What can be sent is shared with all that is in it."""
+    """The fork succeeds. Queues that can be sent are shared with all their items."""
     program = start(
         """
         def main():
@@ -65,7 +68,7 @@ def test_unpicklable_queue_stays_with_parent_after_fork(group: Group, start: Pro
 
 
 def test_fork_alone_leaves_queues_private(start: Programs) -> None:
-    """They still hand out the very objects, and the process has no session."""
+    """They still return the identical objects, and the process has no session."""
     program = start(
         """
         import multiprocessing
@@ -139,7 +142,7 @@ def test_parent_frees_queue_when_child_has_ended(start: Programs) -> None:
 
 
 def test_forked_child_can_reinitialize_lock(group: Group, start: Programs) -> None:
-    """What the standard library's forked children ask of their locks, whether anybody had used them or not."""
+    """The standard library's forked children do this to their locks, whether or not those were used."""
     program = start(
         """
         def main():
@@ -240,7 +243,7 @@ def test_daemon_keeps_the_items_of_private_queues(group: Group, start: Programs,
 
 
 def test_workers_of_a_daemon_share_one_copy_of_the_items(group: Group, start: Programs) -> None:
-    """The block that was open at the fork has ended with its process, so its item is back."""
+    """The block that was open at the fork ended with its process, so its item is requeued."""
     main = """
         def main():
             jobs, (reader, writer), (holding, hold) = queue.Queue(), os.pipe(), os.pipe()

@@ -14,7 +14,7 @@ from tests.system.released import revisions
 
 @pytest.fixture(scope="session")
 def unpacked(tmp_path_factory: pytest.TempPathFactory) -> Callable[[str], Path]:
-    """Gives the folder with the code of a revision."""
+    """A function that returns the folder with the code of a revision."""
 
     @functools.cache
     def folder(revision: str) -> Path:
@@ -40,11 +40,11 @@ def release_0_1(request: pytest.FixtureRequest, unpacked: Callable[[str], Path])
 
 @pytest.fixture(scope="session")
 def first_release(unpacked: Callable[[str], Path]) -> Path:
-    """For what only that one does."""
+    """The first release, for behaviour that only it has."""
     return unpacked(revisions.FIRST)
 
 
 @pytest.fixture(scope="session")
 def previous_release(unpacked: Callable[[str], Path]) -> Path:
-    """The latest, from which groups are upgraded."""
+    """The latest release, from which groups are upgraded."""
     return unpacked(revisions.PREVIOUS)

@@ -20,14 +20,14 @@ from collections.abc import Callable, Iterator
 from typing import Any
 
 Said = tuple[str, dict[str, Any]]
-"""The full name of a thing, and what is said of it."""
+"""A qualified name and its description."""
 
 SPECIAL = frozenset({"__class_getitem__", "__enter__", "__exit__", "__iter__", "__len__"})
-"""Names that programs use without writing them."""
+"""Special methods that programs use implicitly."""
 
 
 def module(place: str) -> Iterator[Said]:
-    """Its public names."""
+    """Describe a module's public names."""
     found = importlib.import_module(place)
     names = getattr(found, "__all__", None) or [name for name in vars(found) if not name.startswith("_")]
     for name in names:
@@ -35,7 +35,7 @@ def module(place: str) -> Iterator[Said]:
 
 
 def thing(name: str, value: Any) -> Iterator[Said]:
-    """A class with what its instances have, a function, or a value."""
+    """Describe a class with its members, a function, or a value."""
     if inspect.isclass(value):
         yield name, {"is": "class", "takes": signature(value), "place": place(value), "kind of": kinds(value)}
         for part in dir(value):
@@ -49,18 +49,18 @@ def thing(name: str, value: Any) -> Iterator[Said]:
 
 
 def place(value: type) -> str:
-    """Where pickles and warning filters look for the class."""
+    """Return where pickles and warning filters look for the class."""
     return f"{value.__module__}:{value.__qualname__}"
 
 
 def kinds(value: type) -> list[str]:
-    """What it is caught as, or taken for: all above it but our own inner classes."""
+    """Return the base classes that it can be caught or tested as, without our internal ones."""
     above = [place(each) for each in value.__mro__[1:]]
     return [each for each in above if not each.startswith("dthreading.") or each.startswith("dthreading.errors:")]
 
 
 def signature(value: Callable[..., Any]) -> list[list[str | None]] | None:
-    """Name, kind and default of each argument; None where C code does not say."""
+    """Return the name, kind and default of each parameter, or None if C code does not provide them."""
     try:
         parameters = inspect.signature(value).parameters.values()
     except (TypeError, ValueError):
@@ -71,7 +71,7 @@ def signature(value: Callable[..., Any]) -> list[list[str | None]] | None:
 
 
 class Looked(BaseException):
-    """A command has come to where it would look at its arguments."""
+    """Raised when a command is about to parse its arguments."""
 
 
 def look(parser: argparse.ArgumentParser, *_: object, **__: object) -> None:
@@ -79,7 +79,7 @@ def look(parser: argparse.ArgumentParser, *_: object, **__: object) -> None:
 
 
 def command(name: str, place: str) -> Iterator[Said]:
-    """What the command takes whose function stands at this place."""
+    """Describe the options of the command whose entry point is at `place`."""
     setattr(argparse.ArgumentParser, "parse_args", look)
     home, _, function = place.partition(":")
     try:
@@ -89,7 +89,7 @@ def command(name: str, place: str) -> Iterator[Said]:
 
 
 def options(name: str, parser: argparse.ArgumentParser) -> Iterator[Said]:
-    """Options by each of their names, arguments by their place, and so on for the commands of a command."""
+    """Describe options by each of their names, and arguments by position, recursing into subcommands."""
     yield name, {"is": "command"}
     places = 0
     for action in parser._actions:
@@ -105,7 +105,7 @@ def options(name: str, parser: argparse.ArgumentParser) -> Iterator[Said]:
 
 
 def main() -> None:
-    """All in one document."""
+    """Print everything as one JSON document."""
     end = sys.argv.index("--")
     modules, commands = sys.argv[1:end], [each.partition("=") for each in sys.argv[end + 1 :]]
     said = [found for place in modules for found in module(place)]

@@ -18,18 +18,18 @@ RELEASES: Final = {
     "second": "b587be1da6f7b48b2af0b4cf4491ba73b9af2ee9",
     "third": "d41bb0424ad5314c26f4877246e48e2f5f751ffd",
 }
-"""Oldest first. Whoever wrote a program, data or a pickle with one finds that it works in every later one."""
+"""The releases, oldest first. Programs, data and pickles from each must work in every later one."""
 
 FIRST: Final = RELEASES["first"]
 PREVIOUS: Final = list(RELEASES.values())[-1]
 
 
 class NoSuchRevisionError(Exception):
-    """Git does not have it here: a shallow clone, or no clone at all. It says so in its own words."""
+    """Git does not have the revision, because this is a shallow clone or not a clone. The message is git's own."""
 
 
 def unpack(revision: str, folder: Path) -> Path:
-    """All files of that revision, in `folder`, and its number where pip would note it: a replica compares the two."""
+    """Unpack a revision into `folder`, and record its version as pip would, since a replica compares the two."""
     try:
         command = ["git", "archive", "--format=zip", revision]
         archive = subprocess.run(command, cwd=ROOT, capture_output=True, check=True).stdout
@@ -47,24 +47,24 @@ def unpack(revision: str, folder: Path) -> Path:
 
 
 def environment(tree: Path) -> dict[str, str]:
-    """What makes an interpreter find both packages in `tree`, wherever it is started and whatever is installed."""
+    """Return the variables that make an interpreter load both packages from `tree`, whatever is installed."""
     return {"PYTHONPATH": str(tree), "PYTHONSAFEPATH": "1"}
 
 
 def command(tree: Path, name: str) -> list[str]:
-    """Starts that revision's `dthreading` or `dthreading-server`, in its environment."""
+    """Return the command that starts that revision's `dthreading` or `dthreading-server`, in its environment."""
     module, _, function = scripts(tree)[name].partition(":")
     return [sys.executable, "-c", f"import sys; from {module} import {function}; sys.exit({function}())"]
 
 
 def scripts(tree: Path) -> dict[str, str]:
-    """The commands that it installs, and the function that each calls."""
+    """Return the commands that it installs, with the entry point of each."""
     found: dict[str, str] = _project(tree)["scripts"]
     return found
 
 
 def version(tree: Path) -> tuple[int, ...]:
-    """Its number, as pip compares it."""
+    """Return its version, in a form that compares as pip's does."""
     return tuple(int(part) for part in _project(tree)["version"].split("."))
 
 

@@ -32,7 +32,7 @@ PROGRAM = """
 
 
 def test_asyncio_works_on_old_replicas_and_cancel_breaks_barrier(release_0_1: Path, tmp_path: Path) -> None:
-    """As docs/guarantees.md says of a group below machine version 3."""
+    """This is what docs/guarantees.md says of a group below machine version 3."""
     with group(release_0_1, memory=True) as cluster:
         environment = cluster.client_environment() | revisions.environment(revisions.ROOT)
         with Programs(environment, tmp_path) as start:

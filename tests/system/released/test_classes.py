@@ -60,7 +60,7 @@ def asked(program: Program, expression: str) -> str:
 
 
 def opened(cluster: Cluster, tree: Path, programs: Programs) -> Program:
-    """The first program, on a group that knows its classes."""
+    """Start the first program, on a group in which its classes are installed."""
     program = programs(SHOP, script="shop")
     for name in (f"{programs.folder / 'shop.py'}:Shop", "dthreading.objects.ready:Counter"):
         typed(cluster, tree, "objects", "add", name)
@@ -71,7 +71,7 @@ def opened(cluster: Cluster, tree: Path, programs: Programs) -> Program:
 def test_user_objects_and_waiters_survive_upgrade(
     size: int, previous_release: Path, start: Callable[[Cluster, Path], Programs], tmp_path: Path
 ) -> None:
-    """From a snapshot and the log behind it, which ends elsewhere on each replica."""
+    """They are loaded from a snapshot and the later log, which ends at a different slot on each replica."""
     with group(previous_release, size) as cluster:
         programs = start(cluster, previous_release)
         old, waiter = opened(cluster, previous_release, programs), programs(SHOP, script="shop")
@@ -137,7 +137,7 @@ JOBS = """
 def test_job_managers_and_their_subclasses_survive_upgrade(
     previous_release: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
-    """Until the replicas are upgraded, what is new says so."""
+    """Until the replicas are upgraded, new features raise an error that says so."""
     with group(previous_release, 1) as cluster:
         programs = start(cluster, previous_release)
         old, new = programs(JOBS, script="jobs"), start(cluster, ROOT)(JOBS, script="jobs")

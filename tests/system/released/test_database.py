@@ -16,7 +16,7 @@ from tests.system.released import revisions
 @pytest.mark.deep
 @pytest.mark.skipif(programs() is None, reason="PostgreSQL is not installed")
 def test_releases_take_turns_leading_one_group(previous_release: Path, tmp_path: Path) -> None:
-    """The previous one founds it. Each leads, saves a snapshot, and starts from the other's."""
+    """The previous release creates the group. Each version leads, saves a snapshot, and starts from the other's."""
     with Postgres() as postgres, Servers(postgres.url, 3, options=("--election-ms", "3000")) as group:
         group.stop()
         postgres.primary.ask("DROP SCHEMA public CASCADE; CREATE SCHEMA public")

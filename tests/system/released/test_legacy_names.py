@@ -50,7 +50,7 @@ def run_released(layout: Layout, first_release: Path, script: str) -> Program:
 
 
 def test_project_finds_objects_named_by_old_scripts(machine: Layout, first_release: Path) -> None:
-    """By name and by old pickles, which mean one object; and so does an old program that goes on beside today's."""
+    """Names and old pickles resolve to the same object, which an old program running alongside also uses."""
     machine.write({
         "shop/serve.py": """
             import pickle
@@ -71,7 +71,7 @@ def test_project_finds_objects_named_by_old_scripts(machine: Layout, first_relea
     })  # fmt: skip
     machine.run("serve.py", within="shop").ends(says=("found",))
     run_released(machine, first_release, "fill.py").ends(says=("left",))
-    end_embedded(machine.home)  # what was moved stays so, whichever version the next replica is
+    end_embedded(machine.home)  # the migration is permanent, whichever version the next replica is
     run_released(machine, first_release, "fill.py").ends(says=("left",))
     end_embedded(machine.home)
     machine.write(
@@ -101,8 +101,9 @@ def test_same_name_in_two_old_scripts_keeps_both_objects(machine: Layout) -> Non
 
 
 def test_old_pickle_of_idle_object_resolves_to_project(machine: Layout, first_release: Path) -> None:
-    """Nothing of such an object was kept, and yet a program that has its pickle and one that has its name share it. So
-    do copies of that pickle, whichever version makes and reads them.
+    """Nothing of such an object was stored, yet a program with its pickle and one with its name share it.
+
+    So do copies of that pickle, whichever version writes and reads them.
     """
     machine.write({
         "shop/rest.py": REST,
@@ -171,7 +172,7 @@ def test_other_project_does_not_see_legacy_objects(machine: Layout) -> None:
 
 
 def test_explicit_path_namespace_stays_separate(machine: Layout) -> None:
-    """Today's programs too may have the path of a script for their namespace, before and after a restart."""
+    """Current programs may also use a script's path as their namespace, before and after a restart."""
     machine.write({
         "shop/apart.py": """
             threading.configure(namespace=__file__)

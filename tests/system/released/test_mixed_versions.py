@@ -25,7 +25,7 @@ from tests.system.released import revisions
 from tests.system.released.revisions import ROOT
 
 PATIENCE_S = "120"
-"""A lease that no busy machine outlives."""
+"""A lease that is long enough for any busy machine."""
 
 COMMON = """
     from fractions import Fraction
@@ -120,7 +120,7 @@ VISITOR = f"""{COMMON}
 """
 
 WAITING = {"later": 1, "barrier": 1, "condition": 1, "full": 1, "undone": 1}
-"""How many the holder leaves waiting in which objects."""
+"""The number of waiters that the holder leaves in each object."""
 
 
 @pytest.fixture
@@ -141,14 +141,14 @@ def start(tmp_path: Path) -> Iterator[Callable[[Cluster, Path], Programs]]:
 
 
 def group(tree: Path, size: int = 1, *, memory: bool = False) -> Cluster:
-    """Replicas that run on the code of a tree; not started."""
+    """Return a cluster, not yet started, that runs the code of a tree."""
     cluster = Cluster(size, memory=memory)
     cluster.terms.environment |= revisions.environment(tree)
     return cluster
 
 
 def typed(cluster: Cluster, tree: Path, *words: str) -> str:
-    """What that version's `dthreading` prints, asked of those that run."""
+    """Run that version's `dthreading` against the running replicas, and return its output."""
     servers = ",".join(node.address for node in cluster.nodes if node.running)
     environment = cluster.client_environment(DTHREADING_SERVERS=servers, **revisions.environment(tree))
     command = [*revisions.command(tree, "dthreading"), *words]
@@ -158,14 +158,14 @@ def typed(cluster: Cluster, tree: Path, *words: str) -> str:
 
 
 def objects(cluster: Cluster) -> dict[str, dict[str, Any]]:
-    """What is in each object, who holds it and who waits for it."""
+    """Return each object's contents, holders and waiters, by name."""
     return {each["name"]: each for each in cluster.leader().ask("locks")}
 
 
 def has_all(now: Any, before: Any) -> bool:
-    """Whether whoever read one of these answers finds all of it in the other, which may say more."""
+    """Return whether `now` contains everything in `before`. It may contain more."""
     if isinstance(before, dict) and isinstance(now, dict):
-        # For how long something is so may be another second by now.
+        # Durations may have changed by now.
         told = before.keys() - {"for_s", "or_longer"}
         return all(key in now and has_all(now[key], before[key]) for key in told)
     if isinstance(before, list | tuple) and isinstance(now, list | tuple):
@@ -174,7 +174,7 @@ def has_all(now: Any, before: Any) -> bool:
 
 
 def left_there(cluster: Cluster, programs: Programs) -> tuple[Program, int]:
-    """The holder, once all is as it leaves it, and its lock's fence."""
+    """Start the holder and wait until its state is set up. Return it and its lock's fence."""
     holder = programs(HOLDER, script="holder")
     fence = int(holder.hears().removeprefix("holds "))
     cluster.until(lambda: {name: row["waiting"] for name, row in objects(cluster).items() if row["waiting"]} == WAITING)
@@ -182,12 +182,14 @@ def left_there(cluster: Cluster, programs: Programs) -> tuple[Program, int]:
 
 
 def taken_up(holder: Program, fence: int, programs: Programs) -> None:
-    """Another program finds it all, and both come to their end."""
+    """Check that another program finds the holder's state, and that both finish."""
     visitor = programs(VISITOR, script="visitor")
     visitor.hears("found")
     holder.tell("finish")
     holder.ends(says=("released",), complains=None)
-    assert all("no replica has answered" in line for line in holder.complaints().splitlines()), "a start may take long"
+    assert all("no replica has answered" in line for line in holder.complaints().splitlines()), (
+        "only the warnings of a slow start are allowed"
+    )
     assert int(visitor.hears().removeprefix("holds ")) > fence
     visitor.ends()
 
@@ -196,7 +198,7 @@ def taken_up(holder: Program, fence: int, programs: Programs) -> None:
 def test_old_and_new_clients_share_objects(
     replicas: str, released: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
-    """On replicas of either. What the commands show of a group has the same form, whichever side is the older."""
+    """This runs on replicas of either version. Command output has the same form, whichever side is older."""
     tree, other = (released, ROOT) if replicas == "released" else (ROOT, released)
     with group(tree, memory=True) as cluster:
         holder, fence = left_there(cluster, start(cluster, other))
@@ -219,7 +221,7 @@ BUSY = """
 
 
 def test_old_replicas_decline_kept_locks(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
-    """It goes on as ever, and says nothing of that."""
+    """The client works as before, without a warning."""
     with group(released, memory=True) as cluster:
         program = start(cluster, ROOT)(BUSY, DTHREADING_KEEP_LOCKS=None)
         program.hears("busy")
@@ -245,12 +247,13 @@ except ImportError:
 snapshots.ENTRIES = 40
 sys.exit(main())
 """
-"""The released server, which writes a snapshot while the holder fills the objects, and not only after 50 000 calls."""
+"""The released server, made to write a snapshot while the holder fills the objects instead of after 50 000 calls."""
 
 
 def test_old_data_directory_is_fully_loaded(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
-    """From a snapshot and the log behind it. The group is one replica, so nothing can come from anywhere else. Those
-    who held and waited are still there and go on.
+    """It is loaded from a snapshot and the later log.
+
+    The group has one replica, so there is no other source. The holders and waiters are still there, and continue.
     """
     cluster = group(released)
     (replica,) = cluster.nodes
@@ -269,7 +272,7 @@ def test_old_data_directory_is_fully_loaded(released: Path, start: Callable[[Clu
 
 
 def test_rolling_upgrade_keeps_objects_and_members(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
-    """While programs use it. Its members had changed before, and they are the same after a restart of all."""
+    """Programs use the group meanwhile. Its members had changed before, and are the same after a full restart."""
     with group(released, 3) as cluster:
         learner = cluster.add_learner().listen()
         typed(cluster, released, "members", "replace", cluster.nodes[0].address, learner.address)
@@ -294,7 +297,7 @@ def test_rolling_upgrade_keeps_objects_and_members(released: Path, start: Callab
 
 
 def upgraded(cluster: Cluster, node: Node) -> None:
-    """That replica goes on with today's code."""
+    """Restart that replica with the current code."""
     assert node.stop() == 0
     cluster.terms.environment |= revisions.environment(ROOT)
     node.start()
@@ -302,7 +305,7 @@ def upgraded(cluster: Cluster, node: Node) -> None:
 
 @pytest.mark.deep
 def test_rolling_upgrade_under_mixed_client_load_fails_no_call(released: Path, tmp_path: Path) -> None:
-    """No call of theirs fails, nobody holds what another one has, and one history explains all that they were told."""
+    """No call fails, no two clients hold the same thing, and the combined history is linearizable."""
     with group(released, 3) as cluster:
         versions = [revisions.environment(tree) for tree in (released, ROOT)]
         busy = Busy(cluster, tmp_path, count=4, environments=versions)
@@ -319,7 +322,7 @@ def test_rolling_upgrade_under_mixed_client_load_fails_no_call(released: Path, t
 def test_operator_queries_and_forced_release_in_mixed_group(
     first_release: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
-    """A released program is not asked what it does not know, and loses a lock on released replicas as on today's."""
+    """A released program gets no request that it does not know, and loses a lock on old replicas as on current ones."""
     with group(first_release, 3) as cluster:
         first, second, _ = cluster.nodes
         upgraded(cluster, first)
@@ -350,7 +353,7 @@ def test_operator_queries_and_forced_release_in_mixed_group(
 
 
 def addresses(cluster: Cluster, tree: Path) -> dict[int, str]:
-    """The members by their ids, as that version lists them."""
+    """Return the members' addresses by id, as that version lists them."""
     cluster.leader()
     answer = json.loads(typed(cluster, tree, "members", "list", "--json"))
     return {member["replica"]: member["address"] for member in answer["members"]}
@@ -364,7 +367,7 @@ EMBEDDED = """
 
 
 def test_embedded_group_upgrades_automatically(released: Path, tmp_path: Path) -> None:
-    """Today's programs find the group that a released one has started for this user, and later start it on its data."""
+    """Current programs find the group that a released program started, and later restart it on its data."""
     with temporary_home() as home:
 
         def run(tree: Path, item: str, says: str) -> None:
@@ -383,7 +386,7 @@ PAGES = ("README.md", "docs/errors.md", "docs/guarantees.md", "docs/reference.md
 
 
 def test_examples_from_released_docs_run(released: Path, tmp_path: Path) -> None:
-    """Whoever copied them has programs like these."""
+    """Users who copied these examples have programs like them."""
     with group(ROOT, memory=True) as cluster:
         for page in PAGES:
             script = tmp_path / f"{Path(page).stem}_page.py"

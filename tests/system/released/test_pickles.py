@@ -99,10 +99,10 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.mark.parametrize("writes", ["released", "today"])
 def test_pickles_are_readable_across_versions(writes: str, released: Path, cluster: Cluster, tmp_path: Path) -> None:
-    """A pickled lock is the same lock in the other process, be it named or private, and so on."""
+    """A pickled lock, named or private, is the same lock in the other process, and likewise for the other types."""
     writer, reader = (released, ROOT) if writes == "released" else (ROOT, released)
     errors = re.findall(r'^    "(\w+)",$', (released / "dthreading" / "errors.py").read_text(), re.MULTILINE)
-    settings = {"DTHREADING_NAMESPACE": writes, "DTHREADING_NAMING": "auto"}  # private objects are meant
+    settings = {"DTHREADING_NAMESPACE": writes, "DTHREADING_NAMING": "auto"}  # so that unnamed objects are private
     settings["BOTH_KNOW"] = " ".join(errors)
     with Programs(cluster.client_environment(**settings), tmp_path) as programs:
         first = programs(WRITER, script="writer", **revisions.environment(writer))

@@ -37,14 +37,14 @@ IMPORTED = (
     "dthreading.wire.values",
     "replicas.cli",
 )
-"""The modules that the released pages name, and with them any program may."""
+"""The modules that the released documentation names, and that any program may therefore import."""
 
 Surface = dict[str, dict[str, Any]]
 
 
 @functools.cache
 def surface(tree: Path) -> Surface:
-    """What the code in `tree` says of itself; see public_api.py."""
+    """Return the public API of the code in `tree`; see public_api.py."""
     commands = [f"{name}={place}" for name, place in revisions.scripts(tree).items()]
     places = {module: tree / module.replace(".", "/") for module in IMPORTED}
     modules = [module for module, place in places.items() if place.is_dir() or place.with_suffix(".py").exists()]
@@ -66,27 +66,27 @@ def before(released: Path) -> Surface:
 
 
 def test_released_names_and_options_are_still_compatible(before: Surface, today: Surface) -> None:
-    """Whatever a program calls, catches or reads, and whatever is typed or stands in a unit file."""
+    """This covers whatever a program calls, catches or reads, and the options that are typed or in a unit file."""
     assert {"dthreading.Lock.acquire", "dthreading-server --data-dir", "dthreading members replace"} <= set(before)
     assert not list(missed(before, today))
 
 
 def test_extended_api_has_new_version_number(previous_release: Path, today: Surface) -> None:
-    """Else `pip install --upgrade` does nothing, and nobody can ask for the version that has what he needs."""
+    """Otherwise `pip install --upgrade` does nothing, and users cannot require the version with the new API."""
     then, now = revisions.version(previous_release), revisions.version(ROOT)
     assert now >= then
-    grown = list(missed(today, surface(previous_release)))  # what somebody would miss who went back
+    grown = list(missed(today, surface(previous_release)))  # what a downgrade would remove
     assert now[:2] > then[:2] or not grown, "raise the minor version"
 
 
 def test_api_additions_are_detected(first_release: Path, today: Surface) -> None:
-    """The two releases that call themselves 0.1.0 would not have passed."""
+    """The two releases numbered 0.1.0 would have failed the previous test."""
     grown = set(missed(today, surface(first_release)))
     assert {"dthreading backup is gone", "dthreading-server --domain is gone", "dthreading.NotAllowed is gone"} <= grown
 
 
 def test_classes_are_importable_at_released_paths(before: Surface) -> None:
-    """Its module may have moved; the name that was written down has not."""
+    """A class's module may have moved, but stored references still use the old name."""
     places = {said["place"]: name for name, said in before.items() if "place" in said}
     ask = "import sys, pydoc; [print(pydoc.locate(sys.argv[i]) is pydoc.locate(sys.argv[i + 1]))"
     ask += " for i in range(1, len(sys.argv), 2)]"
@@ -104,7 +104,7 @@ def test_classes_are_importable_at_released_paths(before: Surface) -> None:
 def test_released_settings_keep_arguments_variables_and_keys(
     released: Path, heading: str, columns: tuple[int, ...]
 ) -> None:
-    """The reference says what the code does, so the two pages are compared."""
+    """The reference is tested against the code, so comparing the two versions of the page is enough."""
 
     def settings(folder: Path) -> set[tuple[str, ...]]:
         return {tuple(row[column] for column in columns) for row in rows("reference.md", heading, folder)}
@@ -117,7 +117,7 @@ def test_released_settings_keep_arguments_variables_and_keys(
 
 
 def missed(before: Surface, now: Surface) -> Iterator[str]:
-    """What somebody would miss."""
+    """Yield the incompatibilities between two APIs."""
     for name, said in before.items():
         if name not in now:
             yield f"{name} is gone"
@@ -130,7 +130,7 @@ def missed(before: Surface, now: Surface) -> Iterator[str]:
 
 
 def differences(name: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator[str]:
-    """What no longer holds of one name."""
+    """Yield the incompatible changes of one name."""
     if old["is"] != new["is"]:
         yield f"was a {old['is']} and is a {new['is']}"
         return
@@ -153,7 +153,7 @@ def differences(name: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator
 
 
 def arguments(old: list[list[str | None]], new: list[list[str | None]]) -> Iterator[str]:
-    """Which calls were possible and are not."""
+    """Yield the ways of calling that no longer work."""
     by_name = {name: (kind, default) for name, kind, default in new}
     kinds = {kind for _, kind, _ in new}
     for place, (name, kind, default) in enumerate(old):
@@ -213,7 +213,7 @@ def test_api_comparison_reports_only_breaking_changes(
 
 
 def test_relaxed_limit_is_compatible_and_tightened_limit_is_not() -> None:
-    """A limit may rise, or fall where it is a least one."""
+    """A maximum may rise, and a minimum may fall."""
     five, six = {"is": "value", "value": 5}, {"is": "value", "value": 6}
     assert not list(missed({"A_MAX": five, "B_MIN": six}, {"A_MAX": six, "B_MIN": five}))
     assert len(list(missed({"A_MAX": six, "B_MIN": five, "C": five}, {"A_MAX": five, "B_MIN": six}))) == 3

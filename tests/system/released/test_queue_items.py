@@ -44,8 +44,9 @@ RELEASED = f"""{COMMON}
 
 
 def test_new_queue_items_are_ordered_and_read_by_old_version(first_release: Path, tmp_path: Path) -> None:
-    """They are sent nothing that they do not know. What a released program has put is first among its like: it ordered
-    by numbers and texts alone.
+    """Old replicas are sent nothing that they do not know.
+
+    An item put by a released program comes first among equals, since that version ordered only by numbers and strings.
     """
     (tmp_path / "signals.py").write_text(
         "STOP = object()\n"

@@ -11,22 +11,23 @@ from concoord import clientproxy, connection
 from concoord.rendezvous import Call
 
 UNANSWERED_MAX: Final = 1000
-"""Of one proxy. The next call waits for an answer, so a fast loop cannot use up the call slots of its session."""
+"""The limit per proxy. The next call waits for an answer, so a fast loop cannot use up the session's call slots."""
 
 _unanswered: set[Future[Any]] = set()
 atexit.register(lambda: wait(_unanswered.copy()))
 
 
 class ClientProxy(clientproxy.ClientProxy):
-    """Calls happen in their order, and before the program ends."""
+    """A proxy whose calls run in order, and complete before the program exits."""
 
     def __init__(self, bootstrap: str, timeout: float = 60, debug: bool = False, token: str | None = None) -> None:
         super().__init__(bootstrap, timeout, debug, token)
         self._room = threading.Semaphore(UNANSWERED_MAX)
 
     def invoke_command_async(self, name: str, /, *arguments: Any, **named: Any) -> Future[Any]:
-        """Begins a call of the object's method of that name."""
-        call = copy.deepcopy(clientproxy.call_of(name, arguments, named))  # the caller goes on, and may change them
+        """Starts a call of the object's method with that name."""
+        # The caller may modify the arguments after this returns.
+        call = copy.deepcopy(clientproxy.call_of(name, arguments, named))
         self._room.acquire()
         future = self._submit(call)
         _unanswered.add(future)

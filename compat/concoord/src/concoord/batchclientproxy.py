@@ -12,7 +12,7 @@ from dthreading import OutcomeUnknown
 
 
 class ClientProxy(asyncclientproxy.ClientProxy):
-    """Each call has a result or an error of its own, as if it had been alone."""
+    """A proxy in which each call has its own result or error, as if it had been sent alone."""
 
     def __init__(self, bootstrap: str, timeout: float = 60, debug: bool = False, token: str | None = None) -> None:
         super().__init__(bootstrap, timeout, debug, token)
@@ -20,7 +20,7 @@ class ClientProxy(asyncclientproxy.ClientProxy):
         threading.Thread(target=self._send_all, name="concoord", daemon=True).start()
 
     def finalize_batch(self) -> None:
-        """Nothing is held back, so there is nothing to do."""
+        """Does nothing, since no call is held back."""
 
     def _submit(self, call: Call) -> Future[Any]:
         future = Future[Any]()
@@ -41,7 +41,7 @@ class ClientProxy(asyncclientproxy.ClientProxy):
             if len(batch) == 1 or isinstance(error, OutcomeUnknown | exception.ConnectionError):
                 for _, future in batch:
                     future.set_exception(error)
-            else:  # none of them has happened
+            else:  # none of them took effect
                 self._send(batch[: len(batch) // 2])
                 self._send(batch[len(batch) // 2 :])
         else:

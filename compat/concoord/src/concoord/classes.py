@@ -8,7 +8,7 @@ from functools import cache
 from typing import Any, Final
 
 COMMAND: Final = "_concoord_command"
-"""The parameter that the replica fills, and the proxy does not have."""
+"""The parameter that the replica supplies, and that the proxy omits."""
 
 _SPECIAL: Final = frozenset(
     {
@@ -26,7 +26,7 @@ _SPECIAL: Final = frozenset(
 
 
 def load(dotted: str) -> type:
-    """The class `module.Class`. Raises ValueError, which says why there is none."""
+    """Imports the class `module.Class`. Raises ValueError with the reason if that fails."""
     module, _, name = dotted.rpartition(".")
     if not module:
         raise ValueError(f"{dotted!r} names no class: write module.Class, as in concoord.object.counter.Counter")
@@ -47,7 +47,7 @@ def load(dotted: str) -> type:
 
 @cache
 def methods_of(cls: type) -> dict[str, Callable[..., Any]]:
-    """All that a client may call, in the order of the text."""
+    """Returns the methods that a client may call, in source order."""
     members = {name: value for base in reversed(cls.__mro__) for name, value in vars(base).items()}
     return {
         name: value

@@ -26,7 +26,7 @@ SERVERS_VARIABLE: Final = "DTHREADING_SERVERS"
 
 
 class Direct:
-    """To the group of this process."""
+    """The connection to this process's own group."""
 
     def __init__(self) -> None:
         self._hosted = named("concoord", Hosted)
@@ -36,7 +36,7 @@ class Direct:
         return getattr(self._hosted, method)(*arguments)
 
     def submit(self, method: str, *arguments: Any) -> Future[Any]:
-        """The same without waiting. Calls happen in the order in which they were submitted."""
+        """Like `call`, but without waiting. Calls run in the order in which they were submitted."""
         return asyncio.run_coroutine_threadsafe(awaited(getattr(self._hosted, method))(*arguments), self._loop)
 
     @functools.cached_property
@@ -47,7 +47,7 @@ class Direct:
 
 
 class Relay:
-    """The same, to another group."""
+    """The connection to another group, through a child process."""
 
     def __init__(self, servers: str) -> None:
         self._process = subprocess.Popen(
@@ -61,7 +61,7 @@ class Relay:
         self._numbers = itertools.count()
         self._unanswered: dict[int, Future[Any]] = {}
         threading.Thread(target=self._read, name="concoord", daemon=True).start()
-        if hasattr(os, "register_at_fork"):  # or a child would keep the locks of a parent that has died
+        if hasattr(os, "register_at_fork"):  # otherwise a child would keep a dead parent's locks
             os.register_at_fork(after_in_child=self._requests.raw.close)
 
     def call(self, method: str, *arguments: Any) -> Any:
@@ -78,7 +78,7 @@ class Relay:
 
     def _read(self) -> None:
         assert self._process.stdout is not None
-        # With a file of its own: the interpreter aborts at exit when a daemon thread reads from one that it closes.
+        # Use a separate file: the interpreter aborts at exit if a daemon thread reads from one that it closes.
         with os.fdopen(os.dup(self._process.stdout.fileno()), "rb") as answers, contextlib.suppress(EOFError):
             while True:
                 number, answer = pickle.load(answers)  # noqa: S301 - from our own child
@@ -93,7 +93,7 @@ class Relay:
 
 
 def _relay() -> None:
-    """The child of a `Relay`."""
+    """Runs the child process of a `Relay`."""
     group = Direct()
 
     def answer(number: int, done: Future[Any]) -> None:
@@ -115,7 +115,7 @@ def _relay() -> None:
 
 _groups: dict[str, Direct | Relay] = {}
 _connecting = threading.Lock()
-if hasattr(os, "register_at_fork"):  # threads stay with the parent
+if hasattr(os, "register_at_fork"):  # a forked child does not inherit the threads
     os.register_at_fork(after_in_child=_groups.clear)
     os.register_at_fork(
         before=_connecting.acquire, after_in_parent=_connecting.release, after_in_child=_connecting.release
@@ -123,7 +123,7 @@ if hasattr(os, "register_at_fork"):  # threads stay with the parent
 
 
 def group(servers: str) -> Direct | Relay:
-    """The way to those replicas."""
+    """Returns the connection to those replicas."""
     with _connecting:
         if servers not in _groups:
             _groups[servers] = Direct() if _is_ours(servers) else Relay(servers)
@@ -131,7 +131,7 @@ def group(servers: str) -> Direct | Relay:
 
 
 def _is_ours(servers: str) -> bool:
-    """Makes them the group of this process, unless it has another one."""
+    """Makes these servers the process's own group, unless it already has another."""
     if os.environ.get(SERVERS_VARIABLE, servers) != servers:
         return False
     try:

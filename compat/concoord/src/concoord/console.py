@@ -17,15 +17,15 @@ NO_ANSWER: Final = 1
 def _get_ready(address: str, dotted: str) -> None:
     add = ["objects", "add", "concoord.hosted:Hosted", "--servers", address]
     command = [sys.executable, "-P", "-m", "dthreading.commands", *add]
-    while (status := subprocess.call(command, stdout=subprocess.DEVNULL)) == NO_ANSWER:  # no majority runs yet
+    while (status := subprocess.call(command, stdout=subprocess.DEVNULL)) == NO_ANSWER:  # no majority is running yet
         time.sleep(AGAIN_S)
     if status == 0:
         print(f"concoord replica ready: {dotted} at {address}", flush=True)
 
 
 def main(address: str, dotted: str, lognode: str) -> None:
-    """Until the replica has ended."""
-    for number in (signal.SIGINT, signal.SIGTERM):  # its last lines come after those
+    """Forwards the log until the replica exits."""
+    for number in (signal.SIGINT, signal.SIGTERM):  # its last lines come after these signals
         signal.signal(number, signal.SIG_IGN)
     logger = NetworkLogger(address, lognode) if lognode else None
     for raw in sys.stdin.buffer:

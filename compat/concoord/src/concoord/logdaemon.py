@@ -11,7 +11,7 @@ from typing import Final
 from concoord.utils import own_address
 
 LINE_BYTES_MAX: Final = 64 * 1024
-"""Anybody may connect. A longer line ends his connection."""
+"""Anyone may connect, so a longer line closes the connection."""
 
 
 async def _print_lines(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:

@@ -13,7 +13,7 @@ from dthreading import DThreadingError
 
 
 def parser() -> argparse.ArgumentParser:
-    """The commands with their options."""
+    """Returns the parser for the commands and their options."""
     whole = argparse.ArgumentParser(prog="concoord", epilog="The manual: `dthreading docs migrating`.")
     commands = whole.add_subparsers(required=True, metavar="COMMAND")
 
@@ -73,11 +73,11 @@ def _write_proxy(chosen: argparse.Namespace) -> None:
 
 
 def _check_safety(module: str, *, verbose: bool) -> None:
-    """Before it is imported, which would run it."""
+    """Checks a module before it is imported, since importing runs it."""
     try:
         spec = importlib.util.find_spec(module)
     except (ImportError, ValueError):
-        return  # `load` says why
+        return  # `load` reports the error
     if spec is not None and spec.origin is not None:
         flaws = [
             f"\n{spec.origin}:{line}: {how}"

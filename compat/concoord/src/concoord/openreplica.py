@@ -27,7 +27,7 @@ Table = dict[str, Any]
 
 
 def parser() -> argparse.ArgumentParser:
-    """The commands with their options."""
+    """Returns the parser for the commands and their options."""
     whole = argparse.ArgumentParser(prog="openreplica", epilog="The manual: `dthreading docs ssh`.")
     commands = whole.add_subparsers(required=True, metavar="COMMAND")
     for name, run, word, about in (
@@ -114,7 +114,7 @@ def _add_credentials(chosen: argparse.Namespace, config: Table) -> None:
 
 
 def _start(chosen: argparse.Namespace, config: Table) -> int:
-    """Adds a host to the file of its group; a host is called by its node and its port."""
+    """Adds a host, named after its node and port, to the file of its group."""
     token = proxygenerator.token_of(classes.load(chosen.objectname))
     if chosen.logger:
         raise ValueError("-l is not offered: `dthreading up FILE logs` shows the log, `openreplica config` the FILE")
@@ -173,7 +173,7 @@ def _known(node: str, config: Table) -> str:
 
 
 def _nodes(config: Table) -> dict[str, dict[str, str]]:
-    """Each with its credentials of AWS."""
+    """Returns the nodes, each with its AWS credentials."""
     return dict(config.get("nodes", {}))
 
 
@@ -218,7 +218,7 @@ def _read(path: Path) -> Table:
 
 
 def _write(path: Path, table: Table) -> None:
-    """Where only this user reads it."""
+    """Writes a file that only this user can read."""
     text = "".join(f"{_toml(key)} = {_toml(value)}\n" for key, value in table.items()).encode()
     path.parent.mkdir(0o700, parents=True, exist_ok=True)
     path.touch(0o600)

@@ -34,14 +34,14 @@ class {name}:
 
 
 def path_of(cls: type) -> Path:
-    """Where its proxy goes: beside it, or into the current folder if it belongs to an installed package."""
+    """Returns the path of a class's proxy: next to the class, or in the current folder for an installed package."""
     file = Path(inspect.getfile(cls))
     is_installed = cls.__module__.startswith("concoord.") or any(part.endswith("-packages") for part in file.parts)
     return (Path.cwd() if is_installed else file.parent) / f"{cls.__module__.rpartition('.')[2]}proxy.py"
 
 
 def token_of(cls: type) -> str | None:
-    """That of its proxy, if one was written."""
+    """Returns the token in the class's proxy, if one was generated."""
     path = path_of(cls)
     for statement in ast.parse(path.read_bytes(), path).body if path.exists() else ():
         match statement:
@@ -51,7 +51,7 @@ def token_of(cls: type) -> str | None:
 
 
 def proxy_of(cls: type, kind: int = 0, token: str | None = None) -> str:
-    """A module that needs neither the class nor what that imports."""
+    """Returns the source of a proxy module, which needs neither the class nor its imports."""
     methods = {"__concoordinit__": vars(_Plain)["__init__"], **methods_of(cls)}
     if inspect.isfunction(init := inspect.getattr_static(cls, "__init__")):
         methods["__concoordinit__"] = init
@@ -77,7 +77,7 @@ class _Plain:
 
 
 def _method(name: str, method: Callable[..., Any], types: set[str], *, is_batched: bool) -> str:
-    """Its text. `types` gets the imports that its annotations need."""
+    """Returns the source of a proxy method, and adds the imports for its annotations to `types`."""
     signature = inspect.signature(method)
     me, *parameters = [one for one in signature.parameters.values() if one.name != COMMAND]
     annotations = dict(_annotations(method, types))
@@ -93,7 +93,7 @@ def _method(name: str, method: Callable[..., Any], types: set[str], *, is_batche
     ]
     result = "None" if name == "__concoordinit__" else annotations.get("return", "typing.Any")
     call = f"self.proxy.invoke_command({', '.join(passed)})"
-    if is_batched and not name.startswith("__"):  # `str()` and `len()` want no future
+    if is_batched and not name.startswith("__"):  # `str()` and `len()` cannot take a future
         result, body = f"Future[{result}]", f"return {call.replace('(', '_async(', 1)}"
     elif result == "None":
         body = call
@@ -105,14 +105,14 @@ def _method(name: str, method: Callable[..., Any], types: set[str], *, is_batche
 
 
 class _Text(str):
-    """Stands in a signature without quotes."""
+    """Text that appears in a signature without quotes."""
 
     __slots__ = ()
     __repr__ = str.__str__
 
 
 def _default(parameter: inspect.Parameter) -> Any:
-    """Itself where it can be written down. Else `...`, for which the class takes its own."""
+    """Returns the default if it can be written as a literal, or else `...`, which selects the class's own."""
     try:
         is_literal = (
             parameter.default is parameter.empty or ast.literal_eval(repr(parameter.default)) == parameter.default
@@ -123,7 +123,7 @@ def _default(parameter: inspect.Parameter) -> Any:
 
 
 def _annotations(method: Callable[..., Any], types: set[str]) -> Iterator[tuple[str, str]]:
-    """As its text has them, by parameter."""
+    """Yields each parameter's annotation as it is written in the source."""
     module = sys.modules[method.__module__]
     tree = ast.parse(inspect.getsource(module))
     code = inspect.unwrap(method).__code__
@@ -144,7 +144,7 @@ def _first_line(node: ast.FunctionDef) -> int:
 
 
 def _import_of(name: str, tree: ast.Module, module: str) -> str:
-    """The statement that gives a name the meaning which it has in that module."""
+    """Returns the import statement that gives a name the meaning it has in that module."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Import | ast.ImportFrom):
             for alias in node.names:
@@ -166,7 +166,7 @@ def _docstring(thing: Any, end: str) -> str:
 
 
 def cut_short(source: bytes) -> Iterator[int]:
-    """The lines of calls that may have to wait, and are followed by something that would not run then."""
+    """Yields the lines of calls that may block and are followed by code that would then not run."""
     for node in ast.walk(ast.parse(source)):
         for block in (getattr(node, field, None) for field in ("body", "orelse")):
             for statement in (

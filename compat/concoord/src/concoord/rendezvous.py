@@ -14,24 +14,24 @@ from concoord.classes import COMMAND, methods_of
 from concoord.exception import BlockingReturn, UnblockingReturn
 
 Call: TypeAlias = tuple[int, str, tuple[Any, ...], dict[str, Any]]
-"""The thread that calls, the name of the method, and its arguments by position and by name."""
+"""The calling thread, the name of the method, and its positional and keyword arguments."""
 
 
 class Gate(Protocol):
-    """Where a call waits."""
+    """Something at which a call can wait."""
 
     def admits(self, command: "Command") -> bool:
-        """Whether it may go on now."""
+        """Returns whether the call can proceed now."""
 
     def admit(self, command: "Command") -> Any:
-        """It goes on, with this answer."""
+        """Lets the call proceed, and returns its answer."""
 
 
 class Held(Protocol):
     """A lock or a semaphore."""
 
     def revoke(self, session: str) -> None:
-        """Takes back a hold of a process that has ended."""
+        """Releases a hold of a process that has ended."""
 
 
 @dataclass(eq=False)
@@ -39,23 +39,23 @@ class Command:
     """One call, as a method gets it in `_concoord_command`."""
 
     session: str
-    """The process that calls."""
+    """The calling process."""
     client: str
-    """Its thread."""
+    """The calling thread."""
     holds: list[Held]
-    """Of its process: one entry for each lock and each permit."""
+    """The holds of its process: one entry for each lock and each permit."""
     gate: Gate | None = None
     is_abandoned: bool = False
 
     def go_through(self, gate: Gate) -> Any:
-        """Its answer at once, if the gate admits it; else the method ends here, and its caller waits."""
+        """Returns the gate's answer if it admits the call. Otherwise the method ends here, and its caller waits."""
         if gate.admits(self):
             return gate.admit(self)
         self.gate = gate
         raise BlockingReturn
 
     def answer(self, value: Any) -> None:
-        """Ends its wait."""
+        """Ends the call's wait with this value."""
         self.gate = _Answer(value)
 
 
@@ -71,7 +71,7 @@ class _Answer:
 
 
 class Rendezvous:
-    """See above."""
+    """Runs the methods of the user's object, and tracks waiting calls and holds."""
 
     def __init__(self, cls: type) -> None:
         self._object = cls()
@@ -80,7 +80,7 @@ class Rendezvous:
         self._holds: dict[str, list[Held]] = {}
 
     def call(self, session: str, call: Call) -> tuple[int, Any]:
-        """Runs a method: 0 and its result, or the ticket with which its caller waits."""
+        """Runs a method. Returns 0 and its result, or the ticket with which its caller waits."""
         thread, name, arguments, named = call
         cls: type = type(self._object)
         if name in {"__init__", "__concoordinit__"}:
@@ -111,7 +111,7 @@ class Rendezvous:
             return self._tickets, None
 
     def batch(self, session: str, calls: list[Call]) -> list[Any]:
-        """The results of all of them. Raises if one fails or has to wait, and then none has happened."""
+        """Runs all calls and returns their results. If one fails or has to wait, raises and none takes effect."""
         results = []
         for call in calls:
             ticket, result = self.call(session, call)
@@ -134,11 +134,11 @@ class Rendezvous:
         return command.gate.admit(command)
 
     def interrupted(self, session: str, thread: int) -> None:
-        """That thread waits no more."""
+        """Abandons the wait of an interrupted thread."""
         self._abandon([ticket for ticket, one in self._waiting.items() if one.client == f"{session}/{thread}"])
 
     def left(self, session: str) -> None:
-        """That process has ended."""
+        """Cleans up after a process that has ended."""
         self._abandon([ticket for ticket, one in self._waiting.items() if one.session == session])
         for held in [*self._holds.pop(session, ())]:
             held.revoke(session)

@@ -18,28 +18,28 @@ from concoord.utils import NetworkLogger, own_address
 from dthreading import NotAuthenticated
 
 PORTS: Final = range(14000, 15001)
-"""Without `-p` the first of them that is free."""
+"""Without `-p`, the first free one of these is used."""
 
 PYTHON: Final = (sys.executable, "-P")
 
 SECRET_S: Final = 30
-"""How long a joiner waits for the secret: the first replica makes it, and may have been started at the same moment."""
+"""How long a joining replica waits for the secret, which the first replica may still be creating."""
 
 
 def run(chosen: argparse.Namespace) -> NoReturn:
-    """Raises ValueError or OSError with a sentence for what cannot be."""
+    """Starts the server. Raises ValueError or OSError with a message if that is not possible."""
     token = proxygenerator.token_of(classes.load(chosen.objectname))
     if chosen.route53 and not chosen.domain:
         raise ValueError("-r keeps the records of a domain at Amazon: name it with -n")
     if chosen.logger:
-        NetworkLogger("", chosen.logger)  # refuses what is no address
+        NetworkLogger("", chosen.logger)  # rejects an invalid address
     host = chosen.addr or own_address()
     address = f"[{host}]" if ":" in host else host
     address += f":{chosen.port or _free_port(host)}"
     folder = route53.user_folder("XDG_STATE_HOME", ".local/state") / chosen.objectname / address
     words = ["--listen", address, *(("--data-dir", str(folder)) if chosen.writetodisk else ("--memory",))]
     if chosen.bootstrap and chosen.writetodisk and folder.exists():
-        words += ["--join", chosen.bootstrap]  # and nobody is asked, since a majority may need this very replica
+        words += ["--join", chosen.bootstrap]  # without asking the group, whose majority may need this very replica
     elif chosen.bootstrap:
         words += _joining(chosen.bootstrap, address, chosen.objectname, token)
     words += ["--log-level", "debug"] if chosen.debug else []
@@ -59,7 +59,7 @@ def run(chosen: argparse.Namespace) -> NoReturn:
 
 def _free_port(host: str) -> int:
     family = socket.AF_INET6 if ":" in host else socket.AF_INET
-    socket.create_server((host, 0), family=family).close()  # says so if the address is not this machine's
+    socket.create_server((host, 0), family=family).close()  # raises if the address is not this machine's
     for port in PORTS:
         with contextlib.suppress(OSError), socket.create_server((host, port), family=family):
             return port
@@ -67,14 +67,14 @@ def _free_port(host: str) -> int:
 
 
 def _joining(bootstrap: str, address: str, dotted: str, token: str | None) -> list[str]:
-    """The options by which it comes into that group: in the place of its former self, if it was a member."""
+    """Returns the options for joining that group, which replace the former member at this address if there is one."""
     served = _served(bootstrap, token)
     if served != dotted:
         raise ValueError(f"the replicas at {bootstrap} keep a {served}, not a {dotted}")
     command = [*PYTHON, "-m", "dthreading.commands", "members", "list", "--json", "--servers", bootstrap]
     listing = subprocess.run(command, stdout=subprocess.PIPE, check=False)
     if listing.returncode:
-        sys.exit(listing.returncode)  # it has said why
+        sys.exit(listing.returncode)  # it has printed the reason
     members = [member["address"] for member in json.loads(listing.stdout)["members"]]
     if members == [address]:
         raise ValueError(f"the replica at {address} is the one to join: give this one another address or port")

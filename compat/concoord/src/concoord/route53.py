@@ -6,16 +6,16 @@ from pathlib import Path
 from typing import Final
 
 VARIABLES: Final = {"route53id": "AWS_ACCESS_KEY_ID", "route53key": "AWS_SECRET_ACCESS_KEY"}
-"""By command, the variable that it sets; each is a file of that name."""
+"""The variable that each command sets. Each is stored in a file of that name."""
 
 
 def user_folder(variable: str, default: str) -> Path:
-    """Ours in one of the user's XDG folders."""
+    """Returns our folder within one of the user's XDG folders."""
     return Path(os.environ.get(variable) or Path.home() / default) / "concoord"
 
 
 def keep(variable: str, value: str) -> Path:
-    """Where only this user reads it."""
+    """Stores a value in a file that only this user can read."""
     folder = user_folder("XDG_CONFIG_HOME", ".config")
     folder.mkdir(0o700, parents=True, exist_ok=True)
     path = folder / variable
@@ -25,6 +25,6 @@ def keep(variable: str, value: str) -> Path:
 
 
 def variables() -> dict[str, str]:
-    """Those that were kept. Without them credentials are found as by all tools of AWS."""
+    """Returns the stored variables. Without them, credentials are found in the usual AWS way."""
     paths = (user_folder("XDG_CONFIG_HOME", ".config") / variable for variable in VARIABLES.values())
     return {path.name: path.read_text(encoding="utf-8") for path in paths if path.exists()}

@@ -20,11 +20,11 @@ _BUILTINS: Final = frozenset({
 })  # fmt: skip
 
 _ATTRIBUTES: Final = frozenset({"__init__", "__class__", "__name__", "__repr__", "__str__"})
-"""The special ones that lead nowhere; by `__globals__`, `__subclasses__` and their like one gets at everything."""
+"""The harmless special attributes. Others, such as `__globals__` and `__subclasses__`, give access to everything."""
 
 
 def flaws(source: bytes) -> Iterator[tuple[int, str]]:
-    """Each line that reaches outside, and how."""
+    """Yields each line that accesses something outside the module, with the reason."""
     for node in ast.walk(ast.parse(source)):
         match node:
             case ast.Import(names=names) | ast.ImportFrom(names=names):

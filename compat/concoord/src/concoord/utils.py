@@ -7,14 +7,14 @@ import time
 from typing import Final
 
 PATIENCE_S: Final = 1.0
-"""How long a line waits for a log daemon."""
+"""The timeout for sending a line to a log daemon."""
 
 AGAIN_S: Final = 5.0
-"""For so long one that was not there is left alone."""
+"""The delay before an unreachable log daemon is tried again."""
 
 
 def own_address() -> str:
-    """That of this machine's name."""
+    """Returns the address of this machine's host name."""
     return socket.gethostbyname(socket.gethostname())
 
 
@@ -28,11 +28,11 @@ class ConsoleLogger:
         print(f"[{self.name}] {kind}: {text}", file=sys.stderr, flush=True)
 
     def close(self) -> None:
-        """It has nothing open."""
+        """Does nothing, since nothing is open."""
 
 
 class NetworkLogger(ConsoleLogger):
-    """Writes to the log daemon at `HOST:PORT`; while that is away, to standard error."""
+    """Writes to the log daemon at `HOST:PORT`, or to standard error while that is unreachable."""
 
     def __init__(self, name: str, lognode: str) -> None:
         super().__init__(name)
@@ -48,7 +48,7 @@ class NetworkLogger(ConsoleLogger):
             super().write(kind, text)
 
     def send(self, line: str) -> bool:
-        """Whether the line has left."""
+        """Sends a line, and returns whether that succeeded."""
         if time.monotonic() < self._again_at:
             return False
         try:

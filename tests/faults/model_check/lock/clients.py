@@ -21,7 +21,7 @@ from tests.faults.model_check.process_states import Output, Process
 
 TTL_MS: Final = 10_000
 LAPSED: Final = 1e6
-"""A moment after the end of every lease."""
+"""A time after every lease has expired."""
 
 REPLICA_PLACES: Final = (2, 3)
 LOG_PLACE: Final = 4
@@ -29,23 +29,23 @@ LOG_PLACE: Final = 4
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class LockScope:
-    """How far the search goes: the most of each, by all clients and replicas together."""
+    """The bounds of a search. Each limits the total over all clients and replicas."""
 
     acquires: int = 2
     withdrawals: int = 0
-    """Of calls whose time is up (the caller waits for the outcome) or whose caller has gone."""
+    """Calls withdrawn after a timeout (the caller waits for the outcome) or abandoned by their caller."""
     breaks: int = 0
-    """Connections that a client gives up, for one to the other replica."""
+    """Connections that a client drops to connect to the other replica."""
     lapses: int = 0
-    """Leases that run out."""
+    """Leases that expire."""
     leaders: int = 1
-    """Changes of the leader, and one."""
+    """The number of leader changes, plus one."""
     stale: int = 0
-    """Sessions that a deposed leader wants to expire though they live."""
+    """Live sessions that a deposed leader tries to expire."""
 
 
 class Said(NamedTuple):
-    """On a connection, in either direction; None: the connection has ended."""
+    """A message on a connection, in either direction. None means that the connection was closed."""
 
     connection: int
     message: Any
@@ -55,28 +55,28 @@ class Said(NamedTuple):
 
 
 class Lapsed(NamedTuple):
-    """Not a message: the session's client holds nothing any more, by its own clock."""
+    """An event, not a message: by the client's own clock, its lease has expired."""
 
     session: int
 
 
 class ClientFacts(NamedTuple):
-    """What a client believes, and what its caller was told."""
+    """What a client believes, and the results that its caller received."""
 
     session: int
     holds: int
-    """The fence of what it may believe to hold; 0: nothing."""
+    """The fence of the hold that it believes to have, or 0."""
     wants: tuple[int, int] | None
-    """(call_slot, number) of the call that its caller waits in."""
+    """The (call_slot, number) of the call that its caller is waiting in."""
     withdrawn: bool
     over: bool
-    """Its session is lost, or its lease has lapsed."""
+    """Whether its session is lost or its lease has expired."""
     connected: bool
     told: tuple[tuple[int, int, str, int], ...]
 
 
 class Client:
-    """The live object."""
+    """The state of a client."""
 
     def __init__(self, session: ClientSession, target: Target) -> None:
         self.session = session
@@ -92,7 +92,7 @@ class Client:
 
 
 class ClientProcess(Process):
-    """Client `place` (0 or 1). Its session has been opened and has attached the lock as handle 1."""
+    """Client `place` (0 or 1). Its session is already open and has attached the lock as handle 1."""
 
     def __init__(self, place: int, scope: LockScope) -> None:
         self.place = place
@@ -101,7 +101,7 @@ class ClientProcess(Process):
         self.scope = scope
 
     def opening(self) -> list[Any]:
-        """What stands in the log before the beginning. The session's id is the slot of the first, which is `id`."""
+        """Return the initial commands of the log. The first is in slot `id`, which is the session's id."""
         return [wire.Open(self._nonce, TTL_MS, "n", f"client {self.id}")]
 
     def attaching(self) -> wire.Attach:
@@ -140,7 +140,7 @@ class ClientProcess(Process):
                 self._begin(live, "acquire", (True, 1), ACQUIRE)
             case ("release",):
                 fence, live.fence = live.fence, 0
-                self._begin(live, "release", (fence,), RELEASE._replace(early=False))  # here no time passes
+                self._begin(live, "release", (fence,), RELEASE._replace(early=False))  # the model has no time
             case ("time is up",):
                 live.withdrawals += 1
                 assert live.call is not None
@@ -181,7 +181,7 @@ class ClientProcess(Process):
         live.session.connected(live.outbox, b"", live.now)
 
     def _settle(self, live: Client) -> None:
-        """The thread wakes up when its call is settled."""
+        """Wake the thread if its call is complete."""
         call = live.call
         if call is None or not call.completed:
             return
@@ -204,13 +204,13 @@ class ClientProcess(Process):
             live.session.finish(call)
 
     def _quiet(self, live: Client) -> None:
-        """No time passes, so no keepalive is due, and how many there were makes no difference."""
+        """Reset the keepalive state, which is irrelevant because the model has no time."""
         lease = live.session._lease
         lease.beat, lease._beats, lease.keepalive_at = 0, {}, float("inf")
         live.session.news.clear()
         for call_slot in live.session._call_slots.all():
             if call_slot.call is not None and call_slot.call.finished:
-                call_slot.call = None  # nobody looks at it again
+                call_slot.call = None  # it is never read again
 
     # --- what may happen
 
@@ -220,7 +220,7 @@ class ClientProcess(Process):
     def receive(
         self, live: Client, inbox: tuple[Said, ...], messages: Sequence[Any], idle: Callable[[Hashable], bool]
     ) -> tuple[Said, ...]:
-        """What comes on a connection that was given up is lost."""
+        """Add the messages to the inbox, dropping those of a closed connection."""
         connected = live.session._outbox is not None and not live.session.over
         return tuple(said for said in (*inbox, *messages) if said.connection == live.connection and connected)
 

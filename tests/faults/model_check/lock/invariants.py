@@ -13,33 +13,33 @@ from tests.faults.model_check.process_states import Process
 
 
 def judge(facts: tuple[Any, ...]) -> None:
-    """In every state."""
+    """Check the invariants that hold in every state."""
     clients: tuple[ClientFacts, ...] = facts[:2]
     log: LogFacts = facts[4]
     outcomes = dict(log.outcomes)
     granted = [value for how, value in outcomes.values() if how == "granted"]
-    assert len(granted) == len(set(granted)), "a fence was given twice"
+    assert len(granted) == len(set(granted)), "a fence was granted twice"
     holding = [client for client in clients if client.holds]
     assert len(holding) < 2, "two clients believe that they hold the lock"
     for client in holding:
         assert (log.view.holder, log.view.fence) == (client.session, client.holds), (
-            f"client {client.session} believes that it holds fence {client.holds}, and {log.view} is the truth"
+            f"client {client.session} believes that it holds fence {client.holds}, but the log has {log.view}"
         )
     for client in clients:
         for call_slot, number, how, value in client.told:
-            if call_slot < 0:  # its time was up before it could be sent
+            if call_slot < 0:  # it timed out before it could be sent
                 assert how == "in vain"
                 continue
             decided = outcomes.get((client.session, call_slot, number))
             if how != "lost":
-                assert decided is not None, f"client {client.session} was told {how}, of a call that is in no log"
+                assert decided is not None, f"client {client.session} was told {how} for a call that is not in the log"
                 assert decided == (how, value) or (how == "runtime" and decided == WITHDRAWN), (
-                    f"client {client.session} was told {how} {value}, and the log has decided {decided}"
+                    f"client {client.session} was told {how} {value}, but the log has decided {decided}"
                 )
 
 
 def judge_at_rest(facts: tuple[Any, ...]) -> None:
-    """Where nothing is on its way: whoever waits is in the line and nobody else is, and the lock is somebody's."""
+    """Check a quiescent state: exactly the waiting callers are queued, and nobody waits for a free lock."""
     log: LogFacts = facts[4]
     outcomes = dict(log.outcomes)
     assert not any(facts[2:4]), "a replica has accepted a command that will never be decided"
@@ -51,14 +51,14 @@ def judge_at_rest(facts: tuple[Any, ...]) -> None:
         assert all(outcomes.get((client.session, *want)) == WAITS for want in wants), (
             f"client {client.session} waits for {wants}, and nothing will ever answer it"
         )
-        assert line == wants, f"client {client.session} waits for {wants}, but {line} stand in the line: a ghost"
+        assert line == wants, f"client {client.session} waits for {wants}, but the wait queue has {line}"
         held = log.view.fence if log.view.holder == client.session else 0
-        assert held == client.holds, f"client {client.session} holds {client.holds}, and by the log it is {held}"
-    assert log.view.holder or not log.view.line, "the lock is free, and somebody waits"
+        assert held == client.holds, f"client {client.session} holds {client.holds}, but the log has {held}"
+    assert log.view.holder or not log.view.line, "the lock is free but has a waiter"
 
 
 def explorer(scope: LockScope) -> Explorer:
-    """The model of that scope, ready to run."""
+    """Build the model for a scope."""
     clients = [ClientProcess(place, scope) for place in (0, 1)]
     hosts = [HostProcess(place, scope, clients) for place in (2, 3)]
     processes: list[Process] = [*clients, *hosts, LogProcess(scope, clients)]
@@ -74,7 +74,7 @@ QUICK: Final = {
     "another leader": LockScope(acquires=2, leaders=2),
     "the Expire of a deposed leader": LockScope(acquires=1, leaders=2, stale=1),
 }
-"""What the tests run: seconds each."""
+"""The scopes that the tests run, which take seconds each."""
 
 FINISHED: Final = {
     "acquires=2,withdrawals=1": (6_188, 15_954),
@@ -86,4 +86,4 @@ FINISHED: Final = {
     "acquires=1,leaders=2,breaks=1": (568_050, 2_447_506),
     "acquires=2,leaders=2,stale=1": (884_464, 3_423_244),
 }
-"""Scopes that were searched to the end without a fault: states, transitions. The last takes twelve seconds."""
+"""(states, transitions) of scopes that were searched exhaustively without a violation. The last takes 12 s."""

@@ -17,18 +17,18 @@ WAITS = ("waits", 0)
 WITHDRAWN = ("withdrawn", 0)
 
 Name = tuple[int, int, int]
-"""(session, call slot, number) of a call."""
+"""The (session, call slot, number) of a call."""
 
 
 class View(NamedTuple):
     """The state of the lock after an entry."""
 
     holder: int
-    """The session that holds it; 0: nobody."""
+    """The session that holds the lock, or 0."""
     fence: int
     line: tuple[Name, ...]
     epochs: tuple[tuple[int, int], ...]
-    """(session, lease epoch) of each that lives."""
+    """The (session, lease epoch) of each live session."""
     in_force: tuple[int, int]
 
 
@@ -39,8 +39,8 @@ class Oracle:
         self.epochs = dict(sessions)
         self.in_force = in_force
         self.holder: Name | None = None
-        self.fence = 0  # of the latest grant; 0 once its holder was lost and nobody followed
-        self.fences = 0  # the highest ever
+        self.fence = 0  # of the latest grant; 0 if its holder was lost without a successor
+        self.fences = 0  # the highest so far
         self.line: list[Name] = []
         self.numbers: dict[tuple[int, int], int] = {}
         self.outcomes: dict[Name, tuple[str, int]] = {}
@@ -50,7 +50,7 @@ class Oracle:
         return View(holder, self.fence, tuple(self.line), tuple(self.epochs.items()), self.in_force)
 
     def apply(self, kind: int, value: bytes) -> None:
-        """One entry of the log."""
+        """Apply one log entry."""
         if kind == EntryKind.LEADS:
             self.in_force = max(self.in_force, tuple(decode_ballot(value)))
             return
@@ -70,7 +70,7 @@ class Oracle:
                 self._withdraw(withdraw)
 
     def _is_new(self, session: int, call_slot: int, number: int) -> bool:
-        """Whether nothing of that number, or a higher one, was seen. Then it is, and what stood there has gone."""
+        """Return whether the call is the newest of its call slot. If so, record it and withdraw the previous one."""
         before = self.numbers.get((session, call_slot), 0)
         if number <= before:
             return False

@@ -29,11 +29,11 @@ from tests.faults.model_check.process_states import Output, Process
 CONFIGURATION = Configuration("scope", 1, (Member(1, "one", b""), Member(2, "two", b"")), b"")
 FIRST = Ballot(1, 1)
 SLOT = 1000
-"""Where every entry is applied: the number of a slot means nothing once the sessions are open."""
+"""The slot at which every entry is applied. Slot numbers are irrelevant once the sessions are open."""
 
 
 class Proposed(NamedTuple):
-    """Replica -> log."""
+    """From a replica to the log: a proposal."""
 
     ballot: Ballot
     value: bytes
@@ -43,7 +43,7 @@ class Proposed(NamedTuple):
 
 
 class BallotsInForce(NamedTuple):
-    """Log -> replica: this ballot's replica leads."""
+    """From the log to a replica: the owner of this ballot is the leader."""
 
     ballot: Ballot
 
@@ -52,7 +52,7 @@ class BallotsInForce(NamedTuple):
 
 
 class Chosen(NamedTuple):
-    """Log -> replica: the next entry, and what the lock must be after it."""
+    """From the log to a replica: the next entry, and the expected state of the lock after it."""
 
     kind: int
     value: bytes
@@ -64,7 +64,7 @@ class Chosen(NamedTuple):
 
 
 class Passed(NamedTuple):
-    """Replica -> replica, in the belief that this ballot rules. It is read when that is known there, too."""
+    """A message between replicas, sent under this ballot. It is delivered once the receiver knows of the ballot."""
 
     source: int
     ballot: Ballot
@@ -75,7 +75,7 @@ class Passed(NamedTuple):
 
 
 class Deposed(NamedTuple):
-    """Not a message: from now on the LEADS of a later ballot is in the log."""
+    """An event, not a message: the LEADS entry of a later ballot is now in the log."""
 
     ballot: Ballot
 
@@ -84,7 +84,7 @@ class Deposed(NamedTuple):
 
 
 class StandIn:
-    """Has the face of `Paxos` that the glue looks at; the model moves it."""
+    """A stub with the interface of `Paxos` that `Replica` uses, driven by the model."""
 
     def __init__(self, replica: int) -> None:
         self.replica = replica
@@ -121,10 +121,10 @@ class StandIn:
         return SLOT
 
     def note_ballot_in_force(self, ballot: Ballot) -> None:
-        """It is known from the start whose ballot is in force."""
+        """Do nothing: the model supplies the ballot in force."""
 
     def inform(self, replica: int) -> None:
-        """Everybody is told at once."""
+        """Do nothing: all replicas are informed immediately."""
 
     def take(self) -> PaxosOutput:
         entries, self.entries = self.entries, []
@@ -134,7 +134,7 @@ class StandIn:
 
 
 class Host:
-    """The live object: a replica, and what the model remembers of it."""
+    """A replica and the model's bookkeeping for it."""
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
@@ -142,7 +142,7 @@ class Host:
 
 
 class HostProcess(Process):
-    """Replica 1 or 2, at place 2 or 3. Its inbox: a queue for each source; None ends that of a connection."""
+    """Replica 1 or 2, at place 2 or 3. Its inbox has a queue per source; None closes a connection's queue."""
 
     def __init__(self, place: int, scope: LockScope, clients: Sequence[ClientProcess]) -> None:
         self.place = place
@@ -196,7 +196,7 @@ class HostProcess(Process):
         return outputs
 
     def _expire(self, replica: Replica, session: int) -> None:
-        """The leader's table says that this lease is over."""
+        """Make the leader find that this session's lease has expired."""
         leadership = replica._leadership
         assert leadership is not None
         kept, leadership._sessions = leadership._sessions, Leases()
@@ -207,7 +207,7 @@ class HostProcess(Process):
     def _take(self, replica: Replica) -> list[Output]:
         paxos: Any = replica.paxos
         outputs = []
-        replica._releases = EarlyReleases()  # here no time passes, so nothing is held back
+        replica._releases = EarlyReleases()  # the model has no time, so nothing is held back
         taken = replica.take()
         for target, message in taken.send_now:
             outputs.append(Output(REPLICA_PLACES[target - 1], Passed(self.number, paxos.ballot, message)))
@@ -222,7 +222,7 @@ class HostProcess(Process):
         return outputs
 
     def _quiet(self, live: Host) -> None:
-        """What only counts is forgotten."""
+        """Reset the counters that do not affect behaviour."""
         replica = live.replica
         replica.machine.applied = SLOT - 1
         replica.machine.digest = b""
@@ -237,7 +237,7 @@ class HostProcess(Process):
     def receive(
         self, live: Host, inbox: tuple[Any, ...], messages: Sequence[Any], idle: Callable[[Hashable], bool]
     ) -> Hashable:
-        """Queues are kept as one: in the order of arrival, of which only that within a source counts."""
+        """Keep all queues in one tuple, sorted by source. Only the order within a source matters."""
         return tuple(sorted((*inbox, *messages), key=_source)) if messages else inbox
 
     def choices(self, live: Host, inbox: tuple[Any, ...]) -> Iterator[tuple[Hashable, Hashable]]:
@@ -266,7 +266,7 @@ class HostProcess(Process):
         return (0, 0, 0, 0, 0, live.stale)
 
     def facts(self, live: Host) -> bool:
-        """Whether something is pending here that apply has not seen."""
+        """Return whether this replica has a pending command that was not applied."""
         return bool(live.replica.clients.pending)
 
     def restless(self, event: Any) -> bool:
@@ -283,7 +283,7 @@ def _begins(message: Any) -> bool:
 
 
 def _source(item: Any) -> tuple[int, int]:
-    """The queue in which an item stands. Facts that are no messages stand apart, each once."""
+    """Return the queue to which an item belongs. Each event that is not a message has its own."""
     match item:
         case Said(connection=connection):
             return (1, connection)
@@ -298,7 +298,7 @@ def _source(item: Any) -> tuple[int, int]:
 
 
 def sight(machine: Machine) -> View:
-    """The lock as the machine has it."""
+    """Return the state machine's view of the lock."""
     lock: Any = machine.registry.objects.get(("n", "x"))
     epochs = tuple((session.id, session.epoch) for session in machine.sessions.values())
     in_force = (machine.ballot_in_force[0], machine.ballot_in_force[1])
@@ -317,7 +317,7 @@ class LogFacts(NamedTuple):
 
 
 class Log:
-    """The live object: what has been chosen, as the oracle sums it up."""
+    """The chosen entries, summarized by the oracle."""
 
     def __init__(self, oracle: Oracle) -> None:
         self.oracle = oracle
@@ -325,7 +325,7 @@ class Log:
 
 
 class LogProcess(Process):
-    """The log, at place 4. Its inbox is what has been proposed and is neither chosen nor lost."""
+    """The log, at place 4. Its inbox holds the proposals that are neither chosen nor lost."""
 
     name = "the log"
 

@@ -19,24 +19,26 @@ COUNTED = {
     "another leader": 617_078,
     "the Expire of a deposed leader": 214_020,
 }
-"""States. Another number is no fault, but half or twice of it is another model, and somebody should know why."""
+"""The expected number of states. Small changes are harmless, but a factor of two needs an explanation."""
 
 
 @pytest.mark.parametrize("name", QUICK)
 def test_invariants_hold_in_every_reachable_state(name: str) -> None:
-    """Every reachable state is seen: nobody holds the lock beside another, or waits for nothing, and so on."""
+    """The search is exhaustive, and checks mutual exclusion, lost wake-ups and the other invariants."""
     result = explorer(QUICK[name]).run()
     assert not result.fault, "\n".join(result.trace)
     assert result.complete
-    assert result.at_rest, "there are states in which nothing is on its way"
+    assert result.at_rest, "no quiescent state was reached"
     assert COUNTED[name] / 2 < result.states < COUNTED[name] * 2
 
 
 @pytest.mark.parametrize("mutant", BUGS, ids=lambda mutant: mutant.name)
 def test_model_check_finds_mutant(mutant: Mutant) -> None:
-    """A search that finds nothing means something only if it finds what is there."""
+    """A search that finds no violation is meaningful only if it can find one."""
     with mutant.planted():
         search = explorer(mutant.scope)
         result = search.run()
         assert result.fault
-        assert f"FAULT {result.fault}" in list(search.follow(result.replay)), "the way to it leads there again"
+        assert f"FAULT {result.fault}" in list(search.follow(result.replay)), (
+            "the replay does not reproduce the violation"
+        )

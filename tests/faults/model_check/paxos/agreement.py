@@ -19,7 +19,7 @@ from tests.faults.model_check.paxos.replicas import Replica
 
 
 class History:
-    """What the disks of all replicas have chosen, slot by slot, and who rules in each."""
+    """The value chosen in each slot according to the replicas' disks, and the configuration in force there."""
 
     def __init__(self, facts: tuple[Facts, ...], first: Configuration) -> None:
         self._facts = facts
@@ -36,7 +36,7 @@ class History:
     def _count(self, vote: Vote, numbers: set[int]) -> None:
         slot, ballot, kind, value = vote
         ruling = self.ruling(slot)
-        # What an older epoch's leader left behind is no vote in this one, however many have it.
+        # What a leader of an older epoch left behind is not a vote in this one, however many replicas have it.
         if ballot in self._bases and self.ruling(min(slot, self._bases[ballot])).epoch < ruling.epoch:
             return
         if len(numbers & set(ruling.ids)) >= _majority(ruling):
@@ -46,7 +46,7 @@ class History:
             )
 
     def ruling(self, slot: int) -> Configuration:
-        """Whose quorum chooses in that slot."""
+        """Return the configuration whose quorum decides that slot."""
         ruling = self._first
         for below in range(1, slot):
             kind, value = self.chosen.get(below, (EntryKind.NOOP, b""))
@@ -57,7 +57,7 @@ class History:
 
 
 def _majority(ruling: Configuration) -> int:
-    return len(ruling.ids) // 2 + 1  # counted here, not asked of the code
+    return len(ruling.ids) // 2 + 1  # computed independently of the product
 
 
 class Rules:
@@ -67,7 +67,7 @@ class Rules:
         self._first = first
 
     def __call__(self, facts: tuple[Facts, ...]) -> None:
-        """Raises AssertionError where one is broken."""
+        """Raise AssertionError if an invariant is violated."""
         _one_value_a_ballot([vote for fact in facts for vote in (*fact.votes, *fact.proposed)])
         history = History(facts, self._first)
         for number, fact in enumerate(facts, 1):
@@ -82,7 +82,9 @@ class Rules:
             self._stops_at_a_change(history, fact)
 
     def _led_by_right(self, facts: tuple[Facts, ...], history: History, ballot: Ballot, base: int) -> None:
-        """A leader was elected by those who rule where it begins, and all below that is chosen."""
+        """Check that a leader was elected by the configuration of its first slot, and that all earlier slots are
+        chosen.
+        """
         for slot in range(1, base):
             assert slot in history.chosen, f"{dotted(ballot)} begins above slot {slot}, which is not chosen"
         ruling = history.ruling(base)
@@ -93,7 +95,7 @@ class Rules:
         )
 
     def _stops_at_a_change(self, history: History, fact: Facts) -> None:
-        """Under one ballot nothing is proposed beyond an entry that changes the members: another quorum rules there."""
+        """Check that no ballot proposes beyond a membership change, where a different quorum decides."""
         for slot, ballot, kind, value in fact.proposed:
             if kind != EntryKind.CONFIGURATION or decode_configuration(value).epoch <= history.ruling(slot).epoch:
                 continue
@@ -112,7 +114,7 @@ def _one_value_a_ballot(said: Iterable[Vote]) -> None:
 
 
 def explorer(scope: Scope, kind: type[Replica] = Replica) -> Explorer:
-    """The model of that scope, ready to run."""
+    """Build the model for a scope."""
     everybody = tuple(range(1, scope.replicas + 1))
     replicas = [kind(number, scope) for number in everybody]
     rules = Rules(configuration(1, scope.members or everybody))
@@ -129,7 +131,7 @@ QUICK: Final = {
     "another member, and the leader goes": Scope(replicas=3, members=(1, 2), changes=((2, 3),), ballots=2, slots=2),
     "a second member and a crash": Scope(replicas=2, members=(1,), changes=((1, 2),), ballots=2, slots=2, crashes=1),
 }
-"""What the tests run: seconds each."""
+"""The scopes that the tests run, which take seconds each."""
 
 FINISHED: Final = {
     "ballots=2,slots=1": (11_029, 26_667),
@@ -145,8 +147,8 @@ FINISHED: Final = {
     "replicas=4,members=(1,2,3),changes=((1,2,4),),ballots=2,slots=2,standing=(1,)": (1_205_634, 4_897_971),
     "replicas=4,members=(1,2,3),changes=((1,2,3,4),),ballots=2,slots=2,standing=(1,)": (1_727_427, 7_256_084),
 }
-"""Scopes that were searched to the end without a fault: states, transitions. Each takes from a second to a minute of
-one core; what drops a message early may change the transitions a little.
+"""(states, transitions) of scopes that were searched exhaustively without a violation. Each takes from a second to a
+minute on one core. Dropping messages earlier may change the transitions slightly.
 
-Larger ones were begun and not ended: three ballots where the members are three, any two ballots with a slow disk.
+Larger searches did not finish: three ballots with three members, and any two ballots with a slow disk.
 """

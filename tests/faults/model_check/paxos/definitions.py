@@ -11,37 +11,37 @@ from replicas.paxos.values import Ballot, Configuration, EntryKind, Member, deco
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Scope:
-    """How far the search goes."""
+    """The bounds of a search."""
 
     ballots: int
-    """Prepared by all replicas together."""
+    """The number of ballots prepared by all replicas together."""
     slots: int
-    """Commands are proposed up to this slot. LEADS entries stand where the code puts them."""
+    """Commands are proposed up to this slot. LEADS entries go wherever the code puts them."""
     crashes: int = 0
-    """Of all replicas together; each at most `crashes_each`, and back at once."""
+    """The total number of crashes, at most `crashes_each` per replica. A replica restarts immediately."""
     crashes_each: int = 1
     slow_disk: bool = False
-    """A sync is a step of its own, so a crash loses what was not synced; else it is part of the step that writes."""
+    """Whether a sync is a separate step, so that a crash can lose unsynced writes."""
     beats: int = 0
-    """Heartbeats of each leadership. Without any, its entries and its floor are told all the same."""
+    """The heartbeats of each leadership. Entries and the chosen floor are sent even without any."""
     refusals: bool = False
-    """Whether the answer that a ballot is too low ever arrives."""
+    """Whether refusals of a low ballot are delivered."""
     catching_up: bool = True
-    """Whether Fetch and Chosen ever arrive."""
+    """Whether Fetch and Chosen are delivered."""
     pre_votes: bool = False
-    """Whether a candidate asks before it prepares; else every pre-vote is granted at once."""
+    """Whether pre-votes are modelled; otherwise each is granted immediately."""
     hand_overs: bool = False
     replicas: int = 3
     standing: tuple[int, ...] = ()
-    """The replicas that may stand for election; empty: all."""
+    """The replicas that may stand for election; empty means all."""
     members: tuple[int, ...] = ()
-    """Those of the first configuration; empty: all. The others are learners, which ask for what is chosen."""
+    """The initial members; empty means all. The other replicas are learners, which fetch the chosen entries."""
     changes: tuple[tuple[int, ...], ...] = ()
-    """What the members may become: a leader of the first epoch proposes any of these, in a slot of `slots`."""
+    """The memberships that a leader of the first epoch may propose, within `slots`."""
 
 
 class Event(NamedTuple):
-    """What happens to a replica."""
+    """An event at a replica."""
 
     kind: str
     source: int = 0
@@ -82,7 +82,7 @@ class Mail(NamedTuple):
 
 
 def short(message: Any) -> str:
-    """A message without what can be guessed."""
+    """Format a message without its predictable fields."""
     fields = []
     for name, value in message._asdict().items():
         if isinstance(value, Ballot):
@@ -97,12 +97,12 @@ def short(message: Any) -> str:
 
 
 def dotted(ballot: tuple[int, int]) -> str:
-    """A ballot for people."""
+    """Format a ballot."""
     return f"{ballot[0]}.{ballot[1]}"
 
 
 def what(kind: int, value: bytes) -> str:
-    """An entry's value for people."""
+    """Format an entry's value."""
     if kind == EntryKind.LEADS:
         return f"LEADS {dotted(decode_ballot(value))}"
     if kind == EntryKind.CONFIGURATION:
@@ -112,5 +112,5 @@ def what(kind: int, value: bytes) -> str:
 
 
 def configuration(epoch: int, ids: tuple[int, ...]) -> Configuration:
-    """Of the model's group."""
+    """Return a configuration of the model's group."""
     return Configuration("scope", epoch, tuple(Member(number, "", b"") for number in ids), b"")

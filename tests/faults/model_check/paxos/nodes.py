@@ -18,22 +18,22 @@ Vote = tuple[int, Ballot, int, bytes]
 
 
 class Facts(NamedTuple):
-    """What a replica has done for ever, as its disk and its words show."""
+    """The permanent record of a replica's actions, taken from its disk and its messages."""
 
     votes: frozenset[Vote]
-    """Everything that was ever on its disk."""
+    """Every entry that was ever on its disk."""
     given: tuple[tuple[int, bytes], ...]
-    """What it handed out as chosen, from slot 1 on, in any of its lives."""
+    """The entries that it delivered as chosen, from slot 1 on, across restarts."""
     proposed: frozenset[Vote]
-    """What its Accepts carried."""
+    """The entries of its Accept messages."""
     promises: frozenset[Ballot]
-    """The ballots that it has promised to their owners, its own ones among them. Only where the members change."""
+    """The ballots that it has promised, including its own. Recorded only in scopes with membership changes."""
     bases: frozenset[tuple[Ballot, int]]
-    """The ballots under which it has led, with the first slot of each. Only where the members change."""
+    """The ballots under which it has led, with the first slot of each. Only with membership changes."""
 
 
 class Node:
-    """A replica with its disk, and what must be remembered of it to judge it."""
+    """A replica with its disk, and the history needed to check it."""
 
     __slots__ = (
         "ballots", "bases", "chosen_to", "commands", "core", "counted", "crashes", "entries", "given", "held",
@@ -42,17 +42,17 @@ class Node:
 
     def __init__(self, *, remembers_elections: bool) -> None:
         self.core: Paxos | None = None
-        # the disk
+        # The disk.
         self.promised = NO_BALLOT
         self.entries: dict[int, Entry] = {}
         self.chosen_to = 0
         self.unsynced: list[tuple[int, list[Any]]] = []
         self.held: list[tuple[int, int, Any]] = []  # (batch that must be synced, target, message)
-        # the past
+        # The history.
         self.votes: set[Vote] = set()
         self.given: list[tuple[int, bytes]] = []
         self.proposed: set[Vote] = set()
-        self.used = NO_BALLOT  # its highest ballot ever prepared
+        self.used = NO_BALLOT  # the highest ballot that it has prepared
         self.remembers_elections = remembers_elections
         self.promises: set[Ballot] = set()
         self.bases: set[tuple[Ballot, int]] = set()
@@ -62,7 +62,7 @@ class Node:
         self.counted = NO_BALLOT  # the ballot counted last in `ballots`
 
     def facts(self) -> Facts:
-        """What stays true of it, whatever comes."""
+        """Return the facts that stay true whatever happens later."""
         return Facts(
             frozenset(self.votes),
             tuple(self.given),
@@ -74,7 +74,7 @@ class Node:
     # --- what happens to it
 
     def write(self, record: Any) -> None:
-        """The record is on its disk."""
+        """Make a record durable."""
         match record:
             case Promised(ballot=ballot):
                 assert ballot > self.promised, "a promise on the disk decreased"
@@ -87,31 +87,31 @@ class Node:
                 self.chosen_to = max(self.chosen_to, slot)
 
     def hand_out(self, entries: list[Entry]) -> None:
-        """It says that these are chosen; after a restart it begins anew."""
+        """Record entries delivered as chosen. After a restart, delivery starts from the beginning."""
         for entry in entries:
             value = (int(entry.kind), entry.value)
             if entry.slot <= len(self.given):
-                assert self.given[entry.slot - 1] == value, f"slot {entry.slot} is handed out with two values"
+                assert self.given[entry.slot - 1] == value, f"slot {entry.slot} was delivered with two values"
             else:
-                assert entry.slot == len(self.given) + 1, "handed out with a gap"
+                assert entry.slot == len(self.given) + 1, "entries were delivered with a gap"
                 self.given.append(value)
 
     # --- what must hold of it
 
     def judge_word(self, number: int, message: Any) -> None:
-        """No message leaves that depends on something that is not on the disk."""
+        """Check that an outgoing message depends only on durable state."""
         match message:
             case Prepare(ballot=ballot):
                 assert self.promised >= ballot, "a Prepare left before its promise was durable"
                 if ballot != self.used:
                     assert ballot > self.used, "a ballot is used twice, or one below an older one of the same replica"
-                    assert ballot.replica == number, "a ballot of somebody else"
+                    assert ballot.replica == number, "it prepares another replica's ballot"
                     self.used = ballot
                 self._remember_promise(ballot)
             case Promise(ballot=ballot, entries=entries):
                 assert self.promised >= ballot, "a Promise left before it was durable"
                 for entry in entries:
-                    assert tuple(entry) in self.votes, "a Promise tells of an entry that is not durable"
+                    assert tuple(entry) in self.votes, "a Promise reports an entry that is not durable"
                 self._remember_promise(ballot)
             case Accept():
                 self._judge_accept(message)
@@ -138,27 +138,31 @@ class Node:
             self.promises.add(ballot)
 
     def judge(self, number: int) -> None:
-        """After each step: what the code takes for durable is, and it leads by right."""
+        """Check after each step that what the core considers durable is durable, and that any leadership is valid."""
         core = self.core
         assert core is not None
         assert core.promised >= self.promised, "the core has promised less than its disk"
-        assert core._acceptor.promised_durably <= self.promised, "the core takes more for promised than its disk has"
+        assert core._acceptor.promised_durably <= self.promised, (
+            "the core considers a promise durable that is not on its disk"
+        )
         for slot in range(1, core._acceptor.durable + 1):
-            assert slot in self.entries, f"the core takes slot {slot} for durable"
+            assert slot in self.entries, f"the core wrongly considers slot {slot} durable"
         leadership = core._leadership
         if leadership is not None:
-            assert leadership.ballot.replica == number, "it leads under a ballot of somebody else"
+            assert leadership.ballot.replica == number, "it leads under another replica's ballot"
             assert leadership.ballot == core.promised == self.used, "it leads below its promise"
             self._judge_ballot_in_force(core.chosen, leadership.base)
         if core.ready:
             assert leadership is not None
             slot = leadership.leads_slot
-            assert slot <= len(self.given), "ready before its LEADS was handed out"
+            assert slot <= len(self.given), "ready before its LEADS was delivered"
             kind, value = self.given[slot - 1]
             assert kind == EntryKind.LEADS, "ready without a LEADS of its own"
-            assert decode_ballot(value) == leadership.ballot, "ready by another's LEADS"
+            assert decode_ballot(value) == leadership.ballot, "ready because of another replica's LEADS"
 
     def _judge_ballot_in_force(self, floor: int, base: int) -> None:
-        """Whoever leads has not handed out, in this life, a change of members above which it was not elected."""
+        """Check that a leader has delivered no membership change in or after its first slot since it started."""
         for slot, (kind, _) in enumerate(self.given[:floor], 1):
-            assert kind != EntryKind.CONFIGURATION or base > slot, f"it leads on behind the change in slot {slot}"
+            assert kind != EntryKind.CONFIGURATION or base > slot, (
+                f"it still leads after the membership change in slot {slot}"
+            )

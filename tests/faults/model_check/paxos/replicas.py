@@ -27,12 +27,12 @@ TIMING: Final = Timing(heartbeat_ms=100, election_ms=1000, disk_ms=1 << 40)
 
 
 def rng() -> float:
-    """Time is left out, so there is none."""
+    """Return a constant: the model has no time, so it needs no random timeouts."""
     return 0.0
 
 
 class Replica(Process):
-    """Replica `number` of `scope.replicas`. Places count from 0, replicas from 1."""
+    """Replica `number` of `scope.replicas`. Places are numbered from 0, replicas from 1."""
 
     forgets_nothing = True
 
@@ -81,7 +81,7 @@ class Replica(Process):
                 changing = core.changing
                 proposed = core.propose(f"command {self.number}.{live.commands}".encode())
                 if proposed is None and changing:
-                    raise Beyond  # it is right to refuse
+                    raise Beyond  # refusing is correct
                 assert proposed is not None
             case "change":
                 assert core.reconfigure(configuration(2, event.message)) is not None
@@ -102,7 +102,7 @@ class Replica(Process):
         return outputs
 
     def _stand(self, core: Paxos) -> None:
-        """Its timer fires. A leader has heard no quorum before, and a candidate's patience is at an end."""
+        """Fire the election timer, after making a leader lose its quorum or a candidacy time out."""
         if core._leadership is not None:
             for follower in core._leadership.followers.values():
                 follower.heard_ms = 0
@@ -138,7 +138,7 @@ class Replica(Process):
     # --- after each step
 
     def _settle(self, node: Node, outputs: list[Output]) -> None:
-        """The shell's part: what the core asks for is done, until it asks for nothing."""
+        """Do the I/O layer's work: carry out the core's requests until there are none."""
         core = node.core
         assert core is not None
         while True:
@@ -151,7 +151,7 @@ class Replica(Process):
                 node.unsynced.append((output.batch, output.persist))
             self._send(node, output.send_now, outputs)
             batch = node.unsynced[-1][0] if node.unsynced else 0
-            assert batch or not output.send_after_sync, "a message waits for a disk that has nothing to do"
+            assert batch or not output.send_after_sync, "a message waits for a sync, but nothing is being written"
             node.held += [(batch, target, message) for target, message in output.send_after_sync]
             node.hand_out(output.chosen)
             if not node.unsynced or self.scope.slow_disk:
@@ -167,10 +167,10 @@ class Replica(Process):
             node.counted = candidacy.ballot
             node.ballots += 1
             if not core._others():
-                node.used = candidacy.ballot  # it has nobody to send a Prepare to
+                node.used = candidacy.ballot  # there is no other replica to send a Prepare to
 
     def _hush(self, core: Paxos) -> None:
-        """No heartbeat is due that is not in the scope. Followers are told of what is chosen, as if clients waited."""
+        """Suppress heartbeats beyond the scope. Followers still learn what is chosen, as if clients were waiting."""
         leadership = core._leadership
         if leadership is not None:
             if leadership.heartbeat >= self.scope.beats:
@@ -179,20 +179,20 @@ class Replica(Process):
                 core.inform(other)
 
     def _stop_the_clock(self, core: Paxos) -> None:
-        """It is the same moment again, and nothing was heard from anybody lately, but for what followers said."""
+        """Reset the clock and the timers. Only the followers' replies still count as recently heard."""
         core._now_ms = NOW
         core._beat_ms = core._deadline_ms = NOW + TIMING.heartbeat_ms
         election = core._election
         election.leader, election._heard_ms, election._timeout_ms = None, 0, TIMING.election_ms
         election.deadline_ms = NOW + TIMING.election_ms
         core._polled = core.idle_until_ms = 0
-        core._catch_up._asked_ms = NOW - 2 * TIMING.heartbeat_ms  # another question may be asked at once
+        core._catch_up._asked_ms = NOW - 2 * TIMING.heartbeat_ms  # it may fetch again immediately
         if core._leadership is not None:
             for follower in core._leadership.followers.values():
                 follower.heard_ms = NOW
 
     def _renumber(self, node: Node, core: Paxos) -> None:
-        """How many batches there have ever been makes no difference: those on their way are the first ones."""
+        """Renumber the unsynced batches from the start, since the number of earlier batches is irrelevant."""
         acceptor = core._acceptor
         gone = acceptor._batch - len(node.unsynced)
         acceptor._batch -= gone
@@ -237,12 +237,12 @@ class Replica(Process):
         return grown.difference(dead) if dead else grown
 
     def _is_dead(self, node: Node, mail: Mail) -> bool:
-        """Whether a message that has no effect now will have none later either. A rule of the model, tested as one."""
+        """Return whether a message that has no effect now can never have one. The tests verify this reduction."""
         core = node.core
         assert core is not None
         match mail.message:
             case messages.Accepted(ballot=ballot):
-                # It was sent to a leadership of ours, and a ballot is led once.
+                # It answers one of our leaderships, and a ballot is never led twice.
                 return core._leadership is None or core._leadership.ballot != ballot
             case Promise(ballot=ballot):
                 candidacy = core._candidacy
@@ -251,7 +251,7 @@ class Replica(Process):
                 vote = candidacy._votes.get(mail.source)
                 return vote is None or (candidacy.preparing and vote.done)
             case Prepare(ballot=ballot) | Accept(ballot=ballot):
-                # It would be refused, and refusals are lost.
+                # It would be refused, and refusals are not delivered.
                 return ballot < node.promised and not self.scope.refusals
             case _:
                 return False
@@ -266,7 +266,7 @@ class Replica(Process):
             for member in core._others() if scope.catching_up else ():
                 yield Event("ask", member), inbox
         elif (self.number in scope.standing or not scope.standing) and (core._others() or core._leadership is None):
-            yield Event("stand"), inbox  # (a group of one never loses its leader)
+            yield Event("stand"), inbox  # a group of one never loses its leader
         leadership = core._leadership
         free = core.ready and leadership is not None and leadership.last < scope.slots and not core._transferring
         if free:

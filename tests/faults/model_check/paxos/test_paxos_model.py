@@ -26,12 +26,12 @@ COUNTED = {
     "another member, and the leader goes": 1_563,
     "a second member and a crash": 459,
 }
-"""States. Another number is no fault, but half or twice of it is another model, and somebody should know why."""
+"""The expected number of states. Small changes are harmless, but a factor of two needs an explanation."""
 
 
 @pytest.mark.parametrize("name", COUNTED)
 def test_invariants_hold_in_every_reachable_state(name: str) -> None:
-    """Every reachable state is seen, and in each of them one value is chosen in a slot at most, and so on."""
+    """The search is exhaustive, and checks agreement and the other invariants in each state."""
     result = explorer(QUICK[name]).run()
     assert not result.fault, "\n".join(result.trace)
     assert result.complete
@@ -40,23 +40,25 @@ def test_invariants_hold_in_every_reachable_state(name: str) -> None:
 
 @pytest.mark.parametrize("mutant", BUGS, ids=lambda mutant: mutant.name)
 def test_model_check_finds_mutant(mutant: Mutant) -> None:
-    """A search that finds nothing means something only if it finds what is there."""
+    """A search that finds no violation is meaningful only if it can find one."""
     with mutant.planted():
         search = explorer(mutant.scope)
         result = search.run()
         assert result.fault
-        assert f"FAULT {result.fault}" in list(search.follow(result.replay)), "the way to it leads there again"
+        assert f"FAULT {result.fault}" in list(search.follow(result.replay)), (
+            "the replay does not reproduce the violation"
+        )
 
 
 class _Keeping(Replica):
-    """A replica whose inbox forgets nothing."""
+    """A replica whose inbox never drops a message."""
 
     def _is_dead(self, node: object, mail: object) -> bool:
         return False
 
 
 class _Patient(Replica):
-    """A replica that may also say later what it can say now without a change."""
+    """A replica that may also postpone the moves that only send messages."""
 
     forgets_nothing = False
 
@@ -71,9 +73,7 @@ class _Patient(Replica):
     ids=["what has no effect any more is dropped", "what changes nothing is said at once", "also with a crash"],
 )
 def test_state_space_reductions_lose_no_states(kind: type[Replica], scope: Scope) -> None:
-    """Both are argued in words where they are done, so they are tried against doing without: every replica comes into
-    just the same states.
-    """
+    """With and without each of the two reductions, every replica reaches the same states."""
     reached = []
     for each in (Replica, kind):
         search = explorer(scope, each)

@@ -27,10 +27,10 @@ if TYPE_CHECKING:
     from tests.faults.sim.clients.client import Ask, SimulatedClient
 
 CALLS_MAX: Final = 200
-"""An object's history is recorded no further than this; a beginning of what can be explained can be explained."""
+"""The most calls recorded for one object. Any prefix of a linearizable history is linearizable."""
 
 CONFIGURATIONS_MAX: Final = 4_000
-"""Some 50 ms. Beyond it the search says that it does not know, which is counted."""
+"""About 50 ms of search. Beyond that the result is undecided, which is counted."""
 
 ERRORS: Final = {
     "runtime": "RuntimeError",
@@ -42,10 +42,10 @@ ERRORS: Final = {
 }
 
 UNKNOWN: Final = frozenset({"lock_lost", "gone", "broken"})
-"""Errors that no model of one process knows. What raises them changes nothing."""
+"""Errors that a single-process model does not know. A call that raises one has no effect."""
 
 NAMESPACE: Final = "simulated"
-"""Of the objects that are judged: those of others are known by the same names."""
+"""The namespace of the checked objects. Other namespaces reuse the same names."""
 
 OPERATIONS: Final = {
     "Lock": {"acquire", "release", "locked"},
@@ -71,14 +71,14 @@ class BlackBox:
         self._sessions: dict[str, ClientSession] = {}
         self._over: set[ClientSession] = set()
         self._cut: dict[str, int] = {}
-        """By object, the position at which its history ends, if it was cut short."""
+        """For each object whose history was truncated, the position at which it ends."""
         self._left_out: set[str] = set()
         self._items: dict[bytes, Any] = {}
 
     # --- what happens
 
     def asks(self, client: SimulatedClient, thread: str, ask: Ask, call: PendingCall) -> None:
-        """A call begins."""
+        """Record the start of a call."""
         self._watch_session(client)
         name = self._object(ask)
         if name is None:
@@ -86,33 +86,33 @@ class BlackBox:
         root = ask.others[0].name if ask.others else name
         count = self._counts[root] = self._counts.get(root, 0) + 1
         if count > CALLS_MAX:
-            # What comes back from here on may be explained by calls that are not recorded.
+            # Results from here on may depend on calls that are not recorded.
             self._cut.setdefault(root, next(self.history._positions))
             return
         operation, arguments = self._as_user(ask)
         self._calls[call] = self.history.invoke(client.name, name, operation, arguments, thread=thread)
 
     def hears(self, ask: Ask, call: PendingCall, copy: PendingCall | None = None) -> None:
-        """It has ended. One that was answered early counts as under way until its `copy` has."""
+        """Record the end of a call. One that was answered early is in progress until its `copy` has ended."""
         recorded = self._calls.get(call)
         call = copy or call
         if recorded is None:
             return
         if call.lost or call.call_slot is None:
-            self.history.unknown(recorded)  # a call that was never sent: Empty says that it had no time, and no more
+            self.history.unknown(recorded)  # if it was never sent, Empty only means a timeout
         elif call.status == Status.ERROR:
             code = call.value[0]
             if code in UNKNOWN:
                 self.history.unknown(recorded)
             else:
-                # As `raised`, in the session of the call: its client may have the next one already.
+                # Like `raised`, but in the call's session, since its client may already have a new one.
                 recorded.value = ERRORS[code]
                 self.history._end(recorded, Outcome.RAISED, None, recorded.session)
         else:
             self.history.returned(recorded, self._as_told(ask, call.value), session=recorded.session)
 
     def abandons(self, ask: Ask, call: PendingCall) -> None:
-        """Its thread was interrupted, perhaps with the answer in its hands: what it gave is given back."""
+        """Record that a call's thread was interrupted, perhaps after the answer arrived. Any grant is undone."""
         recorded = self._calls.get(call)
         if recorded is None:
             return
@@ -130,7 +130,7 @@ class BlackBox:
             self._sessions[client.name] = client.session
 
     def ended(self, session: int) -> None:
-        """The log ends that session."""
+        """Record that the log has ended a session."""
         for name, known in self._sessions.items():
             if known.id == session:
                 self._session_over(name, known)
@@ -146,25 +146,25 @@ class BlackBox:
         target = ask.target
         name, kind = target.name, target.kind
         if target.namespace != NAMESPACE:
-            return None  # there some ask for the same object by its place, and it is put back: half would be missing
+            return None  # some calls name it by its call site and it is reset, so the history would be incomplete
         if ask.operation not in OPERATIONS.get(kind, ()) or target.lifetime != Lifetime.NAMED:
             if kind == "RLock":
-                self._left_out.add(name)  # release_save: half of its calls would be missing
+                self._left_out.add(name)  # its release_save calls would be missing
             return None
         if name.endswith(FAILED_SUFFIX):
-            return None  # no call puts its items
+            return None  # its items are not put by calls
         arguments = target.arguments
         if kind == "Condition":
             lock = ask.others[0]
             self.history.declare(lock.name, lock.kind)
             arguments = (lock.name,)
         elif kind == "Semaphore" and not arguments[0]:
-            return None  # one that counts things is a new one when it is back at its beginning and nobody uses it
+            return None  # it is recreated when it is unused and back in its initial state
         self.history.declare(name, kind, *arguments)
         return name
 
     def _as_user(self, ask: Ask) -> tuple[str, tuple[Any, ...]]:
-        """The operation as a user of `threading` calls it."""
+        """Translate an operation into the call that a user of `threading` makes."""
         kind, arguments = ask.target.kind, ask.arguments
         match ask.operation:
             case "acquire":
@@ -225,9 +225,7 @@ class BlackBox:
     # --- the judgement
 
     def judge(self, name: str) -> Verdict:
-        """Whether that object's calls have an order that explains every answer; raises AssertionError if they have
-        none.
-        """
+        """Check that an object's history is linearizable, and raise AssertionError if it is not."""
         kind, arguments = self.history.objects[name]
         calls = self.history.calls_of(name)
         end = self._cut.get(name)
@@ -240,7 +238,7 @@ class BlackBox:
         return finding.verdict
 
     def finish(self) -> None:
-        """Judges the object whose turn it is."""
+        """Check one object, selected by the seed."""
         names = [name for name, (kind, _) in self.history.objects.items() if kind != "Condition"]
         names = [name for name in names if name not in self._left_out]
         if names:

@@ -45,15 +45,16 @@ ERRORS = {
     "reset": frozenset({"class_mismatch"}),
     "look": frozenset({"class_mismatch"}),
 }
-"""What each operation may raise, beside "gone" where the object is private, and "mismatch" where others use its name.
-All else raises nothing."""
+"""The errors that each operation may raise, besides "gone" for a private object and "mismatch" for a name that others
+use. Other operations raise nothing.
+"""
 
 
 SEMAPHORES = frozenset({"Semaphore", "BoundedSemaphore"})
 
 
 class Decided(NamedTuple):
-    """The log's word on one call."""
+    """The outcome of a call according to the log."""
 
     slot: int
     status: int
@@ -61,7 +62,7 @@ class Decided(NamedTuple):
 
 
 class Belief(NamedTuple):
-    """A thread holds something, as far as it knows."""
+    """A thread's belief that it holds something."""
 
     client: SimulatedClient
     session: ClientSession
@@ -70,27 +71,27 @@ class Belief(NamedTuple):
 
 
 class Told:
-    """The client side of all checks."""
+    """The checks on the client side."""
 
     def __init__(self, kernel: Kernel, reference: Reference) -> None:
         self.kernel = kernel
         self.reference = reference
         self.calls: dict[CallName, Decided] = {}
         self.answered: dict[CallName, tuple[int, int]] = {}
-        """In which slot the log has answered a call last, and when."""
+        """The slot and the time of the log's latest answer to each call."""
         self.views: dict[Key, tuple[list[int], list[tuple[Any, ...]]]] = {}
         self.beliefs: dict[Key, list[Belief]] = {}
         self.undone: set[CallName] = set()
-        """Whose answer was taken back."""
+        """The calls whose answer was undone."""
         self.unreckoned: set[CallName] = set()
-        """Whose thread has taken it for never done."""
+        """The calls that their thread assumes never took effect."""
         self.to_undo: set[CallName] = set()
-        """Whose thread has gone, so that what it gives must be given back."""
+        """The calls whose thread has gone, so that their grant must be undone."""
         self.given_up: list[tuple[SimulatedClient, Ask, PendingCall]] = []
         self._giving: dict[tuple[Key, SimulatedClient], int] = {}
-        """How many of a client's threads are giving permits of a semaphore back."""
+        """How many of a client's threads are releasing permits of a semaphore."""
         self._gave: dict[tuple[Key, SimulatedClient], int] = {}
-        """In which slot that was done last."""
+        """The slot of the latest such release."""
         self.told_slot = 0
         """The highest slot whose effect some thread has seen."""
         self.checked = 0
@@ -98,7 +99,7 @@ class Told:
     # --- the log's side
 
     def decided(self, slot: int, replies: list[Said]) -> None:
-        """The witness answers this."""
+        """Record the replies of the witness, the first replica to apply a slot."""
         for session, call_slot, number, status, value in replies:
             if status == Status.PARKED:
                 continue
@@ -106,7 +107,7 @@ class Told:
             self.answered[name] = slot, self.kernel.now_us
             former = self.calls.get(name)
             if former is None:
-                assert name not in self.unreckoned, f"call {name} happens, and its thread does not reckon with that"
+                assert name not in self.unreckoned, f"call {name} took effect, but its thread assumes that it did not"
                 self.calls[name] = Decided(slot, status, value)
             elif (former.status, former.value) != (status, value):
                 undone = status == Status.ERROR and value == "runtime"
@@ -123,7 +124,7 @@ class Told:
     # --- the threads' side
 
     def asks(self, client: SimulatedClient, ask: Ask) -> int:
-        """A call begins; returns what has been seen by then, for `hears`."""
+        """Record the start of a call. Return the highest slot seen so far, for `hears`."""
         key = (ask.target.namespace, ask.target.name)
         beliefs = self.beliefs.get(key)
         if ask.operation == "release" and ask.target.kind in SEMAPHORES:
@@ -136,7 +137,7 @@ class Told:
         return self.told_slot
 
     def hears(self, client: SimulatedClient, ask: Ask, call: PendingCall, since: int) -> bool:
-        """The call has ended as `call` says; whether the log has decided so."""
+        """Check the result of a call against the log. Return whether the log decided it."""
         self.checked += 1
         session = call.session
         key = (ask.target.namespace, ask.target.name)
@@ -153,7 +154,7 @@ class Told:
         return False
 
     def abandons(self, client: SimulatedClient, ask: Ask, call: PendingCall) -> None:
-        """The thread was interrupted; what the call gave, or gives yet, is given back."""
+        """Record that a call's thread was interrupted, so that its grant, now or later, must be undone."""
         if ask.policy.hands_out and call.sent:
             self.given_up.append((client, ask, call))
             if call.session is not None and call.call_slot is not None:
@@ -162,14 +163,14 @@ class Told:
         self.beliefs[key] = [belief for belief in self.beliefs.get(key, []) if belief.call is not call]
 
     def stands(self, name: CallName) -> bool:
-        """Whether something is left, or may still come, of a call whose thread has gone."""
+        """Return whether an abandoned call has an effect that is not yet undone, or may still have one."""
         decided = self.calls.get(name)
         nothing = decided is not None and (decided.status == Status.ERROR or decided.value is False)
         return name in self.to_undo and name not in self.undone and not nothing
 
     def _lost(self, ask: Ask, call: PendingCall) -> None:
         session = call.session
-        assert session is None or session.over, "lost, in a session that lives"
+        assert session is None or session.over, "a call was lost in a live session"
         what = ask.policy.on_lost.during.name.lower()
         decided = (
             self.calls.get((session.id, call.call_slot.index, call.number)) if session and call.call_slot else None
@@ -178,17 +179,18 @@ class Told:
         self.kernel.seen[f"lost, {what}, and it {happened}"] += 1
 
     def takes_for_undone(self, call: PendingCall) -> None:
-        """Its session was lost, and the thread asks again, or goes on as if nothing had been: so nothing has, nor will,
-        unless the end of the session takes it back.
+        """Record that after a lost session, a thread retries a call or assumes that it had no effect.
+
+        It must then never take effect, unless the end of the session undoes it.
         """
         if call.policy.on_lost.during is not OnLost.RETRY and call.session is not None and call.call_slot is not None:
             name = (call.session.id, call.call_slot.index, call.number)
             what = f"{call.operation} of {call.target}"
-            assert name not in self.calls, f"{what} has happened, and its thread does not reckon with that"
+            assert name not in self.calls, f"{what} took effect, but its thread assumes that it did not"
             self.unreckoned.add(name)
 
     def _never_sent(self, ask: Ask, call: PendingCall) -> None:
-        """Only time can have ended it; nobody else has heard of it."""
+        """Check a call that was never sent, which can only have timed out."""
         assert call.withdrawn, ask
         expected = (Status.ERROR, ask.policy.expired) if ask.policy.expired else (Status.OK, False)
         told = (call.status, call.value[0] if call.status == Status.ERROR else call.value)
@@ -207,7 +209,7 @@ class Told:
             return False
         outcome = decided.status, decided.value
         if call.withdrawn and ask.operation == "call" and value is False and outcome == (Status.ERROR, "runtime"):
-            outcome = Status.OK, False  # withdrawn while a worker had it, which to its caller is a wait in vain
+            outcome = Status.OK, False  # withdrawn while a worker ran it, which is a timeout for its caller
         assert outcome == (int(call.status), value), f"{name} {ask}: {decided}, told {value}"
         assert decided.slot > since, f"{name} {ask} began after slot {since} was seen, and is {decided.slot}"
         self.told_slot = max(self.told_slot, decided.slot)
@@ -227,7 +229,7 @@ class Told:
         return True
 
     def _read(self, ask: Ask, value: Any, since: int) -> None:
-        """It was answered without the log: by a state that was current at some moment of the call."""
+        """Check that a read which bypassed the log saw a state that was current at some time during the call."""
         model = MODELS[ask.target.kind]
         assert ask.operation in model.reads, f"{ask} was answered, and is not in the log"
         place = model.reads.index(ask.operation)
@@ -251,8 +253,10 @@ class Told:
     # --- what threads believe to hold
 
     def _is_given_away(self, client: SimulatedClient, ask: Ask, slot: int) -> bool:
-        """Permits have no names: a thread that gives one back which it took in a session that is lost gives back what
-        another thread of its process took in the new one.
+        """Return whether another thread may have released this permit.
+
+        Permits are anonymous, so a thread that releases one from a lost session releases one that its process acquired
+        in the new session.
         """
         which = (ask.target.namespace, ask.target.name), client
         return bool(self._giving.get(which)) or self._gave.get(which, 0) > slot
@@ -283,14 +287,14 @@ class Told:
         self.beliefs[key] = mine + others
 
     def beliefs_hold(self, key: Key) -> None:
-        """The object has just changed: whoever believes, by its own clock, to hold it, does."""
+        """Check after a change that each thread that believes by its own clock to be a holder really is one."""
         beliefs = self.beliefs.get(key)
         if not beliefs:
             return
         beliefs[:] = [b for b in beliefs if b.client.alive and b.session.holds(b.client.now())]
         model = self.reference.objects.get(key)
         if beliefs and beliefs[0].call.target.kind in SEMAPHORES and (model is None or _counts_things(model)):
-            beliefs.clear()  # its permits are nobody's, so it may also be dropped and be made anew
+            beliefs.clear()  # its permits have no owner, so it may be dropped and recreated
         for belief in beliefs:
             name = f"{belief.client.name}, thread {belief.thread}, session {belief.session.id}"
             if isinstance(model, Lock):
@@ -304,7 +308,7 @@ class Told:
                 assert model is not None, f"{name} believes to hold {key}, which is no more"
 
     def finish(self) -> None:
-        """Everybody has been answered."""
+        """Run the final checks, once every call has been answered."""
         for key in list(self.beliefs):
             self.beliefs_hold(key)
         for client, ask, call in self.given_up:
@@ -317,7 +321,7 @@ class Told:
                 self._was_undone(ask, call, call.session, call.call_slot.index)
 
     def _was_undone(self, ask: Ask, call: PendingCall, session: ClientSession, call_slot: int) -> None:
-        """Interrupted, its session lives, and its call slot has been lent to others since: nothing of it is left."""
+        """Check that an interrupted call has no remaining effect, once its live session has reused the call slot."""
         name = (session.id, call_slot, call.number)
         decided = self.calls.get(name)
         nothing = decided is None or decided.status == Status.ERROR or decided.value is False

@@ -15,13 +15,13 @@ __all__ = ["judged", "same_lines", "shows"]
 
 
 def judged(reference: Reference, entry: Entry, command: Any, effects: Effects) -> list[Said]:
-    """The reference does what the machine has done, which must have answered like this; returns what it answered."""
+    """Apply an entry to the reference, check that the machine gave the same replies, and return them."""
     expected = sorted(reference.apply(entry, command), key=_name)
     given = sorted(_replies(effects), key=_name)
     assert [_name(said) for said in given] == [_name(said) for said in expected], (
         f"slot {entry.slot} is {command}: it should answer {expected}, and answers {given}"
     )
-    fences: dict[int, int] = {}  # by pledge: a `holder` that was deferred tells of a grant of the same entry
+    fences: dict[int, int] = {}  # by pledge: a deferred `holder` reports a grant of the same entry
     for ours, theirs in zip(expected, given, strict=True):
         if has_pledge(ours[4]):
             reference.redeem(ours, theirs[4])
@@ -37,10 +37,8 @@ def judged(reference: Reference, entry: Entry, command: Any, effects: Effects) -
 
 
 def shows(reference: Reference, machine: Machine) -> None:
-    """What this entry has touched is as the reference has it, as far as anybody may ask: so nothing was done twice in
-    silence.
-    """
-    reference.machine_version = machine.limits.machine_version  # a simulation may begin with any
+    """Check that the visible state of each touched object matches the reference, which detects silent duplicates."""
+    reference.machine_version = machine.limits.machine_version  # a simulation may start at any version
     for key in reference.touched:
         model, shown = reference.objects.get(key), machine.registry.objects.get(key)
         assert (model is None) == (shown is None), f"slot {machine.applied}: {key} is {shown}, not {model}"
@@ -50,7 +48,7 @@ def shows(reference: Reference, machine: Machine) -> None:
 
 
 def same_lines(reference: Reference, machine: Machine) -> None:
-    """The same objects, and as many who wait at each."""
+    """Check that the machine and the reference have the same objects, with the same numbers of waiters."""
     objects = machine.registry.objects
     assert set(objects) == set(reference.objects), (set(objects), set(reference.objects))
     for key, model in reference.objects.items():

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 SOMETIMES = (
-    # of calls
+    # Calls
     "answered from the call slot",
     "copy of a call",
     "given back after it was granted",
@@ -20,18 +20,18 @@ SOMETIMES = (
     "withdrawn while it waited",
     "woken under a later leader",
     "calls that had to be answered promptly",
-    # of early answers
+    # Early answers
     "early: Condition.notify",
     "early: Lock.release",
     "early: RLock.release",
     "early: Semaphore.release",
     "early: chosen under a later leader",
     "early: lost with its session",
-    # of disks
+    # Disks
     "disk: slots in doubt after a restart",
     "disk: sound again after its last batch was damaged",
     "kill: in the middle of the log",
-    # of sessions
+    # Sessions
     "session ended while it held",
     "session ended while it waited",
     "lost, broken, and it had happened",
@@ -42,7 +42,7 @@ SOMETIMES = (
     "lost, retry, and it had not happened",
     "lost, unknown, and it had happened",
     "lost, unknown, and it had not happened",
-    # of objects
+    # Objects
     "Barrier.wait: at once",
     "Barrier.wait: broken",
     "Barrier.wait: waited",
@@ -69,7 +69,7 @@ SOMETIMES = (
     "RLock.acquire_restore: waited",
     "Semaphore.acquire: waited",
     "SimpleQueue.get: waited",
-    # of workloads
+    # Workloads
     "automatic object put back",
     "barrier: a party runs the action",
     "barrier: an action failed",
@@ -89,7 +89,7 @@ SOMETIMES = (
     "resource: refused a stale write",
     "rlock: restored",
     "semaphore: more than there were was refused",
-    # of the search that trusts nothing
+    # The black-box checker
     "black box: Lock linearizable",
     "black box: Queue linearizable",
 )

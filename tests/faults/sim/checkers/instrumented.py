@@ -29,7 +29,7 @@ _SAY_A_BALLOT = frozenset({Promise, Accepted, Prepare, Accept})
 
 
 class WatchedProgram(GroupProgram):
-    """A replica, each of whose machines tells of every entry that it applies."""
+    """A replica whose state machines report every entry that they apply."""
 
     def __init__(self, watch: Watch, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
@@ -37,7 +37,7 @@ class WatchedProgram(GroupProgram):
         self._tables: Tables | None = None
         self._rounds: Rounds | None = None
         self._streams: set[int] = set()
-        """Those that all of its lives have begun."""
+        """The streams that it has started, across restarts."""
 
     def boot(self, now_ms: int) -> Any:
         core = super().boot(now_ms)
@@ -46,7 +46,7 @@ class WatchedProgram(GroupProgram):
         return core
 
     def watch_over(self, core: Replica) -> None:
-        """It begins from what storage has found."""
+        """Start monitoring a replica that has recovered from storage."""
         assert self._storage is not None
         self._watch.kept[self.replica].found(self._storage.recovered.durable, spoilt=self.spoilt)
         self._watch.machine(self.replica, core.machine)
@@ -103,23 +103,24 @@ class WatchedProgram(GroupProgram):
 
 
 class WatchedClient(SimulatedClient):
-    """A client, each of whose calls is told of when it begins and when it ends."""
+    """A client that reports the start and the end of each call."""
 
     def __init__(self, watch: Watch, *arguments: Any, **named: Any) -> None:
         self._watch = watch
         self._since: dict[int, tuple[int, int, list[PendingCall]]] = {}
-        """By running thread: what had been seen when its call began, when that was, and what was answered early."""
+        """For each running thread: the highest slot seen when its call began, that time, and the earlier early answers.
+        """
         self._unconfirmed: list[tuple[Any, PendingCall, int, list[PendingCall]]] = []
-        """Calls that were answered early are judged when the log has answered, too."""
+        """Calls that were answered early, to be checked again when the log answers."""
         self._numbers: dict[Any, int] = {}
-        """Its threads, as the black box calls them."""
+        """The number of each thread in the black-box history."""
         super().__init__(*arguments, **named)
         self.words = Words(self)
         self._overhear()
         watch.clients.append(self)
 
     def _overhear(self) -> None:
-        """Everything that passes on the line, in both directions."""
+        """Intercept all traffic on the connection, in both directions."""
         watch, words, line, kernel, lease = self._watch, self.words, self.line, self._kernel, LeaseSeen()
         say, obey, dialer, drop = line._say, line._obey, line.dialer, line.dialer.drop
 

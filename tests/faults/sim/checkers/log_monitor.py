@@ -38,20 +38,22 @@ if TYPE_CHECKING:
     from tests.faults.sim.core.network import Network
 
 WHOLE_EVERY = 256
-"""Every so many slots the whole state is compared, byte by byte: it costs as much as many entries. In between it is
-the answers, some counters and the object that was called."""
+"""The interval in slots between byte-for-byte comparisons of the whole state, which are expensive.
+
+In between, only the answers, some counters and the called object are compared.
+"""
 
 
 SOUND_EVERY = 32
-"""And so many until all fields of the state that say the same thing twice are compared."""
+"""The interval in slots between consistency checks of the state's redundant fields."""
 
 
 SNAPSHOTS_KEPT = 3
-"""Of so many slots one is kept as it was when its snapshot was begun."""
+"""The state at the start of a snapshot is saved for one slot in this many."""
 
 
 class Mark(NamedTuple):
-    """What a slot held, and what it made of the witness."""
+    """A slot's entry, and the state of the witness after it."""
 
     kind: int
     value: bytes
@@ -61,7 +63,7 @@ class Mark(NamedTuple):
 
 
 class Watch:
-    """The log side of all checks."""
+    """The checks on the log side."""
 
     def __init__(self, kernel: Kernel) -> None:
         self.kernel = kernel
@@ -76,20 +78,20 @@ class Watch:
         self.black_box = BlackBox(kernel)
         self.log: list[Mark] = []
         self.snapshots: dict[int, bytes] = {}
-        """By slot, the whole state that a replica began to write there."""
+        """The whole state at each slot where a replica started a snapshot."""
         self.clients: list[WatchedClient] = []
         self.hosts: dict[int, Host] = {}
-        """Set by the simulation, once there is one."""
+        """Set by the simulation once it exists."""
         self.network: Network | None = None
         self.reign_us = 0
-        """When a leader began to serve last."""
+        """When the latest leader began to serve."""
         self.ballots_in_force = BallotsInForce()
         self.kept: dict[int, Kept] = defaultdict(Kept)
-        """By replica, what its disk must hold."""
+        """What each replica's disk must contain."""
 
     @property
     def top(self) -> int:
-        """The highest slot that anybody has applied."""
+        """The highest slot that any replica has applied."""
         return len(self.log)
 
     def applied_by(self, replica: int) -> int:
@@ -97,11 +99,13 @@ class Watch:
         return host.core.machine.applied if host is not None and isinstance(host.core, Replica) else 0
 
     def machine(self, replica: int, machine: Machine) -> None:
-        """The machine that this replica runs from now on: the shipping one, which is watched."""
+        """Start monitoring the product's state machine that this replica now runs."""
         apply = machine.apply
 
         def watched(entry: Entry, call: Call | None = None) -> Effects:
-            assert call is None or log_commands.codec.decode(entry.value) == call, "the bytes say something else"
+            assert call is None or log_commands.codec.decode(entry.value) == call, (
+                "the decoded call differs from the entry's bytes"
+            )
             effects = apply(entry, call)
             self.applied(replica, machine, entry, effects)
             return effects
@@ -121,14 +125,14 @@ class Watch:
             assert whole is None or whole == machine.dump(), f"replica {replica} begins in a state that never was"
 
     def begins_snapshot(self, machine: Machine) -> None:
-        """The state as it is now shall be what is found in the snapshot of this slot, whatever happens meanwhile."""
+        """Save the current state, which the snapshot of this slot must contain whatever is applied meanwhile."""
         if machine.applied % SNAPSHOTS_KEPT == 0:
             self.snapshots.setdefault(machine.applied, machine.dump())
 
     # --- an entry
 
     def applied(self, replica: int, machine: Machine, entry: Entry, effects: Effects) -> None:
-        """`replica` has applied it."""
+        """Check an entry that `replica` has applied."""
         assert not effects.faults, effects.faults
         slot = entry.slot
         if slot <= len(self.log):
@@ -137,7 +141,7 @@ class Watch:
             assert mark.digest == machine.digest, f"replica {replica} answers otherwise at slot {slot}"
             assert mark.state == self._state(machine, mark.key), f"replica {replica} is in another state at {slot}"
             return
-        assert slot == len(self.log) + 1, "somebody has applied each slot before the next"
+        assert slot == len(self.log) + 1, "a slot was applied before its predecessor"
         command: Any = None
         if entry.kind == EntryKind.COMMAND:
             try:
@@ -181,7 +185,7 @@ class Watch:
     # --- leases
 
     def _judge_leases(self) -> None:
-        """What clients believe to hold is theirs; whoever's session has ended knows that it has."""
+        """Check that clients hold what they believe they hold, and know when their session has ended."""
         reference = self.reference
         for ended in reference.ended:
             self.black_box.ended(ended)
@@ -198,9 +202,7 @@ class Watch:
     # --- in the end
 
     def finish(self, machines: list[Machine]) -> None:
-        """Everybody is in peace: what the witness says of each object is so on the replicas, and nobody waits for what
-        is free.
-        """
+        """Check the quiescent final state: the replicas match the witness, and nobody waits for a free object."""
         for machine in machines:
             if machine.applied == self.top:
                 nobody_waits_for_what_is_free(machine)
@@ -210,7 +212,7 @@ class Watch:
 
 
 def nobody_waits_for_what_is_free(machine: Machine) -> None:
-    """Judged from what the replicas show to people, without any model."""
+    """Check for lost wake-ups from the replicas' own summaries, without a model."""
     for replicated in machine.registry.objects.values():
         summary, kind = replicated.summary(), replicated.kind
         waiting = [len(queue) for queue in replicated.queues]

@@ -26,14 +26,14 @@ from tests.faults.sim.core.kernel import Kernel
 __all__ = ["Probe"]
 
 EVERY: Final = 130
-"""So many entries lie between two probes, on average."""
+"""The average number of entries between two probes."""
 QUESTIONS_MAX: Final = 24
 DRAWN_MAX: Final = 12
-"""So many items are taken out of each queue in the end."""
+"""The most items taken from each queue at the end of a probe."""
 
 
 class Probe:
-    """Looks at one simulation's states."""
+    """Probes the states of one simulation."""
 
     def __init__(self, kernel: Kernel, reference: Reference) -> None:
         self._kernel = kernel
@@ -42,7 +42,7 @@ class Probe:
         self._next = self._rng.randint(1, 2 * EVERY)
 
     def perhaps(self, machine: Machine) -> None:
-        """An entry was applied by the first replica that comes to it."""
+        """Run a probe if one is due. Called when the first replica applies an entry."""
         if machine.applied >= self._next:
             self._next = machine.applied + self._rng.randint(1, 2 * EVERY)
             self._kernel.seen["state: a copy of it was questioned"] += 1
@@ -50,7 +50,7 @@ class Probe:
 
 
 class Examination:
-    """One copy of the state, and what it is asked."""
+    """A copy of the state, and the commands run on it."""
 
     def __init__(self, machine: Machine, reference: Reference, rng: random.Random) -> None:
         self.machine = Machine.restore([machine.dump()])
@@ -60,7 +60,7 @@ class Examination:
         self._asked: list[object] = []
 
     def run(self) -> None:
-        """Raises AssertionError, with all that was asked of the copy."""
+        """Run random commands. On a mismatch, raise AssertionError with all commands run so far."""
         try:
             same_lines(self.reference, self.machine)
             questions = Queries(self.reference, self._rng)
@@ -81,7 +81,7 @@ class Examination:
             raise
 
     def ask(self, question: Any) -> None:
-        """An entry of the log with that command; or LEADS of a ballot."""
+        """Apply a command, or the LEADS entry of a ballot, to both copies and compare them."""
         self._asked.append(question)
         command = None
         if type(question) is Ballot:
@@ -100,7 +100,7 @@ class Examination:
         return round, replica
 
     def _empty(self, nonce: bytes) -> None:
-        """Somebody new takes whatever is to be had."""
+        """Open a new session, and acquire or get everything that is available."""
         self.ask(wire.Open(nonce, 2_000, "probe", ""))
         (session,) = [id for id, known in self.reference.sessions.items() if known.nonce == nonce]
         calls = 0
@@ -125,4 +125,4 @@ _LAST: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
     **dict.fromkeys(("Dict", "List", "Value"), ("rows", (None, None, 0, True))),
     "Object": ("look", SIGHT),
 }
-"""What is asked of each kind in the end; of queues all their items."""
+"""The final call on each kind of object. Queues are drained instead."""

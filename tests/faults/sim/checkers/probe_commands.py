@@ -28,7 +28,7 @@ __all__ = ["Queries"]
 
 
 class Queries:
-    """Draws from one state."""
+    """Draws random commands that fit the current state."""
 
     def __init__(self, reference: Reference, rng: random.Random) -> None:
         self._reference = reference
@@ -48,7 +48,7 @@ class Queries:
         }
 
     def draw(self) -> Any:
-        """A command, or a ballot that leads from now on; None where nothing fits."""
+        """Return a command, a new ballot in force, or None if nothing fits."""
         sessions, rng = self._reference.sessions, self._rng
         if not sessions:
             return None
@@ -60,7 +60,7 @@ class Queries:
     # --- of clients
 
     def _call_slot(self, session: Session) -> tuple[int, int]:
-        """One of its call slots, with the number of its latest call; rather one in which something is open."""
+        """Return a call slot of the session and its latest call number, preferring one with an unfinished call."""
         open_ones = [
             index for index, call_slot in session.call_slots.items() if call_slot.waiting or call_slot.handed_by
         ]
@@ -69,7 +69,7 @@ class Queries:
         return index, session.call_slots[index].number if some else 0
 
     def _about(self, number: int) -> int:
-        """That number, or one of an earlier or a later call."""
+        """Return that call number, or that of an earlier or later call."""
         return max(0, number + self._rng.choice((0, 0, 0, -1, -1, 1)))
 
     def _withdraws(self, id: int, session: Session) -> Any:
@@ -95,7 +95,7 @@ class Queries:
     # --- of leaders
 
     def _ballot(self) -> tuple[int, int]:
-        """The one in force, or one that was, or never will be."""
+        """Return the ballot in force, or an earlier or later one."""
         round, replica = self._reference.in_force
         return max(0, round + self._rng.choice((0, 0, 0, 0, -1, 1))), replica
 
@@ -135,7 +135,7 @@ class Queries:
         return wire.Call(id, index, max(number, 1), handle, operation, arguments, rng.random() < 0.5)
 
     def _attaches(self, id: int, session: Session) -> Any:
-        """To something that is there."""
+        """Return an attachment to an existing object."""
         rng, objects = self._rng, self._reference.objects
         if not objects:
             return None
@@ -144,7 +144,7 @@ class Queries:
         return wire.Attach(id, handle, *model.key, model.kind, model.arguments, model.lifetime, rng.random() < 0.7)
 
     def _thread(self, model: Model, session: Session) -> int:
-        """One that has to do with this object, mostly."""
+        """Return a thread, usually one that holds or waits for this object."""
         rng = self._rng
         threads = [waiting.thread for line in model.lines for waiting in line]
         if isinstance(model, Lock) and model.holder is not None:
@@ -156,7 +156,7 @@ class Queries:
         return rng.choice(threads) if threads and rng.random() < 0.8 else rng.randint(1, 9)
 
     def _fence(self, lock: Lock) -> int | None:
-        """That of the hold, or of another one, or none."""
+        """Return the current fence, another one, or None."""
         rng = self._rng
         return rng.choice((lock.fence, lock.fence, lock.fence, None, rng.randint(0, self._reference.fence + 1)))
 
@@ -190,7 +190,7 @@ class Queries:
                 return rng.choice((("set", ()), ("clear", ()), ("wait", (thread,))))
 
     def _taker(self) -> tuple[int, ...]:
-        """The session in which it was taken: its own, another's, none, or one that is over or never was."""
+        """Return the session that took an item: its own, another, none, or one that has ended or never existed."""
         rng = self._takers
         return () if rng.random() < 0.5 else (rng.choice((0, 1 << 40, *self._reference.sessions)),)
 

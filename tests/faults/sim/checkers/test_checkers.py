@@ -34,7 +34,7 @@ BALLOT = Ballot(1, 1)
 
 
 class Group:
-    """Watched machines, and a log that is written by hand. Sessions 2 and 3 are those of two clients."""
+    """Monitored state machines with a hand-written log. Sessions 2 and 3 belong to two clients."""
 
     def __init__(self, machines: int = 1) -> None:
         self.watch = Watch(Kernel(0))
@@ -46,27 +46,27 @@ class Group:
             self.says(wire.Open(nonce, 2000, "simulated", nonce.decode()))
 
     def entry(self, kind: EntryKind, value: bytes) -> None:
-        """Every machine applies it."""
+        """Apply an entry on every machine."""
         for machine in self.machines:
             machine.apply(Entry(machine.applied + 1, BALLOT, kind, value))
 
     def says(self, *said: Any) -> None:
-        """A client's words, or a leader's."""
+        """Apply commands of a client or a leader."""
         for message in said:
             self.entry(EntryKind.COMMAND, log_commands.codec.encode(message))
 
     def attach(self, handle: int, kind: str, *arguments: Any) -> None:
-        """For both sessions."""
+        """Attach both sessions to an object."""
         for session in (2, 3):
             self.says(wire.Attach(session, handle, "simulated", f"{kind} {handle}", kind, arguments, 0, True))
 
     def call(self, session: int, call_slot: int, number: int, handle: int, operation: str, *arguments: Any) -> None:
-        """One call."""
+        """Apply a call."""
         self.says(wire.Call(session, call_slot, number, handle, operation, arguments, False))
 
 
 def two_at_a_lock() -> Group:
-    """Session 2 holds it, and call slots 0, 1, 2 of session 3 wait in that order."""
+    """Return a group in which session 2 holds a lock, and call slots 0, 1 and 2 of session 3 wait in that order."""
     group = Group()
     group.attach(1, "Lock")
     group.call(2, 0, 1, 1, "acquire", True, 7)
@@ -79,7 +79,7 @@ def two_at_a_lock() -> Group:
 
 
 def test_correct_log_passes() -> None:
-    """Or the tests below would prove nothing."""
+    """Otherwise the tests below would prove nothing."""
     group = two_at_a_lock()
     group.call(2, 0, 2, 1, "release", 1)
     group.says(wire.Withdraw(3, 1, 1, False), wire.Withdraw(3, 0, 1, True), wire.Close(3))
@@ -114,7 +114,7 @@ def _no_copies(self: Machine, session: Any, index: int, number: int) -> Any:
 def test_detects_unfair_lock_or_lost_wakeup(
     monkeypatch: pytest.MonkeyPatch, owner: type, name: str, instead: Callable[..., Any]
 ) -> None:
-    """FIFO, and no lost wake-up: whoever may go on is told in the very entry that lets it."""
+    """Waiters are woken in FIFO order, in the same entry that unblocks them."""
     monkeypatch.setattr(owner, name, instead)
     group = two_at_a_lock()
     with pytest.raises(AssertionError, match="it should answer"):
@@ -122,7 +122,7 @@ def test_detects_unfair_lock_or_lost_wakeup(
 
 
 def test_detects_call_executed_twice(monkeypatch: pytest.MonkeyPatch) -> None:
-    """At most once, from (session, call slot, number)."""
+    """A (session, call slot, number) is executed at most once."""
     monkeypatch.setattr(Machine, "_new_number", _no_copies)
     group = Group()
     group.attach(1, "Semaphore", 0)
@@ -132,7 +132,7 @@ def test_detects_call_executed_twice(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_detects_notification_lost_with_ended_session(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that was notified and goes hands its notification on."""
+    """A notified waiter that goes away must pass its notification on."""
     monkeypatch.setattr(Condition, "session_ended", lambda self, session: None)
     group = Group()
     group.attach(1, "Lock")
@@ -149,7 +149,7 @@ def test_detects_notification_lost_with_ended_session(monkeypatch: pytest.Monkey
 
 
 def test_detects_item_lost_with_its_consumer(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What nobody has acknowledged comes back to the head."""
+    """An unacknowledged item must return to the front of the queue."""
     monkeypatch.setattr(Deliveries, "ended", lambda self, session: ([], len(self.takers.pop(session).threads) - 1))
     group = Group()
     group.attach(1, "SimpleQueue")
@@ -160,7 +160,7 @@ def test_detects_item_lost_with_its_consumer(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_detects_duplicate_fence() -> None:
-    """Fences are one counter of the whole state."""
+    """All fences come from one counter."""
     group = Group()
     group.attach(1, "Lock")
     group.attach(2, "Lock")
@@ -174,7 +174,7 @@ def test_detects_duplicate_fence() -> None:
 
 
 def test_detects_two_values_in_one_slot() -> None:
-    """One value a slot, for ever."""
+    """A slot's value never changes."""
     group = Group()
     other = Machine()
     group.watch.machine(2, other)
@@ -183,7 +183,7 @@ def test_detects_two_values_in_one_slot() -> None:
 
 
 def test_detects_diverging_reply_or_state() -> None:
-    """By the first slot in which they differ."""
+    """The first slot in which they differ is reported."""
     for spoil, complaint in (("digest", "answers otherwise at slot"), ("fence", "is in another state at")):
         group = Group(machines=2)
         group.attach(1, "Lock")
@@ -193,7 +193,7 @@ def test_detects_diverging_reply_or_state() -> None:
 
 
 def test_detects_object_divergence_without_a_reply() -> None:
-    """The called object is compared in each slot, though no answer tells of it."""
+    """The called object is compared in each slot, even if no reply reveals the difference."""
     group = Group(machines=2)
     group.attach(1, "Semaphore", 1)
     group.machines[1].registry.objects["simulated", "Semaphore 1"].available = 2  # type: ignore[attr-defined]
@@ -202,7 +202,7 @@ def test_detects_object_divergence_without_a_reply() -> None:
 
 
 def test_detects_promised_ballot_decreasing_after_restart() -> None:
-    """What a replica said in one life it says in the next."""
+    """A promise must survive a restart."""
     kept = Kept()
     kept.said(Ballot(5, 2))
     kept.found(Durable(promised=Ballot(5, 2)), spoilt=False)
@@ -211,7 +211,7 @@ def test_detects_promised_ballot_decreasing_after_restart() -> None:
 
 
 def test_detects_waiter_on_free_lock() -> None:
-    """From what is shown to people, without the models."""
+    """The check uses the replicas' summaries, not the models."""
     group = two_at_a_lock()
     machine = group.machines[0]
     nobody_waits_for_what_is_free(machine)
@@ -224,7 +224,7 @@ def test_detects_waiter_on_free_lock() -> None:
 
 
 class FakeClient:
-    """As much of a client as the judges look at."""
+    """The part of a client that the checkers use."""
 
     def __init__(self, session: int, *, believes: bool = True) -> None:
         self.name, self.alive, self.believes = f"client of {session}", True, believes
@@ -233,12 +233,12 @@ class FakeClient:
         self.session.holds = lambda now: self.believes
 
     def now(self) -> float:
-        """Any time."""
+        """Return a constant time."""
         return 0.0
 
 
 def told(client: Any, ask: Ask, number: int, status: int, value: Any, *, call_slot: int = 0) -> PendingCall:
-    """A call as it is settled."""
+    """Return a completed call."""
     call = PendingCall(ask.target, ask.operation, ask.arguments, ask.policy)
     call.session, call.call_slot, call.number = client.session, CallSlot(call_slot), number
     call.status, call.value, call.completed = Status(status), value, True
@@ -255,7 +255,7 @@ ACQUIRE = Ask(LOCK, "acquire", (True, 7), calls.ACQUIRE)
 
 
 def test_detects_expiry_of_session_client_considers_live(client: Any) -> None:
-    """It must know of the loss before the group gives anything away."""
+    """A client must know that its session is lost before the group reassigns anything."""
     group = two_at_a_lock()
     group.watch.clients.append(client)
     with pytest.raises(AssertionError, match="its client believes in it"):
@@ -263,15 +263,15 @@ def test_detects_expiry_of_session_client_considers_live(client: Any) -> None:
 
 
 def test_detects_two_lock_holders(client: Any) -> None:
-    """Mutual exclusion, at the moment of the grant and by the holders' own clocks."""
+    """Mutual exclusion is checked at the time of the grant, by the holders' own clocks."""
     group = two_at_a_lock()
     group.watch.told.hears(client, ACQUIRE, told(client, ACQUIRE, 1, 0, 1), 0)
     with pytest.raises(AssertionError, match="believes to hold"):
-        group.call(3, 7, 1, 1, "release", None)  # somebody else ends the hold, and it passes on
+        group.call(3, 7, 1, 1, "release", None)  # another session releases it, and it is granted again
 
 
 def test_detects_reply_that_contradicts_the_log(client: Any) -> None:
-    """Tampered on its way to the thread; or begun after its own effect was seen; or an error that it may not have."""
+    """The reply is altered in transit, precedes the start of its call, or is an error that the call cannot raise."""
     group = two_at_a_lock()
     hears = group.watch.told.hears
     with pytest.raises(AssertionError, match="told 9"):
@@ -282,12 +282,12 @@ def test_detects_reply_that_contradicts_the_log(client: Any) -> None:
         hears(client, ACQUIRE, told(client, ACQUIRE, 99, 0, 1), 0)
     call = told(client, ACQUIRE, 1, 0, 1)
     call.lost = True
-    with pytest.raises(AssertionError, match="in a session that lives"):
+    with pytest.raises(AssertionError, match="lost in a live session"):
         hears(client, ACQUIRE, call, 0)
 
 
 def test_detects_stale_read(client: Any) -> None:
-    """A read tells of a state that was current while it lasted."""
+    """A read must return a state that was current during the call."""
     group = Group()
     group.attach(1, "Lock")
     group.call(2, 0, 1, 1, "acquire", True, 7)
@@ -300,7 +300,7 @@ def test_detects_stale_read(client: Any) -> None:
 
 
 def test_black_box_detects_two_lock_holders(client: Any) -> None:
-    """Without any knowledge of the log."""
+    """The checker does not use the log."""
     black_box = Watch(Kernel(0)).black_box
     first, second = FakeClient(2), FakeClient(3)
     for one, fence in ((first, 1), (second, 2)):
@@ -309,13 +309,13 @@ def test_black_box_detects_two_lock_holders(client: Any) -> None:
         black_box.hears(ACQUIRE, call)
     with pytest.raises(AssertionError, match="no order of its calls explains"):
         black_box.finish()
-    # Had the first one's session ended meanwhile, there would be nothing to complain of.
+    # The history would be valid if the first holder's session had ended meanwhile.
     black_box.history.session_lost("client of 2", since=1)
     assert black_box.judge("Lock 1") is Verdict.LINEARIZABLE
 
 
 def test_fenced_resource_detects_lost_write() -> None:
-    """The guarded resource looks at itself."""
+    """The resource checks the fence."""
     resource = Resource("file", Scene(Kernel(0)))
     read = resource.read(1)
     resource.write(1, read)

@@ -13,7 +13,7 @@ from tests.faults.sim.checkers.invariants.documented_errors import heard
 
 
 def a_process(**known: Any) -> Any:
-    """One that has lost a session, and did not know it when the call began."""
+    """Return a fake process that has lost a session, but did not know so when the call began."""
     facts = {"known_losses": 0, "losses": 1, "stood_still_s": 0.0, "now": lambda: 0.0, "saw": lambda _: None}
     return SimpleNamespace(name="c1", **(facts | known))
 
@@ -32,7 +32,7 @@ def hears(error: DThreadingError, call: str, **known: Any) -> None:
     ],
 )
 def test_documented_error_passes(error: DThreadingError, call: str) -> None:
-    """And reaches the program."""
+    """The error still reaches the program."""
     with pytest.raises(type(error)):
         hears(error, call)
 
@@ -49,14 +49,14 @@ def test_documented_error_passes(error: DThreadingError, call: str) -> None:
     ],
 )
 def test_undocumented_error_fails_the_simulation(error: DThreadingError, call: str, known: dict[str, Any]) -> None:
-    """The error of another row, or one of a loss that never was."""
+    """The error belongs to another row, or reports a session loss that did not happen."""
     with pytest.raises(AssertionError, match="heard"):
         hears(error, call, **known)
 
 
 @pytest.mark.parametrize(("took_s", "still_s", "late"), [(3.0, 0.0, False), (3.2, 0.0, True), (9.0, 5.0, False)])
 def test_timeout_check_excludes_time_paused(took_s: float, still_s: float, late: bool) -> None:
-    """With the patience that a call has besides, once."""
+    """The call's patience is added to its timeout once."""
     process = a_process()
     clock = iter((0.0, took_s))
     process.now = lambda: next(clock)

@@ -17,7 +17,7 @@ MENU = Menu(
 
 
 def test_fences_reject_stale_writes_that_leases_allow() -> None:
-    """Stale writes are refused where the fence is looked at, and spoil the counterpart that does not look."""
+    """Stale writes are refused by the resource that checks fences, and corrupt the one that does not."""
     refused = accepted = spoilt = 0
     for seed in SEEDS:
         simulation = Simulation(drawn(seed, MENU, replicas=3, clients=4, trouble_us=15_000_000, core_only=False))

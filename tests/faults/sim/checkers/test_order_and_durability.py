@@ -31,7 +31,7 @@ class _CallSlots(SimpleNamespace):
 
 
 class _Line:
-    """One client that says what it is told to say, to a replica that has applied `at`."""
+    """A scripted client, connected to a replica that has applied slot `at`."""
 
     def __init__(self) -> None:
         self.at = 0
@@ -59,7 +59,7 @@ def _call(number: int) -> wire.Call:
 
 
 def test_detects_reordered_messages() -> None:
-    """The log has the second and not the first."""
+    """The log has the second message but not the first."""
     line = _Line()
     line.says(_call(1), _call(2))
     with pytest.raises(AssertionError, match="has overtaken"):
@@ -67,7 +67,7 @@ def test_detects_reordered_messages() -> None:
 
 
 def test_ordered_messages_with_duplicates_pass() -> None:
-    """Copies of what is done already change nothing."""
+    """Duplicates of applied messages change nothing."""
     line = _Line()
     line.says(_call(1), _call(2))
     for number in (1, 2, 1):
@@ -75,7 +75,7 @@ def test_ordered_messages_with_duplicates_pass() -> None:
 
 
 def test_detects_read_that_misses_earlier_message() -> None:
-    """It is answered while an undo that left before it is in nobody's log."""
+    """The read is answered while an earlier undo is not yet in the log."""
     line = _Line()
     target = Target("simulated", "a", "Lock", (), Lifetime.NAMED)
     read = PendingCall(target, "locked", (), READ)
@@ -101,7 +101,7 @@ def test_detects_undelivered_reply() -> None:
 
 @pytest.mark.parametrize("lost", [wire.Detach(2, 1)])
 def test_detects_message_not_resent_after_reconnect(lost: Any) -> None:
-    """The connection broke, and nobody knows whether it came."""
+    """The connection broke, so the client cannot know whether the message arrived."""
     line = _Line()
     line.says(lost)
     line.reconnects(lost)
@@ -110,7 +110,7 @@ def test_detects_message_not_resent_after_reconnect(lost: Any) -> None:
 
 
 def test_lost_undo_must_be_resent_while_it_has_an_effect() -> None:
-    """Even when the session itself has forgotten it."""
+    """This holds even if the session has forgotten the call."""
     line = _Line()
     line.says(wire.Withdraw(2, 0, 1, True))
     line.reconnects()
@@ -134,7 +134,7 @@ def _entry(slot: int, value: bytes) -> Entry:
     ],
 )
 def test_detects_loss_of_synced_records(found: Durable, what: str) -> None:
-    """Whatever became durable is there in the next life, as it was."""
+    """Durable records must be unchanged after a restart."""
     kept = Kept()
     records = [Promised(BALLOT), _entry(1, b"x")]
     kept.wrote(records)
@@ -144,7 +144,7 @@ def test_detects_loss_of_synced_records(found: Durable, what: str) -> None:
 
 
 def test_unsynced_overwrite_may_survive_restart() -> None:
-    """Nobody knows how far a write got that was not synced."""
+    """An unsynced write may or may not have reached the disk."""
     kept = Kept()
     kept.wrote([_entry(1, b"x")])
     kept.synced([_entry(1, b"x")])
@@ -160,7 +160,7 @@ def _calm_simulation() -> Simulation:
 
 
 def test_detects_dropped_call_on_healthy_connection() -> None:
-    """A replica drops one command of a client, and nothing breaks that would have it said again."""
+    """A replica drops a client's command, and no fault causes it to be resent."""
     simulation = _calm_simulation()
     for host in simulation.hosts.values():
         host.start()
@@ -185,7 +185,7 @@ def test_detects_dropped_call_on_healthy_connection() -> None:
 
 
 def test_fault_free_simulation_passes_latency_check() -> None:
-    """The same without that."""
+    """The same simulation passes if no command is dropped."""
     simulation = _calm_simulation()
     simulation.run()
     assert simulation.watch.promptness._freshest_us > 0

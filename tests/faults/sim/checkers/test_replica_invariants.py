@@ -23,7 +23,7 @@ from tests.replicas.replica.harness import Group
 
 
 def leader_with_clients() -> tuple[Group, Replica, int]:
-    """A leader, at which two clients are connected, of whom the first has a session of that id."""
+    """Return a group, its leader with two clients connected, and the session id of the first."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 5)
@@ -54,9 +54,9 @@ LIES: dict[str, Callable[[Replica, int], object]] = {
     ),
     "has proposed beyond": lambda core, _: setattr(core.paxos._leadership, "barrier", core.paxos.chosen - 1),
     "which changes no members": lambda core, _: _is_barred(core),
-    "was never there in this reign": lambda core, _: core.paxos._confirmations.under_way.append((10**6, ["read"])),
-    "somebody waits for its word": lambda core, _: _does_not_lead(core) or core.paxos._confirmations.ask("read"),
-    "a round of its reign is under way": lambda core, _: (
+    "has not sent under this ballot": lambda core, _: core.paxos._confirmations.under_way.append((10**6, ["read"])),
+    "has reads waiting for confirmation": lambda core, _: _does_not_lead(core) or core.paxos._confirmations.ask("read"),
+    "has a confirmation round in progress": lambda core, _: (
         _does_not_lead(core) or core.paxos._confirmations.under_way.append((1, ["read"]))
     ),
     "knows a LEADS above its promise": lambda core, _: core.paxos.note_ballot_in_force(Ballot(99, 1)),
@@ -66,14 +66,14 @@ LIES: dict[str, Callable[[Replica, int], object]] = {
     "lives for ever": lambda core, session: core._leadership._sessions.drop(session),  # type: ignore[union-attr]
     "of a lease of": lambda core, _: core._leadership._sessions.extend_all(60_000),  # type: ignore[union-attr]
     "is opened for connection": lambda core, _: core.clients._connection_of_nonce.update({b"n": 77}),
-    "to its clients it is a newcomer": lambda core, _: setattr(core, "_learns", True),
+    "to its clients it is a learner": lambda core, _: setattr(core, "_learns", True),
     "it serves under another ballot": lambda core, _: setattr(core.machine, "ballot_in_force", (0, 0)),
 }
 
 
 @pytest.mark.parametrize("said", LIES)
 def test_detects_inconsistent_replica_tables(said: str) -> None:
-    """Each is told by its own sentence, and none where nothing was touched."""
+    """Each inconsistency has its own message, and unmodified tables pass."""
     _, core, session = leader_with_clients()
     _is_sound(core)
     LIES[said](core, session)
@@ -82,7 +82,7 @@ def test_detects_inconsistent_replica_tables(said: str) -> None:
 
 
 def test_detects_own_vote_missing_from_disk() -> None:
-    """And so is its promise."""
+    """A missing promise is detected too."""
     group, core, _ = leader_with_clients()
     group.isolate(core.paxos.replica)
     assert core.paxos.propose(b"x") is not None
@@ -94,7 +94,7 @@ def test_detects_own_vote_missing_from_disk() -> None:
 
 
 def test_detects_snapshot_promise_below_chosen_ballot() -> None:
-    """Else whoever starts from it would hear a leader that knows nothing of them."""
+    """A replica that started from such a snapshot would obey a leader that does not know the chosen entries."""
     _, core, _ = leader_with_clients()
     paxos = core.paxos
     snapshot_is_sound(paxos, paxos.chosen, paxos.promised)
@@ -103,7 +103,7 @@ def test_detects_snapshot_promise_below_chosen_ballot() -> None:
 
 
 def test_detects_client_not_notified_of_session_end() -> None:
-    """Its session was here a turn ago."""
+    """The session was connected in the previous iteration."""
     _, core, session = leader_with_clients()
     tables = Tables(core)
     tables.are_sound([], {5: None, 6: None})
@@ -115,7 +115,7 @@ def test_detects_client_not_notified_of_session_end() -> None:
 
 
 def test_detects_learner_forgetting_known_peers() -> None:
-    """It asks nobody who is left then, or has no link with them."""
+    """The learner stops asking those peers, or has no link to them."""
     group = Group(1)
     group.leader()
     core = group.replicas[group.join("r2")]
@@ -136,7 +136,7 @@ def test_detects_learner_forgetting_known_peers() -> None:
 
 
 class Quiet:
-    """A leader of three under (2, 1), that takes whatever comes."""
+    """A fake leader of three replicas under ballot (2, 1), which ignores all messages."""
 
     def __init__(self) -> None:
         configuration = SimpleNamespace(ids=(1, 2, 3), quorum=2)
@@ -145,10 +145,10 @@ class Quiet:
         self.clients = SimpleNamespace(_links={5: SimpleNamespace(session=9)})
 
     def on_client_message(self, connection: int, message: Any, body: bytes) -> None:
-        """Nothing comes of it."""
+        """Ignore the message."""
 
     def on_peer_message(self, source: int, message: Any) -> None:
-        """Nothing comes of it."""
+        """Ignore the message."""
 
 
 def _quiet() -> tuple[Any, Rounds]:
@@ -163,7 +163,7 @@ def _beats(core: Any, rounds: Rounds, beat: int, *members: int) -> None:
 
 
 def test_alive_and_read_require_a_later_heartbeat_round() -> None:
-    """One that is under way may have passed its voters by already."""
+    """A round already in progress may have reached its voters before the request arrived."""
     core, rounds = _quiet()
     alive, read = wire.Alive(9, 4), wire.Reply(2, 7, wire.Status.OK, True)
     rounds.sent(Accept(core.paxos.ballot, 1, 1, b"", (), 0, 0, 1))
@@ -223,7 +223,7 @@ def test_lease_starts_at_acknowledged_keepalive() -> None:
 
 
 def test_detects_call_after_detach_on_same_connection() -> None:
-    """But on another connection, where the Detach is said again as well."""
+    """It is allowed on a new connection, where the Detach is resent too."""
     seen = LeaseSeen()
     call = encode(wire.Call(9, 0, 1, 4, "set", (), False))
     seen.says(1, call, 0.0)

@@ -12,13 +12,13 @@ from tests.faults.sim.classes import version1, version2
 __all__ = ["CREWS", "DATA", "DEPOT", "SIGHT", "VERSIONS", "Version", "made_of"]
 
 DATA: Final = Data({})
-"""How their arguments and answers travel: as plain data alone."""
+"""The codec for their arguments and results, which are plain data only."""
 SIGHT: Final = ("sight", DATA.dumps([]))
-"""How each of them is asked for all that it holds."""
+"""The call that returns the whole state of any of these classes."""
 
 
 class Version(NamedTuple):
-    """One text of a class."""
+    """One version of a class."""
 
     name: str
     number: int
@@ -28,7 +28,7 @@ class Version(NamedTuple):
 
 
 def _version(cls: type[Any], number: int, *, of: str = "") -> Version:
-    """`of`: the module in which the versions before it are, under whose name it travels, too."""
+    """Bundle a class. `of` is the module of its earlier versions, under whose name this one is bundled too."""
     program = pack(cls).program
     if of:
         parts = tuple([part._replace(module=of) if part.module == cls.__module__ else part for part in program.parts])
@@ -42,5 +42,5 @@ VERSIONS: Final = (DEPOT, *CREWS)
 
 
 def made_of(version: Version, *arguments: Any) -> tuple[Any, ...]:
-    """What an attachment says of an object of that class."""
+    """Return the arguments of an attachment to an object of that class."""
     return version.name, DATA.dumps([list(arguments), {}]), version.number, version.digest

@@ -10,7 +10,7 @@ from dthreading.objects import at, caller, left, reads, then, when
 
 
 class Depot:
-    """A few shelves: who brings something waits for room, and who wants something for goods."""
+    """A bounded store: putters wait for room, and takers wait for goods."""
 
     def __init__(self, room: int) -> None:
         self.room = room
@@ -28,13 +28,13 @@ class Depot:
         return self.goods.popleft()
 
     def spoil(self, item: int) -> None:
-        """Fails in the middle of its work, so it has changed nothing."""
+        """Fail halfway, so that the changes must be rolled back."""
         self.goods.clear()
         self.given["nobody"] = item
         raise LookupError(item)
 
     def crash(self) -> str:
-        """Stands for one that ends its process: see `class_workers`."""
+        """Stand in for a method that crashes its worker: see `class_workers`."""
         self.goods.clear()
         return "crashed"
 
@@ -44,7 +44,7 @@ class Depot:
 
 
 class Gate:
-    """A gate that opens for several at once, and leases that end by themselves or with their holders."""
+    """A gate that opens for several callers at once, and leases that end on time or with their holders."""
 
     def __init__(self, size: int, seconds: float) -> None:
         self.size = size
@@ -77,7 +77,7 @@ class Gate:
 
     @at(lambda self: min(self.leases)[0] if self.leases else None)
     def _late(self) -> None:
-        """One at a time, though several may end at once."""
+        """Expire one lease, even if several are due."""
         self.leases.remove(min(self.leases))
 
 

@@ -8,7 +8,7 @@ from tests.faults.sim.classes.version1 import Gate
 
 
 class Crew(Gate):
-    """Has one place more, and counts its leases."""
+    """Version 2, which has one more place and counts its leases."""
 
     def __init__(self, size: int, seconds: float) -> None:
         super().__init__(size, seconds)

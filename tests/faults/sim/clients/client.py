@@ -25,10 +25,10 @@ from tests.faults.sim.group.replica import ConnectionEnded, ToClient
 __all__ = ["Ask", "Outcome", "SimulatedClient", "Sleep", "Thread"]
 
 SWITCH_US = (1, 100)
-"""From an answer to the thread that waits for it."""
+"""The range of delays from an answer to the wake-up of its thread."""
 
 RATES = (0.995, 1.005)
-"""The edges of what clocks may run at: one per cent apart (`Lease`)."""
+"""The extreme clock rates, which differ by the one percent that `Lease` allows."""
 
 
 class SimulatedClient:
@@ -50,7 +50,7 @@ class SimulatedClient:
         self.name = name
         self.alive = True
         self.interrupt_answers = 0
-        """So many of the next answers are interrupted on the last steps to their threads."""
+        """How many of the next answers are interrupted just before they reach their threads."""
         self.lost = 0
         self.calls = 0
         self._kernel = kernel
@@ -69,7 +69,7 @@ class SimulatedClient:
         network.attach(node, self._receive)
 
     def now(self) -> float:
-        """Seconds of this machine's clock."""
+        """Return this machine's clock, in seconds."""
         return self._offset + self._kernel.now_us * self._rate / 1_000_000
 
     def _new_session(self, former: ClientSession | None) -> ClientSession:
@@ -80,14 +80,12 @@ class SimulatedClient:
     # --- failures
 
     def kill(self) -> None:
-        """The process is gone; the replica may or may not hear of it."""
+        """Kill the process. The replica may or may not notice."""
         self._kernel.note(f"kill {self.name}")
         self._die(heard=self._rng.random() < 0.5)
 
     def leave(self, *, closing: bool) -> None:
-        """The process ends in good order: with Close, as `Client.close` does, or declaring that the end of its
-        connection is the end of its session, as at exit.
-        """
+        """Exit cleanly: with Close, like `Client.close`, or by tying the session to the connection, as at exit."""
         self._kernel.note(f"{'close' if closing else 'exit'} {self.name}")
         session = self.session
         if not session.over and session.ready:
@@ -104,20 +102,20 @@ class SimulatedClient:
             self.line.end()
 
     def pause(self, span_us: int) -> None:
-        """It stands still, and its clock goes on."""
+        """Pause the process while its clock keeps running."""
         self._paused_until_us = max(self._paused_until_us, self._kernel.now_us + span_us)
 
     def jump(self, span_us: int) -> None:
-        """Its clock jumps forward."""
+        """Make its clock jump forward."""
         self._offset += span_us / 1_000_000
         self._wake()
 
     def disconnect(self, *, silently: bool = False, avoiding: bool = False) -> None:
-        """Its connection breaks.
+        """Break its connection.
 
         Args:
-            silently: the replica does not hear of it, and what is under way still comes there.
-            avoiding: the next connection is to another replica.
+            silently: the replica does not notice, and messages in flight still arrive.
+            avoiding: connect to a different replica next.
 
         """
         if not self.line.connection or self._paused:
@@ -130,7 +128,7 @@ class SimulatedClient:
         self._wake()
 
     def interrupt(self, rng: random.Random) -> bool:
-        """Ctrl-C in the middle of some thread's call, with all that client.py does then. False: there is none."""
+        """Deliver Ctrl-C to a thread in a call, and clean up as client.py does. Return False if there is none."""
         threads = [running for running in self._threads if running.interruptible]
         if not threads or self._paused:
             return False
@@ -151,7 +149,7 @@ class SimulatedClient:
         return True
 
     def _interrupt_late(self, running: Running) -> bool:
-        """The answer is there: it is given back, unless its call slot is somebody else's already."""
+        """Interrupt a call that was already answered, and undo it unless its call slot has been reused."""
         call = running.answered
         if call is None or self._paused or call.policy.interrupt_keeps or call.session is None or not call.finished:
             return False
@@ -165,12 +163,12 @@ class SimulatedClient:
         return True
 
     def _abandon(self, running: Running, call: PendingCall) -> None:
-        """Interrupted: the thread goes on; but an interrupted release is seen to its end."""
+        """Abandon an interrupted call and resume its thread. An interrupted release is completed first."""
         session = self._give_up(running, call)
         ask = running.ask
         assert ask is not None
         if ask.operation == "release" and ask.policy is RELEASE:
-            # The lock must not stay held (Ownable._finish_release): did it happen?
+            # The lock must not stay held (Ownable._finish_release), so find out whether the release happened.
             running.released = ask
             running.ask = Ask(ask.target, "holder", (), READ)
             self._begin(running)
@@ -178,7 +176,7 @@ class SimulatedClient:
             self._go_on(running, Outcome("interrupted", None, session))
 
     def _give_up(self, running: Running, call: PendingCall) -> ClientSession:
-        """As Service.abandon."""
+        """Give up a call, like `Service.abandon`."""
         call.abandoned = True
         session = self._session_of(call)
         session.reclaim(call)
@@ -193,23 +191,23 @@ class SimulatedClient:
     # --- threads
 
     def spawn(self, thread: Thread) -> None:
-        """Starts a thread."""
+        """Start a thread."""
         running = Running(thread, life=self._life)
         self._threads.append(running)
         self._kernel.at(0, self._resume, running, running.turn, None)
 
     @property
     def finished(self) -> bool:
-        """Whether no thread runs any more."""
+        """Whether all threads have finished."""
         return not self._threads
 
     @property
     def waits_in(self) -> list[Ask]:
-        """The calls that its threads are in."""
+        """The calls that its threads are waiting in."""
         return [running.ask for running in self._threads if running.ask is not None]
 
     def _go_on(self, running: Running, outcome: Outcome) -> None:
-        """The thread is woken with that."""
+        """Schedule a thread to resume with that outcome."""
         self._kernel.at(evenly(self._rng, *SWITCH_US), self._resume, running, running.turn, outcome)
 
     def _resume(self, running: Running, turn: int, outcome: Outcome | None) -> None:
@@ -240,7 +238,7 @@ class SimulatedClient:
         self._wake()
 
     def _uses(self, call: PendingCall) -> None:
-        """Its thread goes on with the answer, as at the end of `Client.call`."""
+        """Mark an answer as received by its thread, as the end of `Client.call` does."""
         if call.policy.uses_up and call.session is not None and call.status == Status.OK:
             call.session.received(call)
             self.line.flush()
@@ -299,7 +297,7 @@ class SimulatedClient:
             self._kernel.at(0, self._interrupt_late, running)
 
     def _finish_release(self, running: Running, outcome: Outcome) -> None:
-        """The group has said who holds the lock, or has released it after all."""
+        """Continue an interrupted release, once the group has reported the holder or completed the release."""
         release, ask = running.released, running.ask
         assert release is not None
         assert ask is not None
@@ -313,10 +311,10 @@ class SimulatedClient:
             self._go_on(running, Outcome("interrupted", None, outcome.session))
 
     def _fated(self, running: Running, call: PendingCall, next_step: NextStep) -> None:
-        """For those who watch: that is what becomes of a call whose session was lost."""
+        """A hook for checkers, called with the next step of a call whose session was lost."""
 
     def _set_alarm(self, running: Running, seconds: float) -> None:
-        # Whoever hears late that a call is parked has no time left.
+        # A caller that learns late that its call is parked may have no time left.
         self._kernel.at(int(max(0.0, seconds) * 1e6 / self._rate), self._time_is_up, running, running.turn)
 
     def _time_is_up(self, running: Running, turn: int) -> None:
@@ -328,13 +326,13 @@ class SimulatedClient:
             return
         session = self._session_of(call)
         if session.id and not session.holds(self.now()):
-            self._wake()  # whose tick finds that, and loses the call
+            self._wake()  # its tick notices this and fails the call
             return
         next_step = when_late(call, over=False)
         if next_step is NextStep.LEAVE:
             self._go_without(running, call)
             return
-        assert next_step is NextStep.WITHDRAW, "only what parks has a timeout here"
+        assert next_step is NextStep.WITHDRAW, "only calls that park have a timeout here"
         self._session_of(call).withdraw(call, ask.policy.expired)
         if ask.policy.patience:
             left = max(0.0, deadline.last - self.now())
@@ -342,7 +340,7 @@ class SimulatedClient:
         self._wake()
 
     def _go_without(self, running: Running, call: PendingCall) -> None:
-        """Nobody says anything: the thread goes on, and leaves an undo behind."""
+        """Resume a thread whose withdrawal got no answer, leaving an undo behind."""
         if running.life != self._life or running.call is not call or call.completed:
             return
         if not self._defer(self._go_without, running, call):
@@ -367,11 +365,11 @@ class SimulatedClient:
         if not self.alive or self._defer(self._receive, source, message):
             return
         if self.line.heard(message, self.session, self.now()):
-            self._tell_news()  # and whoever is woken may ask for something before the service looks around
+            self._tell_news()  # a woken thread may make a call before the service runs again
             self._wake()
 
     def _wake(self) -> None:
-        """One round of the service thread."""
+        """Run one iteration of the service thread."""
         if not self.alive or self._paused:
             return
         now = self.now()
@@ -400,7 +398,7 @@ class SimulatedClient:
             self._set_alarm(running, max(0.0, running.deadline.at(call) - self.now()))
 
     def _plan(self, now: float) -> None:
-        """The service thread sleeps until then."""
+        """Schedule the next wake-up of the service thread."""
         if self.session.over:
             return
         due = min(self.session.next_at(now), self.line.next_at(self.session))
@@ -418,5 +416,5 @@ class SimulatedClient:
 
 
 def _expired(ask: Ask) -> Outcome:
-    """As a call ends whose time is up, and of which nothing is to be heard."""
+    """Return the outcome of a call that timed out without an answer."""
     return Outcome("error", ask.policy.expired, None) if ask.policy.expired else Outcome("ok", False, None)

@@ -36,7 +36,7 @@ SEEN = {
 
 
 class Way:
-    """What a Finder is to a Dialer, where every name means a replica at once."""
+    """A stand-in for a Dialer's Finder, which resolves every name to a replica immediately."""
 
     hint = ""
 
@@ -52,7 +52,7 @@ class Way:
         return (self.name,)
 
     def starts_group_check(self, *_: object) -> bool:
-        """In a simulation there is one group."""
+        """Return False, since a simulation has only one group."""
         return False
 
     def failed(self, now: float) -> None:
@@ -63,7 +63,7 @@ class Way:
 
 
 class SimulatedLink:
-    """What a Link is to a Dialer."""
+    """A stand-in for a Dialer's Link."""
 
     wants_to_write = is_corrupt = catching_up = watched = False
     unsent = b""
@@ -77,12 +77,12 @@ class SimulatedLink:
         self.welcome: messages.Welcome | None = None
         self.broken: str | None = None
         self.silent = False
-        """The replica does not hear of its end."""
+        """Whether the replica is not told when it closes."""
         self.said = self.heard = self.written = 0
         self._carry = carry
 
     def read(self, *, receive: bool) -> list[messages.Message]:
-        """As Link.read."""
+        """Return the received messages, like `Link.read`."""
         assert receive
         said, self.inbox = self.inbox, []
         for message in said:
@@ -91,7 +91,7 @@ class SimulatedLink:
         return said
 
     def flush(self, _flags: int = 0) -> bool:
-        """Everything that the session has to say leaves."""
+        """Send everything in the outbox."""
         while self.outbox and self.broken is None:
             self.said += 1
             self._carry(self, self.outbox.popleft()[4:])
@@ -100,11 +100,11 @@ class SimulatedLink:
     flush_last = flush
 
     def writable(self) -> NoReturn:
-        """There is always room."""
+        """Never called, since the link never blocks."""
         raise AssertionError
 
     def close(self) -> bool:
-        """As Link.close."""
+        """Close the link, like `Link.close`."""
         self.broken = self.broken or "this client closed it"
         if not self.silent:
             self._carry(self, None)
@@ -112,7 +112,7 @@ class SimulatedLink:
 
 
 class SeenDialer(Dialer):
-    """The shipping one, and what it gives connections up for."""
+    """The real Dialer, which also records why it drops connections."""
 
     def __init__(self, kernel: Kernel, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
@@ -126,11 +126,11 @@ class SeenDialer(Dialer):
 
 
 class Line:
-    """One client's connection, if it has one.
+    """A client's connection, if it has one.
 
     Args:
-        node: the client's number in the network.
-        replicas: those that it was configured with; some may never have existed.
+        node: the client's node in the network.
+        replicas: the replicas that it was configured with, some of which may not exist.
 
     """
 
@@ -142,9 +142,10 @@ class Line:
         self._node = node
         self._route = Route([f"r{replica}" for replica in rng.sample(replicas, len(replicas))], rng.random)
         self._follows = rng.random() < 0.5
-        """Whether it goes to the leader. All do; here half of them stay where they are, or followers had no clients."""
+        """Whether it moves to the leader. Real clients always do; half of these stay, so that followers have clients.
+        """
         self.machine_id = b""
-        """Which machine its process is on; see `nonces`."""
+        """The machine of its process; see `nonces`."""
         self.dialer = SeenDialer(
             kernel,
             Way(self._route),
@@ -155,33 +156,33 @@ class Line:
 
     @property
     def link(self) -> SimulatedLink | None:
-        """The connection in use, or the one that is being made."""
+        """The connection that is in use or being opened."""
         return self.dialer.current  # type: ignore[return-value]
 
     @property
     def connection(self) -> int:
-        """Its number; 0: none."""
+        """The number of the connection, or 0."""
         return 0 if self.link is None else self.link.number
 
     @property
     def replica(self) -> int:
-        """The one that it leads to; 0: none."""
+        """The replica that it is connected to, or 0."""
         return 0 if self.link is None else int(self.link.name[1:])
 
     def knows(self, address: str) -> bool:
-        """Whether it may try that server some time."""
+        """Return whether that server is in its list."""
         return address in self._route._servers
 
     def next_at(self, session: ClientSession) -> float:
-        """When `tend` is due."""
+        """Return when `tend` is next due."""
         return self.dialer.next_at(session)
 
     def tend(self, session: ClientSession, now: float) -> None:
-        """As a turn of the service thread."""
+        """Do the connection work of one iteration of the service thread."""
         self.dialer.tick(session, now)
         link = self.link
         if link is not None and link.welcome is None:
-            # A Welcome says what the first words of a replica say here: until then it is what is known already.
+            # Here a replica's first messages carry what a Welcome would. Until they arrive, use what is already known.
             leader, servers = self._route._leader, tuple(self._route._servers)
             link.welcome = messages.Welcome("", int(link.name[1:]), leader, servers)
             self._take_in(session, now)
@@ -194,18 +195,18 @@ class Line:
         return SimulatedLink(server, self._kernel.fresh(), self._write)
 
     def drop(self, session: ClientSession, now: float, *, silently: bool = False) -> None:
-        """The connection breaks. `silently`: the replica does not hear of it, and what is under way still arrives."""
+        """Break the connection. If `silently`, the replica does not notice, and messages in flight still arrive."""
         if self.link is not None:
             self.link.silent = silently
             self.dialer.drop(session, now, "it broke", failed=False)
 
     def avoid(self, now: float) -> None:
-        """The present replica is taken for unreachable: the next connection is to another one."""
+        """Mark the current replica as unreachable, so that the next connection goes to another."""
         if self.link is not None:
             self._route.failed(self.link.name, now)
 
     def heard(self, message: ToClient | ConnectionEnded, session: ClientSession, now: float) -> bool:
-        """Something came. False: it is of a connection that is over."""
+        """Handle an incoming message. Return False if its connection is already closed."""
         link = self.link
         if link is None or message.connection != link.number or link.broken is not None:
             return False
@@ -226,11 +227,11 @@ class Line:
         self._take_in(session, now)
 
     def flush(self) -> None:
-        """Everything that the session has to say leaves."""
+        """Send everything that the session has queued."""
         self.dialer.flush(lambda: 0.0)
 
     def end(self) -> None:
-        """The other end hears that this one is no more."""
+        """Tell the other end that the connection is closed."""
         if self.link is not None:
             self._write(self.link, None)
 

@@ -29,23 +29,23 @@ if TYPE_CHECKING:
     from tests.faults.sim.clients.threads import Running
 
 EPOCH_S: Final = 1_800_000_000.0
-"""When simulations with guests begin."""
+"""The wall-clock time at which simulations with guests start."""
 
 
 class Kind(NamedTuple):
-    """What a guest has, and what is asked of the group with it."""
+    """A kind of guest: its credentials, and the expected treatment."""
 
     refused: type[DThreadingError] | None = None
-    """What it hears once it has no right; None: it always has."""
+    """The error that it gets once it has no access, or None if it always has access."""
     granted: str = ""
-    """The role in its grant; "": it has a secret."""
+    """The role in its grant, or "" if it has a secret."""
     patterns: tuple[str, ...] = ()
     namespace: str = "orders-1"
     asks: Role = Role.CLIENT
     begins: bool = True
-    """Whether it has the right in the beginning."""
+    """Whether it has access at the start."""
     insists: bool = False
-    """It goes on though the replica could not prove that it knows its secret, as if that were all the same to it."""
+    """Whether it continues the handshake even if the replica fails to prove that it knows the secret."""
 
 
 KINDS: Final[dict[str, Kind]] = {
@@ -69,40 +69,40 @@ SOMETIMES: Final = (
     *(f"guest: refused with {what}" for what, kind in KINDS.items() if kind.refused),
     "guest: refused one object",
 )
-"""What a long run has to meet."""
+"""The coverage goals for guests."""
 
 
 class AsksForCertificate(NamedTuple):
-    """The first word on an encrypted connection: whose certificate is wanted."""
+    """The first message on an encrypted connection, which requests a certificate."""
 
     connection: int
     group: str
 
 
 class ShowsCertificate(NamedTuple):
-    """And its answer."""
+    """The answer to `AsksForCertificate`."""
 
     connection: int
     binding: Binding
 
 
 def certificate_of(group: str) -> Binding:
-    """What a replica shows that knows that group's secret."""
+    """Return the certificate of a replica that knows that group's secret."""
     return Binding.to_certificate(f"the certificate of {group}".encode())
 
 
 def address_of(replica: int) -> Binding:
-    """How both ends see a connection that is not encrypted."""
+    """Return the binding of an unencrypted connection, which is the same at both ends."""
     return Binding.to_address(("127.0.0.1", 7000 + replica))
 
 
 def until(moment_s: float) -> str:
-    """As a grant says it."""
+    """Format a time as a grant does."""
     return dt.datetime.fromtimestamp(moment_s, dt.UTC).replace(tzinfo=None).isoformat()
 
 
 class GuestLink(SimulatedLink):
-    """One that begins with the shipping Link's handshake."""
+    """A simulated link that starts with the real handshake."""
 
     _send = Link._send
     insists = False
@@ -111,12 +111,12 @@ class GuestLink(SimulatedLink):
         super().__init__(name, number, carry)
         self.key = key
         self.binding: Binding | None = None
-        """What the connection is bound to, until that was used."""
+        """The connection's binding, until the handshake has used it."""
         self._decoder = SimpleNamespace(body_bytes_max=0)
         self._connector: Connector
 
     def begin(self, role: Role, nonce: bytes) -> None:
-        """It is to become a connection of that role."""
+        """Start the handshake for that role."""
         self._connector = Connector(role, self.key, nonce)
 
     def read(self, *, receive: bool) -> list[Message]:
@@ -144,7 +144,7 @@ class GuestLink(SimulatedLink):
 
 
 class GuestLine(Line):
-    """The connection of a guest, which shows what its file holds when it dials."""
+    """The connection of a guest, which presents its current key each time it connects."""
 
     guest: Guest
 
@@ -180,11 +180,11 @@ class GuestLine(Line):
 
 
 class Guest(SimulatedClient):
-    """A program that takes a lock of its namespace again and again, as far as it is let in.
+    """A network client that repeatedly acquires a lock in its namespace, as long as it is admitted.
 
     Args:
-        rightful: knows what it may do, and judges what it hears.
-        peace: whether nothing goes wrong any more, and all files hold what they will.
+        rightful: knows its access rights, and checks its results.
+        peace: returns whether the faults are over and all secret files are final.
 
     """
 
@@ -217,9 +217,9 @@ class Guest(SimulatedClient):
         self._go_on(running, Outcome("refused", call.error, None))
 
     def _work(self) -> Thread:
-        """Until its last call, made without faults, has ended correctly. If it never does, the simulation fails."""
+        """Make calls until one made after the faults has ended correctly. If none does, the simulation fails."""
         rng, done = self.rng, False
-        thread = 1000 + int(self.name[1:])  # the reference tells threads of all clients by their numbers
+        thread = 1000 + int(self.name[1:])  # the reference needs thread numbers that are unique across clients
         lock = calls.Target(self.kind.namespace, "gate", "Lock", (), Lifetime.NAMED)
         beyond = calls.Target("wages", "gate", "Lock", (), Lifetime.NAMED)
         while not done:

@@ -29,14 +29,14 @@ from tests.faults.sim.core.virtual_threads import Gone, Strand
 __all__ = ["Process", "wait"]
 
 LATE_US: Final = (0, 1_500)
-"""How much later than its other threads the service thread runs again after the process has stood still."""
+"""How much later than the other threads the service thread resumes after a pause."""
 
 ATTEMPTS_MAX: Final = 20
-"""Each attempt at one call but the first follows the loss of a session: more there are not in a simulation's time."""
+"""The limit on attempts at one call. Each retry follows a lost session, and a simulation has fewer of those."""
 
 
 class _Service(Service):
-    """The shipping one, without a thread: its turns are events."""
+    """The real Service without its thread: its iterations are simulation events."""
 
     def __init__(self, process: Process, settings: Settings, wake: Callable[[], None]) -> None:
         super().__init__(settings, process.name, process.now)
@@ -48,7 +48,7 @@ class _Service(Service):
 
 
 class _Client(Client):
-    """The shipping one, whose callers sleep in virtual time."""
+    """The real Client, whose callers sleep in virtual time."""
 
     def __init__(self, process: Process, settings: Settings, service: Service) -> None:
         self.settings = settings
@@ -65,7 +65,7 @@ class _Client(Client):
         try:
             return super().call(*arguments, **named)
         except GroupUnreachable:
-            if not strand.asked[-1].policy.hands_out:  # else it may have been granted, and is given back
+            if not strand.asked[-1].policy.hands_out:  # otherwise it may have been granted, and is undone
                 self._process.undone(strand.asked[-1])
             raise
 
@@ -74,10 +74,10 @@ class _Client(Client):
         return super().tell(*arguments)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
-        """Nothing: when a proxy ends may be up to the collector, and that comes when it likes."""
+        """Do nothing, because the garbage collector would make the time of a detach nondeterministic."""
 
     def _submit(self, call: PendingCall, *arguments: Any, **named: Any) -> None:
-        if not arguments and not named:  # else no thread waits for it here
+        if not arguments and not named:  # otherwise no thread waits for it here
             self._count_attempt(call)
         super()._submit(call, *arguments, **named)
 
@@ -87,7 +87,7 @@ class _Client(Client):
             self._process.undone(asked[-1])
         asked.append(call)
         self._process.calls += 1
-        assert len(asked) < ATTEMPTS_MAX, f"{call.operation} of {call.target} is asked again for ever"
+        assert len(asked) < ATTEMPTS_MAX, f"{call.operation} of {call.target} is retried endlessly"
 
     def _sleep(self, call: PendingCall, most_s: float) -> None:
         if not call.wake.acquire(False):
@@ -103,12 +103,12 @@ class _Client(Client):
         self._process.sleep(GIVE_WAY_S)
 
     def _cancel(self, call: PendingCall, kept: Callable[[Answer], object] | None, *, waits: bool) -> None:
-        if self._process.alive or not waits:  # else there is nobody to wait for the outcome
+        if self._process.alive or not waits:  # otherwise no thread is left to wait for the outcome
             super()._cancel(call, kept, waits=waits)
 
 
 def wait(call: PendingCall, most_s: float) -> bool:
-    """In the place of `long_waits._wait`, for simulations whose clients sleep there."""
+    """Replace `long_waits._wait`, for simulations whose clients sleep there."""
     client: Any = runtime.client()
     if call.wake.locked():
         client._process.sleep(most_s, call.wake)
@@ -116,11 +116,11 @@ def wait(call: PendingCall, most_s: float) -> bool:
 
 
 class Process(SimulatedClient):
-    """One process; `run` is given functions that use `dthreading` as any program does.
+    """A process that runs functions which use `dthreading` as any program does.
 
     Args:
-        undone: is told of each call that its thread takes for never done: it asks again, or was told so.
-        keep_locks: as the setting.
+        undone: called for each call that its thread assumes had no effect, because it retries or was told so.
+        keep_locks: the setting of that name.
 
     """
 
@@ -134,16 +134,16 @@ class Process(SimulatedClient):
         )
         self._service = _Service(self, settings, self._call_service)
         self._called = False
-        """The service thread is about to look around."""
+        """Whether an iteration of the service thread is scheduled."""
         self._periodic_tasks_at = NEVER
         self._lost = 0
-        """How many sessions were followed by another."""
+        """How many sessions have been replaced by another."""
         self._strands: list[Strand] = []
         self._running: Strand | None = None
         self._threads_stand_until_us = 0
         self.stood_still_s = 0.0
-        """How long altogether."""
-        # What is global in a process, and its own.
+        """The total time that it was paused."""
+        # This process's own values of the product's process-wide globals.
         self._own: dict[tuple[Any, str], Any] = {
             (config, "_bound"): settings,
             (process_records, "_known"): type(process_records._known)(),
@@ -154,7 +154,7 @@ class Process(SimulatedClient):
     # --- for programs
 
     def sleep(self, seconds: float, wake: _thread.LockType | None = None) -> None:
-        """The calling thread does so, by this process's clock (negative: for ever), or until `wake` is released."""
+        """Sleep for `seconds` by this process's clock (forever if negative), or until `wake` is released."""
         strand = self.thread()
         if seconds >= 0:
             self._kernel.at(int(seconds * 1e6 / self._rate) + 1, self._go_on_with, strand, strand.turn)
@@ -162,10 +162,10 @@ class Process(SimulatedClient):
         strand.yield_to_threads()
 
     def thread(self) -> Strand:
-        """The calling one.
+        """Return the calling thread.
 
         Raises:
-            Gone: it outlives its process by some lines.
+            Gone: its process has already ended.
 
         """
         if not self.alive:
@@ -174,7 +174,7 @@ class Process(SimulatedClient):
         return self._running
 
     def run(self, program: Callable[[], object], number: int) -> None:
-        """Starts a thread, which has that number in this simulation."""
+        """Start a thread with that number."""
 
         def begin() -> None:
             rename(number)
@@ -196,15 +196,15 @@ class Process(SimulatedClient):
 
     @property
     def known_losses(self) -> int:
-        """Those that its service thread has noticed: what is asked now goes through the session after them."""
+        """The losses that its service thread has noticed. A new call uses the session after those."""
         return self._lost + self.session.over
 
     def forget(self, target: Target) -> None:
-        """As if its last proxy had gone."""
+        """Detach from an object, as if its last proxy had been collected."""
         self._service.detach(target)
 
     def saw(self, what: str) -> None:
-        """Something happened that should happen sometimes."""
+        """Count a coverage event."""
         self._kernel.seen[what] += 1
 
     # --- failures
@@ -215,7 +215,7 @@ class Process(SimulatedClient):
         super().pause(span_us + self._rng.choice(LATE_US))
 
     def end(self) -> None:
-        """No thread of it runs any more."""
+        """End all its threads."""
         self.alive = False
         strands, self._strands = self._strands, []
         with self._in_place():
@@ -231,7 +231,7 @@ class Process(SimulatedClient):
 
     @contextlib.contextmanager
     def _in_place(self) -> Iterator[None]:
-        """What the modules of a process know is this one's."""
+        """Install this process's values of the product's globals."""
         former = {(module, name): getattr(module, name) for module, name in self._own}
         for (module, name), value in self._own.items():
             setattr(module, name, value)

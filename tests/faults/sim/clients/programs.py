@@ -28,20 +28,20 @@ __all__ = ["PROGRAMS", "Program"]
 NEVER: Final = -1.0
 
 GHOST_US: Final = 10_000_000
-"""Until the group knows that a process is gone its arrival counts: for some outages, and a lease."""
+"""How long a dead process's arrival may still count: some outages plus a lease."""
 
 LOSSES: Final = (LockLost, OutcomeUnknown, GroupUnreachable)
-"""Of which a program takes note, and goes on."""
+"""The errors that a program catches before it continues."""
 
 
 class Program:
-    """What the threads of all processes do with some objects."""
+    """What the threads of all processes do with a set of objects."""
 
     def __init__(self, scene: Scene) -> None:
         self.scene = scene
 
     def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
-        """What one process runs of it."""
+        """Yield the threads that one process runs."""
 
         def run() -> None:
             turn = self.begin(process, rng)
@@ -52,12 +52,12 @@ class Program:
         yield run
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
-        """Makes a thread's proxies; what it does again and again."""
+        """Create a thread's proxies, and return the function that it runs repeatedly."""
         raise NotImplementedError
 
 
 class Nested(Program):
-    """`with rlock:` inside of another, when the lease ends between the two, or with the inner one on its way."""
+    """Nested `with rlock:` blocks, whose lease may end between the two acquires or during the inner one."""
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         return partial(self._turn, process, rng, dthreading.RLock(name="nested"))
@@ -75,7 +75,7 @@ class Nested(Program):
                 blocking = rng.random() < 0.8
                 with heard(process, "`acquire` of an `RLock` by the thread that holds it", waits=blocking):
                     depth += lock.acquire(blocking)
-                assert lock.fence == fence, "a lost RLock was taken anew, inside of its outer block"
+                assert lock.fence == fence, "a lost RLock was reacquired inside its outer block"
         except (LockLost, GroupUnreachable):
             process.saw("program: lost an RLock on the way deeper")
         for _ in range(depth):
@@ -84,7 +84,7 @@ class Nested(Program):
 
 
 class Leaving(Program):
-    """Uses what it holds, after a while in which it may have been lost."""
+    """Uses what it holds after a delay in which it may have been lost."""
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         lock = dthreading.Lock(name="left")
@@ -108,7 +108,7 @@ class Leaving(Program):
 
 
 class Patient(Program):
-    """Waits in vain, and no longer than it wants to, whatever becomes of the group meanwhile."""
+    """Waits that must time out on time, whatever happens to the group."""
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         return partial(self._turn, process, rng, dthreading.Event(name="never"), dthreading.Semaphore(0, name="none"))
@@ -126,14 +126,14 @@ class Patient(Program):
 
 
 class Gathering(Program):
-    """Two at a time pass a barrier, after an action that may take as long as a lease. Nobody passes alone."""
+    """Threads pass a barrier in pairs, after an action that may last a whole lease. None may pass alone."""
 
     def __init__(self, scene: Scene) -> None:
         super().__init__(scene)
         self._came: dict[object, int] = {}
-        """Who waits, and since when."""
+        """The waiting threads, and when each arrived."""
         self._counts: dict[object, int] = {}
-        """Until when somebody's last arrival may have counted."""
+        """Until when each thread's last arrival may have counted."""
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         barrier = dthreading.Barrier(2, lambda: process.sleep(self.scene.until_trouble(rng)), name="gathering")
@@ -147,7 +147,7 @@ class Gathering(Program):
                 barrier.wait(rng.choice((0.5, 3.0)))
             counts_us = 0
             others = [until for other, until in self._counts.items() if other is not me and until >= came_us]
-            assert others or len(self._came) > 1, "somebody has passed a barrier for two alone"
+            assert others or len(self._came) > 1, "one thread passed a barrier for two alone"
             process.saw("program: passed a barrier")
             return
         except BrokenBarrierError:
@@ -160,7 +160,7 @@ class Gathering(Program):
 
 
 class Changing(Program):
-    """Changes what all share, each time in another way."""
+    """Changes the shared objects in various ways."""
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         event = dthreading.Event(name="changing")

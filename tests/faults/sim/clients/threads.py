@@ -26,16 +26,16 @@ class Ask(NamedTuple):
 
 
 class Sleep(NamedTuple):
-    """The thread does something else for so long, by the client's clock."""
+    """A pause of the thread, measured by the client's clock."""
 
     seconds: float
 
 
 class Outcome(NamedTuple):
-    """What a call came to: "ok", "error" (its code is the value), "lost", or "interrupted".
+    """The result of a call: "ok", "error" (with the code as its value), "lost" or "interrupted".
 
-    An interrupted call is undone, so the thread did not get it. Condition.wait alone waits for its outcome all the
-    same: then the value is what it answered (the lock is held again), or None where there was no answer to keep.
+    An interrupted call is undone. Only Condition.wait still waits for its outcome: the value is then its answer, with
+    the lock held again, or None if there was no answer to keep.
     """
 
     how: str
@@ -48,33 +48,33 @@ Thread = Generator[Ask | Sleep, Outcome, None]
 
 @dataclass(eq=False)
 class Running:
-    """A thread, and where it stands."""
+    """A thread and its current state."""
 
     thread: Thread
     life: int
-    """Of its process."""
+    """The incarnation of its process."""
     ask: Ask | None = None
     call: PendingCall | None = None
-    """What it waits for."""
+    """The call that it waits for."""
     answered: PendingCall | None = None
-    """Its call's answer is there, and the thread has not run yet."""
+    """Its answered call, until the thread runs."""
     interrupted: bool = False
-    """Ctrl-C came, and is raised once the call has its outcome."""
+    """Whether Ctrl-C is pending, to be raised once the call has its outcome."""
     released: Ask | None = None
-    """The release that was interrupted, until it is known whether it happened."""
+    """An interrupted release, until it is known whether it happened."""
     parked: bool = False
-    """It was heard to be parked, in some session, and its time counts from then."""
+    """Whether its call was reported as parked in any session, which starts its timeout."""
     deadline: Deadline | None = None
-    """When its time is up, whichever session it is asked in."""
+    """When its call times out, in whichever session."""
     turn: int = 0
-    """How often it has run, so that an answer that was taken back does not arrive."""
+    """How often it has run, which is used to discard an answer that was undone."""
 
     @property
     def interruptible(self) -> bool:
-        """Whether it is in the middle of a call after whose interruption the user can know how things stand.
+        """Whether it is in a call whose effect the user can determine after an interrupt.
 
-        Whether an interrupted `Semaphore.release`, say, has happened cannot be told, so nothing follows of it. An
-        RLock's can, by its depth, which is known to the proxy and not here.
+        Whether an interrupted `Semaphore.release` happened cannot be known, so nothing could be checked. For an RLock
+        it can, from the depth, but only the real proxy tracks that.
         """
         ask = self.ask
         if ask is None or self.interrupted or self.released or (self.call is None and self.answered is None):

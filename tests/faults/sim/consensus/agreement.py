@@ -21,17 +21,17 @@ from tests.faults.sim.consensus.paxos_lemmas import Evidence
 
 
 class Agreement:
-    """Sees everything that any replica hands out as chosen, in every one of its lives."""
+    """Checks every entry that any replica delivers as chosen, across restarts."""
 
     def __init__(self, configuration: Configuration, evidence: Evidence) -> None:
         self.evidence = evidence
         self.log: dict[int, tuple[int, bytes]] = {}
         self.configuration = configuration
-        """Who votes about the first slot that nobody has handed out."""
+        """The configuration that decides the first undelivered slot."""
         self.intended: set[Configuration] = {configuration}
-        """All that were ever proposed."""
+        """Every configuration that was ever proposed."""
         self.ballot_in_force = NO_BALLOT
-        """The ballot in force there."""
+        """The ballot in force at that slot."""
         self.ballots_in_force = 0
         self.acknowledged: dict[bytes, int] = {}
         self.confirmed = 0
@@ -40,15 +40,15 @@ class Agreement:
 
     @property
     def end(self) -> int:
-        """The last slot that anybody has handed out. Whatever was answered anywhere is at or below it."""
+        """The last slot that any replica has delivered, and so an upper bound for every answer."""
         return self.evidence.end
 
     def propose(self, value: bytes, slot: int, ballot: Ballot) -> None:
-        """A leader has put a client's command there."""
+        """Record that a leader has proposed a client's command in a slot."""
         self._proposed[value] = slot, ballot
 
     def chosen(self, replica: int, entry: Entry) -> None:
-        """Replica `replica` says that this is chosen."""
+        """Check an entry that a replica delivers as chosen."""
         value = (entry.kind, entry.value)
         before = self.log.get(entry.slot)
         if before is not None:
@@ -69,8 +69,8 @@ class Agreement:
                 self.configuration = configuration
 
     def _follows_its_leader(self, entry: Entry) -> None:
-        """It stands where its leader put it, and between that leader's LEADS and the next one: so it follows on all
-        that its leader had before it, and on nothing else (Zab's primary order).
+        """Check Zab's primary order: a command is chosen in the slot that its leader gave it, between that leader's
+        LEADS and the next one.
         """
         assert entry.value in self._proposed, f"slot {entry.slot} is {entry.value!r}, which nobody has proposed"
         slot, ballot = self._proposed[entry.value]
@@ -80,26 +80,30 @@ class Agreement:
         )
 
     def up_to_date(self, replica: int, core: Paxos) -> None:
-        """A replica that is as far as anybody has the same opinion of who votes and whose ballot is in force."""
+        """Check that an up-to-date replica has the right configuration and ballot in force."""
         if core.chosen == self.end:
-            assert core.configuration.epoch == self.configuration.epoch, f"replica {replica} believes in other members"
-            assert core.ballot_in_force == self.ballot_in_force, f"replica {replica} believes in another reign"
+            assert core.configuration.epoch == self.configuration.epoch, (
+                f"replica {replica} has a different configuration"
+            )
+            assert core.ballot_in_force == self.ballot_in_force, f"replica {replica} has a different ballot in force"
 
     def acknowledge(self, value: bytes, slot: int) -> None:
-        """A client was told that its command is done."""
+        """Record that a client's command was acknowledged."""
         self.acknowledged[value] = slot
 
     def confirm(self, replica: int, floor: int, answered_before: int, leads: bool) -> None:
-        """A read may be answered from a state of `floor`. When it was asked, others had answered up to
-        `answered_before`, and a quorum was (or was not) free to confirm that this replica `leads`.
+        """Check a read confirmed at slot `floor`.
+
+        When it was requested, others had answered up to `answered_before`, and `leads` tells whether a quorum could
+        still confirm this leader.
         """
         self.confirmed += 1
         assert floor >= answered_before, (
             f"replica {replica} reads at {floor} what others have seen at {answered_before}"
         )
-        assert leads, f"replica {replica} was deposed by a quorum before the question, and is confirmed"
+        assert leads, f"replica {replica} was deposed by a quorum before the read, and is confirmed"
 
     def kept(self) -> None:
-        """Everything acknowledged is in the log, where it was."""
+        """Check that every acknowledged command is still in its slot."""
         for value, slot in self.acknowledged.items():
             assert self.log[slot] == (EntryKind.COMMAND, value)

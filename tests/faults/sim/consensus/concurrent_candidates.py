@@ -12,17 +12,17 @@ from replicas.paxos.core import Paxos
 from tests.faults.sim.consensus.simulation import ConsensusSimulation
 
 SPANS = (1, 4, 20)
-"""Between two such moments, in election timeouts: most ballots in force end early, some, or few."""
+"""The intervals between simultaneous elections, in election timeouts, which cut short most, some or few ballots."""
 
 
 class Rivalry(ConsensusSimulation):
-    """See above."""
+    """A consensus simulation with simultaneous candidates."""
 
     _span_us = 0
 
     @property
     def shared(self) -> int:
-        """How many rounds several candidates have had in common."""
+        """The number of rounds that had more than one candidate."""
         return sum(len(owners) > 1 for owners in self._owners.values())
 
     def _work(self) -> None:

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
 
 
 class FaultInjector:
-    """What goes wrong in one simulation, until `over`."""
+    """Injects the faults of one simulation, until `over` is set."""
 
     def __init__(self, simulation: ConsensusSimulation) -> None:
         self._simulation = simulation
@@ -60,12 +60,12 @@ class FaultInjector:
             host.died = lambda host=host: self._restart_later(host)
 
     def begin(self) -> None:
-        """From now on."""
+        """Start injecting faults."""
         self._kernel.at(self._kernel.between(*self._faults.every_us), self._mishaps)
-        # The last one shows best what is not mended by itself: nothing that comes after it hides that.
+        # The last fault shows best what does not heal by itself, since no later fault hides it.
         last = self._kernel.rng("the last mishap").choice((self._mishap, self._stall, self._half_an_election))
         if len(self._kinds) == 1:
-            last = self._mishap  # a calm simulation is calm to the end
+            last = self._mishap  # a fault-free simulation stays so
         self._then(max(0, self._faults.trouble_us - self._reign_us(0.5, 6.0)), last)
 
     def _mishaps(self) -> None:
@@ -77,7 +77,7 @@ class FaultInjector:
         self._rng.choices(self._kinds, self._weights)[0]()
 
     def _then(self, delay_us: int, action: Callable[[], None]) -> None:
-        """The next step of a scheme, unless trouble is over by then."""
+        """Schedule the next step of a scheme, unless the fault phase is over by then."""
 
         def act() -> None:
             if not self.over:
@@ -86,7 +86,7 @@ class FaultInjector:
         self._kernel.at(delay_us, act)
 
     def _reign_us(self, least: float = 0.2, most: float = 4.0) -> int:
-        """So many election timeouts, evenly drawn."""
+        """Return a uniformly random duration between `least` and `most` election timeouts."""
         return int(self._election_us * self._rng.uniform(least, most))
 
     def _any(self) -> Host:
@@ -99,7 +99,7 @@ class FaultInjector:
     # --- machines
 
     def _crash(self, host: Host, *, doubt: bool) -> None:
-        """At once, or where the core hands work to its shell next."""
+        """Crash a host, now or at one of its next crash points."""
         if not host.alive:
             return
         self._simulation.programs[host.number].doubt_next = doubt and self._may_doubt()
@@ -115,8 +115,9 @@ class FaultInjector:
         self._kernel.at(span_us, self._simulation.restart, host)
 
     def _may_doubt(self) -> bool:
-        """Too many replicas with lost slots leave no quorum that knows: then waiting for ever is right, not to be
-        tested.
+        """Return whether another replica may lose slots.
+
+        If too many do, no quorum knows them and the group rightly stalls.
         """
         programs = self._simulation.programs.values()
         return self._simulation.fewest_members >= 3 and not any(p.disk.doubtful or p.doubt_next for p in programs)
@@ -165,7 +166,7 @@ class FaultInjector:
                 self._network.cut(*direction)
 
     def _deafen(self) -> None:
-        """One that hears nobody, or is heard by nobody, for a while."""
+        """Cut all links to one replica, or all links from it, for a while."""
         host = self._any_leader() if self._rng.random() < 0.5 else self._any()
         links = self._links_to(host.number) if self._rng.random() < 0.5 else self._links_from(host.number)
         for link in links:
@@ -185,14 +186,14 @@ class FaultInjector:
         leader = self._any_leader()
 
         def hand_over(core: Paxos) -> None:
-            if not self.over:  # the machine stood still in between
+            if not self.over:  # the machine was paused in between
                 self._simulation.programs[leader.number].hand_over(core, target)
 
         leader.do(hand_over)
 
     def _change_members(self, core: Paxos) -> None:
         if self.over:
-            return  # the machine stood still in between
+            return  # the machine was paused in between
         old = core.configuration
         everybody, now = self._simulation.members, list(old.members)
         if self._rng.random() < 0.5:
@@ -209,7 +210,9 @@ class FaultInjector:
         core.reconfigure(new)
 
     def _change_and_split(self) -> None:
-        """Another set of members is proposed, and some hear of it, and some do not: for a time there are two groups."""
+        """Propose a membership change that only some replicas receive, so that they disagree on the members for a
+        while.
+        """
         leader = self._any_leader()
         numbers = list(self._simulation.hosts)
         leader.do(self._change_members)
@@ -225,8 +228,8 @@ class FaultInjector:
     # --- schemes
 
     def _slow_answers(self) -> None:
-        """What others say to one takes about as long as a ballot in force; then it is not heard itself, and does not
-        know yet.
+        """Delay the messages to a leader by about an election timeout, then cut its outgoing links before it can
+        notice.
         """
         number = self._any_leader().number
         numbers = [other for other in self._simulation.hosts if other != number]
@@ -236,7 +239,7 @@ class FaultInjector:
         streams = self._rng.random() < 0.7
 
         def slower(delay_us: int, steps: int) -> None:
-            """Bit by bit, so that nobody is missed meanwhile."""
+            """Add delay gradually, so that no replica is considered lost meanwhile."""
             self._network.give_weather(links, Weather(streams=streams, delay_us=(delay_us, delay_us + 1_000)))
             if steps:
                 self._then(beat_us, lambda: slower(delay_us + beat_us, steps - 1))
@@ -254,7 +257,7 @@ class FaultInjector:
         slower(beat_us, self._rng.randint(1, 5 * self._election_us // beat_us))
 
     def _isolate_with_backlog(self) -> None:
-        """A leader has proposals under way, of which few or no others hear; it comes back when others have led."""
+        """Isolate a leader with proposals that few others have received, and reconnect it after others have led."""
         leader = self._any_leader().number
         self._simulation.burst(leader)
         numbers = [number for number in self._simulation.hosts if number != leader]
@@ -269,7 +272,7 @@ class FaultInjector:
         self._then(self._reign_us(1.0, 6.0), self._network.mend)
 
     def _depose_one_after_the_other(self) -> None:
-        """Each leader in turn is cut off with a few entries that only it, or one more, has (Raft's figure 8)."""
+        """Cut off successive leaders, each with entries that at most one other replica has (Raft's figure 8)."""
         self._depose(self._rng.randint(2, 6), [])
 
     def _depose(self, rounds: int, before: list[int]) -> None:
@@ -297,7 +300,7 @@ class FaultInjector:
         self._then(self._rng.randint(0, 10_000), leave)
 
     def _doubt_and_elect(self) -> None:
-        """A disk cannot read its last batch; at once somebody else is gone who knew, and a leader is to be found."""
+        """Damage a disk's last batch, remove another replica that had it, and force an election."""
         leader = self._any_leader()
         others = [number for number in self._simulation.hosts if number != leader.number]
         self._rng.shuffle(others)
@@ -323,7 +326,7 @@ class FaultInjector:
         self._then(self._reign_us(1.0, 5.0), self._network.mend)
 
     def _stall(self) -> None:
-        """A leader is not heard for about as long as others are patient, and is there again as they begin to vote."""
+        """Silence a leader for about an election timeout, so that it returns just as the others start to vote."""
         leader = self._any_leader()
         self._simulation.burst(leader.number)
         span_us = self._reign_us(0.8, 2.2)
@@ -342,9 +345,7 @@ class FaultInjector:
         self._then(span_us, heard_again)
 
     def _half_an_election(self) -> None:
-        """A leader stands still, a candidate's Prepare comes to one alone, and the leader is there again: somebody has
-        promised what nobody leads under.
-        """
+        """Pause a leader and deliver a Prepare to just one replica, which promises a ballot that nobody leads."""
         leader, numbers = self._any_leader(), frozenset(self._simulation.hosts)
         self._simulation.burst(leader.number)
         leader.pause(self._reign_us(1.2, 3.0))
@@ -359,7 +360,7 @@ class FaultInjector:
         self._then(self._reign_us(3.0, 6.0), self._network.mend)
 
     def _leave_behind(self) -> None:
-        """One is away until the others have forgotten what it needs; as it comes back, the leader goes."""
+        """Isolate a replica until the others have truncated what it needs, and remove the leader as it returns."""
         away = self._any().number
         self._split([away])
 

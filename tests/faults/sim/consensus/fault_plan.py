@@ -17,15 +17,15 @@ from tests.faults.sim.core.network import Weather
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Faults:
-    """The habits of one simulation. Probabilities are weights: each mishap is drawn among all."""
+    """The fault profile of one simulation. The probabilities are relative weights."""
 
     timing: Timing = field(default_factory=Timing)
     trouble_us: int = 5_000_000
-    """How long things go wrong."""
+    """The duration of the fault phase."""
     every_us: tuple[int, int]
-    """How long it takes from one mishap to the next."""
+    """The range of intervals between faults."""
     doubt: float = 0.0
-    """How often a crash also spoils the last batch that was synced."""
+    """How often a crash also damages the last synced batch."""
     mend: float = 0.0
     crash: float = 0.0
     crash_all: float = 0.0
@@ -39,7 +39,7 @@ class Faults:
     hand_over: float = 0.0
     membership: float = 0.0
     weather: float = 0.0
-    """How often the network's manner changes."""
+    """How often the network conditions change."""
     slow_answers: float = 0.0
     backlog: float = 0.0
     depose: float = 0.0
@@ -51,7 +51,7 @@ class Faults:
 
     @classmethod
     def drawn(cls, rng: random.Random) -> Faults:
-        """Each kind of mishap happens in about half of all simulations, so that they are met alone and together."""
+        """Draw a profile. Each kind of fault is in about half of them, so that kinds occur both alone and combined."""
 
         def some(weight: float) -> float:
             return rng.choice((0.0, weight))
@@ -89,15 +89,13 @@ class Faults:
         )
 
     def __str__(self) -> str:
-        """Without what does not happen."""
+        """Describe the profile, omitting the faults that are off."""
         habits = {one.name: getattr(self, one.name) for one in fields(self)}
         return " ".join(f"{name}={habit}" for name, habit in habits.items() if habit)
 
 
 def weather_drawn(rng: random.Random, election_us: int) -> Weather:
-    """A network's manner: half of the time like TCP in one room, else worse, up to delays of a ballot in force's
-    length.
-    """
+    """Draw network conditions: often like TCP on a LAN, otherwise worse, with delays near the election timeout."""
     streams = rng.random() < 0.6
     return Weather(
         streams=streams,

@@ -19,16 +19,16 @@ from replicas.paxos.values import Ballot, Entry, EntryKind
 __all__ = ["consensus_is_sound", "nothing_above_is_lost", "snapshot_is_sound"]
 
 SLOTS: Final = 8
-"""Of those that a replica counts itself for, so many are looked up on its disk in one turn."""
+"""How many of the slots that a replica considers durable are looked up on its disk in each iteration."""
 
 
 def consensus_is_sound(core: Paxos, disk: Mapping[int, Entry], promised: Ballot) -> None:
-    """Between two turns. `disk` and `promised` are what a sync has made durable here."""
+    """Check a core between two iterations. `disk` and `promised` are its durable state."""
     acceptor, log = core._acceptor, core._log
     own = f"replica {core.replica}"
     leadership, candidacy, following = core._leadership, core._candidacy, core._following
-    assert leadership is None or candidacy is None, f"{own} leads, and stands"
-    assert leadership is None or following is None, f"{own} leads, and follows"
+    assert leadership is None or candidacy is None, f"{own} is both leader and candidate"
+    assert leadership is None or following is None, f"{own} is both leader and follower"
     assert core.ballot_in_force <= acceptor.promised, f"{own} knows a LEADS above its promise"
     assert log.chosen <= core._known <= log.last, f"{own} knows of {core._known} in {log.chosen} to {log.last}"
     assert core._is_member == (core.replica in core.configuration.ids)
@@ -39,8 +39,8 @@ def consensus_is_sound(core: Paxos, disk: Mapping[int, Entry], promised: Ballot)
         )
     if leadership is None:
         rounds = core._confirmations
-        assert not rounds.asked, f"{own} does not lead, and somebody waits for its word"
-        assert not rounds.under_way, f"{own} does not lead, and a round of its reign is under way"
+        assert not rounds.asked, f"{own} does not lead, but has reads waiting for confirmation"
+        assert not rounds.under_way, f"{own} does not lead, but has a confirmation round in progress"
     if leadership is not None:
         _leadership_is_sound(core)
     elif candidacy is not None:
@@ -57,7 +57,7 @@ def consensus_is_sound(core: Paxos, disk: Mapping[int, Entry], promised: Ballot)
 
 @contextlib.contextmanager
 def nothing_above_is_lost(core: Paxos, slot: int) -> Iterator[None]:
-    """While a snapshot of that slot is installed: what was promised, accepted and doubted above it stays so."""
+    """Check that installing a snapshot of that slot preserves the promise, and the entries and doubts above it."""
     log, own = core._log, f"replica {core.replica}"
     promised, doubtful = core.promised, {one for one in core._acceptor.doubtful if one > slot}
     above = log.span(slot + 1, log.last) if log.first <= slot + 1 <= log.last else []
@@ -70,7 +70,7 @@ def nothing_above_is_lost(core: Paxos, slot: int) -> Iterator[None]:
 
 
 def snapshot_is_sound(core: Paxos, slot: int, promised: Ballot) -> None:
-    """One of that slot is begun: whoever starts from it promises as much as those slots were chosen under."""
+    """Check that a new snapshot's promise is at least the highest ballot of the slots that it covers."""
     log, own = core._log, f"replica {core.replica}"
     highest = max((entry.ballot for entry in log.span(log.first, slot)), default=promised)
     assert promised >= highest, f"{own} cuts a snapshot of {slot} that promises {promised}, below {highest}"
@@ -99,7 +99,9 @@ def _leadership_is_sound(core: Paxos) -> None:
     assert sum(leadership._window) == leadership._window_bytes
     rounds = core._confirmations
     latest = rounds.under_way[-1][0] if rounds.under_way else 0
-    assert latest <= leadership.heartbeat, f"{own} waits for heartbeat {latest}, and was never there in this reign"
+    assert latest <= leadership.heartbeat, (
+        f"{own} waits for heartbeat {latest}, which it has not sent under this ballot"
+    )
     for member, follower in leadership.followers.items():
         assert max(follower.acked, follower.sent) <= leadership.last, f"{own}: {member} has what nobody has proposed"
         assert follower.beat <= leadership.heartbeat, f"{own}: {member} has answered what was not asked"

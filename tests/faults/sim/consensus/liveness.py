@@ -21,34 +21,35 @@ if TYPE_CHECKING:
     from tests.faults.sim.consensus.simulation import ConsensusSimulation
 
 OVER_ELECTIONS = 2
-"""So many election timeouts after all is mended, what has begun before is over: a pause, a sync, and a message on its
-way. Else a sync that hangs would still be a reason to hand over, and a connection that carries nothing a reason to miss
-somebody: no protocol is prompt before the machines and the network are (the time of global stabilisation of Dwork,
-Lynch and Stockmeyer). Until then everything that is late comes late."""
+"""The election timeouts after healing by which all earlier pauses, syncs and messages have ended.
+
+This is the global stabilization time of Dwork, Lynch and Stockmeyer, before which no protocol can be timely: a hanging
+sync would still cause a hand-over, and a silent connection a suspicion.
+"""
 
 LEAD_ELECTIONS = 40
-"""In so many election timeouts a mended group has a leader and chooses: one is usual, a few when votes are split."""
+"""The election timeouts within which a healed group must have a leader and choose a value. One is usual."""
 
 CATCH_UP_US = 20_000
-"""For each page that somebody lacks: a round trip and a sync, asked for again at worst."""
+"""The time allowed per missing page: a round trip and a sync, with a retry at worst."""
 
 QUIET_ELECTIONS = 6
 CORE_ELECTIONS = 12
-"""How long it is watched whether a leader stays: longer than anybody's patience."""
+"""How long a leader is watched for stability: longer than any election timeout."""
 
 EVENTS_PER_MESSAGE = 8
-"""A message arrives, a turn is taken, a timer is set and goes off; and something is left over from before."""
+"""The events allowed per message: its arrival, an iteration, a timer being set and firing, and leftovers."""
 
 PROMPT_US = 15_000
-"""A proposal is known to all who wait for it: three ways, two syncs; less than any heartbeat's pace."""
+"""The time for a proposal to reach all who wait for it: three messages and two syncs, less than a heartbeat."""
 
 REFERENCES_PER_ENTRY = 4
 REFERENCES = 600
-"""What a replica may hold: so many references for each entry that it keeps, and so many beside."""
+"""The references that a replica may hold, besides those for each entry that it keeps."""
 
 
 class Peace:
-    """The end of one simulation."""
+    """The recovery phase of a simulation."""
 
     def __init__(self, simulation: ConsensusSimulation) -> None:
         self._simulation = simulation
@@ -57,24 +58,25 @@ class Peace:
         self._election_us = simulation.faults.timing.election_ms * 1_000
         self._cut: set[tuple[int, int]] = set()
         self._ballots_in_health = 0
-        """How many leaders there had been when somebody fell ill."""
+        """The number of leaders so far when the lasting faults began."""
 
     # --- all of them
 
     def for_all(self) -> None:
-        """Everything is mended."""
+        """Heal everything, and check that the group recovers."""
         self._repair(self._simulation.hosts.values())
-        # One election more, and whatever the last of it brings about can be seen.
+        # Wait one more election timeout, so that the effects of the last fault are visible.
         self._kernel.run_until(self._kernel.now_us + (OVER_ELECTIONS + 1) * self._election_us)
         self._settle()
         self._last_heard()
         self._promptness()
 
     def after_all_but_some(self) -> None:
-        """Those that were ill come back: the leader stays, and wins again only if one of them has promised more.
+        """Heal the remaining replicas. The leader must stay, and run a new ballot only if one has promised a higher
+        one.
 
-        (It stood as well when the leader was found without it, and its Prepare was heard by few or never left: its disk
-        hung. What it has promised it may not take back, so without a ballot above that it would be shut out for ever.)
+        That happens if the replica was a candidate whose Prepare reached few others, or never left because its disk
+        hung. It cannot retract its promise, so without a higher ballot it would be excluded forever.
         """
         simulation = self._simulation
         leader, ballots_in_force = simulation.leader(), simulation.agreement.ballots_in_force
@@ -87,7 +89,7 @@ class Peace:
         self._settle()
         again = simulation.agreement.ballots_in_force - ballots_in_force
         assert not above or ballots_in_force != self._ballots_in_health, (
-            "somebody was helped to a ballot against a live leader"
+            "a candidate won pre-votes against a live leader"
         )
         cost = f"somebody came back, and that has cost the leader {leader}:\n{simulation.describe()}"
         assert simulation.leader() == leader, cost
@@ -99,7 +101,7 @@ class Peace:
         simulation = self._simulation
         self._a_proposal_is_chosen(simulation.hosts, "everything is mended")
         self._until(lambda: self._all_equal(simulation.hosts), "not everybody has caught up")
-        # Both at one moment: a leader may have counted its LEADS, and not handed it out.
+        # Require both at once, since a leader may have counted its LEADS without delivering it yet.
         self._until(
             lambda: self._all_follow() and self._all_equal(simulation.hosts), "not everybody follows the leader"
         )
@@ -112,7 +114,7 @@ class Peace:
         self._until(lambda: self._all_equal(simulation.hosts), "not everybody has caught up")
         for number, host in simulation.hosts.items():
             assert not simulation.programs[number].unanswered, (
-                f"{number} never answers some who asked it whether it leads"
+                f"{number} never answers some requests to confirm its leadership"
             )
             self._keeps_little(number, host.core)
 
@@ -123,7 +125,7 @@ class Peace:
         simulation.network.weather = Weather()
         for host in hosts:
             if host.sync_us == HUNG_US:
-                host.crash()  # nothing else helps
+                host.crash()  # the only way to end it
             host.heal()
             simulation.restart(host)
         over_us = self._kernel.now_us + OVER_ELECTIONS * self._election_us
@@ -132,14 +134,14 @@ class Peace:
             host.moves_by(over_us)
 
     def _until(self, satisfied: Callable[[], bool], complaint: str) -> None:
-        """In time, or it is a failure. Time is for elections, and for what has to be fetched."""
+        """Run until `satisfied`, or fail. The time limit allows for elections and for fetching entries."""
         simulation = self._simulation
         pages = simulation.agreement.end // simulation.limits.page_entries
         end_us = self._kernel.now_us + LEAD_ELECTIONS * self._election_us + pages * CATCH_UP_US
         assert self._kernel.run_until(end_us, satisfied), f"{complaint}:\n{simulation.describe()}"
 
     def _a_proposal_is_chosen(self, among: Collection[int], when: str) -> None:
-        """Somebody leads, and a fresh proposal is chosen there: perhaps not the first one, when leaders change."""
+        """Check that a leader emerges and chooses a new proposal, retrying if the leader changes."""
         simulation = self._simulation
         tried: list[bytes] = []
         asked_us = -1
@@ -167,7 +169,7 @@ class Peace:
         return True
 
     def _all_follow(self) -> bool:
-        """Everybody who votes follows one leader, which counts on all of them."""
+        """Return whether all voters follow one leader, which considers all of them present."""
         simulation = self._simulation
         leader = simulation.leader()
         if leader is None:
@@ -179,7 +181,7 @@ class Peace:
         return all(core.role is Role.FOLLOWER and core.leader == leader for core in followers)
 
     def _last_heard(self) -> None:
-        """Nothing is asked for: the leader stays, nobody doubts it, and little more than heartbeats is said."""
+        """Check an idle group: the leader stays, no election starts, and little but heartbeats is sent."""
         simulation = self._simulation
         leader, ballots_in_force = simulation.leader(), simulation.agreement.ballots_in_force
         before = Counter(simulation.agreement.evidence.spoken)
@@ -187,23 +189,19 @@ class Peace:
         span_us = QUIET_ELECTIONS * self._election_us
         self._kernel.run_until(self._kernel.now_us + span_us)
         said = simulation.agreement.evidence.spoken - before
-        assert simulation.leader() == leader, (
-            f"the leader does not stay, and nothing is wrong:\n{simulation.describe()}"
-        )
-        assert simulation.agreement.ballots_in_force == ballots_in_force, (
-            "the leader has to win again, and nothing is wrong"
-        )
-        assert not said["PreVote"], "somebody stands for election, and nothing is wrong"
-        assert not said["Prepare"], "somebody stands for election, and nothing is wrong"
+        assert simulation.leader() == leader, f"the leader changed without a fault:\n{simulation.describe()}"
+        assert simulation.agreement.ballots_in_force == ballots_in_force, "the leader ran a new ballot without a fault"
+        assert not said["PreVote"], "an election started without a fault"
+        assert not said["Prepare"], "an election started without a fault"
         beats = span_us // (simulation.faults.timing.heartbeat_ms * 1_000) + 3
         messages = sum(said.values())
         events = self._kernel.events - events
         busy = EVENTS_PER_MESSAGE * messages + 4 * beats * len(simulation.hosts)
-        assert events <= busy, f"{events} events for {messages} messages: somebody is busy with nothing"
+        assert events <= busy, f"{events} events for {messages} messages: a replica is spinning"
         assert messages <= 2 * beats * len(simulation.hosts), f"{messages} messages in a silent group: {dict(said)}"
 
     def _prompt_news(self) -> None:
-        """Who waits for a proposal to be chosen hears of it at once, not with the next heartbeat."""
+        """Check that a replica waiting for a proposal learns of its choice at once, not with the next heartbeat."""
         simulation = self._simulation
         leader = simulation.leader()
         assert leader is not None
@@ -222,15 +220,14 @@ class Peace:
         self._simulation.hosts[leader].do(lambda core: program.hand_over(core, target))
 
     def _prompt_hand_over(self) -> None:
-        """Another leads long before anybody's patience would end."""
+        """Check that a hand-over completes well within an election timeout."""
         simulation = self._simulation
         leader = simulation.leader()
         assert leader is not None
         others = [number for number in simulation.agreement.configuration.ids if number != leader]
         target = self._rng.choice([None, *others])
         self._hand_over(leader, target)
-        # It may find leftovers of old ballots in force in somebody's log, to be proposed one by one when pages are that
-        # small.
+        # The new leader may find entries of old ballots, which it proposes one by one when pages are this small.
         leftovers_us = 0 if simulation.limits is ROOMY else simulation.limits.window_entries * PROMPT_US // 10
         done = self._kernel.run_until(
             self._kernel.now_us + self._election_us // 2 + leftovers_us,
@@ -240,7 +237,7 @@ class Peace:
         assert target in (None, simulation.leader()), f"{leader} was to hand over to {target}:\n{simulation.describe()}"
 
     def _keeps_little(self, number: int, core: Any) -> None:
-        """Memory is for the entries that are kept, and for what is under way, which is nothing by now."""
+        """Check that an idle replica holds memory only for the entries that it keeps."""
         kept = core.chosen - core._log.first + 1
         window = min(self._simulation.limits.window_entries, self._simulation.agreement.end)
         held = references(core)
@@ -249,7 +246,7 @@ class Peace:
         assert core._log.first > snapshot - self._simulation.habits.keep, f"{number} keeps what it has a snapshot of"
 
     def one_comes_back_in_doubt(self) -> None:
-        """In the middle of peace somebody's disk cannot read its last batch: the others must tell it that again."""
+        """Damage one replica's last batch after recovery, and check that the others resend it."""
         simulation, rng = self._simulation, self._rng
         number, leader = rng.choice(simulation.agreement.configuration.ids), simulation.leader()
         assert leader is not None
@@ -264,10 +261,10 @@ class Peace:
     # --- a quorum of them
 
     def for_a_quorum(self, *, calm: bool = False) -> None:
-        """All but a minority of the members are well, and stay so.
+        """Heal all but a minority of the members, and check that the group makes progress.
 
         Args:
-            calm: the leader is not asked to hand over to somebody who may not be well.
+            calm: do not ask the leader to hand over to a replica that may be faulty.
 
         """
         simulation = self._simulation
@@ -275,7 +272,7 @@ class Peace:
         ill = self._rng.sample(members, self._rng.randint(1, (len(members) - 1) // 2))
         leader = simulation.leader()
         if leader in members and leader not in ill and self._rng.random() < 0.5:
-            ill[0] = leader  # what befalls a leader is seen at once
+            ill[0] = leader  # a fault of the leader has an immediate effect
         well = [number for number in simulation.hosts if number not in ill]
         self._repair([simulation.hosts[number] for number in well])
         self._ballots_in_health = simulation.agreement.ballots_in_force
@@ -284,7 +281,7 @@ class Peace:
         self._a_proposal_is_chosen(well, f"all but {ill} are well")
         leader = simulation.leader()
         if leader is not None and not calm and self._rng.random() < 0.6:
-            target = self._rng.choice(members)  # who is there, or not
+            target = self._rng.choice(members)  # healthy or not
             self._hand_over(leader, target)
         election_us = self._election_us
         self._kernel.run_until(self._kernel.now_us + CORE_ELECTIONS * election_us)
@@ -293,16 +290,16 @@ class Peace:
             self._a_proposal_is_chosen(well, f"all but {ill} are well")
             self._kernel.run_until(self._kernel.now_us + CORE_ELECTIONS // 3 * election_us)
         assert simulation.agreement.ballots_in_force == ballots_in_force, (
-            f"all but {ill} are well, and leaders come and go"
+            f"all but {ill} are healthy, but the leader keeps changing"
         )
         leader = simulation.leader()
         assert leader is not None
         hangs = simulation.hosts[leader].sync_us == HUNG_US
-        assert not hangs, f"{leader} leads on, and its disk hangs"
+        assert not hangs, f"{leader} still leads although its disk hangs"
         present = simulation.hosts[leader].core.present()
         for number in members:
             gone = not simulation.hosts[number].alive or {(leader, number), (number, leader)} & self._cut
-            assert not (gone and number in present), f"{leader} takes {number} to be there"
+            assert not (gone and number in present), f"{leader} considers {number} present"
         linked = [number for number in well if not {(leader, number), (number, leader)} & self._cut]
         self._until(lambda: self._all_equal(linked), f"all but {ill} are well, and not all of them have caught up")
 
@@ -331,14 +328,14 @@ class Peace:
 
 ILLNESSES_OF_LEADERS = ("deaf", "mute", "alone", "hangs", "apart")
 ILLNESSES = ("down", "deaf", "mute", "alone", "hangs") + 2 * ("apart", "deaf to one", "mute to one")
-"""Of one that the others must do without. Most of the harm is done by those that still hear or are heard by some."""
+"""The lasting faults of a replica. Partial connectivity does the most harm, so it has twice the weight."""
 
 HUNG_US = (1 << 40, 1 << 40)
 """A sync that never ends."""
 
 
 def references(root: Any) -> int:
-    """How many elements all containers hold that can be reached from here, those of values left out."""
+    """Count the elements of all containers reachable from `root`, except those inside values."""
     held = 0
     seen: set[int] = set()
     waiting: list[Any] = [root]

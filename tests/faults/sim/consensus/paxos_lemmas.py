@@ -19,7 +19,7 @@ from tests.faults.sim.core.record_disk import RecordDisk
 
 
 class Limits(NamedTuple):
-    """What this simulation's consensus may have under way, or say at once."""
+    """This simulation's limits on the data in flight and in one message."""
 
     page_entries: int
     page_bytes: int
@@ -37,11 +37,11 @@ ROOMY = Limits(
     window_bytes=limits.WINDOW_BYTES,
     overhead_bytes=limits.ENTRY_OVERHEAD_BYTES,
 )
-"""The product's own."""
+"""The product's own limits."""
 
 
 class Held:
-    """What was proposed in one slot under one ballot, and whose disks have ever held it."""
+    """The value proposed in one slot under one ballot, and the replicas whose disks have ever held it."""
 
     __slots__ = ("holders", "kind", "value")
 
@@ -52,32 +52,32 @@ class Held:
 
 
 class Evidence:
-    """Sees every record as it is written and as it is safe, and every message as it leaves."""
+    """Checks every record when it is written and when it is durable, and every message when it is sent."""
 
     def __init__(self, limits: Limits) -> None:
         self.limits = limits
         self.disks: dict[int, RecordDisk] = {}
         self.end = 0
-        """Up to here everything was handed out as chosen by somebody."""
+        """The last slot that any replica has delivered as chosen."""
         self.spoken: Counter[str] = Counter()
-        """How many messages of each kind have left."""
+        """The number of messages sent, by type."""
         self._slots: dict[int, dict[Ballot, Held]] = {}
         self._under: dict[int, Ballot] = {}  # slot -> the lowest ballot at which a quorum held it
-        self._voters: dict[int, tuple[int, int]] = {}  # slot -> who voted there, a bit for each, and how many suffice
-        self._promised: dict[int, Ballot] = {}  # in the order in which it was written, synced or not
+        self._voters: dict[int, tuple[int, int]] = {}  # slot -> its voters as a bit mask, and their quorum
+        self._promised: dict[int, Ballot] = {}  # as last written, synced or not
         self._claimed: dict[int, tuple[Ballot, int]] = {}
         self._first: dict[Ballot, int] = {}  # the lowest slot that its owner has written under it
-        self._checked: Any = None  # the message that was looked at last: one goes to many
+        self._checked: Any = None  # the last message checked, since one is sent to many
 
     # --- the disks
 
     def began(self, replica: int) -> None:
-        """It reads its disk: what was written and not synced may be gone."""
+        """Record that a replica has restarted from its disk, which may have lost unsynced writes."""
         self._promised[replica] = self.disks[replica].promised
         self._claimed.pop(replica, None)
 
     def written(self, replica: int, records: Iterable[Any]) -> None:
-        """It has handed these to its disk."""
+        """Check records that a replica has passed to its disk."""
         promised = self._promised[replica]
         for record in records:
             if type(record) is Entry:
@@ -102,20 +102,20 @@ class Evidence:
             )
 
     def _holds_what_was_chosen(self, slot: int, under: Ballot, ballot: Ballot) -> None:
-        """Nothing else can be proposed under a higher ballot than that of the choice (P2b of Paxos Made Simple)."""
+        """Check that a higher ballot proposes only the chosen value (P2b in Paxos Made Simple)."""
         chosen, later = self._slots[slot][under], self._slots[slot][ballot]
         assert (chosen.kind, chosen.value) == (later.kind, later.value), (
             f"slot {slot} was chosen under {tuple(under)}, and is proposed with another value under {tuple(ballot)}"
         )
 
     def durable(self, replica: int, entry: Entry) -> None:
-        """This disk holds it for good."""
+        """Record that an entry is durable on a replica."""
         self._slots[entry.slot][entry.ballot].holders |= 1 << replica
 
     # --- what is chosen
 
     def choose(self, slot: int, kind: int, value: bytes, configuration: Configuration) -> None:
-        """Somebody hands this out, and is the first to do so: then a quorum must hold it under one ballot."""
+        """Check that the first delivery of a slot is backed by a quorum that holds its value under one ballot."""
         assert slot == self.end + 1
         self.end = slot
         self._voters[slot] = sum(1 << member for member in configuration.ids), configuration.quorum
@@ -128,20 +128,20 @@ class Evidence:
                 self._holds_what_was_chosen(slot, under, ballot)
 
     def _reached(self, slot: int) -> list[Ballot]:
-        """The ballots at which a quorum's disks hold something there by now."""
+        """Return the ballots under which a quorum of disks holds a value for that slot."""
         members, quorum = self._voters[slot]
         ballots = self._slots.get(slot, {})
         return [ballot for ballot, held in ballots.items() if (held.holders & members).bit_count() >= quorum]
 
     def could_confirm(self, ballot: Ballot, configuration: Configuration) -> bool:
-        """Whether a quorum has promised nothing above `ballot` yet, so that whoever leads under it may be told so."""
+        """Return whether a quorum has promised nothing above `ballot`, so that its leader may be confirmed."""
         free = sum(self.disks[member].promised <= ballot for member in configuration.ids)
         return free >= configuration.quorum
 
     # --- what is said
 
     def said(self, replica: int, message: Any) -> None:
-        """A message leaves: it is true by now, and small enough."""
+        """Check that an outgoing message is true and within the size limits."""
         self.spoken[type(message).__name__] += 1
         match message:
             case Accept():
@@ -177,10 +177,10 @@ class Evidence:
         assert len(sizes) <= 1 or sum(sizes) <= self.limits.page_bytes, f"{sum(sizes)} bytes in one message"
 
     def _acknowledges(self, replica: int, message: Accepted) -> None:
-        """What it says to hold is what this ballot's leader proposed, and is on its disk, or chosen up to this ballot.
+        """Check that each acknowledged slot holds this leader's proposal, durably or as chosen up to this ballot.
 
-        (What was chosen above it says nothing of it: that the acceptor knows it and acknowledges it here is as if it
-        accepted below its promise.)
+        A value chosen under a higher ballot does not count: acknowledging it would amount to accepting below the
+        promise.
         """
         ballot, claimed = self._claimed.get(replica, (NO_BALLOT, 0))
         if ballot != message.ballot:
@@ -202,7 +202,7 @@ class Evidence:
         self._claimed[replica] = message.ballot, max(claimed, message.upto)
 
     def _promises(self, replica: int, message: Promise) -> None:
-        """A promise tells everything that this disk holds from before it, and what it may have lost."""
+        """Check that a promise reports all earlier entries on the disk, and all slots that may have been lost."""
         told = {entry.slot: entry for entry in message.entries}
         disk = self.disks[replica]
         stop = message.next_slot or 1 << 62

@@ -19,21 +19,19 @@ from tests.faults.sim.core.record_disk import RecordDisk, Snapshot
 
 
 class SnapshotWanted(NamedTuple):
-    """A replica that is too far behind asks for a snapshot."""
+    """A request for a snapshot, from a replica that is too far behind."""
 
     above: int
 
 
 class SnapshotGiven(NamedTuple):
-    """The whole of it in one message, which is enough here."""
+    """A whole snapshot in one message."""
 
     snapshot: Snapshot
 
 
 class Read(NamedTuple):
-    """A token of confirm(): what had been answered anywhere when it was asked, and whether a quorum was free to say
-    yes.
-    """
+    """A token for confirm(): the highest slot answered when the read began, and whether a quorum could confirm it."""
 
     number: int
     answered_before: int
@@ -41,14 +39,14 @@ class Read(NamedTuple):
 
 
 class Habits(NamedTuple):
-    """How the replicas of one simulation are set up."""
+    """The settings of the replicas of one simulation."""
 
     timing: Timing
     snapshot_every: int
     keep: int
-    """So many entries below a snapshot stay in the log."""
+    """How many entries below a snapshot stay in the log."""
     save_us: tuple[int, int]
-    """How long a snapshot takes to be written, or to be loaded."""
+    """The range of times to write or load a snapshot."""
 
 
 class ConsensusProgram:
@@ -63,17 +61,17 @@ class ConsensusProgram:
         self.applied = 0
         self.doubt_next = False
         self.later: Callable[[int, Callable[[], None]], None] = lambda _, action: action()
-        """Does something after so long, in a turn of its own."""
+        """Schedules an action after a delay, in its own iteration."""
         self._configuration = configuration
         self._agreement = agreement
         self._rng = rng
         self._habits = habits
         self._proposed: set[bytes] = set()
-        self._said = NO_BALLOT  # the highest ballot that a message of ours has left with
-        self._claimed = 0  # the highest slot that was said to be on this disk
+        self._said = NO_BALLOT  # the highest ballot in any message sent
+        self._claimed = 0  # the highest slot acknowledged as durable
         self._lost = False  # the disk was in doubt once, so it may hold less
         self._to_send: list[tuple[int, Any]] = []
-        self._cut = 0  # the slot of the last snapshot that was begun in this life
+        self._cut = 0  # the slot of the last snapshot started since the restart
         self._installing = False
         self._asked: set[Read] = set()
         self._queries = 0
@@ -124,10 +122,10 @@ class ConsensusProgram:
         self.core = None
 
     def end(self) -> None:
-        raise AssertionError("bare consensus is never ended otherwise")
+        raise AssertionError("bare consensus only ends by a crash")
 
     def heal(self) -> None:
-        """Its disk has no ills of its own."""
+        """Do nothing: this disk has no faults to heal."""
 
     def arrived(self, source: int, message: Any) -> bool:
         match message:
@@ -150,7 +148,7 @@ class ConsensusProgram:
             self._apply(entry)
         for token in (*output.confirmed, *output.failed):
             assert isinstance(token, Read)
-            assert token in self._asked, "a question is answered that nobody has asked, or twice"
+            assert token in self._asked, "a read was confirmed twice, or never requested"
             self._asked.discard(token)
         for token in output.confirmed:
             assert isinstance(token, Read)
@@ -170,7 +168,7 @@ class ConsensusProgram:
         self._to_send = []
 
     def sent(self, message: Any) -> None:
-        """A message left this machine: what it says must never be taken back."""
+        """Record a sent message, whose claims must never be retracted."""
         self._agreement.evidence.said(self.replica, message)
         if isinstance(message, Promise | AcceptedMessage | Prepare | Accept):
             self._said = max(self._said, message.ballot)
@@ -178,7 +176,7 @@ class ConsensusProgram:
             self._claimed = max(self._claimed, message.upto)
 
     def _apply(self, entry: Entry) -> None:
-        assert entry.slot == self.applied + 1, "handed out of order, or twice"
+        assert entry.slot == self.applied + 1, "an entry was delivered out of order, or twice"
         self.applied = entry.slot
         self._agreement.chosen(self.replica, entry)
         if entry.value in self._proposed:
@@ -188,7 +186,7 @@ class ConsensusProgram:
     # --- snapshots
 
     def _cut_snapshot(self, core: Paxos) -> None:
-        """Here and now; it is on the disk a while later."""
+        """Take a snapshot now, which becomes durable a little later."""
         state = core.ballot_in_force
         snapshot = Snapshot(core.chosen, core.configuration, core.chain, core.promised, state)
         self._cut = snapshot.slot
@@ -200,7 +198,7 @@ class ConsensusProgram:
         self.disk.save(snapshot)
         upto = max(core._log.first - 1, snapshot.slot - self._habits.keep)
         core.compact(upto, core._log.chain_at(upto))
-        assert core._log.first == upto + 1, "what a snapshot holds was to be forgotten"
+        assert core._log.first == upto + 1, "the log was not truncated after a snapshot"
 
     def _fetched(self, snapshot: Snapshot) -> None:
         if not self._installing and snapshot.slot > self.applied:
@@ -211,7 +209,7 @@ class ConsensusProgram:
         self._installing = False
         if snapshot.slot > self.applied and snapshot.slot > self.disk.floor:
             self.disk.save(snapshot)
-            news = snapshot.slot > core.chosen  # else it is chosen here, too, and not handed out yet
+            news = snapshot.slot > core.chosen  # otherwise it is chosen here too, but not delivered yet
             with nothing_above_is_lost(core, snapshot.slot):
                 core.installed(snapshot.slot, snapshot.configuration, snapshot.chain, snapshot.promised)
             core.note_ballot_in_force(snapshot.state)
@@ -219,7 +217,7 @@ class ConsensusProgram:
             assert not news or core.promised >= snapshot.promised, "chosen slots are taken over without their promise"
 
     def _soon(self, action: Callable[[Paxos], None]) -> None:
-        """In a while, if this life lasts so long."""
+        """Run an action a little later, unless the replica crashes first."""
         core = self.core
 
         def act() -> None:
@@ -231,7 +229,7 @@ class ConsensusProgram:
     # --- the clients' side
 
     def propose(self, core: Paxos, value: bytes) -> None:
-        """A client asks this replica; it is told when the command is chosen here."""
+        """Propose a client's command, which is acknowledged when it is chosen here."""
         slot = core.propose(value)
         if slot is not None:
             self._agreement.propose(value, slot, core.ballot)
@@ -241,7 +239,7 @@ class ConsensusProgram:
             core.inform(self._rng.choice(core.configuration.ids))
 
     def read(self, core: Paxos) -> None:
-        """A client reads from this replica, if it leads."""
+        """Start a client's read, if this replica leads."""
         free = core.ready and self._agreement.evidence.could_confirm(core.ballot, core.configuration)
         self._queries += 1
         token = Read(self._queries, self._agreement.end, free)
@@ -249,20 +247,22 @@ class ConsensusProgram:
             self._asked.add(token)
 
     def hand_over(self, core: Paxos, target: int | None) -> None:
-        """An operator asks it to lead no more."""
+        """Ask the leader to hand over, as an operator would."""
         if core.role is Role.LEADER and len(core.configuration.members) > 1:
             core.hand_over(target)
-            assert core.propose(b"too late") is None, "whoever hands over proposes nothing more"
+            assert core.propose(b"too late") is None, "a leader proposed during a hand-over"
 
     @property
     def unanswered(self) -> int:
-        """Questions of this life that were neither confirmed nor failed."""
+        """The reads since the last restart that were neither confirmed nor failed."""
         return len(self._asked)
 
 
 class Honest(Paxos):
-    """What says that it has nothing to say has nothing to say: a shell may leave it alone. And whoever was refused
-    for a higher ballot stands above that one next, or it would be refused again and again.
+    """Paxos with two extra checks.
+
+    A core that is not due has no output, so the I/O layer may skip it. A candidate that was refused for a higher ballot
+    next uses a still higher one, or it would be refused forever.
     """
 
     refused_for = NO_BALLOT
@@ -280,12 +280,12 @@ class Honest(Paxos):
     def take(self) -> Output:
         due = self.due
         output = super().take()
-        assert due or output.is_empty, "a core that was not due had something to say"
+        assert due or output.is_empty, "a core that was not due had output"
         return output
 
 
 class Flow:
-    """What one life has under way: the window of its proposals, and the pages to each follower."""
+    """Checks flow control: a leader's window of proposals, and the pages in flight to each follower."""
 
     def __init__(self, agreement: Agreement) -> None:
         self._limits = agreement.evidence.limits
@@ -305,9 +305,9 @@ class Flow:
             self._pages, self._received = {}, {}
 
     def proposed(self, core: Paxos, slot: int, value: bytes, settled: int) -> None:
-        """That much is proposed and not chosen, or not on the leader's own disk, at most.
+        """Check that the proposals that are not yet chosen, or not durable on the leader, fit the window.
 
-        What had been chosen before its first proposal was never in its window.
+        Entries chosen before its first proposal never count.
         """
         self._under(core.ballot)
         limits = self._limits
@@ -322,21 +322,21 @@ class Flow:
         assert len(self._window) <= 1 or self._bytes <= limits.window_bytes, "more bytes are under way"
 
     def sends(self, target: int, message: Accept) -> None:
-        """So many pages, at most, are under way to somebody who acknowledges none."""
+        """Check the number of unacknowledged pages in flight to a follower."""
         self._under(message.ballot)
         pages = self._pages.setdefault(target, deque())
         if pages and pages[-1] >= message.first:
-            pages.clear()  # something was lost, and what is not received is sent again
+            pages.clear()  # something was lost, and is being resent
         self._base = message.base
         pages.append(message.first + len(message.values) - 1)
         assert len(pages) <= self._limits.pages, f"{len(pages)} pages are under way to {target}"
 
     def acknowledged(self, source: int, message: AcceptedMessage) -> None:
-        """Pages that arrived, synced or not: what is sent next may begin behind them."""
+        """Record the pages that have arrived, synced or not."""
         pages = self._pages.get(source)
         if pages is not None and message.ballot == self._ballot:
             if message.upto < self._base - 1:
-                pages.clear()  # it took none of them: it fetches what is older
+                pages.clear()  # it accepted none of them, and fetches older entries
             received = self._received[source] = max(self._received.get(source, 0), message.received)
             while pages and pages[0] <= received:
                 pages.popleft()

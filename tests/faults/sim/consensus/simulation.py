@@ -26,12 +26,12 @@ from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.core.network import Network, Weather
 
 SIZES = (3, 5, 3, 4, 5, 3, 2, 3, 5, 7, 3, 6, 1)
-"""Which group a seed gets: mostly those that people run, and the even and odd sizes beside."""
+"""The group size for each seed: mostly the usual ones, plus the other even and odd sizes."""
 
 VALUE_BYTES_MAX = 300
 
 WORK_MAX = 300
-"""How often clients come in one simulation, about; each time with one request or with several."""
+"""The approximate number of bursts of client requests in one simulation."""
 
 
 class ConsensusSimulation:
@@ -82,7 +82,7 @@ class ConsensusSimulation:
         self.programs[number], self.hosts[number] = program, host
 
     def _limits_drawn(self) -> Limits:
-        """Pages and windows so small that their edges are met all the time."""
+        """Draw pages and windows so small that their limits are reached constantly."""
         rng = self.kernel.random
         return Limits(
             page_entries=rng.choice((1, 3, 20)),
@@ -96,7 +96,7 @@ class ConsensusSimulation:
     # --- a run
 
     def run(self) -> None:
-        """Trouble, then peace; raises as soon as something does not hold."""
+        """Run the fault phase and the recovery phase, raising at the first violation."""
         with self._limited():
             self._run()
 
@@ -139,19 +139,19 @@ class ConsensusSimulation:
         self.agreement.kept()
 
     def _may_lose_some(self) -> bool:
-        """Nobody is in doubt, and a minority is not empty."""
+        """Return whether a minority may be taken down: no replica is in doubt, and there are at least three members."""
         doubt = any(program.disk.doubtful or program.doubt_next for program in self.programs.values())
         return not doubt and len(self.agreement.configuration.members) >= 3
 
     def restart(self, host: Host) -> None:
-        """Start it, unless it runs."""
+        """Start a host, unless it is running."""
         if not host.alive:
             host.start()
 
     # --- clients
 
     def _work(self) -> None:
-        """Clients ask whom they like; most know the leader, and some believe in one of yesterday."""
+        """Send a burst of client requests, mostly to the leader but sometimes to a former leader or another replica."""
         rng = self.kernel.random
         if not self._working:
             return
@@ -165,7 +165,7 @@ class ConsensusSimulation:
         self.kernel.at(self.kernel.between(0, 2 * self._work_every_us), self._work)
 
     def propose(self, number: int) -> bytes:
-        """A fresh command, given to that replica."""
+        """Give a new command to that replica."""
         self._proposals += 1
         rng = self.kernel.random
         value = b"%d" % self._proposals
@@ -178,27 +178,27 @@ class ConsensusSimulation:
         self.programs[number].propose(core, value)
 
     def read(self, number: int) -> None:
-        """A question that only a leader may answer, to that replica."""
+        """Give that replica a read, which only a leader may answer."""
         self.hosts[number].do(self.programs[number].read)
 
     def burst(self, number: int) -> None:
-        """Several at once."""
+        """Give that replica several commands and a read at once."""
         for _ in range(self.kernel.random.randint(1, 8)):
             self.propose(number)
         self.read(number)
 
     def _leaders(self) -> list[int]:
-        """All that believe to lead."""
+        """Return all replicas that believe they lead."""
         return [number for number, host in self.hosts.items() if host.core is not None and host.core.ready]
 
     def leader(self) -> int | None:
-        """The ready leader with the highest ballot."""
+        """Return the ready leader with the highest ballot."""
         ready = [self.hosts[number].core for number in self._leaders()]
         best: Any = max(ready, key=lambda core: core.ballot, default=None)
         return None if best is None else int(best.replica)
 
     def describe(self) -> str:
-        """Where everybody stands, for a failure's message."""
+        """Describe the state of each replica, for a failure message."""
         lines = []
         for number, host in self.hosts.items():
             core = host.core

@@ -20,45 +20,42 @@ from tests.faults.sim.consensus.simulation import SIZES, ConsensusSimulation
 from tests.faults.sim.core.record_disk import RecordDisk
 
 FOUND: list[tuple[int, int]] = [
-    (1, 5),  # a page of chosen entries was taken without promising what they were chosen under
-    (35, 7),  # entries that a snapshot holds were handed out after it
-    (0, 3),  # a follower that came back in doubt of what it had acknowledged was never sent it again
+    (1, 5),  # a page of chosen entries was taken without promising their ballot
+    (35, 7),  # entries covered by a snapshot were delivered after it
+    (0, 3),  # entries that a follower had acknowledged and then lost were never resent
 ]
-"""(seed, replicas) of simulations in which the fault that stands beside each would show. When simulations change, the
-recorded simulations of the same faults, planted (tests/faults/mutants), say which seeds these are by then.
+"""(seed, replicas) of simulations that would show the bug in each comment.
+
+When the simulations change, the recorded runs of the corresponding mutants (tests/faults/mutants) give the new seeds.
 """
 
 ASKED_TOO_MUCH = [
-    (7613, 5),  # a sync that had begun before it was repaired hung until the end
-    (2083, 4),  # a connection carried nothing until a message of the time of trouble had arrived
-    (8413, 3),  # a leader had counted its LEADS and not handed it out, and was looked at in between
-    (4533, 7),  # one whose disk hung came back with a promise that it had never sent, above its leader's ballot
+    (7613, 5),  # a sync that began before healing hung until the end
+    (2083, 4),  # a connection was blocked by a message from the fault phase
+    (8413, 3),  # a leader was checked between counting its LEADS and delivering it
+    (4533, 7),  # a replica whose disk hung returned with an unsent promise above its leader's ballot
 ]
-"""(seed, replicas) of simulations whose peace must not be asked for what no protocol can give; what it is stands
-beside.
-"""
+"""(seed, replicas) of simulations in which the liveness check could demand the impossible, as each comment says."""
 
 RIVALRIES = 40
-"""Six seconds."""
+"""These take six seconds."""
 
 CALM = Faults(every_us=(1_000, 100_000), mend=1.0)
 
 
 def test_replicas_agree(sim_seed: int) -> None:
-    """No crash, loss, delay or partition makes two replicas choose differently, forget, or stay apart once it is
-    over.
-    """
+    """No crash, loss, delay or partition makes replicas disagree, forget a choice, or fail to converge afterwards."""
     replay.run(sim_seed)
 
 
 @pytest.mark.parametrize("seed", range(RIVALRIES))
 def test_replicas_agree_with_concurrent_candidates(seed: int) -> None:
-    """Many ballots are of one round, and which of two is the higher one only their replicas say."""
+    """Many ballots share a round, so they are ordered only by their replica ids."""
     Rivalry(seed, replicas=SIZES[seed % len(SIZES)]).run()
 
 
 def test_concurrent_candidates_share_ballot_rounds() -> None:
-    """Else their simulations would be like all others."""
+    """Otherwise these simulations would add nothing to the others."""
     simulations = [Rivalry(seed, replicas=3) for seed in range(4)]
     for simulation in simulations:
         simulation.run()
@@ -67,25 +64,26 @@ def test_concurrent_candidates_share_ballot_rounds() -> None:
 
 @pytest.mark.parametrize(("seed", "replicas"), FOUND)
 def test_regression_seeds_pass(seed: int, replicas: int) -> None:
-    """Seeds land here first, then as the smallest test in tests/replicas/paxos that shows the fault."""
+    """A failing seed is added here first, and then reduced to a test in tests/replicas/paxos."""
     replay.run(seed, replicas)
 
 
 @pytest.mark.parametrize(("seed", "replicas"), ASKED_TOO_MUCH)
 def test_liveness_check_has_no_false_positives(seed: int, replicas: int) -> None:
-    """What began before all was repaired is over before anybody must be prompt, and to keep a promise is no fault."""
+    """Timeliness is required only after earlier faults have ended, and keeping a promise is not a failure."""
     replay.run(seed, replicas)
 
 
 def test_same_seed_gives_same_trace() -> None:
-    """The same seed gives the same trace, and another seed another one; else no failure could be looked into."""
+    """Another seed gives another trace. Without this, failures could not be replayed."""
     traces = [replay.run(seed, 3).kernel.trace for seed in (11, 11, 12)]
     assert traces[0] == traces[1] != traces[2]
 
 
 def test_fault_free_simulation_loses_no_proposal() -> None:
-    """Without mishaps every proposal to the leader is chosen and one leader stays: the simulator itself adds no faults.
-    (What follows the time of trouble takes down a minority, perhaps with the leader.)
+    """Without faults every proposal is chosen and the leader stays, so the simulator adds no faults of its own.
+
+    The recovery phase may still take down a minority, including the leader.
     """
     simulation = ConsensusSimulation(5, replicas=3, faults=CALM)
     simulation.run()
@@ -94,9 +92,7 @@ def test_fault_free_simulation_loses_no_proposal() -> None:
 
 
 def test_simulations_cover_elections_snapshots_and_doubtful_slots() -> None:
-    """Leaders come and go, snapshots are fetched, disks are in doubt, and questions are answered all the while: else
-    the rules would hold for want of an occasion.
-    """
+    """Elections, snapshot transfers, doubtful slots and reads all occur, so the invariants are not vacuous."""
     simulations = [replay.run(seed) for seed in range(1_000, 1_024)]
     assert sum(simulation.agreement.ballots_in_force for simulation in simulations) > 5 * len(simulations)
     assert sum(simulation.agreement.confirmed for simulation in simulations) > 20 * len(simulations)
@@ -118,7 +114,7 @@ LOW, HIGH = Ballot(1, 1), Ballot(2, 2)
 
 
 class Scene:
-    """Three disks and what is known of them."""
+    """Three disks and the checkers that watch them."""
 
     def __init__(self) -> None:
         self.evidence = Evidence(ROOMY)
@@ -130,7 +126,7 @@ class Scene:
             self.evidence.began(member)
 
     def accept(self, member: int, ballot: Ballot, slot: int, value: bytes, *, sync: bool = True) -> Entry:
-        """That replica has promised, and accepted, and perhaps it is safe."""
+        """Make a replica promise a ballot and accept a value, and optionally sync."""
         entry = Entry(slot, ballot, EntryKind.COMMAND, value)
         records: list[PromisedRecord | Entry] = [entry]
         if self.evidence._promised[member] < ballot:
@@ -143,7 +139,7 @@ class Scene:
 
 
 def test_checker_detects_two_values_in_one_slot() -> None:
-    """What was handed out is compared with what was handed out before."""
+    """Each delivered entry is compared with earlier deliveries."""
     simulation = ConsensusSimulation(5, replicas=3, faults=CALM)
     simulation.run()
     slot, (kind, value) = next(iter(simulation.agreement.log.items()))
@@ -152,7 +148,7 @@ def test_checker_detects_two_values_in_one_slot() -> None:
 
 
 def test_checker_detects_choice_without_quorum() -> None:
-    """One disk that has it, and another that was only told to write it, are no quorum of three."""
+    """One durable copy and one unsynced write are not a quorum of three."""
     scene = Scene()
     scene.accept(1, LOW, 1, b"x")
     entry = scene.accept(2, LOW, 1, b"x", sync=False)
@@ -161,7 +157,7 @@ def test_checker_detects_choice_without_quorum() -> None:
 
 
 def test_checker_detects_proposal_overriding_chosen_value() -> None:
-    """Before anybody hands out the other value: it is enough that it was proposed above."""
+    """The proposal under a higher ballot is detected before the other value is delivered."""
     scene = Scene()
     scene.agreement.propose(b"x", 1, LOW)
     scene.agreement.ballot_in_force = LOW
@@ -173,7 +169,7 @@ def test_checker_detects_proposal_overriding_chosen_value() -> None:
 
 
 def test_checker_detects_command_chosen_under_later_leader() -> None:
-    """A leader's proposal that is chosen behind a later leader's LEADS stands on what its leader never saw."""
+    """A proposal chosen after a later leader's LEADS would follow entries that its own leader never saw."""
     scene = Scene()
     scene.agreement.propose(b"x", 1, LOW)
     scene.agreement.ballot_in_force = HIGH
@@ -184,7 +180,7 @@ def test_checker_detects_command_chosen_under_later_leader() -> None:
 
 
 def test_checker_detects_message_that_contradicts_disk() -> None:
-    """Acknowledgements and promises are held against the disk of who says them."""
+    """Acknowledgements and promises are checked against the sender's disk."""
     scene = Scene()
     scene.accept(1, LOW, 1, b"x")
     scene.accept(2, LOW, 1, b"x", sync=False)
@@ -209,7 +205,7 @@ def test_checker_detects_message_that_contradicts_disk() -> None:
 
 
 def test_checker_detects_choice_counted_at_lower_ballot() -> None:
-    """What a later ballot has chosen may stand in a log, and says nothing to the leader of an earlier one."""
+    """An entry chosen under a later ballot must not count as a vote for an earlier leader."""
     scene = Scene()
     scene.accept(1, LOW, 1, b"x", sync=False)
     scene.agreement.propose(b"y", 1, HIGH)
@@ -223,12 +219,12 @@ def test_checker_detects_choice_counted_at_lower_ballot() -> None:
 
 
 def test_checker_detects_stale_reads() -> None:
-    """A read below what others have answered, or by a leader that a quorum had deposed before it was asked."""
+    """A read is stale if it is below what others have answered, or if its leader was already deposed."""
     scene = Scene()
     scene.agreement.confirm(1, 5, 5, leads=True)
     with pytest.raises(AssertionError, match="reads at 4 what others have seen at 5"):
         scene.agreement.confirm(1, 4, 5, leads=True)
-    with pytest.raises(AssertionError, match="deposed by a quorum before the question"):
+    with pytest.raises(AssertionError, match="deposed by a quorum before the read"):
         scene.agreement.confirm(1, 5, 5, leads=False)
     scene.accept(2, HIGH, 1, b"x")
     assert scene.evidence.could_confirm(LOW, CONFIGURATION)
@@ -237,7 +233,7 @@ def test_checker_detects_stale_reads() -> None:
 
 
 def test_leak_check_counts_nested_references() -> None:
-    """Else a leak would be looked for in the wrong place."""
+    """Otherwise the leak check would miss them."""
     simulation = ConsensusSimulation(5, replicas=3, faults=CALM)
     simulation.run()
     core = simulation.hosts[1].core

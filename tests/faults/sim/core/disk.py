@@ -23,19 +23,19 @@ from replicas.storage.files import SECTOR, StorageLocked
 __all__ = ["PowerCut", "SimulatedDisk", "SimulatedFile"]
 
 NEWEST_SURVIVES: Final = (0.0, 0.1, 0.5, 0.9, 1.0)
-"""How likely a sector's newest version is what a power cut leaves of it: one of these for a file and a crash."""
+"""The probability that a sector's newest version survives a power cut. One is drawn for each file and crash."""
 
 
 class PowerCut(BaseException):
-    """The machine is off: nobody on it can catch this and go on. `SimulatedDisk.crash` says what is left."""
+    """The machine has lost power, which no code on it may catch. `SimulatedDisk.crash` decides what survives."""
 
 
 @dataclass(slots=True, eq=False)
 class Inode:
-    """One file's contents: as the system shows them, and what the disk may come up with after a power cut.
+    """The contents of a file, both as the operating system shows them and as they may be after a power cut.
 
-    For each sector that is not durable, every version it has had since it was: in `unsynced` those that the next sync
-    writes, in `poisoned` those of a sync that failed, which no later one will write.
+    It keeps every version of each sector that is not durable: in `unsynced` those that the next sync writes, and in
+    `poisoned` those of a failed sync, which no later sync writes.
     """
 
     data: bytearray = field(default_factory=bytearray)
@@ -70,14 +70,14 @@ class Inode:
         self.unsynced.clear()
 
     def show_the_truth(self, rng: random.Random) -> None:
-        """Where a sync had failed, the system gives up its belief, and reads what the disk has."""
+        """Drop the cached sectors of a failed sync, so that reads return what is really on the disk."""
         for sector in sorted(self.poisoned):
             room = max(0, len(self.data) - sector * SECTOR)
             self.data[sector * SECTOR : (sector + 1) * SECTOR] = rng.choice(self.poisoned[sector])[:room]
         self.poisoned.clear()
 
     def settle(self, rng: random.Random) -> None:
-        """What is left after a power cut."""
+        """Reduce the file to what survives a power cut."""
         size = rng.choice(
             (self.durable_size, len(self.data), rng.randint(*sorted((self.durable_size, len(self.data)))))
         )
@@ -107,7 +107,7 @@ class Inode:
 
 @dataclass(frozen=True, slots=True)
 class NameChange:
-    """`name` now means `inode` (None: nothing), and `freed`, where a rename left it, means nothing."""
+    """A directory change: `name` now refers to `inode` (None if deleted), and a rename has removed `freed`."""
 
     name: str
     inode: Inode | None
@@ -116,7 +116,7 @@ class NameChange:
     def apply(self, names: dict[str, Inode]) -> None:
         if self.freed is not None:
             if names.get(self.freed) is not self.inode:
-                return  # what it would rename was never there
+                return  # the source of the rename did not survive
             del names[self.freed]
         if self.inode is None:
             names.pop(self.name, None)
@@ -125,7 +125,7 @@ class NameChange:
 
 
 class SimulatedFile:
-    """Implements `replicas.storage.File`. Dead once its machine has crashed, or its process was killed."""
+    """Implements `replicas.storage.File`. It is unusable after a crash or a kill."""
 
     def __init__(self, disk: SimulatedDisk, inode: Inode) -> None:
         self._disk = disk
@@ -151,7 +151,7 @@ class SimulatedFile:
 
     def write_durable(self, offset: int, data: bytes) -> None:
         assert offset + len(data) <= len(self._inode.data), "a durable write must not make a file grow"
-        if self._disk.is_fateless:  # nobody can look between the write and the sync
+        if self._disk.is_fateless:  # no fault can occur between the write and the sync
             self._check()
             self._disk.operations += 2
             self._inode.put(offset, data)
@@ -188,21 +188,21 @@ class SimulatedFile:
 
 
 class SimulatedDisk:
-    """Implements `replicas.storage.Disk`; the rest is for whoever plays fate."""
+    """Implements `replicas.storage.Disk`, with extra members for injecting faults."""
 
     def __init__(self, rng: random.Random, *, capacity: int | None = None) -> None:
         self.rng = rng
         self.capacity = capacity
-        """Bytes; None: no end of them."""
+        """The capacity in bytes, or None for no limit."""
         self.cut_power_after: int | None = None
-        """Operations that still succeed; None: all. Writes, syncs and changes of names count."""
+        """How many more writes, syncs and directory changes succeed before the power is cut; None for no cut."""
         self.fail_after: int | None = None
-        """Writes and syncs that still succeed; None: all."""
+        """How many more writes and syncs succeed before one fails; None for no failure."""
         self.observer: Callable[[], None] | None = None
-        """Called before each operation, e.g. to try in a clone what a crash would leave now."""
+        """Called before each operation, for example to crash a clone at that point."""
         self.operations = 0
         self.last_durable: tuple[Inode, int, int] | None = None
-        """Where the last durable write has gone: file, offset, length."""
+        """The file, offset and length of the last durable write."""
         self.life = 0
         self._locked = False
         self._off = False
@@ -253,13 +253,13 @@ class SimulatedDisk:
     # --- fate -----------------------------------------------------------------------------------------------------
 
     def kill(self) -> None:
-        """kill -9: the process is gone, what it wrote is not. Where the power was to go, it was the process."""
+        """Kill the process but keep its writes. A pending or ongoing power cut becomes this kill."""
         self.life += 1
         self._locked = self._off = False
         self.cut_power_after = None
 
     def crash(self) -> None:
-        """The power was cut and came back: what was synced is there, and of all else what luck leaves."""
+        """Cut and restore the power. Synced data survives, and a random part of the rest."""
         self.kill()
         self.fail_after = None
         names = dict(self._durable_names)
@@ -272,7 +272,7 @@ class SimulatedDisk:
         self._names, self._durable_names, self._changes = names, dict(names), []
 
     def clone(self, rng: random.Random) -> SimulatedDisk:
-        """The same disk in another simulation, where fate may take another turn."""
+        """Return an independent copy of the disk with its own rng."""
         other = SimulatedDisk(rng, capacity=self.capacity)
         counterparts: dict[Inode, Inode] = {}
 
@@ -289,32 +289,32 @@ class SimulatedDisk:
         return other
 
     def contents(self, name: str) -> bytes:
-        """A file's bytes, as the system shows them."""
+        """Return a file's bytes, as the operating system shows them."""
         return bytes(self._find(name).data)
 
     def flip(self, name: str, offset: int, mask: int = 0x01) -> None:
-        """Rot at rest: the disk gives back something else than it was given."""
+        """Flip bits in a file, to simulate corruption at rest."""
         self._find(name).data[offset] ^= mask
 
     def used_bytes(self) -> int:
-        """What all files take."""
+        """Return the total size of all files."""
         return sum(len(inode.data) for inode in self._names.values())
 
     # --- for its files ----------------------------------------------------------------------------------------------
 
     @property
     def is_off(self) -> bool:
-        """Whether the power went in the middle of something, and is not back yet."""
+        """Whether the power was cut during an operation and is not back yet."""
         return self._off
 
     @property
     def is_fateless(self) -> bool:
-        """Whether nothing can happen between two operations."""
+        """Whether no fault or observer can intervene between two operations."""
         no_orders = self.cut_power_after is None and self.fail_after is None and self.observer is None
         return no_orders and not self._off
 
     def begin_operation(self) -> bool:
-        """Counts it. True when the power goes while it is under way."""
+        """Count an operation, and return whether the power is cut during it."""
         if self._off:
             raise PowerCut
         if self.observer is not None:
@@ -330,7 +330,7 @@ class SimulatedDisk:
         if self.fail_after is not None:
             self.fail_after -= 1
             if self.fail_after < 0:
-                self.fail_after = None  # once: whoever asks again is told that all is well
+                self.fail_after = None  # it fails once, and a retry reports success
                 raise OSError(errno.EIO, "Input/output error")
 
     def make_room(self, growth: int) -> None:

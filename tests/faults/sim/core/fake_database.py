@@ -23,14 +23,14 @@ from replicas.paxos.values import Member
 from replicas.storage import SnapshotHeader
 
 READ_BATCHES = 3
-"""Few, so that most logs are read in parts."""
+"""A small limit, so that most logs are read in several parts."""
 
 FIRST_LOCATION = Location("system", "1")
 
 
 @dataclass(frozen=True)
 class Rows:
-    """All that is durable. Whoever keeps one has a backup, or a standby that lags."""
+    """The durable state. A saved copy serves as a backup or a lagging standby."""
 
     header: SnapshotHeader
     contents: Any
@@ -44,14 +44,14 @@ class Rows:
 
 
 class Database:
-    """One primary after the other."""
+    """The database, across failovers from one primary to the next."""
 
     def __init__(self, header: SnapshotHeader, contents: Any) -> None:
         self.rows = Rows(header, contents)
         self.here = FIRST_LOCATION
         self.synchronous = False
         self.connected: dict[int, str] = {}
-        """By replica, its address."""
+        """The address of each connected replica."""
 
     def fail_over(self, rows: Rows) -> None:
         self.rows, self.connected = rows, {}

@@ -18,51 +18,51 @@ from tests.faults.sim.core.network import Network, evenly
 
 
 class Program(Protocol):
-    """What a host runs. It outlives crashes: its disk is in it."""
+    """What a host runs. It contains the disk, and so survives crashes."""
 
     def boot(self, now_ms: int) -> Any:
-        """A new core from what the disk holds."""
+        """Return a new core, recovered from the disk."""
 
     def write(self, records: list[Any]) -> None:
-        """Hand records to the disk; a crash may still lose them."""
+        """Write records to the disk. A crash may still lose them."""
 
     def sync(self, batches: int) -> None:
-        """The oldest `batches` writes are safe from now on."""
+        """Make the oldest `batches` writes durable."""
 
     def crash(self) -> None:
-        """The power is gone."""
+        """Lose power."""
 
     def end(self) -> None:
-        """The process is gone; what it wrote is still the system's to write."""
+        """End the process. The operating system still has its unsynced writes."""
 
     def heal(self) -> None:
-        """Nothing more goes wrong with its disk."""
+        """Stop all disk faults."""
 
     def arrived(self, source: int, message: Any) -> bool:
-        """A message arrived; False if it is one for the core's step()."""
+        """Handle an incoming message, or return False if it is for the core's step()."""
 
     def sent(self, message: Any) -> None:
-        """A message has left: what it says can never be taken back."""
+        """Record a sent message, whose claims can never be retracted."""
 
     def handle(self, output: Any) -> None:
-        """Whatever an output asks for besides persisting and sending."""
+        """Carry out whatever an output requests besides persisting and sending."""
 
 
 SYNC_US = (50, 2_000)
 LAG_US = (5, 50)
-"""Of a healthy machine."""
+"""The scheduling lag of a healthy machine."""
 
 
 class Gone(Exception):
-    """This replica can take no part any more, and its daemon ends with that sentence each time it is started."""
+    """This replica can no longer take part, and its daemon exits with this message whenever it is started."""
 
 
 class Killed(Exception):
-    """kill -9 came just then."""
+    """The process was killed at this point."""
 
 
 class Armed(NamedTuple):
-    """The power, or the process alone, goes the `count`th time that the loop comes to `point`, counted from 0."""
+    """A crash or kill that fires when the loop reaches `point` for the `count`th time, counted from 0."""
 
     point: str
     count: int
@@ -70,13 +70,14 @@ class Armed(NamedTuple):
 
 
 POINTS = ("stepped", "taken", "sending", "sent", "written", "synced", "sending after the sync")
-"""Where the core hands work to its shell, and the power may go just then, in the order of a turn: after step and tick,
-after take, before any message of `send_now`, after all of them, before the disk is asked to write, after its sync,
-before any message of `send_after_sync`. Within a write, a snapshot or a recovery the disk itself cuts it off."""
+"""The crash points, in the order of a loop iteration: after step and tick, after take, before each message of
+`send_now`, after all of them, before the write, after the sync, and before each message of `send_after_sync`. The disk
+itself injects crashes within a write, a snapshot or a recovery.
+"""
 
 
 class Host:
-    """Time, luck and failures of one node."""
+    """The clock, scheduling and failures of one node."""
 
     def __init__(
         self, kernel: Kernel, network: Network, number: int, program: Program, rng: random.Random | None = None
@@ -87,23 +88,23 @@ class Host:
         self.core: Any = None
         self.sync_us = SYNC_US
         self.lag_us = LAG_US
-        """How long what came waits until the loop looks."""
+        """The range of delays before the loop handles an input."""
         self.armed: Armed | None = None
         self.down_us = 500_000
-        """How long it stays down when it died by itself."""
+        """How long it stays down after dying by itself."""
         self.down_since_us = 0
-        """When its process ended last."""
+        """When its process last ended."""
         self.gone = ""
-        """Why its daemon refuses to start, once it does."""
+        """Why its daemon refuses to start, if it does."""
         self.died: Callable[[], None] = lambda: None
-        """Called when it went down by itself, so that somebody may start it again."""
+        """Called when it dies by itself, so that it can be restarted."""
         self.troubled_us = -1
-        """Until when anything was wrong with it last, as far as that is not seen in its present state."""
-        self.inline = rng.random() < 0.5  # whether the loop stands still during a sync
+        """The end of its last fault, for faults that its current state does not show."""
+        self.inline = rng.random() < 0.5  # whether a sync blocks the loop
         self._kernel = kernel
         self._network = network
         self.rate = rng.uniform(0.99, 1.01)
-        """Of its clock, against true time."""
+        """The rate of its clock, relative to true time."""
         self._offset_ms = rng.randint(0, 1_000_000)
         self._life = 0
         self._started_us = 0
@@ -111,25 +112,25 @@ class Host:
         self._iteration_due = False
         self._timer_us = -1
         self._paused_until_us = 0
-        self._stands_until_us = 0  # until when its clock does
+        self._stands_until_us = 0  # until when its clock is stopped
         self._last_batch = 0
-        self._unsynced: list[tuple[int, list[Any]]] = []  # (batch or 0, what leaves after it)
+        self._unsynced: list[tuple[int, list[Any]]] = []  # (batch or 0, the messages to send after it)
         self._syncing: list[tuple[int, list[Any]]] = []
         network.attach(number, self._receive)
 
     @property
     def alive(self) -> bool:
-        """Whether the process runs (it may be paused)."""
+        """Whether the process exists. It may be paused."""
         return self.core is not None
 
     def now_ms(self) -> int:
-        """This machine's own clock: it started anywhere and runs up to one per cent fast or slow."""
+        """Return this machine's clock, which has a random offset and runs up to one percent fast or slow."""
         return self._offset_ms + int(self._kernel.now_us * self.rate / 1000)
 
     # --- failures
 
     def start(self) -> None:
-        """Start the process from its disk; it may come to its end while it recovers."""
+        """Start the process from its disk. It may die during recovery."""
         assert self.core is None
         self._started_us = self._kernel.now_us
         self._kernel.note(f"start {self.number}")
@@ -147,14 +148,14 @@ class Host:
             self.turn_soon()
 
     def crash(self) -> None:
-        """kill -9 and loss of power in one."""
+        """Kill the process and cut the power."""
         if self.core is not None:
             self._kernel.note(f"crash {self.number}")
             self._down()
             self.program.crash()
 
     def kill(self) -> None:
-        """kill -9 alone."""
+        """Kill the process without cutting the power."""
         if self.core is not None:
             self._kernel.note(f"kill {self.number}")
             self._down()
@@ -167,7 +168,7 @@ class Host:
         self._network.reset(self.number)
 
     def _end(self, error: BaseException) -> None:
-        """The process ends, in one of the daemon's ways or of the simulation's."""
+        """End the process after an error of the daemon or an injected fault."""
         self._kernel.note(f"end {self.number} {type(error).__name__} {error}")
         self._down()
         if isinstance(error, PowerCut):
@@ -193,14 +194,14 @@ class Host:
             raise armed.goes
 
     def heal(self) -> None:
-        """From here on the machine is as good as new."""
+        """Remove all faults of this machine."""
         if self.sync_us != SYNC_US or self.lag_us != LAG_US:
             self.troubled_us = max(self.troubled_us, self._kernel.now_us)
         self.sync_us, self.lag_us, self.armed = SYNC_US, LAG_US, None
         self.program.heal()
 
     def suspend(self, span_us: int) -> None:
-        """The machine stands still, and its clock with it, once for spans that overlap. (A negative span is a jump.)"""
+        """Suspend the machine and its clock. Overlapping spans count once, and a negative span is a clock jump."""
         now_us = self._kernel.now_us
         self.pause(span_us)
         if span_us > 0:
@@ -209,13 +210,13 @@ class Host:
         self._offset_ms -= int(span_us * self.rate / 1000)
 
     def pause(self, span_us: int) -> None:
-        """The process stands still; its clock does not."""
+        """Pause the process while its clock keeps running."""
         self._kernel.note(f"pause {self.number} {span_us}")
         self._paused_until_us = max(self._paused_until_us, self._kernel.now_us + span_us)
         self.troubled_us = max(self.troubled_us, self._paused_until_us)
 
     def moves_by(self, end_us: int) -> None:
-        """A pause, and a sync that has begun, are over by then."""
+        """Make any pause, and any sync in progress, end by that time."""
         self._paused_until_us = min(self._paused_until_us, end_us)
         too_long_us = max(0, self._stands_until_us - end_us)
         self._stands_until_us -= too_long_us
@@ -224,14 +225,14 @@ class Host:
 
     @property
     def well_since_us(self) -> int | None:
-        """Since when nothing has been wrong with this machine, its process and its disk; None: something is."""
+        """Since when the machine, its process and its disk have been healthy, or None if they are not."""
         healthy = self.core is not None and self.sync_us == SYNC_US and self.lag_us == LAG_US
         return max(self.troubled_us, self._started_us) if healthy else None
 
     # --- the loop
 
     def do(self, action: Callable[[Any], None]) -> None:
-        """Call `action(core)` in the next turn, as if a client had asked for it."""
+        """Call `action(core)` in the next iteration, as if a client had requested it."""
         if self.core is not None:
             self._inbox.append(lambda: action(self.core))
             self.turn_soon()
@@ -246,7 +247,7 @@ class Host:
             self.core.step(source, message)
 
     def turn_soon(self) -> None:
-        """The loop runs within the next moments; what arrives until then is in the same turn."""
+        """Schedule a loop iteration, which also handles everything that arrives before it."""
         if not self._iteration_due:
             self._iteration_due = True
             self._kernel.at(evenly(self._rng, *self.lag_us), self._turn, self._life)
@@ -274,7 +275,7 @@ class Host:
             self._reach("stepped")
         due = self.core.due
         output = self.core.take()
-        assert due or output.is_empty, "the core says what it does not own to"
+        assert due or output.is_empty, "the core had output although it was not due"
         if self.armed is not None:
             self._reach("taken")
         assert (output.batch > 0) == bool(output.persist), "a batch number exactly when there is something to persist"

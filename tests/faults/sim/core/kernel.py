@@ -17,7 +17,7 @@ from typing import Any
 
 
 class Kernel:
-    """The scheduler, the clock and the only source of luck of one simulation."""
+    """The scheduler, the clock and the only source of randomness of a simulation."""
 
     def __init__(self, seed: int, story: Callable[[str], None] | None = None) -> None:
         self.seed = seed
@@ -25,7 +25,7 @@ class Kernel:
         self.now_us = 0
         self.events = 0
         self.seen: Counter[str] = Counter()
-        """How often each thing that is worth meeting was met."""
+        """How often each coverage event has occurred."""
         self._queue: list[tuple[int, int, Callable[..., None], tuple[Any, ...]]] = []
         self._scheduled = 0
         self._given = 0
@@ -33,15 +33,13 @@ class Kernel:
         self._story = story
 
     def at(self, delay_us: int, action: Callable[..., None], *arguments: Any) -> None:
-        """Call `action` after so many microseconds."""
+        """Call `action` after `delay_us` microseconds."""
         assert delay_us >= 0
         self._scheduled += 1
         heapq.heappush(self._queue, (self.now_us + delay_us, self._scheduled, action, arguments))
 
     def hasten(self, end_us: int, concerns: Callable[[Callable[..., None]], bool]) -> None:
-        """What is scheduled for later than `end_us` happens then, in the order in which it was scheduled, where
-        `concerns(action)`.
-        """
+        """Move the actions selected by `concerns` that are due after `end_us` to that time, in scheduling order."""
         self._queue = [
             (end_us, *rest) if due_us > end_us and concerns(rest[1]) else (due_us, *rest)
             for due_us, *rest in self._queue
@@ -49,7 +47,7 @@ class Kernel:
         heapq.heapify(self._queue)
 
     def run_until(self, end_us: int, satisfied: Callable[[], bool] | None = None) -> bool:
-        """Let time pass up to `end_us`, or until `satisfied`, which is asked after each event."""
+        """Run events until `end_us`, or until `satisfied`, which is checked after each event."""
         while self._queue and self._queue[0][0] <= end_us:
             self.now_us, _, action, arguments = heapq.heappop(self._queue)
             self.events += 1
@@ -60,12 +58,12 @@ class Kernel:
         return satisfied is not None and satisfied()
 
     def fresh(self) -> int:
-        """A number that was never given before."""
+        """Return a number that has not been returned before."""
         self._given += 1
         return self._given
 
     def note(self, text: str) -> None:
-        """Something happened that a repetition must show as well."""
+        """Add an event to the trace, which a replay must reproduce."""
         line = f"{self.now_us} {text}"
         self._hash.update(line.encode())
         if self._story is not None:
@@ -78,22 +76,22 @@ class Kernel:
 
     @property
     def tells(self) -> bool:
-        """Whether somebody reads the story, so that it is worth telling in full."""
+        """Whether the trace is being displayed, so that details are worth formatting."""
         return self._story is not None
 
     def tell(self, text: str) -> None:
-        """For the reader alone: more words about what was noted."""
+        """Add details to the displayed trace, without affecting its hash."""
         if self._story is not None:
             self._story(f"{self.now_us} {text}")
 
     def rng(self, purpose: str) -> random.Random:
-        """Chance for one purpose alone: what else is there, or is left out, does not change what it draws."""
+        """Return a separate rng for one purpose, whose draws do not depend on the rest of the simulation."""
         return random.Random(f"{self.seed}/{purpose}")
 
     def chance(self, probability: float) -> bool:
-        """True that often."""
+        """Return True with that probability."""
         return self.random.random() < probability
 
     def between(self, low_us: int, high_us: int) -> int:
-        """A time span, evenly drawn."""
+        """Return a uniformly random duration."""
         return self.random.randint(low_us, high_us)

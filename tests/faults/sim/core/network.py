@@ -22,14 +22,14 @@ from tests.faults.sim.trace_format import kind_of, words
 
 @dataclass(slots=True, kw_only=True)
 class Weather:
-    """How the network behaves at present."""
+    """The current network conditions."""
 
     streams: bool = True
     delay_us: tuple[int, int] = (100, 1_000)
     straggle: float = 0.0
-    """How often a message takes up to a hundred times as long (and, on a stream, all that follow it)."""
+    """The probability that a message takes up to a hundred times as long, delaying the rest of its stream."""
     lose: float = 0.0
-    """How often a message is lost, and on a stream the connection with it."""
+    """The probability that a message is lost, which on a stream also breaks the connection."""
     double: float = 0.0
 
 
@@ -40,32 +40,32 @@ class Link:
     connection: int = 0
     cut: bool = False
     lost_below: int = 0
-    """What older connections carried is lost."""
+    """Messages of connections older than this one are lost."""
     heard: int = 0
-    """The youngest connection that anything came on."""
+    """The newest connection that has delivered a message."""
     weather: Weather | None = None
-    """Of this link alone."""
+    """The conditions of this link, if they differ from the network's."""
     troubled_us: int = -1
-    """When it was last cut, mended, broken, or given a weather of its own."""
+    """When it was last cut, healed, broken or given its own conditions."""
     last_us: dict[int, int] = field(default_factory=dict)
     """When the last message of each stream arrives."""
 
 
 class Ambush(NamedTuple):
-    """Something lies in wait for the next message of a kind between some nodes."""
+    """A trigger that fires on the next message of a kind to or from some nodes."""
 
     kind: str
     nodes: frozenset[int]
-    """Either end is one of these."""
+    """The message must have one of these as its source or target."""
     loses: bool
-    """The message is lost, and its connection with it; else it arrives first."""
+    """Whether the message and its connection are lost; otherwise it is delivered first."""
     until_us: int
     strike: Callable[[int, int], None]
-    """Called with source and target."""
+    """Called with the source and the target."""
 
 
 STREAMS_MAX = 16
-"""So many streams of one link are kept in order; older ones have long ended."""
+"""How many streams of a link are kept in order. Older ones have long ended."""
 
 
 class Network:
@@ -87,7 +87,7 @@ class Network:
         self._receivers[node] = receive
 
     def send(self, source: int, target: int, message: Any, stream: int = 0) -> None:
-        """Put a message on its way. `stream`: a client's connection, or 0."""
+        """Send a message. `stream` is a client's connection, or 0."""
         link = self._links.get((source, target))
         if link is None:
             return
@@ -139,7 +139,7 @@ class Network:
         self._receivers[target](source, message)
 
     def _sprung(self, source: int, target: int, message: Any, stream: int) -> Ambush | None:
-        """The ambush that this message runs into, which is then over."""
+        """Remove and return the trigger that this message fires, if any."""
         kind = kind_of(message) if stream else type(message).__name__
         for ambush in self._ambushes:
             if ambush.kind == kind and (source in ambush.nodes or target in ambush.nodes):
@@ -153,30 +153,30 @@ class Network:
     # --- what goes wrong
 
     def lie_in_wait(self, ambush: Ambush) -> None:
-        """For the next message of that kind, or until it is time to give up."""
+        """Add a trigger, which lasts until it fires or expires."""
         self._ambushes.append(ambush)
 
     def cut(self, source: int, target: int) -> None:
-        """Nothing passes from `source` to `target` any more, and what is under way is lost."""
+        """Cut the link from `source` to `target`, losing the messages in flight."""
         link = self._links[source, target]
         link.cut = True
         self._break(link, lingering=False)
 
     def cut_each(self, pairs: Iterable[tuple[int, int]]) -> list[tuple[int, int]]:
-        """Cut these, in the direction given; those that were not cut before."""
+        """Cut these one-way links, and return those that were not cut already."""
         fresh = [pair for pair in pairs if not self._links[pair].cut]
         for pair in fresh:
             self.cut(*pair)
         return fresh
 
     def cut_off(self, nodes: list[int]) -> None:
-        """A partition: between these nodes and all others."""
+        """Partition these nodes from all others."""
         for source, target in self._links:
             if (source in nodes) != (target in nodes):
                 self.cut(source, target)
 
     def mend(self, links: Iterable[tuple[int, int]] | None = None) -> None:
-        """These links, or all, pass messages again, as the network does in general."""
+        """Heal these links, or all, and reset them to the network's general conditions."""
         for pair in self._links if links is None else links:
             link = self._links[pair]
             if link.cut or link.weather is not None:
@@ -185,18 +185,18 @@ class Network:
             link.weather = None
 
     def give_weather(self, links: Iterable[tuple[int, int]], weather: Weather | None) -> None:
-        """These links behave in their own way until they are mended."""
+        """Give these links their own conditions until they are healed."""
         for pair in links:
             link = self._links[pair]
             link.weather = weather
             link.troubled_us = self._kernel.now_us
 
     def reset(self, node: int, *, lingering: bool = False) -> None:
-        """All connections of this node break; the next message opens new ones.
+        """Break all connections of a node. The next messages open new ones.
 
         Args:
-            node: whose.
-            lingering: what is under way may still come, until the new connection is heard of.
+            node: the node.
+            lingering: whether messages in flight may still arrive, until the new connection delivers one.
 
         """
         for (source, target), link in self._links.items():
@@ -204,13 +204,13 @@ class Network:
                 self._break(link, lingering=lingering)
 
     def arrived_by(self, end_us: int) -> None:
-        """What is under way arrives by then: no stream keeps its later bytes waiting for longer, either."""
+        """Deliver all messages in flight by that time, so that they no longer delay their streams either."""
         self._kernel.hasten(end_us, lambda action: action == self._arrive)
         for link in self._links.values():
             link.last_us = {stream: min(arrival_us, end_us) for stream, arrival_us in link.last_us.items()}
 
     def troubled_us(self, one: int, other: int) -> int:
-        """When anything was last wrong with the links between these two: now, or at a moment before; -1: never."""
+        """Return when the links between two nodes last had a fault, which may be now, or -1 if never."""
         links = self._links[one, other], self._links[other, one]
         if any(link.cut or link.weather is not None for link in links):
             return self._kernel.now_us
@@ -218,7 +218,7 @@ class Network:
 
     @property
     def links(self) -> list[tuple[int, int]]:
-        """All there are, as (source, target)."""
+        """All links, as (source, target)."""
         return list(self._links)
 
     def _break(self, link: Link, *, lingering: bool) -> None:
@@ -226,11 +226,11 @@ class Network:
         link.troubled_us = self._kernel.now_us
         if not lingering:
             link.lost_below = link.connection
-        link.last_us.pop(0, None)  # a new connection waits for nothing of the old one
+        link.last_us.pop(0, None)  # a new connection does not wait for the old one
 
 
 def evenly(rng: random.Random, low: int, high: int) -> int:
-    """`rng.randint(low, high)`, drawing the very same, in a third of the time."""
+    """Return exactly what `rng.randint(low, high)` would, in a third of the time."""
     span = high - low + 1
     bits = span.bit_length()
     drawn = rng.getrandbits(bits)

@@ -15,7 +15,7 @@ from replicas.paxos.values import NO_BALLOT, Ballot, ChosenTo, Configuration, Du
 
 
 class Snapshot(NamedTuple):
-    """Everything up to `slot`. `state` stands for the machine: it is the program's."""
+    """A snapshot up to `slot`. `state` stands in for the state machine, and is opaque to the disk."""
 
     slot: int
     configuration: Configuration
@@ -30,9 +30,9 @@ class RecordDisk:
     def __init__(self, rng: random.Random, kept: Callable[[Entry], None] = lambda _: None) -> None:
         self.snapshot: Snapshot | None = None
         self._rng = rng
-        self._kept = kept  # called with each entry that is safe from now on
+        self._kept = kept  # called with each entry that becomes durable
         self._promised = NO_BALLOT
-        self._recorded = NO_BALLOT  # without what snapshots brought
+        self._recorded = NO_BALLOT  # not counting the promises of snapshots
         self._chosen = 0
         self._entries: dict[int, Entry] = {}
         self._doubtful: set[int] = set()
@@ -101,7 +101,7 @@ class RecordDisk:
 
     @property
     def entries(self) -> Mapping[int, Entry]:
-        """What lies in each slot above the snapshot."""
+        """The entry in each slot above the snapshot."""
         return self._entries
 
     @property
@@ -110,13 +110,13 @@ class RecordDisk:
         return self._doubtful
 
     def above(self, slot: int) -> list[Entry]:
-        """What lies in the slots above this one."""
+        """Return the entries above that slot."""
         return [entry for entry in self._entries.values() if entry.slot > slot]
 
     # --- snapshots and recovery
 
     def save(self, snapshot: Snapshot) -> None:
-        """Durable at once: written aside and renamed, it is there wholly or not at all."""
+        """Store a snapshot durably and atomically, as a write followed by a rename would."""
         assert self.snapshot is None or snapshot.slot > self.snapshot.slot
         self.snapshot = snapshot
         self._promised = max(self._promised, snapshot.promised)
@@ -124,7 +124,7 @@ class RecordDisk:
         self._doubtful = {slot for slot in self._doubtful if slot > snapshot.slot}
 
     def recover(self) -> Durable:
-        """What storage would have found."""
+        """Return what the real storage would recover."""
         snapshot = self.snapshot
         floor = 0 if snapshot is None else snapshot.slot
         last = max(self._entries, default=floor)

@@ -15,25 +15,25 @@ __all__ = ["Gone", "Strand"]
 
 
 class Gone(BaseException):
-    """The process of this thread has ended. No program catches that, as none outlives `kill -9`."""
+    """The thread's process has ended. No program may catch this, just as none survives `kill -9`."""
 
 
 class Strand:
-    """One such thread.
+    """A real thread that runs in virtual time.
 
     Args:
-        run: what it does. What that raises is raised where the thread was let run.
+        run: the thread's function. Its exceptions are re-raised in the thread that resumed it.
 
     """
 
     def __init__(self, run: Callable[[], object]) -> None:
         self.over = False
         self.turn = 0
-        """How often it has run, so that whoever wants to wake it from an earlier sleep comes too late."""
+        """How often it has run, which is used to ignore wake-ups meant for an earlier sleep."""
         self.awaits: _thread.LockType | None = None
-        """It goes on once somebody has released this."""
+        """A lock whose release resumes the thread."""
         self.asked: list[PendingCall] = []
-        """The call that it is in, each time that it was asked."""
+        """Each attempt at the call that it is in."""
         self._run = run
         self._ends = False
         self._failure: BaseException | None = None
@@ -43,7 +43,7 @@ class Strand:
         self._thread: threading.Thread | None = None
 
     def go_on(self) -> None:
-        """For the kernel: returns when the thread waits for something, or is over."""
+        """Run the thread until it blocks or ends. Called by the kernel."""
         self.turn += 1
         self.awaits = None
         if self._thread is None:
@@ -56,10 +56,10 @@ class Strand:
             raise self._failure
 
     def yield_to_threads(self) -> None:
-        """For the thread itself: the kernel goes on until it says `go_on` again.
+        """Return control to the kernel until the next `go_on`. Called by the thread itself.
 
         Raises:
-            Gone: it never will.
+            Gone: the thread is being ended instead.
 
         """
         if not self._ends:
@@ -69,7 +69,7 @@ class Strand:
             raise Gone
 
     def end(self) -> None:
-        """For the kernel: the thread ends where it stands, whatever it does about that."""
+        """End the thread wherever it is blocked, even if it catches exceptions. Called by the kernel."""
         self._ends = True
         if self._thread is None:
             self.over = True
@@ -83,7 +83,7 @@ class Strand:
             self._run()
         except Gone:
             pass
-        except BaseException as error:  # it fails the simulation, in the thread that runs that
+        except BaseException as error:  # re-raised in the simulation's thread, which then fails
             self._failure = error
         finally:
             self.over = True

@@ -37,18 +37,18 @@ if TYPE_CHECKING:
     from tests.faults.sim.group.replica import ToReplica, _Connection
 
 GUESTS: Final = 7_000
-"""Where they sit in the network, and further up."""
+"""The first network node of the guests."""
 
 CONNECTIONS_MAX: Final = 1_000
 
 
 class Clock:
-    """What stands in the place of the module `time` in the daemon: whoever runs sets it first."""
+    """A stand-in for the daemon's `time` module. Each replica sets it before it runs."""
 
     now_s = EPOCH_S
 
     def time(self) -> float:
-        """Seconds since 1970, by the clock of the replica that runs."""
+        """Return the running replica's wall clock, in seconds since 1970."""
         return self.now_s
 
 
@@ -67,7 +67,7 @@ class File(Credentials):
 
 
 class Wire:
-    """The transport below a guest's connection."""
+    """The transport of a guest's connection."""
 
     def __init__(self, say: Callable[[bytes], None], **known: Any) -> None:
         self._say = say
@@ -92,14 +92,14 @@ class Wire:
         return self._known.get(name, default)
 
     def set_write_buffer_limits(self, high: int, low: int) -> None:
-        """There is always room."""
+        """Do nothing: the transport never blocks."""
 
     def get_write_buffer_size(self) -> int:
         return 0
 
 
 class Guard:
-    """What stands between the guests of one replica, in one of its lives, and its core."""
+    """The daemon's authentication layer between the guests and the core, for one run of a replica."""
 
     def __init__(self, program: GuardedProgram, core: Replica) -> None:
         self._program, self._core = program, core
@@ -123,17 +123,17 @@ class Guard:
         program.kernel.at(int(delay_s * 1e6 / program.host.rate), program.host.do, act)
 
     def on_connection_accepted(self) -> None:
-        """Strangers are given as long as they like: who is cut off here is gone anyway."""
+        """Set no handshake timeout: a guest that is cut off here disconnects anyway."""
 
     def open(self, connection: int, binding: Any, say: Callable[[bytes], None]) -> None:
-        """Somebody has connected."""
+        """Accept a connection."""
         self.clients.numbers = iter((connection,))  # type: ignore[assignment]
         wire = self.wires[connection] = Wire(say, binding=binding)
         wire.protocol = self.clients.accept()
         wire.protocol.connection_made(wire)
 
     def hear(self, connection: int, body: bytes) -> None:
-        """The next words on it."""
+        """Handle the next message on a connection."""
         wire, data = self.wires[connection], frame(body)
         shared_buffer[: len(data)] = data
         wire.protocol.buffer_updated(len(data))
@@ -141,13 +141,13 @@ class Guard:
         self.bury()
 
     def bury(self) -> None:
-        """Whatever was ended here has ended."""
+        """Clean up the connections that this side has closed."""
         for connection in [connection for connection, wire in self.wires.items() if wire.ended]:
             self._program.ended_here(connection)
             self.lost(connection)
 
     def lost(self, connection: int) -> None:
-        """It has ended, whoever ended it."""
+        """Handle the end of a connection, whichever side closed it."""
         self.wires.pop(connection).protocol.connection_lost(None)
 
     # --- ClientsHandler
@@ -170,14 +170,14 @@ class Guard:
         self._core.client_gone(connection)
 
     def asked(self, connection: int, query: Query, body: bytes) -> None:
-        raise AssertionError("no guest asks what operators ask")
+        raise AssertionError("a guest sent an operator's query")
 
     def on_replica_connected(self, connection: Any) -> None:
         raise AssertionError("a guest was let in as a replica")
 
 
 class GuardedProgram(WatchedProgram):
-    """A replica with a guard, who minds those that come from where guests sit."""
+    """A replica that authenticates the connections from guest nodes."""
 
     host: Host
     kernel: Kernel
@@ -186,7 +186,7 @@ class GuardedProgram(WatchedProgram):
     guard: Guard | None = None
 
     def set_clock(self) -> None:
-        """The daemon's code runs next, on this machine."""
+        """Set the daemon's clock to this machine's, before daemon code runs."""
         self.clock.now_s = self.rightful.clock_s(self.replica)
 
     def boot(self, now_ms: int) -> Any:
@@ -242,7 +242,7 @@ class GuardedProgram(WatchedProgram):
             self.guard.outgoing.flush()
 
     def ended_here(self, connection: int) -> None:
-        """The guard has ended a connection."""
+        """Handle a connection that the guard has closed."""
         known = self._connections.pop(connection, None)
         if known is not None:
             self._to_send.append((known.node, ConnectionEnded(connection)))

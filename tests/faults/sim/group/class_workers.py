@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 __all__ = ["ClassWorkers"]
 
 DIES: Final = 0.01
-"""Of a worker's turns so many are its last, while things go wrong."""
+"""The probability that a worker dies in an iteration during the fault phase."""
 PAUSES: Final = 0.02
 PAUSE_US: Final = 600_000
 CRASHED: Final = DATA.dumps("crashed")
-"""The answer of a call that no process survives."""
+"""The answer of a call that stands for a crash of its worker."""
 SLOW_US: Final = 250_000
-"""From so long a pause on its replica takes it for slow."""
+"""A replica considers a worker slow after a pause this long."""
 
 
 class _Process:
@@ -39,7 +39,7 @@ class _Process:
 
 
 class ClassWorkers:
-    """Those of one replica's machine, in all of its lives."""
+    """The workers on one replica's machine, across restarts."""
 
     def __init__(self, simulation: ClassesSimulation, node: int) -> None:
         self._simulation, self._node = simulation, node
@@ -48,7 +48,7 @@ class ClassWorkers:
         self._core: Any = None
 
     def tell(self, core: Any, messages: list[tuple[int, Any]]) -> None:
-        """As the daemon does."""
+        """Pass the core's messages to its workers, as the daemon does."""
         if core is not self._core:
             self._core, self._processes = core, {}
         for number, message in messages:

@@ -20,12 +20,12 @@ __all__ = ["Forming", "formation_of", "formed_record"]
 
 
 def formed_record(configuration: Configuration) -> bytes:
-    """What the identity of a formed group's replica holds."""
+    """Return the formation record in the identity of a formed group's replica."""
     return bytes([Phase.FORMED]) + encode_configuration(configuration)
 
 
 def formation_of(storage: Storage, configuration: Configuration, replica: int, now_ms: int) -> Formation:
-    """This replica's part, from what its directory says."""
+    """Return this replica's Formation, restored from its directory."""
     assert storage.identity is not None
     return Formation(
         addresses=tuple(member.address for member in configuration.members),
@@ -46,7 +46,7 @@ class Forming:
         self._now_ms = now_ms
 
     due = True
-    """Whether to ask for its output: always."""
+    """Always true, so that the host always takes its output."""
 
     @property
     def wake_ms(self) -> int:
@@ -58,21 +58,21 @@ class Forming:
         self._formation.tick(now_ms)
 
     def on_peer_message(self, source: int, message: Any) -> None:
-        """Whatever is no status is for a replica, which this is not (yet)."""
+        """Handle a formation status, and ignore the messages meant for a replica."""
         if isinstance(message, FormationStatus):
             self._formation.step(source, message)
 
     def take(self) -> ReplicaOutput:
-        """Raises Gone as soon as the group says that it exists."""
+        """Return the output, or raise Gone if the group already exists."""
         output = self._formation.take()
         if output.refused is not None:
             raise Gone(output.refused)
-        assert output.formed is None, "a group of which one is empty cannot form"
+        assert output.formed is None, "a group formed although one member is empty"
         assert output.persist is None
         said = ReplicaOutput()
         said.send_now += output.send
         return said
 
     def status(self) -> dict[str, str]:
-        """For a failure's message."""
+        """Return the status shown in a failure message."""
         return {"role": "forming"}

@@ -20,25 +20,25 @@ from tests.faults.sim.group.replica import ConnectionEnded, ToClient, ToReplica
 __all__ = ["ENDED", "Asking", "JoinRequest", "Queries", "node_of"]
 
 ENDED = "ended"
-"""What is heard when the other side disconnects instead of answering."""
+"""The result when the other side disconnects instead of answering."""
 
 AGAIN_MS = 100
 PAUSE_MS = 500
 ANSWER_MS = 1_000
-"""As in `JoinRequest`, but that a replica that is down is given up sooner: nobody refuses a connection."""
+"""Like the daemon's timeout, but shorter, because a simulated replica that is down does not refuse connections."""
 
 
 def node_of(address: str) -> int:
-    """Where in the network somebody listens."""
+    """Return the network node of an address."""
     return int(address[1:])
 
 
 class Queries:
-    """One query at a time to one replica, each on a connection of its own, as people ask.
+    """Sends one query at a time, each on its own connection, as the commands do.
 
     Args:
-        fresh: numbers for connections.
-        send: puts a message on its way to a node.
+        fresh: returns a new connection number.
+        send: sends a message to a node.
 
     """
 
@@ -50,27 +50,27 @@ class Queries:
 
     @property
     def waits(self) -> bool:
-        """Whether there is no answer yet."""
+        """Whether an answer is outstanding."""
         return self._connection != 0
 
     def ask(self, server: str, query_name: str, arguments: tuple[Any, ...]) -> None:
-        """Connect there and ask."""
+        """Connect to a server and send a query."""
         self.disconnect()
         self._connection, self._node = self._fresh(), node_of(server)
         self._send(self._node, ToReplica(self._connection, 1, codec.encode(Query(1, query_name, arguments))))
 
     def disconnect(self) -> None:
-        """No answer is waited for any more."""
+        """Close the connection and stop waiting for an answer."""
         if self._connection:
             self._send(self._node, ConnectionEnded(self._connection))
             self._connection = 0
 
     def owns(self, message: Any) -> bool:
-        """Whether this is the other side of the present conversation."""
+        """Return whether a message belongs to the current connection."""
         return isinstance(message, ToClient | ConnectionEnded) and message.connection == self._connection != 0
 
     def heard(self, message: ToClient | ConnectionEnded) -> Any:
-        """The answer, or `ENDED`; None when that was something else."""
+        """Return the answer or `ENDED`, or None for any other message."""
         if isinstance(message, ConnectionEnded):
             self._connection = 0
             return ENDED
@@ -82,10 +82,10 @@ class Queries:
 
 
 class JoinRequest:
-    """Asks until it is admitted: each address in turn, until one lets it in. (As `daemon.join_request.JoinRequest`.)
+    """Asks each address in rotation until it is admitted, like `daemon.join_request.JoinRequest`.
 
     Args:
-        servers: whom to ask first.
+        servers: the addresses to ask first.
         question: the arguments of `members.join`.
 
     """
@@ -99,7 +99,7 @@ class JoinRequest:
         self._due_ms = now_ms
 
     def tick(self, now_ms: int) -> None:
-        """Ask, when it is time for that."""
+        """Send the next request if it is due."""
         if self.over or now_ms < self._due_ms:
             return
         self._queries.ask(self.servers[self._at % len(self.servers)], "members.join", self._arguments)
@@ -107,7 +107,7 @@ class JoinRequest:
         self._due_ms = now_ms + ANSWER_MS
 
     def heard(self, message: ToClient | ConnectionEnded, now_ms: int) -> Admission | None:
-        """The admission, once it is there. Raises Gone where the daemon would end."""
+        """Return the admission once it arrives. Raise Gone where the daemon would exit."""
         answer = self._queries.heard(message)
         if answer is None:
             return None
@@ -127,7 +127,7 @@ class JoinRequest:
 
 
 class Asking:
-    """What a host runs instead of a replica while its directory has no place in a group."""
+    """What a host runs instead of a replica while it is waiting to be admitted."""
 
     due = True
     """Whether `take` may have something to do."""
@@ -148,5 +148,5 @@ class Asking:
         return ReplicaOutput()
 
     def status(self) -> dict[str, str]:
-        """For a failure's message."""
+        """Return the status shown in a failure message."""
         return {"role": "asking to be let in"}

@@ -36,13 +36,13 @@ if TYPE_CHECKING:
 __all__ = ["Join", "MovingProgram", "Objected"]
 
 KNOCK_US = 2_000_000
-"""So long after the last message on a link it is made sure that the link is there."""
+"""The idle time after which a link is probed."""
 DIAL_MS = (50, 1_000)
-"""The pauses of a link that is refused, as `daemon/sockets/peers.py` has them."""
+"""The range of back-off for a refused link, as in `daemon/sockets/peers.py`."""
 
 
 class Objected(NamedTuple):
-    """Whoever dialed is not listened to."""
+    """A refusal of the replica that connected."""
 
     code: str
     reason: str
@@ -51,35 +51,35 @@ class Objected(NamedTuple):
 
 
 class Knock(NamedTuple):
-    """A link is dialed that has nothing to carry yet, or has had nothing for long."""
+    """A probe on a link that is new or has long been idle."""
 
     to: int
 
 
 class Join(NamedTuple):
-    """How a machine was started that was not there when the group was formed."""
+    """The options of a machine that joined after the group was formed."""
 
     servers: tuple[str, ...]
     replaces: str = ""
 
 
 class Neighbourhood(NamedTuple):
-    """What one machine needs of the simulation around it."""
+    """What one machine needs from the rest of the simulation."""
 
     kernel: Kernel
     programs: dict[int, MovingProgram]
     redial: Callable[[int, int], None]
-    """A new connection from one node to another takes the place of the present one."""
+    """Replaces the connection from one node to another with a new one."""
 
 
 class MovingProgram(WatchedProgram):
-    """See above. `replica` is its id, and 0 while it has none.
+    """A replica that may join, move or be removed. `replica` is its id, or 0 until it has one.
 
     Args:
-        watch: judges.
+        watch: the log monitor.
         node: its machine.
-        configuration: the one that the group was formed with.
-        join: how it was started, unless it took part in that.
+        configuration: the group's initial configuration.
+        join: its options for joining, unless it is a founding member.
 
     """
 
@@ -103,15 +103,15 @@ class MovingProgram(WatchedProgram):
         self.join = join
         self.life = 0
         self.links: dict[int, str] = {}
-        """Whom it dials, as it has said last."""
+        """The peers that the core last asked to connect to."""
         self.became: Callable[[Any], None] = lambda core: None
-        """Tells the host that its process has come to be another thing."""
+        """Tells the host that its process now runs a different core."""
         self.now_ms: Callable[[], int] = lambda: 0
         self.join_request: JoinRequest | None = None
         self.learning: dict[int, tuple[Learning, int, int]] = {}
-        """What learners have told this process, when, and how much was chosen by then."""
+        """Each learner's latest report to this process, its time, and the chosen slot at that time."""
         self.former: set[int] = set()
-        """Ids of replicas that were here, and whose data is gone."""
+        """The ids of former replicas on this machine, whose data is gone."""
         self._members_watch = watch
         self._admission: Admission | None = None
         self._queries = Queries(around.kernel.fresh, lambda to, message: self._to_send.append((to, message)))
@@ -122,13 +122,13 @@ class MovingProgram(WatchedProgram):
 
     @property
     def incarnation(self) -> bytes:
-        """Of its directory; b"" while it has none."""
+        """The incarnation of its directory, or b"" if it has none."""
         identity = self._storage.identity if self._storage is not None else None
         return identity.incarnation if identity is not None else b""
 
     @property
     def spoilt(self) -> bool:
-        """See GroupProgram."""
+        """Whether its disk was damaged, as in GroupProgram."""
         return self.spoilt_us >= 0
 
     @spoilt.setter
@@ -136,7 +136,7 @@ class MovingProgram(WatchedProgram):
         self.spoilt_us = self._around.kernel.now_us if value else -1
 
     def move_in(self, disk: SimulatedDisk, join: Join) -> None:
-        """It will be started on an empty directory, with nothing of what it was."""
+        """Give it an empty directory, from which it next starts as a new replica."""
         self.disk = disk
         self.join = join
 
@@ -168,7 +168,7 @@ class MovingProgram(WatchedProgram):
         known = storage.identity.formation
         self._admission = Admission.decode(known) if known is not None else None
         if self._admission is None and self.replica:
-            # Its disk is empty, and a supervisor starts it as before: it is somebody else now.
+            # Its disk is empty, and a supervisor restarts it with the same options, so it is a new replica.
             self.former.add(self.replica)
             self.replica, self.spoilt = 0, False
         question = (self.address, storage.identity.incarnation, self.join.replaces, self.replica)
@@ -183,7 +183,7 @@ class MovingProgram(WatchedProgram):
         self._members_watch.members.overhear(self, core)
 
     def _admitted(self, admission: Admission) -> None:
-        """As `Daemon.admitted`."""
+        """Handle the admission, like `Daemon.admitted`."""
         self._members_watch.members.admitted(admission.seeds)
         core = self.core
         if isinstance(core, Replica):
@@ -234,18 +234,18 @@ class MovingProgram(WatchedProgram):
                 self._to_send.append((self._node_of(replica), Knock(replica)))
 
     def _is_another(self, node: int, replica: int) -> bool:
-        """Two are linked at one address, of which one is gone: the dialer that means it is refused there."""
+        """Return whether a link is meant for a former replica at an address that has a new one, which refuses it."""
         there = self._around.programs.get(node)
         return there is not None and there.replica != replica and self.links.get(there.replica) == there.address
 
     def introduction(self, to: int) -> Introduction:
-        """As `Daemon.introduction`."""
+        """Return its introduction to a peer, like `Daemon.introduction`."""
         core = self.core
         cluster = core.paxos.configuration.cluster if isinstance(core, Replica) else ""
         return Introduction(cluster, self.replica, self.incarnation, to, self.address)
 
     def _introduced(self, source: int) -> int:
-        """The id of whoever speaks from that node; 0 when it is not listened to."""
+        """Return the id of the replica on that node, or 0 if it is refused."""
         sender = self._around.programs[source]
         to = self.replica
         if sender.links.get(to) != self.address:
@@ -259,12 +259,13 @@ class MovingProgram(WatchedProgram):
         core = self.core if isinstance(self.core, Replica) else None
         objection = admit_peer(introduction, self.replica, core, is_founder=self._formation is not None)
         if objection is None:
-            if introduction.cluster:  # else it only asks who is empty, and nothing else is taken from it
+            # Otherwise it is only asking about formation, and nothing else is accepted from it.
+            if introduction.cluster:
                 self._members_watch.members.listens(self.replica, introduction.replica, introduction.incarnation)
             self._came[introduction.replica] = known
             return introduction.replica
         if objection.code == REMOVED:
-            assert isinstance(self.core, Replica), "only who is in the group knows who was removed"
+            assert isinstance(self.core, Replica), "only a member of the group can know who was removed"
             chosen = self.core.paxos.chosen
             self._members_watch.members.tells_it_that_it_was_removed(self.replica, introduction.replica, chosen)
         self._seen[f"members: objected, {objection.code}"] += 1
@@ -298,7 +299,7 @@ class MovingProgram(WatchedProgram):
             case _ if source not in self._around.programs or type(message) is ConnectionEnded:
                 return super().arrived(source, message)
             case _ if hasattr(message, "connection"):
-                return super().arrived(source, message)  # another machine's question
+                return super().arrived(source, message)  # another machine's query
             case _:
                 self._from_peer(source, message)
         return True

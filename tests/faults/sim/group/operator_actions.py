@@ -20,9 +20,9 @@ if TYPE_CHECKING:
 __all__ = ["ACTIONS", "steps_of"]
 
 MACHINES_MAX = 7
-"""No more that run at one time: each costs."""
+"""The limit on machines running at once, which keeps simulations cheap."""
 MEMBERS_MIN = 3
-"""Fewer are left only sometimes: a group of two stands still with the first that is away."""
+"""Only occasionally are fewer members left, since a group of two stalls when either is down."""
 
 
 def _add(simulation: MovingSimulation, host: Host, *, once: bool = False) -> Command:
@@ -42,20 +42,20 @@ def _remove(target: int | str) -> Command:
 
 
 def _dismissed(simulation: MovingSimulation, hosts: list[Host]) -> Iterator[Command]:
-    """Those that never became members are not waited for any more."""
+    """Remove the lost learners that never became members."""
     for host in hosts:
         if simulation.is_lost(host) and simulation.is_learner(host):
             yield _remove(host.program.address)  # type: ignore[attr-defined]
 
 
 def _stopped(simulation: MovingSimulation, replica: int, rng: random.Random) -> None:
-    """Its removal was reported, so its machine may go, now or when it hears of it."""
+    """Switch off a replica whose removal was reported, or leave it to find out."""
     if rng.random() < 0.5:
         simulation.switch_off(replica)
 
 
 def _grow(simulation: MovingSimulation, rng: random.Random) -> Steps:
-    """By two, in one action or one by one; or by one that comes by itself."""
+    """Add two members, together or one by one, or one that joins by itself."""
     room = min(MACHINES_MAX - simulation.running, 7 - len(simulation.members))
     if room < 1:
         return
@@ -74,7 +74,7 @@ def _grow(simulation: MovingSimulation, rng: random.Random) -> Steps:
 
 
 def _grow_slowly(simulation: MovingSimulation, rng: random.Random) -> Steps:
-    """The first of two is near, and away again, when the second one comes."""
+    """Add two members, the first of which catches up and then goes down before the second arrives."""
     early = simulation.start_machine(rng)
     if rng.random() < 0.5:
         yield _add(simulation, early, once=True)
@@ -97,7 +97,7 @@ def _take_out(simulation: MovingSimulation, replica: int, rng: random.Random) ->
 
 
 def _shrink(simulation: MovingSimulation, rng: random.Random) -> Steps:
-    """Some members, one after another."""
+    """Remove one or two members in sequence."""
     for _ in range(rng.choice((1, 2))):
         yield from _take_out(simulation, rng.choice([*simulation.members]), rng)
 
@@ -109,7 +109,7 @@ def _remove_leader(simulation: MovingSimulation, rng: random.Random) -> Steps:
 def _take_place(simulation: MovingSimulation, old: int, rng: random.Random) -> Steps:
     if simulation.running >= MACHINES_MAX + 1:
         return
-    # Sometimes the learner says itself whose place it takes.
+    # Sometimes the learner itself names the member that it replaces.
     host = simulation.start_machine(rng, replaces=str(old) if rng.random() < 0.3 else "")
     answer = yield _replace(simulation, old, host)
     if answer.get("done"):
@@ -126,7 +126,7 @@ def _replace_leader(simulation: MovingSimulation, rng: random.Random) -> Steps:
 
 
 def _replace_all(simulation: MovingSimulation, rng: random.Random) -> Steps:
-    """Each member that there is now, one after another; perhaps while one of them is away and knows of nothing."""
+    """Replace the current members in sequence, possibly while one of them is down and misses everything."""
     members = rng.sample([*simulation.members], len(simulation.members))
     if rng.random() < 0.4:
         simulation.put_away(simulation.host_of(members[-1]), rng.randint(4_000_000, 12_000_000))
@@ -136,7 +136,7 @@ def _replace_all(simulation: MovingSimulation, rng: random.Random) -> Steps:
 
 
 def _renew(simulation: MovingSimulation, rng: random.Random) -> Steps:
-    """A member's disk is lost: its machine begins anew at the same address, in its own place."""
+    """Replace a member that has lost its disk with a new replica at the same address."""
     lost = [replica for replica in simulation.members if replica in simulation.lost]
     replica = rng.choice(lost or [*simulation.members])
     host = simulation.host_of(replica)
@@ -163,7 +163,7 @@ def _transfer(simulation: MovingSimulation, rng: random.Random) -> Steps:
 
 
 def _one_too_many(simulation: MovingSimulation, rng: random.Random) -> Steps:
-    """As many are down as a group can do without, and one of the others is to be taken out."""
+    """Take down as many members as the group tolerates, and ask to remove another."""
     members = rng.sample([*simulation.members], len(simulation.members))
     down = members[: (len(members) - 1) // 2]
     for replica in down:
@@ -173,7 +173,7 @@ def _one_too_many(simulation: MovingSimulation, rng: random.Random) -> Steps:
 
 
 def _blunder(simulation: MovingSimulation, rng: random.Random) -> Steps:
-    """What is to be refused, or is done already: somebody who never was, or has left; a member for its own place."""
+    """Make an invalid or redundant request: about an unknown or former member, or to replace a member with itself."""
     some = rng.choice([*simulation.members])
     host = simulation.host_of(some)
     if rng.random() < 0.5 and simulation.calm and len(simulation.members) in {2, 3, 5}:
@@ -186,7 +186,7 @@ def _blunder(simulation: MovingSimulation, rng: random.Random) -> Steps:
 
 
 def _two_at_once(simulation: MovingSimulation, rng: random.Random) -> Steps:
-    """Another operator does not know of this one."""
+    """Start two independent operators at once."""
     others = [kind for kind in ACTIONS if kind != "two at once"]
     for _ in range(2):
         simulation.act(rng.choice(others), random.Random(rng.random()))
@@ -209,5 +209,5 @@ ACTIONS: dict[str, tuple[float, Callable[[MovingSimulation, random.Random], Step
 
 
 def steps_of(simulation: MovingSimulation, kind: str, rng: random.Random) -> Steps:
-    """How that action is carried out."""
+    """Return the steps of an action."""
     return ACTIONS[kind][1](simulation, rng)

@@ -21,39 +21,39 @@ if TYPE_CHECKING:
 __all__ = ["Command", "Errand", "Steps"]
 
 AGAIN_US = 100_000
-"""Between two questions while the group is about it (`members.AGAIN_S`)."""
+"""The interval between queries while a change is in progress (`members.AGAIN_S`)."""
 ANSWER_US = 1_500_000
-"""How long one replica may take; a person's socket waits longer, but most that are down refuse at once."""
+"""The timeout for one replica. The real one is longer, but real replicas that are down usually refuse at once."""
 IN_VAIN_MAX = 12
-"""So many questions are asked in vain (`members.TIMEOUT_S`); then somebody looks where the members are by now."""
+"""The unanswered queries (`members.TIMEOUT_S`) after which the operator looks up the current members."""
 INTERRUPTED = 0.3
-"""How many commands are interrupted, and given again."""
+"""The probability that a command is interrupted and repeated."""
 
 
 class Command(NamedTuple):
-    """What is asked for."""
+    """An operator's command."""
 
     verb: str
     about: Callable[[], tuple[Any, ...] | None]
-    """The arguments, once they are known."""
+    """Returns the arguments, once they are known."""
     once: bool = False
-    """One answer is enough, whatever it says."""
+    """Whether to stop after the first answer, whatever it is."""
     pointless: Callable[[], bool] = lambda: False
-    """Whether nobody would go on asking: the machine that it is about is gone for good."""
+    """Returns whether to give up, because the machine concerned is permanently gone."""
 
 
 OperatorOutcome = dict[str, Any]
 Steps = Generator[Command | int, OperatorOutcome, None]
-"""Commands, and pauses in microseconds. What comes back is the answer; {} when the command was given up."""
+"""Yields commands and pauses in microseconds. It is sent each answer, or {} if the command was given up."""
 
 
 class Errand:
     """One operator's work.
 
     Args:
-        node: where it sits in the network.
-        steps: what is to be done.
-        servers: where the members are, as somebody can tell who looks for them.
+        node: the operator's node in the network.
+        steps: the commands to run.
+        servers: returns the current addresses of the members.
 
     """
 
@@ -70,7 +70,7 @@ class Errand:
         self.name = name
         self.over = False
         self.said = ""
-        """What the last answer was, for a failure's message."""
+        """The last answer, for a failure message."""
         self._kernel = kernel
         self._rng = rng
         self._steps = steps
@@ -86,12 +86,12 @@ class Errand:
         kernel.at(0, self._go_on, None)
 
     def finish(self) -> None:
-        """It begins nothing new; what it has asked for it wants to see done."""
+        """Start no new command, but complete the current one."""
         self._ends = True
 
     @property
     def removes(self) -> bool:
-        """Whether it asks for somebody's removal just now."""
+        """Whether it is currently asking for a removal."""
         return self._command is not None and self._command.verb == "remove"
 
     # --- from step to step
@@ -117,13 +117,13 @@ class Errand:
                 self._kernel.at(int(self._rng.expovariate(1 / 400_000)), self._interrupt, step)
 
     def _begin(self) -> None:
-        """The command is given."""
+        """Start the current command."""
         self._rng.shuffle(self._servers)
         self._at = 0
         self._ask()
 
     def _interrupt(self, command: Command) -> None:
-        """Ctrl-C; and somebody gives the same command again, elsewhere."""
+        """Interrupt the command, and repeat it a little later through another replica."""
         if self._command is command:
             self._kernel.note(f"operator {self.name} is interrupted")
             self._kernel.seen["members: an operator was interrupted"] += 1

@@ -12,30 +12,29 @@ from collections.abc import Collection
 from typing import NamedTuple
 
 FAULTS_US = 50_000_000
-"""How long things go wrong: many leases, elections and snapshots."""
+"""The duration of the fault phase: many leases, elections and snapshots."""
 
 CHANGING_SHARE = 0.22
-"""Of all simulations. Where members change there are more replicas, so those simulations are shorter."""
+"""The share of simulations with membership changes. They have more replicas, so they are shorter."""
 CHANGING_FAULTS_US = 25_000_000
 
 GUARDED_FIRST, GUARDED_EVERY = 11, 16
-"""The simulations that have guests: by their seeds alone, so that all others are what they would be without."""
+"""The seeds that have guests. They are selected by number, so that the other seeds are unaffected."""
 GUARDED_FAULTS_US = 25_000_000
 
 CLASSES_FIRST, CLASSES_EVERY = 30, 16
-"""The simulations in which there are users' classes: by their seeds alone, likewise."""
+"""The seeds that have user classes, also selected by number."""
 CLASSES_FAULTS_US = 25_000_000
 RESTLESS_FIRST, RESTLESS_EVERY = 3, 16
-"""The simulations whose leaders change faster than leases end, by their seeds alone as well."""
+"""The seeds whose leaders change faster than leases expire, also selected by number."""
 RESTLESS_EVERY_US = 400_000
 
 CALLS_A_SECOND = (6, 12, 25)
-"""How much all clients of a simulation ask together, roughly. Each call costs the simulator the same, so a busier
-simulation is not a better one, only a denser; what finds faults is how calls and mishaps meet."""
+"""The approximate total call rates. A higher rate only costs more: bugs are found by how calls and faults overlap."""
 
 
 class Mishap(NamedTuple):
-    """Something that goes wrong at a moment. Whom it strikes depends on how things stand then, and on `seed`."""
+    """A scheduled fault. Its target depends on the state at that time and on `seed`."""
 
     name: str
     at_us: int
@@ -44,7 +43,7 @@ class Mishap(NamedTuple):
 
 
 class Action(NamedTuple):
-    """An operator sets out to change the members at a moment. How, depends on how things stand then, and on `seed`."""
+    """A scheduled membership change by an operator. Its details depend on the state at that time and on `seed`."""
 
     name: str
     at_us: int
@@ -53,7 +52,7 @@ class Action(NamedTuple):
 
 
 class Part(NamedTuple):
-    """A client process's part: the objects it uses, each "kind:name", and how long its threads think, on average."""
+    """A client process: the objects that it uses, each as "kind:name", and its threads' mean think time."""
 
     name: str
     uses: tuple[str, ...]
@@ -61,7 +60,7 @@ class Part(NamedTuple):
 
 
 class Visit(NamedTuple):
-    """A client that has to show who it is: `kind` says with what, and what comes of it (see guests.py)."""
+    """A client that must authenticate. `kind` gives its credentials and their outcome (see network_clients.py)."""
 
     name: str
     kind: str
@@ -69,7 +68,7 @@ class Visit(NamedTuple):
 
 
 class Bring(NamedTuple):
-    """Somebody brings a class into the group at a moment: the one of that number in `classes.VERSIONS`."""
+    """A scheduled installation of a user class, given by its index in `classes.VERSIONS`."""
 
     name: str
     at_us: int
@@ -78,44 +77,44 @@ class Bring(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """One simulation."""
+    """The plan of one simulation."""
 
     seed: int
     replicas: int
     trouble_us: int
     core_only: bool
-    """In the end only a quorum heals, and other faults stay for ever (see mishaps.py)."""
+    """Whether only a quorum heals at the end, while the other faults stay forever (see injectors/permanent.py)."""
     delay_us: tuple[int, int]
     straggle: float
     snapshot_every: int
     clients: tuple[Part, ...]
     mishaps: tuple[Mishap, ...]
     moments: tuple[int, ...] = ()
-    """When mishaps strike, those that are left out included: threads like to be at work then."""
+    """The times of all faults, including omitted ones. Threads prefer to be active at those times."""
     actions: tuple[Action, ...] = ()
-    """Where there are none, the members stay as they are."""
+    """The membership changes, if any."""
     visits: tuple[Visit, ...] = ()
-    """Where there are none, all clients come by a way that the system guards."""
+    """The authenticating clients, if any. All other clients are trusted."""
     brings: tuple[Bring, ...] = ()
-    """Where there are none, the group knows of no users' classes."""
+    """The installations of user classes, if any."""
     programs: bool = False
-    """Its clients run programs as users write them (see programs_world.py)."""
+    """Whether its clients run user programs (see scenarios/user_programs.py)."""
     keeping: bool = False
-    """And those use locks that stay in their processes (see keeping_world.py)."""
+    """Whether those programs keep locks (see scenarios/kept_locks.py)."""
     coroutines: bool = False
     containers: bool = False
-    """Its programs share containers."""
+    """Whether its programs share containers."""
     read_write: bool = False
-    """And those are of asyncio (see coroutines_world.py)."""
+    """Whether its programs share a ReadWriteLock (see scenarios/read_write_lock.py)."""
     deadlocks: bool = False
-    """Or they deadlock (see deadlocks_world.py)."""
+    """Whether its programs deadlock (see scenarios/deadlocks.py)."""
     queues: bool = False
-    """Its clients use batches and blocks (see scenarios/queue_blocks.py)."""
+    """Whether its clients use batches and blocks (see scenarios/queue_blocks.py)."""
     database: bool = False
-    """A database keeps the log (see database_world.py)."""
+    """Whether a database keeps the log (see scenarios/database.py)."""
 
     def without(self, names: Collection[str]) -> Plan:
-        """The same simulation with less in it."""
+        """Return the plan without the named parts."""
         return self._replace(
             clients=tuple(part for part in self.clients if part.name not in names),
             mishaps=tuple(mishap for mishap in self.mishaps if mishap.name not in names),
@@ -126,26 +125,26 @@ class Plan(NamedTuple):
 
     @property
     def parts(self) -> list[str]:
-        """The names of all that can be left out."""
+        """The names of all parts that can be omitted."""
         return [part.name for part in (*self.mishaps, *self.clients, *self.actions, *self.visits, *self.brings)]
 
 
 class Menu(NamedTuple):
-    """What there is to draw from: mishaps with their weights, and objects ("kind:name") with theirs."""
+    """What a plan is drawn from: the faults and the objects ("kind:name"), each with its weight."""
 
     mishaps: dict[str, float]
     objects: dict[str, float]
     actions: dict[str, float] = {}  # noqa: RUF012 - never changed
-    """What operators may want, with its weight; and mishaps that strike only where members change."""
+    """The operator actions, with their weights."""
     upsets: dict[str, float] = {}  # noqa: RUF012
     guests: tuple[str, ...] = ()
-    """Their kinds."""
+    """The kinds of guests."""
     classes: tuple[str, ...] = ()
-    """Objects of users' classes."""
+    """The objects of user classes."""
     versions: int = 0
-    """How many classes there are to be brought, each version counted."""
+    """The number of class versions to install."""
     restless: dict[str, float] = {}  # noqa: RUF012
-    """The mishaps of simulations whose leaders change all the time."""
+    """The faults of the simulations whose leaders change constantly."""
 
 
 def drawn(
@@ -157,7 +156,7 @@ def drawn(
     trouble_us: int = FAULTS_US,
     core_only: bool | None = None,
 ) -> Plan:
-    """The simulation of a seed. What is given is not drawn, and changes nothing else that is."""
+    """Draw the plan of a seed. Arguments that are given override a drawn value without changing the others."""
     rng = random.Random(f"{seed}/plan")
     some_replicas = rng.choice((3, 3, 3, 3, 5, 5, 7))
     some_clients = rng.choice((2, 4, 8))
@@ -184,7 +183,7 @@ def drawn(
 
 
 def _clients(seed: int, menu: Menu, count: int) -> tuple[Part, ...]:
-    """Everybody uses most of what the simulation has, so that they meet."""
+    """Draw the clients. Each uses most of the objects, so that they contend."""
     rng = random.Random(f"{seed}/clients")
     stock = [name for name, weight in menu.objects.items() if rng.random() < weight] or [*menu.objects][:1]
     rate = rng.choice(CALLS_A_SECOND)
@@ -193,12 +192,12 @@ def _clients(seed: int, menu: Menu, count: int) -> tuple[Part, ...]:
         uses = tuple(name for name in stock if rng.random() < 0.8) or (rng.choice(stock),)
         parts.append((f"c{number}", uses))
     threads = sum(len(uses) for _, uses in parts)
-    # A turn of a thread is two or three calls, and some uses have several threads.
+    # One iteration of a thread makes two or three calls, and some workloads have several threads.
     return tuple(Part(name, uses, 3.0 * threads / rate) for name, uses in parts)
 
 
 def _mishaps(seed: int, menu: Menu, trouble_us: int) -> tuple[Mishap, ...]:
-    """Each kind strikes in about half of all simulations, so that they are met alone and together."""
+    """Draw the faults. Each kind is in about half of all plans, so that kinds occur both alone and combined."""
     rng = random.Random(f"{seed}/mishaps")
     weights = {kind: weight * rng.choice((0.0, 1.0, 2.0)) for kind, weight in menu.mishaps.items()}
     every_us = rng.choice((300_000, 1_000_000, 3_000_000))
@@ -213,7 +212,7 @@ def _mishaps(seed: int, menu: Menu, trouble_us: int) -> tuple[Mishap, ...]:
 
 
 def _with_changes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
-    """In some simulations members come and go. These have chance of their own, so all others are what they would be."""
+    """Add membership changes to some plans. They use their own rng, so that other plans are unaffected."""
     rng = random.Random(f"{plan.seed}/members")
     if not menu.actions or rng.random() >= CHANGING_SHARE or core_only:
         return plan
@@ -242,7 +241,7 @@ def _with_changes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
 
 
 def _with_guests(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
-    """In some simulations clients come by the network, each with what it has to show."""
+    """Add authenticating network clients to some plans."""
     if not menu.guests or plan.actions or core_only or plan.seed % GUARDED_EVERY != GUARDED_FIRST:
         return plan
     rng = random.Random(f"{plan.seed}/guests")
@@ -258,7 +257,7 @@ def _with_guests(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
 
 
 def _with_classes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
-    """In some simulations there are objects of users' classes, which come while everybody is at work."""
+    """Add objects of user classes to some plans. The classes are installed under load."""
     first = plan.seed >= CLASSES_FIRST and plan.seed % CLASSES_EVERY == CLASSES_FIRST % CLASSES_EVERY
     if not menu.classes or plan.actions or plan.visits or core_only or not first:
         return plan
@@ -276,7 +275,7 @@ def _with_classes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
 
 
 def _with_restless_leaders(plan: Plan, menu: Menu) -> Plan:
-    """In some simulations hardly a leader leads for as long as a lease, and nothing else befalls the replicas."""
+    """In some plans, make leaders rarely last a whole lease, with no other faults of the replicas."""
     if not menu.restless or plan.actions or plan.seed % RESTLESS_EVERY != RESTLESS_FIRST:
         return plan
     rng = random.Random(f"{plan.seed}/restless")

@@ -45,11 +45,11 @@ from tests.faults.sim.group.formation import Forming, formation_of, formed_recor
 SEGMENT_BYTES = 64 * 1024
 """Small, so that a simulation fills several."""
 PART_BYTES = 4096
-"""Small, so that a fetched snapshot comes in many parts."""
+"""Small, so that a fetched snapshot has many parts."""
 
 
 class ToReplica(NamedTuple):
-    """Bytes on a client's connection; `count` numbers them, since a stream never loses one of many."""
+    """A message from a client. `count` numbers the messages, since a stream must have no gaps."""
 
     connection: int
     count: int
@@ -57,7 +57,7 @@ class ToReplica(NamedTuple):
 
 
 class ToClient(NamedTuple):
-    """The same in the other direction."""
+    """A message to a client, numbered like `ToReplica`."""
 
     connection: int
     count: int
@@ -65,17 +65,17 @@ class ToClient(NamedTuple):
 
 
 class ConnectionEnded(NamedTuple):
-    """The end of a connection, said by either side."""
+    """The end of a connection, sent by either side."""
 
     connection: int
 
 
 PLACES = ("the log", "a snapshot", "a fetched snapshot", "the log after a fetched snapshot", "recovery")
-"""What a replica may be doing with its disk when the power goes."""
+"""The disk activities during which the power can be cut."""
 
 
 class _Connection:
-    """The replica's end of one."""
+    """The replica's end of a client connection."""
 
     def __init__(self, node: int) -> None:
         self.node = node
@@ -84,7 +84,7 @@ class _Connection:
 
 
 class GroupProgram:
-    """One replica of a group. Outlives crashes: the disk is in it."""
+    """One replica of a group. It contains the disk, and so survives crashes."""
 
     def __init__(
         self,
@@ -100,20 +100,20 @@ class GroupProgram:
         self.disk = SimulatedDisk(random.Random(rng.random()))
         self.core: Replica | Forming | None = None
         self.audit_ms = 0
-        """How often a leader has states compared. Off, so that the simulations are those that were recorded."""
+        """The interval between state audits. They are off by default, so that recorded seeds are unchanged."""
         self.machine_id = b""
-        """Of its process: see `nonces`."""
+        """The machine id of its process; see `nonces`."""
         self.watched: dict[int, int] = {}
-        """By session, the process of this machine whose end it wants to hear of."""
+        """For each session, the local process whose exit the replica is watching for."""
         self.faults: list[Exception] = []
         self.class_workers: Any = None
-        """Where a simulation has users' classes."""
+        """The workers, in simulations with user classes."""
         self.spoilt = False
-        """Whether somebody has laid hands on its disk, so that it may be found rotten."""
+        """Whether its disk was tampered with, so that recovery may find it damaged."""
         self.rotten = False
-        """Whether what has been done to its disk may be found at any later time."""
+        """Whether the damage to its disk may be discovered at any later time."""
         self.cuts: dict[str, int] = {}
-        """Where the disk is to cut the power: one of `PLACES`, and how many operations into it."""
+        """The pending power cuts: for some of `PLACES`, the number of disk operations before the cut."""
         self._seen: Counter[str] = seen if seen is not None else Counter()
         self._place = ""
         self._formation: Formation | None = None
@@ -130,13 +130,13 @@ class GroupProgram:
         self._writing: SnapshotWriter | None = None
         self._receiving: SnapshotWriter | None = None
         self._fetched = False
-        """Nothing was written to the log since a fetched snapshot was put in place."""
+        """Whether nothing was written to the log since a fetched snapshot was installed."""
         self._to_send: list[tuple[int, Any]] = []
 
     # --- the host's side
 
     def boot(self, now_ms: int) -> Replica | Forming:
-        """Raises Gone where the daemon would refuse to serve, now and always."""
+        """Recover from the disk. Raise Gone where the daemon would permanently refuse to serve."""
         self._pending = []
         self._connections = {}
         self._writing = self._receiving = None
@@ -147,7 +147,7 @@ class GroupProgram:
         return self.core
 
     def _beginning(self, storage: Storage, now_ms: int) -> Replica | Forming:
-        """What this directory makes of its process."""
+        """Return the core to run for this directory."""
         self._formation = formation_of(storage, self._configuration, self.replica, now_ms)
         if self._formation.take().formed is None:
             self._seen["disk: an empty replica asks for its group"] += 1
@@ -155,10 +155,10 @@ class GroupProgram:
         return self._member(storage, Admission(self.replica, self._configuration, ()), now_ms)
 
     def _member(self, storage: Storage, admission: Admission, now_ms: int) -> Replica:
-        """A replica that has its place in the group, as `daemon/server.py` makes one."""
+        """Create a replica that is a member of the group, as `daemon/server.py` does."""
         if storage.snapshot is not None:
             machine = Machine.restore(self._contents())
-            assert machine.digest == storage.snapshot.digest, "a snapshot is not of the state that its header names"
+            assert machine.digest == storage.snapshot.digest, "a snapshot does not match the digest in its header"
         else:
             machine = Machine(admission.genesis)
         durable = storage.recovered.durable
@@ -181,7 +181,7 @@ class GroupProgram:
         return core
 
     def _opened(self) -> Storage:
-        """The disk's storage, that of a formed group's replica, unless this is another disk than it was formed on."""
+        """Open the storage, which belongs to the formed group unless the disk was replaced."""
         self._enter("recovery")
         try:
             storage = Storage.open(self.disk, segment_bytes=SEGMENT_BYTES)
@@ -196,7 +196,7 @@ class GroupProgram:
         return storage
 
     def _set_up(self, storage: Storage) -> None:
-        """An empty directory is formatted. Simulated groups are formed before their simulations begin."""
+        """Format an empty directory. Simulated groups are already formed when their simulations start."""
         if storage.identity is None:
             storage.format(b"another life" if self._formed else self._own.incarnation)
         assert storage.identity is not None
@@ -205,11 +205,11 @@ class GroupProgram:
             self._formed = True
 
     def lose_disk(self) -> None:
-        """The directory is empty when it is opened next."""
+        """Replace the disk with an empty one."""
         self.disk = SimulatedDisk(self.disk.rng)
 
     def _enter(self, place: str) -> None:
-        """The disk is used for that from here on."""
+        """Record the current disk activity, and arm a power cut that is pending for it."""
         self._place = place
         if place in self.cuts:
             self.disk.cut_power_after = self.cuts.pop(place)
@@ -233,7 +233,7 @@ class GroupProgram:
         self._storage.prepare()
 
     def crash(self) -> None:
-        """The power goes: perhaps in the middle of a write that nobody has been told about."""
+        """Cut the power, possibly during a write that was never acknowledged."""
         if self.disk.is_off:
             self._seen[f"crash: in the middle of {self._place}"] += 1
         elif self._pending and self._storage is not None and self._rng.random() < 0.7:
@@ -244,8 +244,9 @@ class GroupProgram:
         self._gone()
 
     def end(self) -> None:
-        """The process goes, and what it wrote stays with the system: read back as written, and not yet safe. It may go
-        in the middle of a write that nobody has been told about, or after it and before its sync.
+        """End the process, possibly during an unacknowledged write or before its sync.
+
+        The operating system keeps what was written, which is readable but not yet durable.
         """
         if self._pending and self._storage is not None and not self.disk.is_off and self._rng.random() < 0.7:
             self.disk.cut_power_after = self._rng.randint(0, 3)
@@ -264,7 +265,7 @@ class GroupProgram:
         self.cuts.clear()
 
     def sent(self, message: Any) -> None:
-        """Consensus' own promise to take nothing back is checked where it is simulated alone."""
+        """Do nothing: the consensus simulations check that no message is retracted."""
 
     def arrived(self, source: int, message: Any) -> bool:
         core = self.core
@@ -298,7 +299,7 @@ class GroupProgram:
             known = self._connections[message.connection] = _Connection(source)
             self._greet(core, message.connection, known)
         if known is None or message.count != known.heard + 1:
-            # Something before it is gone, with a crash of ours or a cut cable: a stream is broken then.
+            # An earlier message was lost in a crash or a partition, so the stream is broken.
             self._seen["network: a client's connection is found to be half open"] += 1
             self.drop(message.connection)
             self._to_send.append((source, ConnectionEnded(message.connection)))
@@ -307,16 +308,16 @@ class GroupProgram:
         self._hear(core, message)
 
     def _hear(self, core: Replica, message: ToReplica) -> None:
-        """The next words on a client's connection."""
+        """Handle the next message on a client's connection."""
         said: Any = codec.decode(message.body)
         core.on_client_message(message.connection, said, message.body)
 
     def _greet(self, core: Replica, connection: int, known: _Connection) -> None:
-        """What a Welcome says, as far as it is used here."""
+        """Send the part of a Welcome that the simulation uses."""
         self._say(connection, known, messages.Leader(core.leader_address))
 
     def drop(self, connection: int) -> bool:
-        """That connection is no more, as far as this end knows; False when there was none."""
+        """Drop a connection at this end. Return False if it was unknown."""
         known = self._connections.pop(connection, None)
         if known is not None and isinstance(self.core, Replica):
             self.core.client_gone(connection)
@@ -351,7 +352,7 @@ class GroupProgram:
             self._cut_often(core._snapshots)
 
     def _cut_often(self, cutting: SnapshotTaker) -> None:
-        """Fifty thousand entries would be more than a simulated life: snapshots come sooner here."""
+        """Trigger snapshots early, since a simulation never reaches the product's 50 000 entries."""
         if not cutting.busy and cutting._entries >= self._snapshot_every:
             cutting.applied(10**9)
 
@@ -388,7 +389,7 @@ class GroupProgram:
                 self._keep(core, storage, part)
 
     def _node_of(self, replica: int) -> int:
-        """Where in the network that replica is."""
+        """Return the network node of a replica."""
         return replica
 
     def _keep(self, core: Replica, storage: Storage, part: SnapshotPart) -> None:

@@ -28,16 +28,16 @@ from tests.faults.sim.injectors import permanent
 
 PEACE_US = 60_000_000
 LOOK_EVERY_US = 20_000
-"""How often it is asked whether all is well, in peace."""
+"""How often the recovery phase checks whether the group has recovered."""
 TTL_MS = 2_000
 SUPERVISOR_US = 100_000
-"""The least that a daemon that has ended stays down."""
+"""The minimum time before an exited daemon is restarted."""
 NOBODY = 999
-"""A replica that some clients were told of, and that never was."""
+"""A nonexistent replica that is in some clients' server lists."""
 CLIENTS_MAX = 12
-"""No more forks beyond that: each client costs."""
+"""Clients stop forking at this number, which keeps simulations cheap."""
 RATES = (0.995, 1.005)
-"""Clocks run within one per cent of each other (`CLOCK_RATE_MARGIN`)."""
+"""Clocks run within one percent of each other (`CLOCK_RATE_MARGIN`)."""
 
 
 class Simulation:
@@ -45,7 +45,7 @@ class Simulation:
 
     ttl_us = TTL_MS * 1000
     settings = b""
-    """What the group was formed with."""
+    """The group's initial settings."""
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
         self.plan = plan
@@ -55,10 +55,12 @@ class Simulation:
         members = tuple(Member(i, f"r{i}", bytes([i])) for i in range(1, plan.replicas + 1))
         configuration = Configuration("simulated", 1, members, self.settings)
         self.configuration = configuration
-        """The one that the group was formed with."""
+        """The group's initial configuration."""
         self.watch = self._make_watch()
         self._at_the_edge = kernel.rng("clocks").random() < 0.5
-        """All replicas' clocks are as fast as they may be, and all clients' as slow: leases have no room to spare."""
+        """Whether all replicas' clocks run at the fastest rate and all clients' at the slowest, the worst case for
+        leases.
+        """
         self.programs: dict[int, GroupProgram] = {}
         self.hosts: dict[int, Host] = {}
         for member in members:
@@ -66,14 +68,14 @@ class Simulation:
             self._install(member.id, self._make_program(member.id, rng), rng)
         self.watch.hosts, self.watch.network = self.hosts, self.network
         self.fair_game = [*self.hosts.values()]
-        """The replicas that mishaps may strike."""
+        """The replicas that faults may target."""
         self.core = self.fair_game
-        """Those that are whole in the end, unless their data is gone."""
+        """The replicas that are healed at the end, unless they have lost their data."""
         self.scene = workloads.Scene(kernel, whole=not plan.core_only, moments=plan.moments)
         self.workloads: dict[str, workloads.Workload] = {}
         self.clients = self.scene.clients
         self.everyone: list[SimulatedClient] = []
-        """Those who were killed, too."""
+        """All clients, including those that were killed."""
         self._parts: dict[SimulatedClient, Part] = {}
 
     def _make_watch(self) -> Watch:
@@ -83,11 +85,11 @@ class Simulation:
         return WatchedProgram(self.watch, number, self.configuration, rng, **self._habits())
 
     def _habits(self) -> dict[str, Any]:
-        """What all replicas have in common."""
+        """Return the settings common to all replicas."""
         return {"timing": Timing(), "snapshot_every": self.plan.snapshot_every, "seen": self.kernel.seen}
 
     def _install(self, number: int, program: GroupProgram, rng: random.Random) -> Host:
-        """A machine for that program."""
+        """Create a host for that program."""
         self.programs[number] = program
         self.hosts[number] = host = Host(self.kernel, self.network, number, program, rng)
         host.rate = rng.choice((*RATES, rng.uniform(*RATES)))
@@ -98,7 +100,7 @@ class Simulation:
     # --- a run
 
     def run(self) -> None:
-        """Trouble, then peace; raises as soon as something does not hold."""
+        """Run the fault phase and the recovery phase, raising at the first violation."""
         for host in self.hosts.values():
             host.start()
         for part in self.plan.clients:
@@ -138,7 +140,7 @@ class Simulation:
                 client.spawn(thread)
 
     def _addresses(self, rng: random.Random) -> list[int]:
-        """The replicas that a new client is told of."""
+        """Return the server list for a new client."""
         return [*self.hosts, *([NOBODY] if rng.random() < 0.15 else [])]
 
     def _strike(self, kind: str, rng: random.Random) -> None:
@@ -148,21 +150,21 @@ class Simulation:
     # --- what mishaps may do
 
     def later(self, delay_us: int, action: Callable[..., object], *arguments: Any) -> None:
-        """A mishap's next step, unless it is peace by then, which mends all that has to be mended."""
+        """Schedule a fault's next step. It is skipped if recovery, which heals everything, has begun by then."""
         self.kernel.at(delay_us, lambda: self.scene.peace or action(*arguments))
 
     def restart(self, host: Host) -> None:
-        """Start it again, unless somebody has, or it refuses for good."""
+        """Restart a host, unless it is running or permanently refuses to start."""
         if not host.alive and not host.gone:
             host.start()
 
     def may_lose(self, host: Host) -> bool:
-        """Whether the group goes on when this replica's data is gone: a majority must keep all that it has promised."""
+        """Return whether this replica may lose its data, leaving a majority with everything that they promised."""
         lost = {other for other in self.hosts.values() if other.program.spoilt} | {host}
         return len(lost) <= (len(self.hosts) - 1) // 2
 
     def replace(self, client: SimulatedClient, end: Callable[[], None]) -> None:
-        """`end` ends its process; somebody else starts in its place, and what it had taken and not done comes again."""
+        """End a client's process with `end`, and start another in its place. Its unfinished items are redelivered."""
         end()
         self.clients.remove(client)
         for workload in self.workloads.values():
@@ -170,14 +172,14 @@ class Simulation:
         self._play(self._parts[client])
 
     def fork(self, client: SimulatedClient) -> None:
-        """A child process that holds nothing and does what its parent does, who goes on."""
+        """Start a child process that holds nothing and runs the same workloads as its parent."""
         if len(self.clients) < CLIENTS_MAX:
             self.kernel.note(f"fork {client.name}")
             self.kernel.seen["client: forked"] += 1
             self._play(self._parts[client])
 
     def _fell(self, host: Host) -> None:
-        """It died by itself, and a supervisor starts it again."""
+        """Schedule the restart of a host that died by itself, as a supervisor would."""
         self.kernel.at(max(SUPERVISOR_US, host.down_us), self.restart, host)
 
     # --- peace
@@ -200,7 +202,7 @@ class Simulation:
     def _wait_for_all(self) -> None:
         end_us = self.kernel.now_us + PEACE_US
         while not self._all_is_well():
-            assert self.kernel.now_us < end_us, f"somebody waits for ever\n{self.describe()}"
+            assert self.kernel.now_us < end_us, f"the simulation did not recover in time\n{self.describe()}"
             self.kernel.run_until(self.kernel.now_us + LOOK_EVERY_US)
 
     def _all_is_well(self) -> bool:
@@ -212,16 +214,16 @@ class Simulation:
         )
 
     def _machines(self) -> list[Machine | None]:
-        """Of the core's replicas, but for those whose data is gone. None: one is on its way."""
+        """Return the machines of the healed replicas that still have their data, with None for one that is starting."""
         hosts = [host for host in self.core if not host.gone]
         return [host.core.machine if isinstance(host.core, Replica) else None for host in hosts]
 
     def _replicas_agree(self, machines: list[Machine]) -> None:
-        assert len({machine.digest for machine in machines}) == 1, "replicas have said different things"
+        assert len({machine.digest for machine in machines}) == 1, "the replicas have different digests"
         assert len({machine.dump() for machine in machines}) == 1, "replicas are in different states"
 
     def describe(self) -> str:
-        """Where everybody stands, for a failure's message."""
+        """Describe the workloads, replicas and clients, for a failure message."""
         lines = [f"{use} is {'settled' if one.settled() else 'not settled'}" for use, one in self.workloads.items()]
         for number, host in self.hosts.items():
             lines.append(f"replica {number}: {host.core.status() if host.core is not None else host.gone or 'down'}")

@@ -7,12 +7,11 @@ from tests.faults.sim.runner import run_group
 
 
 def test_client_guarantees_hold_under_faults(group_seed: int) -> None:
-    """Mutual exclusion under leases, fences never twice, items exactly once while their takers live, nobody
-    forgotten."""
+    """Exclusion holds under leases, fences are unique, live getters get each item once, and no waiter is lost."""
     run_group(group_seed)
 
 
 def test_same_seed_gives_same_trace() -> None:
-    """Else a failing seed could not be looked into."""
+    """Otherwise a failing seed could not be replayed."""
     traces = [run_group(seed).kernel.trace for seed in (3, 3, 4)]
     assert traces[0] == traces[1] != traces[2]

@@ -30,13 +30,13 @@ _DRAWN: dict[str, tuple[float, Strike]] = {
 MISHAPS = {kind: weight for kind, (weight, _) in _DRAWN.items()}
 
 UNDEFENDED: dict[str, Strike] = {**disks.UNDEFENDED, **replicas.UNDEFENDED}
-"""What the design does not promise to survive, so no simulation draws it: they are there to be tried by name."""
+"""Faults that the design does not promise to survive. They are never drawn, but can be injected by name."""
 
 UPSETS = {kind: weight for kind, (weight, _) in members.STRIKES.items()}
-"""The same where members change, beside all others."""
+"""The weights of the additional faults in simulations with membership changes."""
 
 RESTLESS = {"hand over": 8.0, "kill client": 0.7, "pause client": 0.7, "hang up": 0.7}
-"""The same where leaders change all the time, and clients die meanwhile."""
+"""The weights of the faults in simulations where leaders change constantly while clients die."""
 
 OUTAGES = {kind: weight for kind, (weight, _) in outages.STRIKES.items()} | {
     "pause client": 1.0,
@@ -44,14 +44,14 @@ OUTAGES = {kind: weight for kind, (weight, _) in outages.STRIKES.items()} | {
     "hang up": 0.5,
     "hand over": 1.0,
 }
-"""The same where programs run."""
+"""The weights of the faults in simulations of programs."""
 
 _ALL = _DRAWN | members.STRIKES | outages.STRIKES
 _STRIKES: dict[str, Strike] = {kind: action for kind, (_, action) in _ALL.items()} | UNDEFENDED
 
 
 def strike(simulation: Simulation, kind: str, rng: random.Random) -> None:
-    """Let it happen."""
+    """Inject a fault of that kind."""
     simulation.kernel.note(f"mishap {kind}")
     simulation.kernel.seen[f"mishap: {kind}"] += 1
     if simulation.fair_game:

@@ -17,16 +17,16 @@ if TYPE_CHECKING:
 Strike = Callable[["Simulation", random.Random], None]
 
 _RESTART_AFTER_US = 800_000
-"""On average: sometimes before the others have noticed, sometimes after they have elected somebody."""
+"""The mean downtime, which is sometimes too short to notice and sometimes longer than an election."""
 
 
 def leads(host: Host) -> bool:
-    """Whether it is a leader that serves."""
+    """Return whether the host is a ready leader."""
     return isinstance(host.core, Replica) and host.core.paxos.ready
 
 
 def any_host(simulation: Simulation, rng: random.Random) -> Host:
-    """Leaders are struck more often than others."""
+    """Choose a host, preferring the leader."""
     leaders = [host for host in simulation.fair_game if leads(host)]
     if leaders and rng.random() < 0.4:
         return leaders[-1]
@@ -34,29 +34,29 @@ def any_host(simulation: Simulation, rng: random.Random) -> Host:
 
 
 def any_client(simulation: Simulation, rng: random.Random) -> SimulatedClient | None:
-    """There may be a simulation without."""
+    """Choose a client, or return None if the simulation has none."""
     return rng.choice(simulation.clients) if simulation.clients else None
 
 
 def down_us(rng: random.Random) -> int:
-    """How long a replica is down."""
+    """Draw the downtime of a replica."""
     return int(rng.expovariate(1 / _RESTART_AFTER_US))
 
 
 def a_while_us(rng: random.Random) -> int:
-    """How long something that mends itself lasts: some elections, or some leases."""
+    """Draw the duration of a temporary fault: a few elections or a few leases."""
     return rng.choice((rng.randint(100_000, 2_000_000), rng.randint(2_000_000, 10_000_000)))
 
 
 def crash(simulation: Simulation, host: Host, rng: random.Random) -> None:
-    """The power goes, and comes again."""
+    """Cut a host's power, and restart it later."""
     if host.alive:
         host.crash()
         simulation.kernel.at(down_us(rng), simulation.restart, host)
 
 
 def some_follower(simulation: Simulation, rng: random.Random) -> Host | None:
-    """A replica that serves clients and does not lead, if there is one; else any that lives."""
+    """Choose a live follower, preferably one with clients, or return None."""
     serving = {client.line.replica for client in simulation.clients}
     others = [host for host in simulation.fair_game if host.alive and not leads(host)]
     with_clients = [host for host in others if host.number in serving]
@@ -64,7 +64,7 @@ def some_follower(simulation: Simulation, rng: random.Random) -> Host | None:
 
 
 def silence(simulation: Simulation, nodes: Collection[int], others: Collection[int], span_us: int) -> None:
-    """Nothing passes between these nodes and those for so long; what was cut already is not mended by it."""
+    """Cut the links between two sets of nodes for a time. Links that were already cut stay cut."""
     pairs = [(one, other) for one in nodes for other in others if one != other]
     pairs += [(other, one) for one, other in pairs]
     fresh = simulation.network.cut_each(pairs)
@@ -72,5 +72,5 @@ def silence(simulation: Simulation, nodes: Collection[int], others: Collection[i
 
 
 def silence_client(simulation: Simulation, client: SimulatedClient, rng: random.Random) -> None:
-    """It hears nothing and is not heard for about a lease: long enough, often, for the group to give up its session."""
+    """Cut a client off for about a lease, which is often long enough for its session to expire."""
     silence(simulation, [client.node], [*simulation.hosts], int(rng.uniform(0.7, 1.7) * simulation.ttl_us))

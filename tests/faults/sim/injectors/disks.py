@@ -23,7 +23,7 @@ __all__ = ["STRIKES", "UNDEFENDED"]
 
 SLOW_US = (10_000, 200_000)
 HANGING_US = (500_000, 8_000_000)
-"""What one sync takes. A leader's may take Timing.disk_ms, then it hands over."""
+"""The range of a hanging sync. A leader hands over if its sync takes longer than Timing.disk_ms."""
 
 
 def _be_slow(simulation: Simulation, host: Host, sync_us: tuple[int, int], rng: random.Random) -> None:
@@ -45,14 +45,14 @@ def _hang(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _fail(simulation: Simulation, rng: random.Random) -> None:
-    """One of the next writes and syncs raises EIO, once: whoever asks again is told that all is well."""
+    """Make one of the next writes or syncs raise EIO. A retry reports success."""
     host = any_host(simulation, rng)
     host.down_us = down_us(rng)
     host.program.disk.fail_after = rng.randrange(6)
 
 
 def _fill(simulation: Simulation, rng: random.Random) -> None:
-    """ENOSPC for a while: the daemon ends, and is started again and again until there is room."""
+    """Raise ENOSPC for a while, so that the daemon exits and is restarted until there is room."""
     host = any_host(simulation, rng)
     host.down_us = down_us(rng)
     disk = host.program.disk
@@ -65,7 +65,7 @@ def _fill(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _rot(simulation: Simulation, rng: random.Random) -> None:
-    """A bit flips in what was synced, or a write for elsewhere has landed there. It is found at the next start."""
+    """Flip a bit in synced data, or apply a misdirected write. It is found at the next start."""
     host = any_host(simulation, rng)
     if not host.alive or not simulation.may_lose(host):
         return
@@ -94,8 +94,9 @@ def _rot(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _damage_the_end(simulation: Simulation, rng: random.Random) -> None:
-    """What was acknowledged last cannot be read at the next start; the others still have it. A replica that has come
-    through that is sound again, and may be struck once more.
+    """Make the last acknowledged batch unreadable at the next start, while the others still have it.
+
+    A replica that recovers from this is healthy again, and may be damaged once more.
     """
     host = any_host(simulation, rng)
     disk = host.program.disk
@@ -129,7 +130,7 @@ def _find_sound(simulation: Simulation, host: Host) -> None:
 
 
 def _lose(simulation: Simulation, rng: random.Random) -> None:
-    """The directory is empty, while the group knows this replica."""
+    """Empty the directory of a replica that the group knows."""
     host = any_host(simulation, rng)
     if host.alive and simulation.may_lose(host):
         host.program.spoilt = True
@@ -138,7 +139,7 @@ def _lose(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _roll_back(simulation: Simulation, rng: random.Random) -> None:
-    """A copy of the directory that is some seconds old is put in its place, promises and all."""
+    """Restore a copy of the directory that is a few seconds old, including its promises."""
     host = any_host(simulation, rng)
     disk = host.program.disk
     copy = disk.clone(disk.rng)

@@ -42,7 +42,7 @@ def _cut_one_way(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _ring(simulation: Simulation, rng: random.Random) -> None:
-    """Each replica sees its two neighbours. Of three, one pair does not see each other."""
+    """Let each replica reach only its two neighbours. With three replicas, cut one pair apart."""
     ring = rng.sample([*simulation.hosts], len(simulation.hosts))
     seen = {frozenset(pair) for pair in zip(ring, ring[1:] + ring[:1], strict=True)}
     apart = [pair for pair in combinations(ring, 2) if frozenset(pair) not in seen]
@@ -50,7 +50,7 @@ def _ring(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _bridge(simulation: Simulation, rng: random.Random) -> None:
-    """Two halves that only one replica sees both of. Clients are in either half, or see everybody."""
+    """Split the group into halves that only one replica bridges. Clients are in either half or reach everything."""
     order = rng.sample([*simulation.hosts], len(simulation.hosts))
     half = len(order) // 2
     left, right = order[:half], order[half + 1 :]
@@ -60,7 +60,7 @@ def _bridge(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _swizzle(simulation: Simulation, rng: random.Random) -> None:
-    """Links of some nodes go one by one, and come back one by one in another order (as FoundationDB does it)."""
+    """Cut the links of some nodes one by one, and heal them in a different order, as FoundationDB does."""
     some = rng.sample(_nodes(simulation), rng.randint(1, len(simulation.hosts)))
     links = [pair for pair in simulation.network.links if pair[0] in some or pair[1] in some]
     span_us, pause_us = a_while_us(rng), a_while_us(rng)
@@ -79,7 +79,7 @@ def _reset(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _reset_late(simulation: Simulation, rng: random.Random) -> None:
-    """Connections break while much is under way, and it comes all the same: beside what the new ones carry."""
+    """Break connections with much in flight, which still arrives alongside the new connections' messages."""
     node = any_host(simulation, rng).number
     links = [pair for pair in simulation.network.links if node in pair]
     slow = rng.randint(20_000, 1_000_000)
@@ -102,13 +102,13 @@ def _some_links(simulation: Simulation, rng: random.Random) -> list[Pair]:
 
 
 def _flaky(simulation: Simulation, rng: random.Random) -> None:
-    """Some links stall and break again and again."""
+    """Make some links stall and break repeatedly."""
     weather = Weather(delay_us=(100, 5_000), straggle=rng.choice((0.0, 0.05)), lose=rng.choice((0.01, 0.1)))
     _give_weather(simulation, _some_links(simulation, rng), weather, rng)
 
 
 def _slow(simulation: Simulation, rng: random.Random) -> None:
-    """Some links take long."""
+    """Make some links slow."""
     delay_us = rng.choice(((10_000, 50_000), (50_000, 300_000)))
     _give_weather(simulation, _some_links(simulation, rng), Weather(delay_us=delay_us), rng)
 

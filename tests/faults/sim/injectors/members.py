@@ -24,12 +24,12 @@ if TYPE_CHECKING:
 __all__ = ["STRIKES"]
 
 PATIENCE_US = 6_000_000
-"""So long a mishap waits for a change."""
+"""How long a fault waits for a membership change."""
 SLOW_US = (20_000, 400_000)
 
 
 def _at_next_change(simulation: Simulation, strike: Callable[[MovingSimulation, Host], None]) -> None:
-    """When somebody proposes other members, within the same turn of its loop."""
+    """Inject a fault when a leader next proposes a membership change, in the same loop iteration."""
     until_us = simulation.kernel.now_us + PATIENCE_US
 
     def struck(node: int) -> None:
@@ -43,7 +43,7 @@ def _at_next_change(simulation: Simulation, strike: Callable[[MovingSimulation, 
 
 
 def _leader_falls(simulation: Simulation, rng: random.Random) -> None:
-    """At one of the next steps of its loop, or some milliseconds later."""
+    """Crash the leader during a change, at one of its next crash points or a few milliseconds later."""
     if rng.random() < 0.5:
         armed = Armed(rng.choice(POINTS), rng.randrange(6))
 
@@ -58,7 +58,7 @@ def _leader_falls(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _one_hears_of_it(simulation: Simulation, rng: random.Random) -> None:
-    """The proposal reaches one follower, or none; its leader is gone for a while, and its successor may find it."""
+    """Let the proposal reach at most one follower, and remove its leader for a while. A successor may find it."""
     reached, span_us = rng.choice((0, 1, 1)), a_while_us(rng)
     falls = rng.random() < 0.5
 
@@ -72,13 +72,13 @@ def _one_hears_of_it(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _leader_stops(simulation: Simulation, rng: random.Random) -> None:
-    """It stands still with a change half done, and comes back to a group that has gone on."""
+    """Pause the leader in the middle of a change, so that the group moves on without it."""
     span_us = rng.randint(100_000, 5_000_000)
     _at_next_change(simulation, lambda _, host: host.pause(span_us))
 
 
 def _disks_are_slow(simulation: Simulation, rng: random.Random) -> None:
-    """Of some, for as long as it takes."""
+    """Slow down some disks during a change."""
     span_us = a_while_us(rng)
 
     def strike(simulation: MovingSimulation, _: Host) -> None:
@@ -95,7 +95,7 @@ def _disks_are_slow(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _all_fall(simulation: Simulation, rng: random.Random) -> None:
-    """The power goes everywhere with a change half done."""
+    """Cut the power of all replicas in the middle of a change."""
     after_us = rng.choice((0, rng.randint(0, 5_000)))
 
     def strike(simulation: MovingSimulation, _: Host) -> None:
@@ -106,16 +106,14 @@ def _all_fall(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _member_is_away(simulation: Simulation, rng: random.Random) -> None:
-    """Somebody hears nothing of a change and of what follows."""
+    """Cut one member off during a change and for a while afterwards."""
     host, span_us = rng.choice(simulation.fair_game), rng.randint(1_000_000, 12_000_000)
     others = [number for number in simulation.hosts if number != host.number]
     _at_next_change(simulation, lambda simulation, _: silence(simulation, [host.number], others, span_us))
 
 
 def _word_is_caught(simulation: Simulation, rng: random.Random) -> None:
-    """The carrying of a question or its answer, or of a learner's report: its reader or its writer falls, or it is
-    lost.
-    """
+    """Lose a forwarded query, its answer or a learner's report, or crash its sender or receiver."""
     kind = rng.choice(("MemberQuery", "MemberReply", "Learning", "Objected", "Knock"))
     strikes, writer = rng.random() < 0.7, rng.random() < 0.5
 
@@ -131,7 +129,7 @@ def _word_is_caught(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _come_back(simulation: Simulation, rng: random.Random) -> None:
-    """A machine that was taken out is started again, on its old disk."""
+    """Restart a removed machine on its old disk."""
     former = [host for host in simulation.hosts.values() if host.gone and not host.program.spoilt]
     if former:
         host = rng.choice(former)

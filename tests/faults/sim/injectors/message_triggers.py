@@ -36,7 +36,7 @@ CLIENTS_WORDS = {
     "Resumed": 2.0,
     "Withdraw": 4.0,
 }
-"""Between a client and its replica, with how often each is waited for."""
+"""The weights of the message types between clients and replicas."""
 
 REPLICAS_WORDS = {
     "Accept": 1.0,
@@ -51,13 +51,13 @@ REPLICAS_WORDS = {
     "ConfirmKeepalive": 1.0,
     "KeepaliveConfirmed": 1.0,
 }
-"""The same among replicas."""
+"""The weights of the message types between replicas."""
 
 PATIENCE_US = 5_000_000
-"""So long an ambush waits."""
+"""How long a trigger waits for its message."""
 
 AT_ONCE_MAX = 3
-"""So many are laid together."""
+"""The most triggers that are set at once."""
 
 
 def _client_of(simulation: Simulation, nodes: tuple[int, int]) -> SimulatedClient | None:
@@ -116,7 +116,7 @@ def _pause(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -
 
 
 def _nothing(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> None:
-    """That the message is lost is enough."""
+    """Do nothing beyond losing the message."""
 
 
 _Blow = Callable[["Simulation", tuple[int, int], random.Random], None]
@@ -162,8 +162,8 @@ def _at_replicas(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _fading(simulation: Simulation, rng: random.Random) -> None:
-    """A client's words or their answers take longer and longer, and then nothing passes any more: just when the group
-    has vouched for it, or at any moment.
+    """Delay a client's messages or their answers more and more, then cut the link, either right after the group has
+    confirmed its session or at a random time.
     """
     client = any_client(simulation, rng)
     slow = rng.choice((rng.randint(20_000, 150_000), rng.randint(150_000, 300_000), rng.randint(300_000, 480_000)))
@@ -172,7 +172,7 @@ def _fading(simulation: Simulation, rng: random.Random) -> None:
     if client is None:
         return
     if last == "Opened":
-        # Replicas that take longer than a third of a second to open a session are given up.
+        # A client gives up on a replica that takes more than a third of a second to open a session.
         slow = min(slow, 290_000)
         simulation.replace(client, client.kill)
         client = simulation.clients[-1]

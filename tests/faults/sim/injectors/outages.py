@@ -19,19 +19,19 @@ def _span_us(simulation: Simulation, rng: random.Random) -> int:
 
 
 def _out_of_reach(simulation: Simulation, rng: random.Random) -> None:
-    """No client reaches any replica."""
+    """Cut all clients off from all replicas."""
     silence(simulation, [client.node for client in simulation.clients], [*simulation.hosts], _span_us(simulation, rng))
 
 
 def _away(simulation: Simulation, rng: random.Random) -> None:
-    """All replicas stand still."""
+    """Pause all replicas."""
     span_us = _span_us(simulation, rng)
     for host in simulation.hosts.values():
         host.pause(span_us)
 
 
 def _both_away(simulation: Simulation, rng: random.Random) -> None:
-    """And so do some clients, each a bit longer or shorter."""
+    """Pause all replicas and some clients, each client for a slightly different time."""
     _away(simulation, rng)
     for client in simulation.clients:
         if rng.random() < 0.6:
@@ -39,7 +39,7 @@ def _both_away(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _lid(simulation: Simulation, rng: random.Random) -> None:
-    """A client loses its connection, finds no other, and soon stands still for longer than its lease."""
+    """Cut a client off, and soon afterwards pause it for about its lease or longer, like a closed laptop."""
     client = any_client(simulation, rng)
     after_us, span_us = rng.randint(100_000, 500_000), int(rng.uniform(0.8, 1.5) * simulation.ttl_us)
     if client is None:

@@ -23,13 +23,13 @@ if TYPE_CHECKING:
 __all__ = ["break_for_ever", "core_of"]
 
 GO_ON = ("crash", "kill replica", "crash at a point", "pause replica", "hand over", "failing disk", "slow disk")
-"""Mishaps that go on striking those who are not of the core, and harm them alone."""
+"""The faults that keep hitting the replicas outside the core, and that affect only those."""
 
 EVERY_US = 1_500_000
 
 
 def core_of(simulation: Simulation, rng: random.Random) -> list[Host]:
-    """A quorum of those whose data is whole."""
+    """Choose a quorum among the replicas whose data is intact."""
     sound = [host for host in simulation.hosts.values() if not host.gone and not host.program.spoilt]
     quorum = len(simulation.hosts) // 2 + 1
     chosen = rng.sample(sound, quorum)
@@ -37,7 +37,7 @@ def core_of(simulation: Simulation, rng: random.Random) -> list[Host]:
 
 
 def break_for_ever(simulation: Simulation, rng: random.Random) -> None:
-    """Each replica that may be struck (none of the core) gets a fault of its own, and mishaps go on among them."""
+    """Give each replica outside the core a permanent fault, and keep injecting further faults into them."""
     for host in simulation.fair_game:
         name = rng.choice([*_FAULTS])
         simulation.kernel.note(f"for ever {name} {host.number}")
@@ -70,7 +70,7 @@ def _cut_off(simulation: Simulation, host: Host, rng: random.Random) -> None:
 
 
 def _cut_off_in_part(simulation: Simulation, host: Host, rng: random.Random) -> None:
-    """Some links, both ways."""
+    """Cut some of its links, in both directions."""
     for other in _others(simulation, host):
         if rng.random() < 0.5:
             simulation.network.cut(host.number, other)
@@ -102,7 +102,7 @@ def _slow(simulation: Simulation, host: Host, rng: random.Random) -> None:
 
 
 def _stops(simulation: Simulation, host: Host, rng: random.Random) -> None:
-    """Paused again and again."""
+    """Pause it repeatedly."""
     host.pause(rng.randint(10_000, 2_000_000))
     simulation.kernel.at(rng.randint(10_000, 4_000_000), _stops, simulation, host, rng)
 
@@ -112,7 +112,7 @@ def _hangs(simulation: Simulation, host: Host, rng: random.Random) -> None:
 
 
 def _flaps(simulation: Simulation, host: Host, rng: random.Random) -> None:
-    """Its links go and come, one by one."""
+    """Keep cutting and healing its links, one at a time."""
     links = [pair for pair in simulation.network.links if host.number in pair]
     link = rng.choice(links)
     if rng.random() < 0.5:

@@ -22,20 +22,20 @@ def _kill(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _close(simulation: Simulation, rng: random.Random) -> None:
-    """It ends in good order."""
+    """Make a client exit cleanly."""
     closing = rng.random() < 0.5
     if client := any_client(simulation, rng):
         simulation.replace(client, lambda: client.leave(closing=closing))
 
 
 def _pause(simulation: Simulation, rng: random.Random) -> None:
-    """Several leases long: it must go on believing nothing."""
+    """Pause a client for up to several leases, after which it must not assume that it holds anything."""
     if client := any_client(simulation, rng):
         client.pause(rng.randint(10_000, 5 * simulation.ttl_us))
 
 
 def _jump(simulation: Simulation, rng: random.Random) -> None:
-    """A client's clock jumps forward. It gives up what it could have kept, which harms nobody else."""
+    """Make a client's clock jump forward. It gives up holds early, which harms no other client."""
     if client := any_client(simulation, rng):
         client.jump(rng.randint(10_000, 3 * simulation.ttl_us))
 
@@ -46,7 +46,7 @@ def _disconnect(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _half_open(simulation: Simulation, rng: random.Random) -> None:
-    """One end of a connection forgets it, and the other does not hear of that."""
+    """Drop a connection at one end without telling the other."""
     client = any_client(simulation, rng)
     at_replica = rng.random() < 0.5
     if client is None or not client.line.connection:
@@ -60,7 +60,7 @@ def _half_open(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _two_roads(simulation: Simulation, rng: random.Random) -> None:
-    """What a client said to one replica is still under way when it says it again to another."""
+    """Make a client resend its messages to another replica while the originals are still in flight."""
     client = any_client(simulation, rng)
     slow = rng.randint(20_000, 1_500_000)
     after_us, mended_us = rng.randint(5_000, slow), rng.randint(slow, 3_000_000)
@@ -79,7 +79,7 @@ def _leave(client: SimulatedClient) -> None:
 
 
 def _interrupt(simulation: Simulation, rng: random.Random) -> None:
-    """Ctrl-C, sometimes several, in the middle of calls; or just when the answer is there."""
+    """Deliver one or more Ctrl-Cs during calls, or just as their answers arrive."""
     late = rng.random() < 0.3
     moments = [int(rng.expovariate(1 / 10_000)) for _ in range(rng.randint(1, 4))]
     for client in rng.sample(simulation.clients, len(simulation.clients)):

@@ -35,7 +35,7 @@ def _crash_all(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _kill(simulation: Simulation, rng: random.Random) -> None:
-    """kill -9: unlike after a crash, what it wrote and did not sync is still there."""
+    """Kill a replica. Unlike after a crash, its unsynced writes survive."""
     host = any_host(simulation, rng)
     if host.alive:
         host.kill()
@@ -43,7 +43,7 @@ def _kill(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _crash_at(simulation: Simulation, rng: random.Random) -> None:
-    """The power goes where the core hands work to its shell."""
+    """Cut a replica's power at one of its crash points."""
     host = any_host(simulation, rng)
     if host.alive:
         host.down_us = down_us(rng)
@@ -51,24 +51,24 @@ def _crash_at(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _cut_power(simulation: Simulation, rng: random.Random) -> None:
-    """The power goes between two operations of the disk, or in the middle of one."""
+    """Cut a replica's power between two disk operations or during one."""
     host, place = any_host(simulation, rng), rng.choice(PLACES)
     if place == "recovery":
         crash(simulation, host, rng)
     host.down_us = down_us(rng)
-    # A snapshot comes by rarely: the first operations are no better than those of its end, the rename above all.
+    # Snapshots are rare, so use a wider range that also reaches their last operations, above all the rename.
     host.program.cuts[place] = rng.randrange(12 if "snapshot" in place else 6)
 
 
 def _kill_and_crash(simulation: Simulation, rng: random.Random) -> None:
-    """kill -9, a new process that builds upon what it finds, and then the power goes."""
+    """Kill a replica, let the new process build on its unsynced writes, and then cut the power."""
     host = any_host(simulation, rng)
     if not host.alive:
         return
     again_us = rng.choice((1_000, 20_000, 300_000))
     if rng.random() < 0.5:
         host.kill()
-    else:  # with something written that nobody has been told about
+    else:  # with an unacknowledged write
         host.down_us = again_us
         host.armed = Armed("written", rng.randrange(3), Killed)
     lives_us = rng.choice((rng.randint(100, 20_000), rng.randint(1_000, 800_000)))
@@ -77,7 +77,7 @@ def _kill_and_crash(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _crash_twice(simulation: Simulation, rng: random.Random) -> None:
-    """Again while it recovers, or soon after."""
+    """Crash a replica again during its recovery or soon after."""
     host = any_host(simulation, rng)
     if not host.alive:
         return
@@ -93,7 +93,7 @@ def _crash_twice(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _strand(simulation: Simulation, rng: random.Random) -> None:
-    """A leader, stopped for a while or not, and clients of its own on one side; on the other its successor."""
+    """Partition a leader, paused or not, together with its clients from the replicas that elect its successor."""
     leaders = [host for host in simulation.fair_game if leads(host)]
     if not leaders:
         return
@@ -108,9 +108,7 @@ def _strand(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _lose_touch(simulation: Simulation, rng: random.Random) -> None:
-    """A follower loses some of what the others say, and is soon so far behind that only a snapshot helps; its clients
-    stay with it.
-    """
+    """Make a follower lose messages until only a snapshot can catch it up, while its clients stay with it."""
     host = some_follower(simulation, rng)
     if host is None:
         return
@@ -130,12 +128,12 @@ def _pause(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _suspend(simulation: Simulation, rng: random.Random) -> None:
-    """A replica's clock stops with its machine (CLOCK_MONOTONIC)."""
+    """Suspend a replica's machine, which stops its clock (CLOCK_MONOTONIC)."""
     any_host(simulation, rng).suspend(rng.randint(10_000, 5 * simulation.ttl_us))
 
 
 def _slow(simulation: Simulation, rng: random.Random) -> None:
-    """A busy machine: its loop looks late at what came."""
+    """Make a replica's loop lag, as on a busy machine."""
     host = any_host(simulation, rng)
     host.lag_us = rng.choice(((1_000, 20_000), (20_000, 150_000)))
 
@@ -153,7 +151,7 @@ def _hand_over(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _jump(simulation: Simulation, rng: random.Random) -> None:
-    """A replica's clock jumps forward while the machine runs: beyond any rate that leases allow for."""
+    """Make a running replica's clock jump forward, beyond any drift that leases allow for."""
     any_host(simulation, rng).suspend(-rng.randint(10_000, simulation.ttl_us))
 
 

@@ -26,7 +26,7 @@ FAULTS_US = 12_000_000
 SIMULATIONS_MAX = 12
 
 OBJECTS = {"lock:a": 1.0, "semaphore:s": 1.0, "goods:g": 1.0, "meeting:m": 1.0}
-"""The same in each of these simulations: what a fault does is looked at here, and not what else there is."""
+"""The same objects in all these simulations, since only the effect of each fault is tested."""
 
 
 def _plan(kind: str, seed: int, every_us: int, *, replicas: int = 3, core_only: bool = False) -> Plan:
@@ -42,7 +42,7 @@ def _plan(kind: str, seed: int, every_us: int, *, replicas: int = 3, core_only: 
 
 
 def _seen(kind: str, *, seeds: range = range(1), every_us: int = 1_000_000, replicas: int = 3) -> Counter[str]:
-    """What was met in simulations with this mishap alone."""
+    """Return the coverage events of simulations with only this kind of fault."""
     seen: Counter[str] = Counter()
     for seed in seeds:
         simulation = Simulation(_plan(kind, seed, every_us, replicas=replicas))
@@ -86,7 +86,7 @@ BITES = {
 
 @pytest.mark.parametrize("kind", BITES)
 def test_each_fault_takes_effect(kind: str) -> None:
-    """A fault that changes nothing tests nothing. Some need more simulations than others until all has been met."""
+    """A fault without an effect tests nothing. Some kinds need more seeds to show all their effects."""
     seen: Counter[str] = Counter()
     for seed in range(SIMULATIONS_MAX):
         seen += _seen(kind, seeds=range(seed, seed + 1))
@@ -97,20 +97,20 @@ def test_each_fault_takes_effect(kind: str) -> None:
 
 
 def test_crashes_hit_every_crash_point() -> None:
-    """Wherever the core hands work to its shell."""
+    """These are all the points at which the core hands work to the I/O layer."""
     seen = _seen("crash at a point", seeds=range(3), every_us=200_000)
     assert not [point for point in POINTS if not seen[f"crash: {point}"]]
 
 
 def test_power_cuts_hit_every_disk_operation() -> None:
-    """Of a write, a snapshot, a fetched snapshot (which is fetched anew), and of a recovery itself."""
+    """The operations are those of a write, a snapshot, a fetched snapshot (which is fetched again) and a recovery."""
     seen = _seen("cut power", seeds=range(7, 13), every_us=150_000, replicas=5)
     assert not [place for place in PLACES if not seen[f"crash: in the middle of {place}"]]
     assert seen["a fetched snapshot is installed"]
 
 
 def test_interrupts_hit_every_stage_of_a_call() -> None:
-    """While it waits; with the outcome to be waited for; with the answer in hand; and in the middle of a release."""
+    """The stages are waiting, waiting for the outcome, holding the answer, and releasing."""
     seen = _seen("interrupt", seeds=range(2), every_us=50_000)
     for what in ("and undone", "and kept to its verdict", "with the answer in its hands"):
         assert seen[f"client: interrupted{' ' if what.startswith('with') else ', '}{what}"]
@@ -118,7 +118,7 @@ def test_interrupts_hit_every_stage_of_a_call() -> None:
 
 @pytest.mark.parametrize("kind", ["rotten disk", "lost disk"])
 def test_replica_with_lost_data_stays_out_of_group(kind: str) -> None:
-    """It refuses by the daemon's rule, for good; the others go on, and a majority is always left."""
+    """It permanently refuses to start, as the daemon does. The others continue, and always have a majority."""
     gone = 0
     for seed in range(4):
         simulation = Simulation(_plan(kind, seed, 1_000_000, replicas=5))
@@ -130,7 +130,7 @@ def test_replica_with_lost_data_stays_out_of_group(kind: str) -> None:
 
 
 def test_group_refuses_replica_with_empty_directory() -> None:
-    """The empty replica asks, and hears that the group exists without it."""
+    """The empty replica asks, and learns that the group exists without it."""
     seen = _seen("lost disk")
     assert seen["disk: an empty replica asks for its group"]
     assert seen["disk: a replica is gone for good"]
@@ -155,17 +155,17 @@ def _neighbours(simulation: Simulation) -> dict[int, int]:
 
 
 def test_ring_partition_leaves_two_neighbours_each() -> None:
-    """Nobody sees everybody, and everybody can be reached by way of others."""
+    """No replica reaches all others directly, but each can be reached indirectly."""
     assert set(_neighbours(_struck("ring", 5)).values()) == {2}
 
 
 def test_bridge_partition_joins_halves_through_one_replica() -> None:
-    """One replica sees all others, and they see their own half and it."""
+    """One replica reaches all others, which reach only it and their own half."""
     assert sorted(_neighbours(_struck("bridge", 5)).values()) == [2, 2, 2, 2, 4]
 
 
 def test_suspended_machines_clock_does_not_advance() -> None:
-    """Its clock stands still with it, and never goes back."""
+    """The clock stops during the suspension, and never goes backwards."""
     simulation = _struck("mend", 3)
     leader = next(host for host in simulation.hosts.values() if leads(host))
     before_ms = leader.now_ms()
@@ -177,7 +177,7 @@ def test_suspended_machines_clock_does_not_advance() -> None:
 @pytest.mark.parametrize("fault", permanent._FAULTS)
 @pytest.mark.parametrize("replicas", [3, 5])
 def test_quorum_progresses_despite_permanent_fault(fault: str, replicas: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Everybody is answered and the core's replicas become equal, whatever the others' state for ever."""
+    """Every client is answered and the core's replicas converge, whatever state the others stay in."""
     monkeypatch.setattr(permanent, "_FAULTS", {fault: permanent._FAULTS[fault]})
     simulation = Simulation(_plan("crash", 3, 3_000_000, replicas=replicas, core_only=True))
     simulation.run()
@@ -186,13 +186,13 @@ def test_quorum_progresses_despite_permanent_fault(fault: str, replicas: int, mo
 
 
 def test_unsupported_faults_are_never_drawn() -> None:
-    """A directory put back to what it was, a replica's clock that jumps: no protocol here stands these."""
+    """The protocol does not tolerate a restored directory or a jump of a replica's clock."""
     assert injectors.UNDEFENDED
     assert not injectors.UNDEFENDED.keys() & MENU.mishaps.keys()
 
 
 def test_same_seed_gives_same_trace_with_all_faults() -> None:
-    """One simulation with all of them, twice."""
+    """One simulation with all kinds of faults is run twice."""
     plan = _plan("mend", 7, 5_000_000, replicas=5)
     kinds = [*injectors.MISHAPS]
     all_of_them = tuple(Mishap(f"m{at}", 500_000 + at * 250_000, kind, at) for at, kind in enumerate(kinds))

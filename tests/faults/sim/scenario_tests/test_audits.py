@@ -25,7 +25,7 @@ AUDIT_MS = 300
 
 
 def simulation_of(seed: int) -> Simulation:
-    """A simulation in which a leader has the states compared several times a second."""
+    """Return a simulation whose leader audits the states several times a second."""
     simulation = drawn_simulation(DRAWN.plan(seed))
     for program in simulation.programs.values():
         program.audit_ms = AUDIT_MS
@@ -34,7 +34,7 @@ def simulation_of(seed: int) -> Simulation:
 
 @pytest.fixture
 def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
-    """The slots of all accounts that anybody has told another."""
+    """The slots of all audit digests that replicas have received."""
     slots: list[int] = []
     hears = Auditor.heard
 
@@ -48,9 +48,9 @@ def heard(monkeypatch: pytest.MonkeyPatch) -> list[int]:
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_audit_reports_no_divergence_among_correct_replicas(seed: int, heard: list[int]) -> None:
-    """Crashes, lost messages, damaged disks, restarts from snapshots in the middle of all: the states are the same."""
+    """The states match despite crashes, lost messages, damaged disks and restarts from snapshots."""
     simulation = simulation_of(seed)
-    simulation.run()  # an outcome ends it
+    simulation.run()  # a reported divergence would fail it
     assert len(set(heard)) > 5
     cores = [host.core for host in simulation.hosts.values() if isinstance(host.core, Replica)]
     assert not any(core._auditor._reported_parts or core._auditor._reported for core in cores)

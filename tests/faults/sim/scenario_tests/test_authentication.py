@@ -26,7 +26,7 @@ OLD, NEW = b"o" * 32, b"n" * 32
 
 
 class Door:
-    """One connection to a replica's `Clients`, and the file that these read."""
+    """A connection to a replica's `Clients`, and the secret file that they read."""
 
     def __init__(self, binding: Binding) -> None:
         self.keys = Keys.of(OLD)
@@ -47,7 +47,7 @@ class Door:
         self.wire.protocol.connection_made(self.wire)
 
     def say(self, message: Hello | Claim | Proof) -> Message | None:
-        """The answer; None: there is none."""
+        """Send a message, and return the answer or None."""
         data = frame(encode(message))
         shared_buffer[: len(data)] = data
         self.wire.protocol.buffer_updated(len(data))
@@ -70,7 +70,7 @@ def _granted() -> Key:
     ],
 )
 def test_secret_file_change_applies_to_handshake_in_progress(key: Key, then: Keys, why: str) -> None:
-    """Who was half in when the file was read again would have stayed for as long as he liked."""
+    """Otherwise a client in mid-handshake when the file was reread could stay connected indefinitely."""
     binding = certificate_of(key.group)
     door, connector = Door(binding), Connector(Role.CLIENT, key, bytes(16))
     challenge = door.say(connector.hello(binding))
@@ -80,17 +80,17 @@ def test_secret_file_change_applies_to_handshake_in_progress(key: Key, then: Key
     answer = door.say(connector.challenged(challenge))
     assert (answer is None) == door.wire.ended == bool(why)
     said = [(level, line.partition(": ")[2]) for level, line in door.complaints]
-    assert said == ([(logging.INFO, why)] if why else []), "an operator wanted it: that is no alarm"
+    assert said == ([(logging.INFO, why)] if why else []), "a refusal that the operator intended is not a warning"
 
 
 def test_authentication_scenario_reaches_coverage_goals() -> None:
-    """In one simulation that is run always."""
+    """This uses one simulation that is always run."""
     seen = run_group(GUARDED_FIRST).kernel.seen
     assert not [what for what in SOMETIMES if not seen[what]]
 
 
 def test_only_some_seeds_have_network_clients() -> None:
-    """And all others are as they would be without."""
+    """The other seeds are unaffected."""
     guarded = [seed for seed in range(20 * GUARDED_EVERY) if DRAWN.plan(seed).visits]
     assert len(guarded) > 10
     assert {seed % GUARDED_EVERY for seed in guarded} == {GUARDED_FIRST}
@@ -98,5 +98,5 @@ def test_only_some_seeds_have_network_clients() -> None:
 
 @pytest.mark.deep
 def test_same_seed_gives_same_trace() -> None:
-    """Keys, nonces and dates are drawn from it, too."""
+    """Keys, nonces and dates are also derived from the seed."""
     assert run_group(GUARDED_FIRST).kernel.trace == run_group(GUARDED_FIRST).kernel.trace

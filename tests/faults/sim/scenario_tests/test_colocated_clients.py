@@ -26,14 +26,14 @@ SEEDS = range(int(os.environ.get("NEIGHBOUR_SEEDS") or 8))
 FAULTS_US: Final = 20_000_000
 DEATHS: Final = 12
 LOOK_US: Final = 20_000
-"""How soon a machine's kernel tells of a death, at most."""
+"""The longest delay before a machine's kernel reports a process's exit."""
 
 GONE_MS: Final = ELSEWHERE_MS + 300
-"""So soon after their deaths the log must have said so, where all is well. A follower looks with each heartbeat."""
+"""The time within which the log must record an exit in a healthy group. A follower checks with each heartbeat."""
 
 
 class Neighbourhood(Simulation):
-    """Each client runs on the machine of some replica, wherever it is connected."""
+    """A simulation in which each client runs on some replica's machine, whichever it is connected to."""
 
     def run(self) -> None:
         self.machines: dict[SimulatedClient, int] = {}
@@ -49,7 +49,7 @@ class Neighbourhood(Simulation):
         client.line.machine_id = b"machine %d" % machine
 
     def _look(self) -> None:
-        """The kernels tell of those who died."""
+        """Report the dead processes to the replicas that watch them."""
         self.kernel.at(LOOK_US, self._look)
         dead = {client.node for client in self.everyone if not client.alive}
         for host in self.hosts.values():
@@ -65,7 +65,7 @@ class Neighbourhood(Simulation):
 
 
 def plan_of(seed: int) -> Plan:
-    """A drawn simulation, and clients that are killed in the middle of all."""
+    """Return a drawn plan with additional client kills."""
     rng = random.Random(f"{seed}/deaths")
     deaths = [
         Mishap(f"k{number}", rng.randrange(FAULTS_US), "kill client", rng.getrandbits(32)) for number in range(DEATHS)
@@ -77,10 +77,10 @@ def plan_of(seed: int) -> Plan:
 @pytest.mark.parametrize("seed", SEEDS)
 @pytest.mark.deep
 def test_dead_local_clients_session_ends_before_its_lease(seed: int) -> None:
-    """Those whose machine has a replica: some have lost theirs for good."""
+    """This applies to clients whose machine still has a replica."""
     simulation = Neighbourhood(plan_of(seed))
     simulation.run()
-    assert GONE_MS < TTL_MS * 2 // 3, "or a lease would have ended by itself, some time after its last keepalive"
+    assert GONE_MS < TTL_MS * 2 // 3, "otherwise the lease could have expired by itself"
     seen = [
         client
         for client in simulation.clients

@@ -12,7 +12,7 @@ SEEDS = 12
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_writes_are_atomic_and_happen_once(seed: int) -> None:
-    """The reference judges each entry of the log, and the programs what their threads get."""
+    """The reference checks each log entry, and the programs check their threads' results."""
     seen = run_group(seed, CONTAINERS).kernel.seen
     assert seen["container: a write came too late"]
     assert seen["containers: a wait has ended"]

@@ -12,14 +12,14 @@ SEEDS = 16
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_task_cancellation_leaks_nothing(seed: int) -> None:
-    """As docs/guarantees.md says of each call."""
+    """Each call behaves as docs/guarantees.md says."""
     seen = run_group(seed, COROUTINES).kernel.seen
-    if seed % 2 == 0:  # no outage is as long as a lease, so nearly all rounds count
+    if seed % 2 == 0:  # no outage lasts a whole lease, so nearly all rounds count
         assert seen["coroutines: cancelled"] > 50
         assert seen["coroutines: void"] < seen["coroutines: rounds"] / 4
 
 
 @pytest.mark.deep
 def test_same_seed_gives_same_trace() -> None:
-    """Or a failure could not be seen again."""
+    """Otherwise a failure could not be replayed."""
     assert run_group(1, COROUTINES).kernel.trace == run_group(1, COROUTINES).kernel.trace

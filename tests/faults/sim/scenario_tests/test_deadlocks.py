@@ -12,7 +12,7 @@ SEEDS = 24
 
 @pytest.mark.parametrize("seed", [0, 1, 2, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(3, SEEDS))])
 def test_deadlocks_are_detected_without_false_positives(seed: int) -> None:
-    """The simulation judges. Where it is calm there has to be something to judge."""
+    """The simulation does the checking. A fault-free one must produce some deadlocks."""
     seen = run_group(seed, DEADLOCKS).kernel.seen
     if seed % 3 == 0:
         assert seen["deadlocks: warns"] >= seen["deadlocks: raises"] > 0

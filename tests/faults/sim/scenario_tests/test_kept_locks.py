@@ -19,13 +19,13 @@ SEEDS = [*range(4), *(pytest.param(seed, marks=pytest.mark.deep) for seed in ran
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_kept_lock_or_semaphore_never_has_too_many_holders(seed: int) -> None:
-    """And fences grow, a free lock is not refused, none is lost without its session, and none stays held."""
+    """Also, fences increase, a free lock is granted, and no hold is lost in a live session or leaked."""
     assert run_group(seed, KEEPING).kernel.seen["keeping: a local hold"]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
 def test_semaphore_matches_model_on_random_commands(seed: int) -> None:
-    """Also what no client would say. A replica that starts from a snapshot at any slot comes to the same state."""
+    """This includes commands that no client would send. Restoring a snapshot at any slot gives the same state."""
     rng, group = random.Random(seed), Group()
     (machine,) = group.machines
     machine.set_limits(Limits(machine_version=MACHINE_VERSION).to_settings())

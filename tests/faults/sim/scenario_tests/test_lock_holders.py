@@ -34,7 +34,7 @@ def test_change_under_lock_is_sent_only_in_session_of_the_hold(kind: int) -> Non
 
 @KINDS
 def test_signal_handler_gets_lock_that_its_thread_waits_for(kind: int) -> None:
-    """And the lock never has two holders, nobody waits for ever, and it is free in the end."""
+    """Also, the lock never has two holders, no thread waits forever, and it is free at the end."""
     run_until_seen("signalled", kind, "signals: a handler ran in a wait")
 
 

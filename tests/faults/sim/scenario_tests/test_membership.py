@@ -43,7 +43,7 @@ def _ran(plan: Plan) -> MovingSimulation:
 
 @pytest.mark.parametrize("kind", ACTIONS)
 def test_operator_action_completes(kind: str) -> None:
-    """Where nothing goes wrong each ends with an outcome, and most with other members."""
+    """Without faults each action gets an outcome, and most change the members."""
     simulation = _ran(_plan(2, [kind, kind], replicas=5 if kind in {"shrink", "remove the leader"} else 3))
     assert simulation.kernel.seen[f"action: {kind}"] >= 2
     assert all(async_call.over for async_call in simulation.errands)
@@ -52,7 +52,7 @@ def test_operator_action_completes(kind: str) -> None:
 
 
 def test_clients_follow_replacement_of_all_members() -> None:
-    """And its clients, who began with three addresses, are with those who came."""
+    """The clients start with three addresses, and end up connected to the new members."""
     simulation = _ran(_plan(3, ["replace all", "replace all"]))
     assert not {1, 2, 3} & set(simulation.members)
     assert simulation.kernel.seen["Servers"]
@@ -60,7 +60,7 @@ def test_clients_follow_replacement_of_all_members() -> None:
 
 @pytest.mark.parametrize("kind", injectors.UPSETS)
 def test_membership_fault_takes_effect(kind: str) -> None:
-    """Whatever it waits for comes."""
+    """The event that each fault waits for does occur."""
     simulation = _ran(_plan(1, ["replace one", "grow", "replace the leader", "shrink"], (kind,) * 20))
     assert simulation.kernel.seen[f"mishap: {kind}"] == 20
     seen = simulation.kernel.seen
@@ -71,7 +71,7 @@ def test_membership_fault_takes_effect(kind: str) -> None:
 
 
 def test_membership_actions_leave_rest_of_plan_unchanged() -> None:
-    """They are drawn from chance of their own: where there are none, a simulation is what it was without them."""
+    """They have their own rng, so a plan without them is otherwise the same."""
     without = MENU._replace(actions={}, upsets={})
     changing = 0
     for seed in range(100):
@@ -87,7 +87,7 @@ def test_membership_actions_leave_rest_of_plan_unchanged() -> None:
 
 
 def test_same_seed_gives_same_trace() -> None:
-    """Else a failing one could not be looked into."""
+    """Otherwise a failure could not be replayed."""
     seed = next(seed for seed in range(100) if Options().plan(seed).actions)
     plan = Options(trouble_s=10).plan(seed)
     assert _ran(plan).kernel.trace == _ran(plan).kernel.trace
@@ -97,7 +97,7 @@ def test_same_seed_gives_same_trace() -> None:
 
 
 class _Log:
-    """A log as the judge sees it, and disks that hold it."""
+    """A log as the checker sees it, and the disks that hold it."""
 
     def __init__(self) -> None:
         members = tuple(Member(number, f"r{number}", bytes([number])) for number in (1, 2, 3))
@@ -135,7 +135,7 @@ def test_checker_accepts_valid_membership_change() -> None:
 
 
 def test_checker_requires_quorum_of_the_slots_members() -> None:
-    """Two were enough of three, and are not of four; and who only learns does not count."""
+    """Two replicas are a quorum of three but not of four, and a learner does not count."""
     log = _Log()
     log.admit(4)
     with pytest.raises(AssertionError, match="on the disks of 1 of the members"):

@@ -32,12 +32,12 @@ LOOK_US: Final = 5_000
 
 
 class Keeping(Program):
-    """Holds a lock for long: mostly one that nobody else wants, now and then one that all do."""
+    """Holds a lock for a long time: usually an uncontended one, and sometimes one that all processes want."""
 
     def __init__(self, *arguments: object) -> None:
         super().__init__(*arguments)  # type: ignore[arg-type]
         self._latest: dict[str, int] = {}
-        """By lock, the fence that was granted last."""
+        """The latest fence of each lock."""
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
         own = process.name.partition(".")[0]
@@ -51,7 +51,7 @@ class Keeping(Program):
             try:
                 fence = lock.fence
                 assert fence is not None
-                assert fence > self._latest.get(lock.name, 0), "a grant that was over has counted"
+                assert fence > self._latest.get(lock.name, 0), "a grant was used after it had ended"
                 self._latest[lock.name], still_s = fence, process.stood_still_s
                 process.sleep(rng.uniform(0.5, 3.0))
                 assert lock.fence == fence == self._latest[lock.name], "two holders"
@@ -63,7 +63,7 @@ class Keeping(Program):
 
 
 class Standing(ProgramsSimulation):
-    """Its clients say which process and program they are, and wait for the group's word when they have stood still."""
+    """A simulation whose clients identify their process and program, and check with the group after a pause."""
 
     def run(self) -> None:
         self.kernel.at(LOOK_US, self._look)
@@ -74,7 +74,7 @@ class Standing(ProgramsSimulation):
         process = self.everyone[-1]
         assert isinstance(process, Process)
         rng, number = self.kernel.rng(f"nonces {process.name}"), int(part.name[1:])
-        # Whoever takes the place of another is the same process, with another program.
+        # A replacement client is the same process running another program.
         fresh = partial(marked, began=1, stack=16 * process.node)
         process.line.dialer._new_nonce = lambda: nonce(fresh(rng.randbytes(RANDOM_BYTES)), b"elsewhere", number)
         process.line._follows = process.line._follows or rng.random() < 0.7
@@ -95,7 +95,7 @@ class Standing(ProgramsSimulation):
         for host in self.hosts.values():
             if isinstance(host.core, Replica) and host.core._leadership is not None:
                 for session in host.core._leadership.grace.in_grace_period:
-                    self.watch.streams.heard.pop(session, None)  # it need not end for its silence
+                    self.watch.streams.heard.pop(session, None)  # its silence need not end it
 
 
 @pytest.fixture(autouse=True)

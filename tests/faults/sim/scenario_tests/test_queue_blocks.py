@@ -13,7 +13,7 @@ SEEDS = 18
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_blocks_acknowledge_exactly_their_items(seed: int) -> None:
-    """The reference judges each entry of the log, and the history checker what the clients saw."""
+    """The reference checks each log entry, and the history checker what the clients saw."""
     seen = run_group(seed, QUEUES).kernel.seen
     assert seen["jobs: a block was done"]
     assert seen["jobs: an item has failed"]

@@ -12,7 +12,7 @@ SEEDS = 12
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
 def test_writer_is_exclusive_and_waiters_are_served_in_order(seed: int) -> None:
-    """The reference judges each entry of the log, and the program what its threads believe."""
+    """The reference checks each log entry, and the program what its threads believe."""
     seen = run_group(seed, READ_WRITE).kernel.seen
     assert seen["read-write: readers met"]
     assert seen["read-write: waited in vain"]

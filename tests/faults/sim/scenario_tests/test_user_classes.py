@@ -19,13 +19,13 @@ MET = (
 
 
 def test_user_class_scenario_covers_all_call_kinds() -> None:
-    """Each answer and each state is that of the plain class: else the simulation fails."""
+    """The simulation fails unless each answer and state equals that of the plain class."""
     seen = run_group(CLASSES_FIRST).kernel.seen
     assert [what for what in MET if not seen[what]] == []
 
 
 def test_only_some_seeds_have_user_classes() -> None:
-    """And the others are as they would be without."""
+    """The other seeds are unaffected."""
     having = {seed for seed in range(20 * CLASSES_EVERY) if DRAWN.plan(seed).brings}
     assert len(having) >= 10
     assert {seed % CLASSES_EVERY for seed in having} == {CLASSES_FIRST % CLASSES_EVERY}

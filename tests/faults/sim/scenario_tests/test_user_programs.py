@@ -23,19 +23,19 @@ MET = (
 
 
 def test_programs_see_only_documented_errors(program_seed: int) -> None:
-    """In each `except` of a program stands what docs/guarantees.md says of that call, and it goes on from there."""
+    """Each call raises only what docs/guarantees.md lists for it, and the program continues afterwards."""
     run_group(program_seed, PROGRAMS)
 
 
 @pytest.mark.deep
 def test_program_scenario_covers_each_error() -> None:
-    """Else the simulations would promise nothing of it."""
+    """Otherwise the simulations would not test those errors."""
     seen = sum((run_group(seed, PROGRAMS).kernel.seen for seed in (0, 2, 4)), start=Counter[str]())
     assert [what for what in MET if not seen[what]] == []
 
 
 def test_same_seed_gives_same_trace_and_leaks_no_threads() -> None:
-    """They run one at a time, and none is left when the simulation has ended."""
+    """The threads run one at a time, and none is left after the simulation."""
     before = threading.active_count()
     traces = [run_group(3, PROGRAMS).kernel.trace for _ in range(2)]
     assert traces[0] == traces[1]

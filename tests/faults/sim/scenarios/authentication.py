@@ -25,11 +25,11 @@ if TYPE_CHECKING:
     from tests.faults.sim.group.replica import GroupProgram
 
 LOOK_US: Final = 200_000
-"""How often the operator looks whether all replicas have read their files."""
+"""How often the operator checks whether all replicas have read their files."""
 
 
 class GuardedSimulation(Simulation):
-    """See above."""
+    """A simulation with authenticating clients, whose secrets and grants change."""
 
     watch: GuardedWatch
 
@@ -49,7 +49,7 @@ class GuardedSimulation(Simulation):
         return host
 
     def run(self) -> None:
-        """With the clock and the chance of this simulation in the daemon."""
+        """Run with the daemon's clock and randomness replaced by the simulation's."""
         rng = self._rng = self.kernel.rng("guard")
         trouble_us = self.plan.trouble_us
         ends_s = EPOCH_S + rng.randint(trouble_us // 4, trouble_us) // 1_000_000
@@ -83,13 +83,13 @@ class GuardedSimulation(Simulation):
         )  # fmt: skip
 
     def _told(self, text: str, *arguments: Any) -> None:
-        """A guest's log, where a dozen refusals a simulation are nothing that anybody has to read."""
+        """Send a guest's log messages to the trace, since the many refusals are expected."""
         self.kernel.note(text % arguments)
 
     # --- the operator
 
     def _write(self) -> None:
-        """Copies the file to all replicas, one after the other."""
+        """Copy the secret file to the replicas one by one."""
         keys = Keys.of(*self._secrets)._replace(revoked=self._revoked)
         delay_us = 0
         for replica in self.hosts:
@@ -112,7 +112,7 @@ class GuardedSimulation(Simulation):
         self.kernel.at(LOOK_US, self._look)
 
     def _look(self) -> None:
-        """Go on when each replica says that it has read the file; one that is down will read it when it starts."""
+        """Continue once every running replica has read the file. One that is down reads it when it starts."""
         guards = [program.guard for program in self.programs.values() if isinstance(program, GuardedProgram)]
         keys = Keys.of(*self._secrets).all
         has_read = all(
@@ -127,7 +127,7 @@ class GuardedSimulation(Simulation):
     # --- peace
 
     def _is_settled(self) -> bool:
-        """Whether everybody's right is what it will be for ever, and has been for a while."""
+        """Whether all access rights are final, and have been for a while."""
         since_us = max(self._settled_us or 0, int((self.rightful.ends_s - EPOCH_S) * 1e6))
         settled = self._settled_us is not None and self.kernel.now_us > since_us + 2 * SERVED_ON_US
         return self.scene.peace and settled
@@ -136,6 +136,6 @@ class GuardedSimulation(Simulation):
         return all(guest.finished for guest in self.guests) and super()._all_is_well()
 
     def describe(self) -> str:
-        """And the guests."""
+        """Describe the simulation and its guests."""
         guests = [f"{guest.name} has {guest.what}, and waits in {guest.waits_in}" for guest in self.guests]
         return "\n".join([super().describe(), *guests])

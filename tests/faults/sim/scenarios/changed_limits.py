@@ -33,7 +33,7 @@ LIMITS: Final = (1, 2, 3, 4)
 
 
 def plan_of(seed: int) -> Plan:
-    """The simulation of a seed. Odd ones have no faults."""
+    """Return the plan of a seed. Odd seeds have no faults."""
     plan = user_programs.plan_of(seed)
     strikes = tuple(strike for strike in plan.mishaps if strike.at_us < FAULTS_US and seed % 2 == 0)
     return plan._replace(
@@ -47,7 +47,7 @@ def plan_of(seed: int) -> Plan:
 
 
 class Releases(Program):
-    """Each turn is one release of a program, with its own limit. It uses a named or an unnamed object for a while."""
+    """Each iteration acts as a release of a program with its own limit, and uses a named or unnamed object."""
 
     def _make(self, rng: random.Random, name: str, limit: int) -> Any:
         raise NotImplementedError
@@ -63,12 +63,12 @@ class Releases(Program):
         return partial(self._turn, process, rng, [])
 
     def _turn(self, process: Process, rng: random.Random, proxies: list[Any]) -> None:
-        """`proxies` all stay: the collector would end them at other moments in each run."""
+        """Run one iteration. `proxies` keeps them alive, since garbage collection is not deterministic."""
         is_named, was_refused = rng.random() < 0.6, False
         limited = self._make(rng, f"{type(self).__name__} {is_named}", rng.choice(LIMITS))
         if not is_named:
             limited._proxy_set_name(Name(limited.name, Lifetime.AUTOMATIC), limited._proxy_target.arguments)
-        limited._proxy_resolve()  # that takes a lock of the interpreter, under which no thread may be stopped here
+        limited._proxy_resolve()  # this takes a real lock, under which no thread may be suspended
         proxies.append(limited)
         for _ in range(rng.choice((2, 8))):
             try:
@@ -118,12 +118,12 @@ class Queues(Releases):
 
 
 class LimitsSimulation(kept_locks.KeepingSimulation):
-    """See above."""
+    """A simulation in which the limits of semaphores and queues change."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"semaphores": Semaphores, "queues": Queues}
 
     def _all_is_well(self) -> bool:
-        """And every permit is free again, whatever the limit is by now."""
+        """Also require that every permit is free again, whatever the limit is now."""
         semaphores = [model for model in self.watch.reference.objects.values() if isinstance(model, Semaphore)]
         assert not any(model.counts_things for model in semaphores), "one permit too many"
         is_well = user_programs.ProgramsSimulation._all_is_well(self)

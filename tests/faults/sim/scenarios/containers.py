@@ -28,7 +28,7 @@ __all__ = ["ContainersSimulation", "plan_of"]
 
 
 def plan_of(seed: int) -> Plan:
-    """The simulation of a seed: that of programs, with the ones below."""
+    """Return the plan of a seed: that of user programs, with the programs below."""
     plan = user_programs.plan_of(seed)
     uses = tuple(ContainersSimulation.kinds)
     return plan._replace(clients=tuple(part._replace(uses=uses) for part in plan.clients), containers=True)
@@ -36,7 +36,7 @@ def plan_of(seed: int) -> Plan:
 
 @contextmanager
 def writing(process: Process) -> Iterator[None]:
-    """A write fails only as a `put` does, and the program goes on."""
+    """Check that a write fails only as a `put` may, and suppress the error."""
     with suppress(*LOSSES), heard(process, "`put`", waits=False):
         yield
 
@@ -74,7 +74,7 @@ class Counting(Program):
 
 
 class Logging(Program):
-    """A change that is written through stays, and an `update` is seen whole."""
+    """A change that is written through is never lost, and an `update` is atomic."""
 
     def __init__(self, scene: Scene) -> None:
         super().__init__(scene)
@@ -105,7 +105,7 @@ class Logging(Program):
 
 
 class Popping(Program):
-    """An element of a List goes to one caller, also while others reorder it."""
+    """Each element of a List is popped by one caller, even while others reorder it."""
 
     def __init__(self, scene: Scene) -> None:
         super().__init__(scene)
@@ -152,7 +152,7 @@ class Depositing(Program):
 
 
 class ContainersSimulation(ProgramsSimulation):
-    """See above."""
+    """A simulation of programs that share containers."""
 
     kinds: ClassVar = {"counting": Counting, "logging": Logging, "popping": Popping, "depositing": Depositing}
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()

@@ -32,11 +32,11 @@ __all__ = ["CoroutinesSimulation", "plan_of", "run_loop"]
 FAULTS_US: Final = 8_000_000
 
 BRIEF: Final = ("hang up", "hang up", "hang up", "hand over")
-"""Mishaps that a session outlives: what is said again on a new connection must keep its order."""
+"""Faults that a session survives, after which resent messages must keep their order."""
 
 
 def plan_of(seed: int) -> Plan:
-    """The simulation of a seed: that of programs, shorter, and with more connections that end."""
+    """Return the plan of a seed: that of user programs, but shorter and with more disconnections."""
     plan, rng = user_programs.plan_of(seed), random.Random(f"{seed}/coroutines")
     strikes = [strike for strike in plan.mishaps if strike.at_us < FAULTS_US and seed % 2]
     strikes += [
@@ -53,7 +53,7 @@ def plan_of(seed: int) -> Plan:
 
 
 class _Loop(asyncio.BaseEventLoop):
-    """In the time of a simulated process."""
+    """An event loop that runs in the virtual time of a simulated process."""
 
     def __init__(self, process: Process) -> None:
         super().__init__()
@@ -80,23 +80,23 @@ class _Loop(asyncio.BaseEventLoop):
         pass
 
     def call_exception_handler(self, context: dict[str, Any]) -> None:
-        """Tasks of a process that was killed are left pending, and those of a void round with their errors."""
+        """Ignore the pending tasks of a killed process, and the errors of a round that does not count."""
 
 
 def run_loop(process: Process, main: Coroutine[Any, Any, None]) -> None:
-    """`asyncio.run`, in a thread of that process."""
+    """Like `asyncio.run`, in a thread of that process."""
     loop = _Loop(process)
     try:
         loop.run_until_complete(main)
     finally:
         for task in sorted(asyncio.all_tasks(loop), key=lambda task: int(task.get_name().partition("-")[2])):
-            with contextlib.suppress(Gone, Exception):  # here, where `dthreading` is this process's
+            with contextlib.suppress(Gone, Exception):  # clean up while this process's globals are installed
                 task.get_coro().close()
         loop.close()
 
 
 class Cancelling(Program):
-    """Round after round."""
+    """Runs rounds in which tasks are cancelled at random."""
 
     def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
         rounds = Rounds(process.name, rng, 0.01, process.sleep)
@@ -117,13 +117,13 @@ class Cancelling(Program):
 
 
 class CoroutinesSimulation(ProgramsSimulation):
-    """See above."""
+    """A simulation whose processes run event loops."""
 
     kinds: ClassVar = {"cancelling": Cancelling}
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 
     def run(self) -> None:
-        """What processes that were killed have said is not waited for at the end of the real one."""
+        """Run without leaving the killed processes' unanswered calls for the real process to wait for at exit."""
         unheard = SimpleNamespace(warning=lambda *_, **__: None, error=lambda *_: None)
         with (
             mock.patch.multiple(event_loops, _unanswered=set(), logger=unheard),

@@ -38,7 +38,7 @@ OF_ALL_SIMULATIONS: Final = (
 OWN: Final = {"cut connection": 3.0, "late answers": 1.5, "restart database": 1.0, "lossy failover": 3.0}
 
 LAG_MAX: Final = 40
-"""Statements that a standby may lack."""
+"""The most statements by which a standby may lag."""
 
 
 def plan_of(seed: int) -> Plan:
@@ -49,7 +49,7 @@ def plan_of(seed: int) -> Plan:
 
 
 class Server(GroupProgram):
-    """What `DatabaseDaemon` and its `Link` do. Each start is another replica."""
+    """A simulated `DatabaseDaemon` with its `Link`. Each start is a new replica."""
 
     def __init__(self, simulation: DatabaseSimulation, number: int, rng: random.Random, **habits: Any) -> None:
         super().__init__(number, simulation.configuration, rng, **habits)
@@ -91,7 +91,7 @@ class Server(GroupProgram):
         super()._gone()
 
     def handle(self, output: Any) -> None:
-        assert not output.send_now, "there is nobody to speak to"
+        assert not output.send_now, "a database server has no peers"
         super().handle(output)
         core, host = self.core, self._simulation.hosts[self.replica]
         log = core.paxos
@@ -111,7 +111,7 @@ class Server(GroupProgram):
     def _arrives(self, connection: int, replica: int, request: DatabaseRequest) -> None:
         simulation = self._simulation
         if connection != self._connection:
-            # What was on its way may come all the same, but not to another primary.
+            # A request in flight may still arrive, but not at a new primary.
             if connection >= simulation.born and self._rng.random() < 0.5:
                 simulation.database.answer(replica, request)
                 self._seen["database: a question came after its connection had ended"] += 1
@@ -124,7 +124,7 @@ class Server(GroupProgram):
             simulation.kernel.at(simulation.delay_us(), lambda: connection == self._connection and self._tell(answer))
 
     def cut(self) -> None:
-        """Its connection ends. That is the answer to its request, or to the next one."""
+        """Break its connection, which fails its current or next request."""
         self._broken = not self._asked and self._simulation.database.connected.get(self.id) is not None
         self._simulation.database.connected.pop(self.id, None)
         self._connection = self._simulation.kernel.fresh()
@@ -152,7 +152,7 @@ class Server(GroupProgram):
             if simulation.kernel.now_us < simulation.away_until_us:
                 pass
             elif isinstance(task, Save):
-                assert task.doubt < Doubt.LOSS, "all sessions end, and nothing was lost"
+                assert task.doubt < Doubt.LOSS, "all sessions are ended although no data was lost"
                 if simulation.database.save(
                     task.term, self.id, self._storage.snapshot, *self._storage.whole_snapshot()
                 ):
@@ -167,7 +167,7 @@ class Server(GroupProgram):
 
 
 class DatabaseSimulation(ClassesSimulation):
-    """See above."""
+    """A simulation whose log is kept in a database."""
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
         super().__init__(plan, story)
@@ -175,9 +175,9 @@ class DatabaseSimulation(ClassesSimulation):
         self.database = Database(SnapshotHeader(0, genesis, 0, b"", NO_BALLOT), Machine(genesis).dump())
         self.past: deque[Rows] = deque(maxlen=LAG_MAX)
         self.born = self.away_until_us = 0
-        """Connections from this number on are to the present primary."""
+        """The first connection number of the current primary."""
         self._late_until_us = 0
-        self._awaited: tuple[Any, int] | None = None  # the leader who is to give something back, and his last term
+        self._awaited: tuple[Any, int] | None = None  # the leader that must restore lost entries, and its last term
         self._rng = self.kernel.rng("database")
 
     def _make_program(self, number: int, rng: random.Random) -> GroupProgram:
@@ -195,7 +195,7 @@ class DatabaseSimulation(ClassesSimulation):
         if self._awaited is not None:
             log, term = self._awaited
             if not log.ready or log.ballot.round == term:
-                return  # he alone knows all
+                return  # only that leader has all entries
             self._awaited = None
         if self.scene.peace or kind not in OWN:
             super()._strike(kind, rng)

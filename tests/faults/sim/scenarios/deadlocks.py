@@ -38,24 +38,24 @@ from tests.faults.sim.scenarios.coroutines import CoroutinesSimulation, run_loop
 __all__ = ["DeadlocksSimulation", "plan_of"]
 
 ROOM: Final = {"a": 1, "b": 1, "c": 1, "permits": 2}
-"""The objects, and for how many each has room."""
+"""The objects, and how many holders each allows."""
 
 LOOK_US: Final = 100_000
 MOMENT_US: Final = 50_000
-"""What a few messages take."""
+"""The time of a few messages."""
 HEARTBEAT_US: Final = 200_000
-"""So much later a follower may hear that something is chosen."""
+"""How much later a follower may learn that an entry is chosen."""
 LATE_US: Final = 4_000_000
-"""By then a deadlock is found and ended."""
+"""The time within which a deadlock must be detected and resolved."""
 STALE_US: Final = 8_000_000
-"""What a replica that is cut off, or a process that has lost its session, may be behind."""
+"""How far behind a partitioned replica, or a process that has lost its session, may be."""
 
 THREADS_FROM: Final = 10**9
-"""Their numbers: tasks take theirs from the count of the real process."""
+"""The first thread number. Tasks take lower numbers from the real process's counter."""
 
 
 def plan_of(seed: int) -> Plan:
-    """The simulation of a seed: calm, or with connections and leaders that change, or with outages."""
+    """Return the plan of a seed: without faults, with disconnections and hand-overs, or with outages."""
     plan = user_programs.plan_of(seed)
     brief = tuple(one._replace(at_us=3 * one.at_us) for one in coroutines.plan_of(2 * seed).mishaps)
     return plan._replace(
@@ -81,20 +81,20 @@ class Want(NamedTuple):
 
 
 class DeadlocksSimulation(CoroutinesSimulation):
-    """See above."""
+    """A simulation that tracks the real deadlocks and checks the reported ones against them."""
 
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
         super().__init__(plan, story)
         self._has: dict[str, list[Party]] = {name: [] for name in ROOM}
         self._wants: dict[Party, Want] = {}
         self._since_us: dict[frozenset[tuple[Party, Want]], int] = {}
-        """The deadlocks that there are."""
+        """The current deadlocks, and since when each has existed."""
         self._last: dict[Party, tuple[int, int]] = {}
-        """When each was last in one, and when the youngest of that one had come."""
+        """When each party was last in a deadlock, and when that deadlock's newest wait began."""
         self._losses, self._lost_us = 0, -STALE_US
         self._slack_us = STALE_US if plan.mishaps else MOMENT_US
         self._current: Process | None = None
-        """That which hears something just now."""
+        """The process that is currently handling a message."""
 
     def run(self) -> None:
         self.kernel.at(LOOK_US, self._look)
@@ -130,7 +130,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
     # --- the programs
 
     def _names(self, rng: random.Random) -> list[str]:
-        """One may stand twice, unless holds get lost: the second release would be of somebody else's."""
+        """Draw two names. They may be equal unless holds can be lost, when a second release could free another's."""
         return rng.sample([*ROOM], 2) if self.plan.mishaps else rng.choices([*ROOM], [*ROOM.values()], k=2)
 
     def _thread(self, me: Party, rng: random.Random) -> None:
@@ -178,7 +178,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
             while self.scene.busy():
                 await asyncio.sleep(rng.uniform(0, 2))
                 task = asyncio.ensure_future(take(objects, self._names(rng)))
-                if rng.random() < 0.4:  # which ends a deadlock at any stage of its discovery
+                if rng.random() < 0.4:  # this can end a deadlock at any stage of its detection
                     task.get_loop().call_later(rng.uniform(0.5, 4), task.cancel)
                 with contextlib.suppress(asyncio.CancelledError, TimeoutError, dthreading.Deadlock, *LOSSES):
                     await task
@@ -186,7 +186,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
         run_loop(me.process, play())
 
     def _signalling(self, process: Process) -> Iterable[Callable[[Party, random.Random], None]]:
-        """One thread waits for a lock that it has itself, and another releases that. It is in no book."""
+        """One thread waits for a lock that it holds itself, and another releases it. These waits are not tracked."""
 
         def waits(*_: object) -> None:
             signal = dthreading.Lock(name=process.name)
@@ -211,7 +211,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
         except dthreading.Deadlock:
             self._judge([me], "raises")
             if not self.plan.mishaps:
-                assert want.since_us + MOMENT_US > self._last[me][1], "another than the youngest raises"
+                assert want.since_us + MOMENT_US > self._last[me][1], "a party other than the newest waiter raised"
             raise
         finally:
             self._note()
@@ -226,7 +226,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
             self._has[name].remove(me)
 
     def _behind(self, first: Party) -> list[Party]:
-        """All whom it waits for, however indirectly; nobody if one of them may go on."""
+        """Return all parties that it waits for, directly or not, or none if one of them can proceed."""
         parties = [first]
         for party in parties:
             want = self._wants.get(party)
@@ -250,13 +250,13 @@ class DeadlocksSimulation(CoroutinesSimulation):
     # --- the judge
 
     def _judge(self, parties: Iterable[Party], what: str, behind_us: int = 0) -> None:
-        """One of them is said to be in a deadlock."""
+        """Check a report that one of these parties is deadlocked."""
         parties = list(parties)
         self._note()
         now_us = self.kernel.now_us
-        if now_us >= self._lost_us + STALE_US:  # else the book has holds that the group has not, or the other way round
+        if now_us >= self._lost_us + STALE_US:  # otherwise our record of holds may differ from the group's
             last_us = max((self._last[party][0] for party in parties if party in self._last), default=-STALE_US)
-            assert last_us + self._slack_us + behind_us >= now_us, "a deadlock is reported that is none"
+            assert last_us + self._slack_us + behind_us >= now_us, "a false deadlock was reported"
             self.scene.saw(f"deadlocks: {what}")
 
     def _warned(self, text: str, *arguments: object) -> None:
@@ -275,7 +275,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
 
 
 def _work_s(rng: random.Random) -> float:
-    """Now and then for so long that those who wait for it are looked at."""
+    """Draw a working time, occasionally long enough for the waiters to be checked for deadlock."""
     return rng.uniform(0, 0.3) if rng.random() < 0.9 else 4.0
 
 

@@ -40,15 +40,13 @@ __all__ = ["KeepingSimulation", "plan_of"]
 
 FAULTS_US: Final = 12_000_000
 USES: Final = 3
-"""In the place of the product's number: a simulation has more ends of keeping for its time."""
+"""Replaces the product's threshold, so that a simulation starts and stops keeping more often."""
 STOPPED_IN: Final = frozenset(module.__file__ for module in (keep_protocol, holds, kept_locks, locks, signals))
 PARTS: Final = ("c1", "c2")
 
 
 def plan_of(seed: int) -> Plan:
-    """The simulation of a seed. In every third one nothing goes wrong with replicas and processes; half have
-    semaphores.
-    """
+    """Return the plan of a seed. Every third has no replica or process faults, and half use semaphores."""
     plan = user_programs.plan_of(seed)
     strikes = tuple(strike for strike in plan.mishaps if strike.at_us < FAULTS_US and seed % 3)
     return plan._replace(
@@ -62,7 +60,7 @@ def plan_of(seed: int) -> Plan:
 
 
 class Stops:
-    """What befalls one thread between two lines."""
+    """Preempts or interrupts one thread between two lines."""
 
     def __init__(self, process: Process, rng: random.Random) -> None:
         self._process, self._rng = process, rng
@@ -70,7 +68,7 @@ class Stops:
 
     @contextlib.contextmanager
     def watching(self, *, strikes: bool) -> Iterator[None]:
-        """While the body runs. `strikes`: once at most, Ctrl-C does."""
+        """Trace the body. If `strikes`, raise KeyboardInterrupt in it at most once."""
         self._lines_to_strike = self._rng.randint(1, 120) if strikes else -1
         before = sys.gettrace()
         sys.settrace(self._call)
@@ -83,7 +81,7 @@ class Stops:
 
     @staticmethod
     def may_strike() -> bool:
-        """Whether Ctrl-C is still to come for the calling thread."""
+        """Return whether a KeyboardInterrupt is still pending for the calling thread."""
         stops = getattr(sys.gettrace(), "__self__", None)
         return isinstance(stops, Stops) and stops._lines_to_strike > 0
 
@@ -92,7 +90,7 @@ class Stops:
 
     def _line(self, frame: FrameType, event: str, _argument: object) -> Any:
         if event == "line" and self._process.alive:
-            # Whether a permit has gone to the group when its release is struck cannot be told.
+            # After an interrupted release it cannot be known whether the permit reached the group.
             name = frame.f_code.co_qualname
             if name != "Semaphore._release_permits" and (name != "Semaphore.release" or "parts" not in frame.f_locals):
                 self._lines_to_strike -= 1
@@ -105,21 +103,21 @@ class Stops:
 
 @dataclasses.dataclass
 class Guarded:
-    """What a lock guards."""
+    """The state that a lock guards."""
 
     inside: dict[Process, int] = dataclasses.field(default_factory=dict)
-    """By process, how many sessions it had lost when its thread asked."""
+    """For each process inside, how many sessions it had lost when its thread asked."""
     fence: int = 0
     users: int = 0
-    """Threads between the beginning of an acquire and the end of its release."""
+    """The number of threads between the start of an acquire and the end of its release."""
     begun: int = 0
-    """How often that has begun."""
+    """The number of acquires started."""
     quiet_us: int = 0
-    """From when on nothing is left of an interrupted call."""
+    """The time from which no interrupted call has any effect left."""
 
 
 class Locks(Program):
-    """Up to four threads at the lock of their process, and one that visits the others'."""
+    """Up to four threads use their own process's lock, and one uses those of the other processes."""
 
     def __init__(self, scene: Scene) -> None:
         super().__init__(scene)
@@ -137,22 +135,22 @@ class Locks(Program):
         return self._kinds[name](name=name)
 
     def _places(self, name: str) -> int:
-        """How many may be inside."""
+        """Return how many holders the object allows."""
         return 1
 
     def _told(self, lock: Any) -> Any:
-        """What the threads of its own process have beside it."""
+        """Return a Condition on the lock, for the threads of its own process."""
         return dthreading.Condition(lock, name=f"{lock.name} told")
 
     def _lock(self, name: str) -> Any:
         lock = self._make(name)
-        lock._proxy_resolve()  # that takes a lock of the interpreter, under which no thread may be stopped here
+        lock._proxy_resolve()  # this takes a real lock, under which no thread may be suspended
         return lock
 
     def _work(self, process: Process, rng: random.Random, name: str, think_s: float) -> None:
         lock = self._lock(name)
         told = self._told(lock)
-        proxies = [lock]  # all stay: the collector would end them at other moments in each run
+        proxies = [lock]  # kept alive, since garbage collection is not deterministic
         while self.scene.busy():
             if rng.random() < 0.03:
                 proxies.append(self._lock(name))
@@ -189,14 +187,14 @@ class Locks(Program):
                 else:
                     assert not is_free or guarded.begun != begun, f"{process.name} was refused a free lock"
         except (LockLost, GroupUnreachable, OutcomeUnknown):
-            assert not self._is_calm, "nothing has gone wrong"
+            assert not self._is_calm, "an error was raised in a simulation without faults"
             assert process.losses or sys.exc_info()[0] is GroupUnreachable, f"{process.name} has lost no session"
             process.saw("keeping: a lock was lost")
         finally:
             guarded.users -= 1
 
     def _hold(self, process: Process, rng: random.Random, lock: Any, told: Any, losses: int) -> None:
-        """What is done with the lock held."""
+        """Run the critical section."""
         guarded, way = self._guarded[lock.name], rng.random()
         if told is not None and way < 0.01:
             told.wait(0.01)
@@ -227,7 +225,7 @@ class Locks(Program):
 
 
 class Permits(Locks):
-    """The same at semaphores."""
+    """Like `Locks`, but with semaphores."""
 
     def __init__(self, scene: Scene) -> None:
         super().__init__(scene)
@@ -255,7 +253,7 @@ class Permits(Locks):
                 self._take_another(process, rng, lock)
 
     def _take_another(self, process: Process, rng: random.Random, lock: Any) -> None:
-        """Now and then a new thread gives it back."""
+        """Acquire another permit, which a new thread sometimes releases."""
         guarded, losses = self._guarded[lock.name], process.losses
         guarded.users += 1
         guarded.begun += 1
@@ -289,7 +287,7 @@ class Permits(Locks):
 
 
 class KeepingSimulation(user_programs.ProgramsSimulation):
-    """See above."""
+    """A simulation whose processes keep locks and semaphores."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"locks": Locks, "permits": Permits}
     keep_locks = True
@@ -303,7 +301,7 @@ class KeepingSimulation(user_programs.ProgramsSimulation):
             super().run()
 
     def _all_is_well(self) -> bool:
-        """And nothing stays held, or kept; and no permit was given twice."""
+        """Also require that nothing is held or kept, and that no permit was released twice."""
         models = self.watch.reference.objects.values()
         assert not any(isinstance(model, Semaphore) and model.counts_things for model in models), "one permit too many"
         return super()._all_is_well() and all(one.initial() for one in models if isinstance(one, Lock | Semaphore))

@@ -41,8 +41,9 @@ MAKERS: Final[tuple[Callable[..., Any], ...]] = (
 
 
 def plan_of(seed: int, program: str) -> Plan:
-    """The simulation of a seed, in which two processes run that program. The seed also picks the kind of lock.
-    Half of the simulations with signals have no faults.
+    """Return the plan of a seed, in which two processes run that program.
+
+    The seed also picks the kind of lock. Half of the simulations with signals have no faults.
     """
     plan = user_programs.plan_of(seed)
     is_calm = program == "signalled" and seed // len(MAKERS) % 2 == 0
@@ -87,7 +88,7 @@ class Fenced(Program):
 
     @staticmethod
     def _change(process: Process, change: Callable[[], object], session: int) -> None:
-        """`session`: that of the hold; 0 if it is unknown."""
+        """Make a change and check its session. `session` is that of the hold, or 0 if it is unknown."""
         process.thread().asked = []
         try:
             change()
@@ -107,7 +108,7 @@ class Signalled(Program):
         super().__init__(scene)
         self._inside: dict[str, list[tuple[Process, int]]] = {name: [] for name in kept_locks.PARTS}
         self._handlers: dict[int, Callable[[], None]] = {}
-        """By thread, what runs when it sleeps next."""
+        """For each thread, the handler to run when it next sleeps."""
 
     def threads(self, process: Process, rng: random.Random, think_s: float) -> Iterable[Callable[[], None]]:
         process.sleep = partial(self._sleep, process, process.sleep)  # type: ignore[method-assign]
@@ -176,6 +177,6 @@ class Jobs(Program):
 
 
 class HoldersSimulation(kept_locks.KeepingSimulation):
-    """See above."""
+    """A simulation of the programs above."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"fenced": Fenced, "signalled": Signalled, "jobs": Jobs}

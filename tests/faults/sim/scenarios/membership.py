@@ -30,14 +30,14 @@ if TYPE_CHECKING:
 __all__ = ["MovingSimulation"]
 
 OPERATORS = 5_000
-"""Where they sit in the network."""
+"""The first network node of the operators."""
 CALM_US = 3_000_000
-"""So long after a disk was lost a leader certainly knows that it is gone."""
+"""The time after which a leader certainly knows that a replica has lost its disk."""
 OFF = "switched off by its operator"
 
 
 class MovingSimulation(Simulation):
-    """See above."""
+    """A simulation in which operators change the members."""
 
     watch: MembersWatch
     hosts: dict[int, Host]
@@ -68,7 +68,7 @@ class MovingSimulation(Simulation):
             self.network.mend(self.network.cut_each([(source, target)]))
 
     def start_machine(self, rng: random.Random, replaces: str = "") -> Host:
-        """A new machine, whose replica asks to be let in."""
+        """Start a new machine, whose replica asks to join."""
         number = max(self.hosts) + 1
         own_rng = self.kernel.rng(f"replica {number}")
         host = self._install(number, self._make_program(number, own_rng, self._join("", rng, replaces)), own_rng)
@@ -78,7 +78,7 @@ class MovingSimulation(Simulation):
         return host
 
     def move_to_new_group(self, host: Host, rng: random.Random, replaces: str = "") -> bool:
-        """A machine whose data is gone is started on an empty disk. False: somebody has done that already."""
+        """Restart a machine that has lost its data on an empty disk. Return False if that was already done."""
         program = self.programs[host.number]
         if not program.spoilt:
             return False
@@ -95,11 +95,11 @@ class MovingSimulation(Simulation):
 
     @property
     def running(self) -> int:
-        """How many machines there are."""
+        """The number of machines that are not permanently gone."""
         return sum(not host.gone for host in self.hosts.values())
 
     def switch_off(self, replica: int) -> None:
-        """For good."""
+        """Switch off a replica's machine permanently."""
         host = self.host_of(replica)
         if host is not None and not host.gone:
             self.kernel.note(f"switch off {host.number}")
@@ -107,7 +107,7 @@ class MovingSimulation(Simulation):
             host.gone = OFF
 
     def put_away(self, host: Host | None, span_us: int) -> None:
-        """It is down for so long, whatever happens meanwhile."""
+        """Take a machine down for that long, whatever happens meanwhile."""
         if host is not None and host.alive and not self.scene.peace:
             self.kernel.note(f"away {host.number} {span_us}")
             self.kernel.seen["members: one was away while others came or went"] += 1
@@ -118,21 +118,21 @@ class MovingSimulation(Simulation):
 
     @property
     def members(self) -> dict[int, Member]:
-        """By id, as the log has them."""
+        """The members according to the log, by id."""
         return {member.id: member for member in self.watch.members.configuration.members}
 
     def host_of(self, replica: int) -> Host | None:
-        """The machine of that replica, if it is still that replica's."""
+        """Return the machine of a replica, unless another replica has taken it over."""
         return next((self.hosts[node] for node, one in self.programs.items() if one.replica == replica), None)
 
     @property
     def leader(self) -> int:
-        """Who leads; 0: nobody is seen to."""
+        """The id of the leader, or 0 if there is none."""
         leaders = [host for host in self.hosts.values() if leads(host)]
         return self.programs[leaders[-1].number].replica if leaders else 0
 
     def learner(self, host: Host) -> tuple[str, bytes] | None:
-        """The address and incarnation of a machine that listens, as it would say itself."""
+        """Return the address and incarnation that a listening machine would report."""
         program = self.programs[host.number]
         join_request = program.join_request
         if (
@@ -140,7 +140,7 @@ class MovingSimulation(Simulation):
             and join_request is not None
             and not self._are_members(join_request.servers, program.address)
         ):
-            # All whom it was told of have been replaced since; its log says so, and its operator starts it again.
+            # All the members that it knew have been replaced. It logs that, and its operator restarts it.
             self.kernel.seen["members: a newcomer knew nobody any more"] += 1
             host.crash()
             assert program.join is not None
@@ -150,7 +150,7 @@ class MovingSimulation(Simulation):
 
     @property
     def _member_addresses(self) -> tuple[str, ...]:
-        """Where members are that may answer."""
+        """The addresses of the members that can answer."""
         hosts = {member.address: self.host_of(member.id) for member in self.members.values()}
         return tuple(address for address, host in hosts.items() if host is not None and not host.gone)
 
@@ -158,9 +158,7 @@ class MovingSimulation(Simulation):
         return any(address in self._member_addresses and address != own for address in addresses)
 
     def is_lost(self, host: Host) -> bool:
-        """Whether waiting for this machine to be a member is in vain. Or it is one, and nobody can tell its directory
-        any more, to ask for it.
-        """
+        """Return whether this machine can never become a member, or is one whose incarnation is no longer known."""
         program = self.programs[host.number]
         gone = bool(host.gone) and (program.replica not in self.members or not program.incarnation)
         return gone or any(
@@ -169,11 +167,11 @@ class MovingSimulation(Simulation):
         )
 
     def _has_place(self, learner: Learner) -> bool:
-        """Another may have taken it, where no more may vote: an operator who looks sees that it waits, and for what."""
+        """Return whether a learner has a place. In a full group, another may have taken it."""
         return len(self.members) < MEMBERS_MAX or learner.replaces in self.members
 
     def is_learner(self, host: Host) -> bool:
-        """Whether the log waits for somebody at that address."""
+        """Return whether the log has a learner at that machine's address."""
         address = self.programs[host.number].address
         return any(learner.address == address for learner in self.watch.members.learners.values())
 
@@ -181,29 +179,29 @@ class MovingSimulation(Simulation):
 
     @property
     def lost(self) -> set[int]:
-        """Ids of replicas whose data is gone."""
+        """The ids of the replicas whose data is gone."""
         lost = {replica for program in self.programs.values() for replica in program.former}
         return lost | {program.replica for program in self.programs.values() if program.spoilt}
 
     @property
     def calm(self) -> bool:
-        """Whether a leader can know who is gone for good."""
+        """Whether enough time has passed for a leader to know which replicas are permanently gone."""
         return self.kernel.now_us - max(program.spoilt_us for program in self.programs.values()) > CALM_US
 
     def may_lose(self, host: Host) -> bool:
-        """A majority must be left of the members, whatever is being changed: no design survives less."""
+        """Return whether a majority of the members would remain, whatever change is in progress."""
         replica = self.programs[host.number].replica
         if replica not in self.members or any(async_call.removes for async_call in self.errands):
             return False
         if any(one.core.paxos.changing for one in self.hosts.values() if isinstance(one.core, Replica)):
             return False
         if self.watch.top <= self.watch.members.slot:
-            return False  # the last change is chosen and not over: the former majority alone may know of it
+            return False  # the last change is chosen but not complete, so only the old majority may know it
         lost = {one for one in self.lost if one in self.members} | {replica}
         return len(lost) <= (len(self.members) - 1) // 2
 
     def lose(self, host: Host) -> None:
-        """Its data is gone, and its process with it."""
+        """Destroy a machine's data and crash its process."""
         self.kernel.note(f"lose {host.number}")
         program = self.programs[host.number]
         program.spoilt = True
@@ -222,7 +220,7 @@ class MovingSimulation(Simulation):
             reconfiguration.NEAR_ENTRIES = near  # type: ignore[misc]
 
     def act(self, kind: str, rng: random.Random) -> None:
-        """An operator begins with that."""
+        """Start an operator action of that kind."""
         if self.scene.peace:
             return
         self.kernel.note(f"action {kind}")
@@ -242,7 +240,7 @@ class MovingSimulation(Simulation):
         )
 
     def _addresses(self, rng: random.Random) -> list[int]:
-        """Some know one member only, and others that are gone; some know everybody who ever was."""
+        """Return a server list: either one member and some former ones, or every machine there ever was."""
         nodes = [node_of(address) for address in self._member_addresses]
         former = [node for node in self.hosts if node not in nodes]
         if rng.random() < 0.5:
@@ -257,7 +255,7 @@ class MovingSimulation(Simulation):
             async_call.finish()
 
     def _machines(self) -> list[Machine | None]:
-        """The members', but for those whose data is gone."""
+        """Return the state machines of the members that still have their data."""
         hosts = [self.host_of(replica) for replica in self.members if replica not in self.lost]
         cores = [host.core if host is not None else None for host in hosts]
         epoch = self.watch.members.configuration.epoch
@@ -277,12 +275,12 @@ class MovingSimulation(Simulation):
         )
 
     def _is_coming(self, learner: int) -> bool:
-        """It will be a member soon."""
+        """Return whether a learner is about to become a member."""
         host = self.host_of(learner)
         return host is not None and host.alive and self._has_place(self.watch.members.learners[learner])
 
     def _lingers(self, program: MovingProgram) -> bool:
-        """A removed replica that somebody could tell, and that serves on."""
+        """Return whether a removed replica is still serving although a member could tell it to stop."""
         known = self.watch.members
         replica = program.replica
         if not isinstance(program.core, Replica) or replica in self.members or replica in known.learners:
@@ -297,7 +295,7 @@ class MovingSimulation(Simulation):
         return asks or any(node_of(address) in told for address in self._member_addresses)
 
     def _has_followed(self, client: Any) -> bool:
-        """It is connected to a member, and knows them all."""
+        """Return whether a client is connected to a member and knows all members."""
         if client.session.over or (client.finished and not client.session.id):
             return True
         program = self.programs.get(client.line.replica)
@@ -305,7 +303,7 @@ class MovingSimulation(Simulation):
         return program is not None and program.replica in self.members and knows
 
     def _replace_the_stranded(self) -> None:
-        """Clients that were away while all whom they knew were replaced cannot find the group, whatever it does."""
+        """Replace the clients that can never find the group, because every member that they knew was replaced."""
         addresses = self._member_addresses
         for client in [*self.clients]:
             lost = not client.session.over and not any(map(client.line.knows, addresses))
@@ -314,7 +312,7 @@ class MovingSimulation(Simulation):
                 self.replace(client, client.kill)
 
     def describe(self) -> str:
-        """Where everybody stands, for a failure's message."""
+        """Describe the members, machines and operators too, for a failure message."""
         known = self.watch.members
         lines = [f"members {known.configuration.ids}, newcomers {known.learners}, lost {self.lost}"]
         lines += [f"machine {node} lingers" for node, program in self.programs.items() if self._lingers(program)]

@@ -27,13 +27,13 @@ __all__ = ["ReadWriteSimulation", "plan_of"]
 
 
 def plan_of(seed: int) -> Plan:
-    """The simulation of a seed: that of programs, with this one alone."""
+    """Return the plan of a seed: that of user programs, with only this program."""
     plan = user_programs.plan_of(seed)
     return plan._replace(clients=tuple(part._replace(uses=("sharing",)) for part in plan.clients), read_write=True)
 
 
 class Sharing(Program):
-    """Nobody believes to write while another believes to be inside, each by his own clock."""
+    """No thread believes that it is writing while another believes that it holds the lock, each by its own clock."""
 
     def __init__(self, scene: Scene) -> None:
         super().__init__(scene)
@@ -81,7 +81,7 @@ class Sharing(Program):
 
 
 class ReadWriteSimulation(ProgramsSimulation):
-    """See above."""
+    """A simulation of programs that share a ReadWriteLock."""
 
     kinds: ClassVar = {"sharing": Sharing}
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()

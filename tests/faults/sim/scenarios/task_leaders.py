@@ -29,13 +29,13 @@ STALE_POLLS_MAX: Final = 12
 
 
 def plan_of(seed: int) -> Plan:
-    """The simulation of a seed: that of programs, with ours."""
+    """Return the plan of a seed: that of user programs, with only this program."""
     clients = tuple(Part(f"c{number}", ("leading",), 0.0) for number in (1, 2, 3))
     return user_programs.plan_of(seed)._replace(clients=clients, coroutines=True)
 
 
 class Leading(Program):
-    """Each process tries to lead, again and again."""
+    """Each process repeatedly tries to lead."""
 
     _terms = 0
 
@@ -57,7 +57,7 @@ class Leading(Program):
                 while self.scene.busy():
                     await asyncio.sleep(POLL_S)
                     stale_polls += term < self._terms
-                    assert stale_polls <= STALE_POLLS_MAX, "two tasks lead side by side"
+                    assert stale_polls <= STALE_POLLS_MAX, "two tasks lead at the same time"
                     if beat is not None:
                         await beat.set()
                         assert not stale_polls, "a former leader has changed an object"
@@ -67,6 +67,6 @@ class Leading(Program):
 
 
 class LeadersSimulation(CoroutinesSimulation):
-    """See above."""
+    """A simulation of tasks that lead while they hold a lock."""
 
     kinds: ClassVar = {"leading": Leading}

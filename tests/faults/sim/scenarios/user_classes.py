@@ -19,13 +19,13 @@ if TYPE_CHECKING:
 __all__ = ["ClassesSimulation"]
 
 BRINGERS: Final = 7_000
-"""Where they sit in the network."""
+"""The first network node of the operators that install classes."""
 AGAIN_US: Final = 100_000
-"""Until the next replica is asked, whatever the last one has said."""
+"""The minimum delay before the next replica is asked, whatever the last one answered."""
 
 
 class Bringer:
-    """Asks one replica after the other for a class to be known, until one says that it is."""
+    """Asks random replicas to install a class until one confirms it."""
 
     def __init__(self, simulation: ClassesSimulation, node: int, version: Version, seed: int) -> None:
         self.over = False
@@ -39,7 +39,7 @@ class Bringer:
         simulation.network.attach(node, self._receive)
 
     def ask(self) -> None:
-        """And again in a while."""
+        """Send the request, and schedule the next attempt."""
         if not self.over:
             about = ("simulated", self._version.number, self._version.program, False)
             self._queries.ask(f"r{self._rng.choice([*self._simulation.hosts])}", "objects.add", about)
@@ -54,12 +54,12 @@ class Bringer:
 
 
 class ClassesSimulation(Simulation):
-    """See above."""
+    """A simulation with objects of user classes."""
 
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 
     def run(self) -> None:
-        """They come at their moments."""
+        """Run, installing each class at its planned time."""
         for number, program in self.programs.items():
             program.class_workers = ClassWorkers(self, number)
         self.bringers = [self._bringer(node, bring) for node, bring in enumerate(self.plan.brings, BRINGERS)]
@@ -74,5 +74,5 @@ class ClassesSimulation(Simulation):
         return all(bringer.over for bringer in self.bringers) and super()._all_is_well()
 
     def describe(self) -> str:
-        """And what those heard who bring classes."""
+        """Describe the simulation and the answers to the class installations."""
         return "\n".join([super().describe(), *(f"a class is brought: {bringer.said}" for bringer in self.bringers)])

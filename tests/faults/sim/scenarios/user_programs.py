@@ -22,11 +22,11 @@ __all__ = ["ProgramsSimulation", "plan_of"]
 
 FAULTS_US: Final = 30_000_000
 EVERY_US: Final = 4_000_000
-"""Between two mishaps, at most: sessions need time to be lost, and the next ones to hold something."""
+"""The longest interval between faults. Sessions need time to be lost, and new ones to acquire something."""
 
 
 def plan_of(seed: int) -> Plan:
-    """The simulation of a seed."""
+    """Return the plan of a seed."""
     rng = random.Random(f"{seed}/programs")
     now_us, strikes = 0, []
     while (now_us := now_us + rng.randint(200_000, EVERY_US)) < FAULTS_US:
@@ -48,7 +48,7 @@ def plan_of(seed: int) -> Plan:
 
 
 class ProgramsSimulation(Simulation):
-    """See above."""
+    """A simulation whose clients run user programs."""
 
     kinds: ClassVar[Mapping[str, type[Program]]] = PROGRAMS
     keep_locks = False
@@ -58,7 +58,7 @@ class ProgramsSimulation(Simulation):
         self._programs: dict[str, Program] = {}
 
     def run(self) -> None:
-        """And no thread is left over."""
+        """Run, and end all threads afterwards."""
         told = SimpleNamespace(debug=self._told, info=self._told, warning=self._told, error=self._told)
         try:
             with mock.patch.object(dialer, "logger", told), mock.patch.object(session_events, "logger", told):
@@ -69,7 +69,7 @@ class ProgramsSimulation(Simulation):
                 client.end()
 
     def _told(self, text: str, *arguments: object) -> None:
-        """A process's log."""
+        """Send a process's log messages to the trace."""
         self.kernel.note(text % arguments)
 
     def _play(self, part: Part) -> None:

@@ -24,9 +24,9 @@ __all__ = ["Directory"]
 LIVES: Final = 25
 DEEDS_MAX: Final = 8
 SIZES: Final = (1, 20, 300, 900, 2_500)
-"""Of values: from many in a sector to one in many sectors."""
+"""The sizes of values, from many per sector to many sectors each."""
 AHEAD_MAX: Final = 20
-"""So far a fetched snapshot may be ahead of the log."""
+"""How far a fetched snapshot may be ahead of the log."""
 _CONFIGURATION: Final = Configuration("simulated", 1, (Member(1, "r1", b"1"),), b"")
 
 
@@ -47,7 +47,7 @@ class Directory:
         self._unwritten: tuple[Record, ...] = ()
 
     def run(self) -> None:
-        """Raises AssertionError, with what was done, as soon as something is not found that must be."""
+        """Run, and raise AssertionError with the recent steps if durable data is missing."""
         try:
             for _ in range(LIVES):
                 if not self._live():
@@ -57,7 +57,7 @@ class Directory:
             raise
 
     def _live(self) -> bool:
-        """One life, its end, and what the next process finds. False: the directory may be given up."""
+        """Run one process until it dies, and check the recovery. Return False if the directory may be given up."""
         rng = self._rng
         damages = rng.random() < 0.2
         try:
@@ -75,7 +75,7 @@ class Directory:
         if damage is not None:
             self._damage(*damage)
         if rng.random() < 0.2:
-            # The next process does not come far, either.
+            # The next process dies early too.
             self.disk.cut_power_after = rng.randint(0, 3)
             try:
                 Storage.open(self.disk, segment_bytes=self._segment_bytes)
@@ -111,11 +111,11 @@ class Directory:
         deed()
 
     def _write(self) -> None:
-        """The next slots."""
+        """Append entries in the next slots."""
         self._accept(self._last + 1, self._rng.randint(1, 4))
 
     def _write_again(self) -> None:
-        """The latest slots again, with values as long as before, under a ballot that was promised for it."""
+        """Overwrite the latest slots with values of the same length, under a newly promised ballot."""
         self._promised = _turn(_count(self._promised) + 1)
         first = max(self._floor + 1, self._last - self._rng.randint(0, 5))
         self._accept(first, self._last - first + 1)
@@ -141,7 +141,7 @@ class Directory:
         self._storage.prepare()
 
     def _cut(self) -> None:
-        """A snapshot of our own; the log goes on while it is written."""
+        """Take a local snapshot, while the log continues."""
         slot = self._rng.randint(max(self._floor, self._last - 3), self._last)
         if slot <= self._floor:
             return
@@ -154,7 +154,7 @@ class Directory:
         self._installed(writer.finish())
 
     def _fetch(self) -> None:
-        """A peer's snapshot, which may promise more than this replica has, or less."""
+        """Install a peer's snapshot, whose promise may be higher or lower than this replica's."""
         slot = self._rng.randint(self._floor + 1, self._last + AHEAD_MAX)
         promised = _turn(max(1, _count(self._promised) + self._rng.randint(-2, 2)))
         source = SimulatedDisk(random.Random(0))
@@ -171,7 +171,7 @@ class Directory:
         self.kept.said(promised)
         if promised > self._promised:
             self._promised = promised
-            self._unwritten = (Promised(promised),)  # rides in the next batch
+            self._unwritten = (Promised(promised),)  # written with the next batch
 
     def _header(self, slot: int, promised: Ballot) -> SnapshotHeader:
         return SnapshotHeader(slot, _CONFIGURATION, slot, b"%d" % slot, promised)
@@ -191,7 +191,7 @@ class Directory:
         return (names[0], offset, length) if names else None
 
     def _damage(self, name: str, offset: int, length: int) -> None:
-        """Some of its bits flip, or a sector of an earlier batch has landed in it."""
+        """Flip bits in a batch, or overwrite one of its sectors with that of an earlier batch."""
         rng, contents = self._rng, self.disk.contents(name)
         self._story.append("damage")
         if length <= offset and length > SECTOR and rng.random() < 0.7:
@@ -204,10 +204,10 @@ class Directory:
 
 
 def _count(ballot: Ballot) -> int:
-    """Which ballot it is, from 1 on: three replicas take turns, so many follow one another within a round."""
+    """Return a ballot's ordinal, from 1. Three replicas rotate, so consecutive ballots often share a round."""
     return (ballot.round - 1) * 3 + ballot.replica
 
 
 def _turn(count: int) -> Ballot:
-    """The ballot that `_count` gave this number."""
+    """Return the ballot with that ordinal; the inverse of `_count`."""
     return Ballot((count - 1) // 3 + 1, (count - 1) % 3 + 1)

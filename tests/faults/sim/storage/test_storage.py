@@ -8,18 +8,20 @@ import pytest
 from tests.faults.sim.storage.simulation import Directory
 
 SEEDS = 150
-"""Two seconds."""
+"""These take two seconds."""
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, 50))
 def test_synced_data_survives_repeated_crashes(first: int) -> None:
-    """Whatever the processes before have begun and not finished, and however often they fell."""
+    """This holds whatever earlier processes left unfinished, and however often they crashed."""
     for seed in range(first, first + 50):
         Directory(seed).run()
 
 
 def test_repaired_log_is_readable_after_older_segments_are_dropped() -> None:
-    """A batch that opened its segment was in doubt, and was replaced in the next one. Then a snapshot drops all older
-    segments, and the power goes before this one is dropped, or an older sector in that batch is taken for rot.
+    """A doubtful batch at the start of a segment was replaced in the next segment.
+
+    A snapshot then drops all older segments, and either the power fails before this one is dropped, or a stale sector
+    in that batch looks like corruption.
     """
     Directory(84).run()

@@ -81,10 +81,10 @@ OBJECTS = {
 }
 
 CLASSES = ("depot:d", "crew:w")
-"""Objects of users' classes, which a few simulations have besides (`Plan.brings`)."""
+"""The objects of user classes, which only some simulations have (`Plan.brings`)."""
 
 
 def workload(use: str, scene: Scene) -> Workload:
-    """The workload of "kind:name"."""
+    """Create the workload for "kind:name"."""
     kind, _, name = use.partition(":")
     return KINDS[kind](name, scene)

@@ -13,7 +13,7 @@ from tests.faults.sim.workloads.base import Scene, Workload, insist, lives, targ
 
 
 class Gathering(Workload):
-    """Everybody's last word is to abort it; so in the end nobody waits."""
+    """Uses a barrier. Every client finally aborts it, so that no thread is left waiting."""
 
     parties = 3
 
@@ -36,7 +36,7 @@ class Gathering(Workload):
         barrier = target("Barrier", f"barrier {self.name}", self.parties)
         outcome = None
         while self.scene.busy():
-            if outcome is None or outcome.how != "lost" or rng.random() < 0.3:  # else it tries again at once
+            if outcome is None or outcome.how != "lost" or rng.random() < 0.3:  # otherwise it retries immediately
                 yield self.scene.thinks(rng, think_s / 2)
             has_action = rng.random() < 0.3
             patience = rng.choice((None, None, 3.0, 0.5, 0.1))
@@ -63,32 +63,32 @@ class Gathering(Workload):
         yield from insist(Ask(barrier, "abort", (), CHANGE_IN_ORDER))
 
     def _closer(self, client: SimulatedClient) -> Thread:
-        """Or two parties, who are all there are in a small simulation, would wait for a third."""
+        """Abort the barrier at the end, or the only two parties of a small simulation would wait for a third."""
         barrier = target("Barrier", f"barrier {self.name}", self.parties)
         while self.scene.busy():
             yield Sleep(1.0)
         yield from insist(Ask(barrier, "abort", (), CHANGE_IN_ORDER))
 
     def _act(self, client: SimulatedClient, barrier: calls.Target, outcome: object, rng: random.Random) -> Thread:
-        """The action: one at a time, as far as those who run it know."""
+        """Run the barrier's action, and check that no other party with a live session is running it."""
         me = (client, object())
         self.acting = me
         self.scene.saw("barrier: a party runs the action")
         yield Sleep(rng.choice((0.0, 0.05, 0.4, 1.5)))
         well = rng.random() < 0.8
         if lives(client, outcome):  # type: ignore[arg-type]
-            assert self.acting is me, "two actions at one time"
+            assert self.acting is me, "two actions ran at the same time"
             done = yield Ask(barrier, "action_done", (well,), calls.END_ACTION)
             self.scene.saw("barrier: an action failed", int(done.how == "ok" and not well))
 
 
 class Pairs(Gathering):
-    """The smallest that anybody waits at."""
+    """A barrier of two parties."""
 
     parties = 2
 
 
 class Alone(Gathering):
-    """Of one party: nobody waits for others, but at its door."""
+    """A barrier of one party, at which a thread waits only for another's action to end."""
 
     parties = 1

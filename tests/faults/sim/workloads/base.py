@@ -20,66 +20,68 @@ from tests.faults.sim.core.kernel import Kernel
 
 
 def target(kind: str, name: str, *arguments: Any) -> calls.Target:
-    """A proxy's target. Each thread makes its own, as each process does."""
+    """Return a proxy's target. Each thread makes its own, as each real process does."""
     return calls.Target("simulated", name, kind, arguments, Lifetime.NAMED)
 
 
 def padded(rng: random.Random, item: bytes) -> bytes:
-    """An item, now and then so long that it takes many sectors of a disk, and several messages fill a page."""
+    """Return an item, occasionally padded so that it spans many sectors and a few messages fill a page."""
     return item if rng.random() < 0.9 else item + b"." * rng.choice((400, 4_000, rng.randint(500, 12_000)))
 
 
 def lives(client: SimulatedClient, outcome: Outcome) -> bool:
-    """Whether the client may use what that outcome gave it: else a proxy would raise LockLost without a call."""
+    """Return whether the client may still use that outcome's grant. Otherwise a proxy would raise LockLost."""
     session = outcome.session
     return session is not None and session is client.session and session.holds(client.now())
 
 
 def insist(*asks: Ask) -> Generator[Ask, Outcome, None]:
-    """One call after the other, each again until somebody has said that it happened."""
+    """Make calls in sequence, repeating each until it is neither lost nor interrupted."""
     for ask in asks:
         while (yield ask).how in {"lost", "interrupted"}:
             pass
 
 
 THINK_S_MAX = 10.0
-"""Nobody sleeps through the peace."""
+"""The longest think time, so that no thread sleeps through the recovery phase."""
 
 WORDS_PASSED = 0.15
-"""How often somebody else is told of what was done."""
+"""The probability that another process is told of an operation."""
 
 
 class Scene:
-    """What every workload of one simulation may use."""
+    """The context shared by all workloads of a simulation."""
 
     def __init__(self, kernel: Kernel, *, whole: bool = True, moments: Iterable[int] = ()) -> None:
         self.kernel = kernel
         self.peace = False
         self.whole = whole
-        """Whether peace will repair all: else a part of the threads never comes back, and nobody may count on them."""
+        """Whether recovery heals everything. Otherwise some threads never return, and no workload may rely on them."""
         self.clients: list[SimulatedClient] = []
-        """All processes that there are at present."""
+        """The current client processes."""
         self._moments = sorted(moments)
         self._numbers = 0
         self._eyes: dict[tuple[SimulatedClient, str, str], calls.Target] = {}
 
     def busy(self) -> bool:
-        """Whether new work is to be begun."""
+        """Return whether threads should start new work."""
         return not self.peace
 
     def saw(self, what: str, times: int = 1) -> None:
-        """Something happened that should happen sometimes."""
+        """Count a coverage event."""
         if times:
             self.kernel.seen[what] += times
 
     def thread_number(self) -> int:
-        """What a thread calls itself; unlike all others."""
+        """Return a unique thread number."""
         self._numbers += 1
         return self._numbers
 
     def thinks(self, rng: random.Random, think_s: float) -> Sleep:
-        """Mostly a long while and often next to nothing: that is how threads come to meet. Some of them wake at one
-        beat, so that they meet each other, and some when a mishap is about to strike, so that it finds them at work.
+        """Draw a think time: usually long, but often near zero.
+
+        Some threads wake on a common beat, so that they contend, and some just before a fault, so that it hits them at
+        work.
         """
         way, now_us = rng.random(), self.kernel.now_us
         if way < 0.25:
@@ -96,7 +98,7 @@ class Scene:
         return Sleep(min(THINK_S_MAX, rng.expovariate(1 / (1.4 * think_s))))
 
     def until_trouble(self, rng: random.Random) -> float:
-        """So many seconds from now a mishap will just have struck, if one is near; else it is some short while."""
+        """Return the seconds until just after the next fault if one is near, or else a short time."""
         now_us = self.kernel.now_us
         index = bisect_right(self._moments, now_us)
         if index < len(self._moments) and self._moments[index] < now_us + 1_500_000:
@@ -106,7 +108,7 @@ class Scene:
     def pass_the_word(
         self, rng: random.Random, client: SimulatedClient, done: calls.Target, *reads: str, asks: tuple[Any, ...] = ()
     ) -> None:
-        """Somebody in another process hears of what was done here, by another way than the group, and looks at once."""
+        """Sometimes make another process read the object at once, as if it had been told outside the group."""
         others = [other for other in self.clients if other is not client and other.alive]
         if others and rng.random() < WORDS_PASSED:
             other = rng.choice(others)
@@ -121,11 +123,11 @@ class Scene:
 
 
 class Workload:
-    """One kind of use of one object, by threads of many clients.
+    """One way of using one object, by the threads of many clients.
 
     Args:
-        name: of the object, or the beginning of the names of all it uses.
-        scene: the simulation, as far as it matters.
+        name: the name of the object, or the prefix of the names of all its objects.
+        scene: the shared context.
 
     """
 
@@ -134,22 +136,22 @@ class Workload:
         self.scene = scene
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
-        """What one client process runs of it. Threads end by themselves soon after `scene.busy()` has become False."""
+        """Yield the threads of one client. They end by themselves soon after `scene.busy()` becomes False."""
         raise NotImplementedError
 
     def gone(self, client: SimulatedClient) -> None:
-        """That process was killed."""
+        """Handle the death of a client process."""
 
     def settled(self) -> bool:
-        """In peace: whether nothing is owed to anybody any more."""
+        """Return whether no work is outstanding, during the recovery phase."""
         return True
 
     def check(self) -> None:
-        """At the end of all; raises AssertionError for what can only be judged then."""
+        """Run the checks that are possible only at the end, raising AssertionError on failure."""
 
 
 class Inside:
-    """Who believes to be inside of something that holds at most `limit`."""
+    """Tracks who believes it holds an object that allows at most `limit` holders."""
 
     def __init__(self, name: str, limit: int = 1) -> None:
         self.name = name
@@ -158,7 +160,7 @@ class Inside:
         self._believers: dict[object, tuple[SimulatedClient, ClientSession]] = {}
 
     def enter(self, who: object, client: SimulatedClient, outcome: Outcome) -> bool:
-        """`who` was granted entry, in that session. False: it knows already that it is too late."""
+        """Record and check a grant to `who`. Return False if it already knows that its session has expired."""
         session = outcome.session
         assert session is not None
         if not session.holds(client.now()):
@@ -174,15 +176,15 @@ class Inside:
         return True
 
     def leave(self, who: object) -> None:
-        """`who` is about to give it up."""
+        """Record that `who` is about to release it."""
         self._believers.pop(who, None)
 
 
 class Resource:
-    """What a lock guards, as a user would build it: reads and writes carry the fence, and stale ones are refused.
+    """A resource guarded by a lock, as a user would build it: it refuses reads and writes with a stale fence.
 
-    Its unfenced counterpart takes every write, and shows what would have been spoilt. Both count what their users did:
-    each reads the number, and writes one more.
+    Its unfenced counterpart accepts every write, and so shows what would have been corrupted. Both are counters that
+    each user reads and increments.
     """
 
     def __init__(self, name: str, scene: Scene) -> None:
@@ -190,7 +192,7 @@ class Resource:
         self.stale_refused = 0
         self.stale_accepted = 0
         self.spoilt = 0
-        """How often somebody else's work was overwritten in the unfenced counterpart."""
+        """The number of lost updates in the unfenced counterpart."""
         self._scene = scene
         self._granted: set[int] = set()
         self._fence = 0
@@ -198,17 +200,17 @@ class Resource:
         self._unfenced = self._unfenced_fence = 0
 
     def granted(self, fence: int) -> None:
-        """No two grants ever carry one fencing token."""
+        """Check that no two grants have the same fence."""
         assert fence not in self._granted, f"{self.name} was granted twice with fence {fence}"
         self._granted.add(fence)
 
     def read(self, fence: int) -> tuple[int, int]:
-        """What the fenced one holds, and the other."""
+        """Return the fenced and the unfenced counter."""
         self._fence = max(self._fence, fence)
         return self._fenced, self._unfenced
 
     def write(self, fence: int, read: tuple[int, int]) -> None:
-        """One more than was read; it may reach the resource late."""
+        """Write one more than was read. The write may arrive late."""
         if fence < self._fence:
             self.stale_refused += 1
             self._scene.saw("resource: refused a stale write")

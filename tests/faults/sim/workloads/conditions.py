@@ -15,7 +15,7 @@ from tests.faults.sim.clients.client import Ask, Outcome, SimulatedClient, Sleep
 from tests.faults.sim.workloads.base import Inside, Scene, Workload, lives, target
 
 MORE_TURNS = 6
-"""So often the game goes on in peace, by notifications alone: one that was lost before would end it."""
+"""The turns played during recovery, driven by notifications alone, so that a lost one would stall the game."""
 
 
 class Room:
@@ -36,7 +36,7 @@ class Room:
         self._saw = workload.scene.saw
 
     def enter(self, timeout: float | None = None) -> Generator[Ask, Outcome, bool]:
-        """Take the lock."""
+        """Acquire the lock, and return whether that succeeded."""
         outcome = yield Ask(self.lock, "acquire", (True, self.number), calls.ACQUIRE, timeout)
         if outcome.how != "ok" or outcome.value is False:
             return False
@@ -46,11 +46,11 @@ class Room:
 
     @property
     def holds(self) -> bool:
-        """Whether the lock is still ours."""
+        """Whether this thread still holds the lock."""
         return self.held is not None and lives(self.client, self.held)
 
     def wait(self, condition: str, timeout: float | None = None) -> Generator[Ask, Outcome, bool]:
-        """Give the lock up, and have it again; False: it is lost."""
+        """Wait on a condition, and return False if the lock was lost."""
         arguments = (self.lock, self.number, self.fence)
         patience = timeout if timeout is not None else self._patience
         asked = Ask(self.conditions[condition], "wait", arguments, calls.WAIT_CONDITION, patience, (self.lock,))
@@ -67,7 +67,7 @@ class Room:
         return True
 
     def notify(self, condition: str, n: int = 1) -> Generator[Ask, Outcome, bool]:
-        """Wake the first `n`, or all (-1); whether that is known to have happened, and the lock is still ours."""
+        """Notify `n` waiters, or all for -1. Return whether that certainly happened and the lock is still held."""
         if not self.holds:
             return False
         arguments = (self.lock, self.number, n, self.fence)
@@ -75,14 +75,14 @@ class Room:
         return told.how == "ok" and self.holds
 
     def leave(self) -> Generator[Ask, Outcome, None]:
-        """Give the lock back."""
+        """Release the lock."""
         if self.holds:
             arguments = (self.fence,) if self.lock.kind == "Lock" else (self.fence, self.number)
             yield Ask(self.lock, "release", arguments, calls.RELEASE)
         self.held = None
 
     def close(self) -> Generator[Ask, Outcome, None]:
-        """Wake everybody, whatever it takes."""
+        """Notify all waiters, retrying until that succeeds."""
         done = False
         while not done:
             if not (yield from self.enter()):
@@ -94,7 +94,7 @@ class Room:
 
 
 class Meeting(Workload):
-    """Lock, wait or notify, unlock: for all the ways in which a wait can end."""
+    """Threads lock, wait or notify, and unlock, covering all the ways in which a wait can end."""
 
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)
@@ -125,7 +125,7 @@ class Meeting(Workload):
 
 
 class Buffer(Workload):
-    """The bounded buffer of every textbook, built by a user from a Lock and two Conditions."""
+    """The textbook bounded buffer, built from a Lock and two Conditions."""
 
     room = 3
 
@@ -163,7 +163,7 @@ class Buffer(Workload):
         yield from room.close()
 
     def _commit(self, makes: bool) -> None:
-        assert self._can(makes), "somebody else was inside"
+        assert self._can(makes), "another thread was inside"
         if not makes:
             self.taken += 1
             return
@@ -173,7 +173,7 @@ class Buffer(Workload):
 
 
 class PingPong(Workload):
-    """Strictly in turns: each turn is one notification of one thread, and without it nobody moves any more."""
+    """Threads alternate strictly, with one notification per turn, so that a lost one stalls them all."""
 
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)
@@ -199,7 +199,7 @@ class PingPong(Workload):
                     break
             turn = self.turn
             if room.holds and turn % 2 == parity and (yield from room.notify(f"turn {1 - parity}")):
-                assert self.turn == turn, "somebody else was inside"
+                assert self.turn == turn, "another thread was inside"
                 self.turn += 1
                 if not self.scene.busy() and self.more:
                     self.more -= 1

@@ -12,7 +12,7 @@ from tests.faults.sim.workloads.base import Workload, insist, target
 
 
 class Signal(Workload):
-    """The last word of everybody who lowers the flag is to raise it; so in the end nobody waits."""
+    """Uses an Event. Every thread that clears it finally sets it, so that no thread is left waiting."""
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         yield self._signaller(client, rng, think_s)

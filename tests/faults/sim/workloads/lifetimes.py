@@ -16,11 +16,11 @@ from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.workloads.base import Scene, Workload, lives
 
 NAMESPACES = 5
-"""Few enough that clients meet in them, and so many that one is empty for a lease now and then."""
+"""Few enough that clients share namespaces, and enough that one is sometimes empty for a lease."""
 
 
 class Handed(Workload):
-    """Private locks. Whoever makes one tells the others its name, as a pickle would, and lets go of it at will."""
+    """Private locks. The creator passes a lock's name to others, as a pickle would, and drops it at any time."""
 
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)
@@ -66,12 +66,12 @@ class Handed(Workload):
 
     @staticmethod
     def _let_go(client: SimulatedClient, lock: calls.Target) -> None:
-        """The last reference to the proxy is gone."""
+        """Detach from a lock, as when the last reference to its proxy is gone."""
         client.session.detach(lock)
 
 
 class Automatic(Workload):
-    """Events and semaphores that were not named, in the namespaces of several programs."""
+    """Unnamed events and semaphores, in the namespaces of several programs."""
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         yield self._user(client, rng, think_s)
@@ -94,7 +94,7 @@ class Automatic(Workload):
 
 
 class Misfits(Workload):
-    """One name for whatever comes: who finds there another kind, or other arguments, is told so and harms nobody."""
+    """One name used for different kinds and arguments. A mismatch raises an error and affects no other client."""
 
     faces: tuple[tuple[str, tuple[int, ...]], ...] = (
         ("Lock", ()),
@@ -126,7 +126,7 @@ class Misfits(Workload):
 
 
 class Crowd(Workload):
-    """Many short-lived threads, each with proxies of its own: call slots are borrowed and come back, handles grow."""
+    """Many short-lived threads with their own proxies, so that call slots are reused and handles grow."""
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         yield self._mother(client, rng, think_s)

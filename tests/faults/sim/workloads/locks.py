@@ -12,7 +12,7 @@ from tests.faults.sim.workloads.base import Inside, Resource, Scene, Workload, l
 
 
 class LockUse(Workload):
-    """Mutual exclusion under leases, and fences that are never given twice."""
+    """Checks mutual exclusion under leases, and that fences are unique."""
 
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)
@@ -42,7 +42,7 @@ class LockUse(Workload):
             self.inside.enter(me, client, outcome)
             read = self.resource.read(fence)
             yield Sleep(rng.choice((0.0, 0.002, 0.05, 0.3, 0.3, 3.0 * (rng.random() < 0.4))))
-            # Nobody looks at the lease before the write, as nobody does whose process stands still just here.
+            # The lease is not checked before the write, as if the process had been paused right here.
             self.resource.write(fence, read)
             self.inside.leave(me)
             if lives(client, outcome):
@@ -52,14 +52,13 @@ class LockUse(Workload):
                 continue
             self.scene.saw("lock: lost while it was held")
             if rng.random() < 0.5:
-                # A proxy would not even send it. The group frees nobody else's hold by it all the same.
+                # A proxy would not send this. Even so, the group must not release another client's hold.
                 stale = yield Ask(lock, "release", (fence,), calls.RELEASE)
                 self.scene.saw("lock: a stale release was refused", int(stale.value == "lock_lost"))
 
 
 class NestedUse(Workload):
-    """An RLock, taken any number of times; given up and taken back as deep as it was, as a Condition of the standard
-    library does over it."""
+    """Acquires an RLock recursively, and releases and restores its full depth as a standard Condition does."""
 
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)
@@ -92,7 +91,7 @@ class NestedUse(Workload):
                 if deeper.how != "ok" or deeper.value is False:
                     self.scene.saw("rlock: lost on the way deeper", int(deeper.how == "lost"))
                     break
-                assert deeper.session is outcome.session, "a lost RLock was taken anew, inside of its outer block"
+                assert deeper.session is outcome.session, "a lost RLock was reacquired inside its outer block"
                 depth, outcome = depth + 1, deeper
                 assert deeper.value[1] == depth, f"{depth} deep, and the answer is {deeper.value}"
             self.inside.enter(me, client, outcome)
@@ -112,7 +111,7 @@ class NestedUse(Workload):
                     self.inside.enter(me, client, outcome)
                     yield Sleep(0.01)
                     self.inside.leave(me)
-                # Interrupted, it may or may not have happened; who releases what is free gets an error and no more.
+                # An interrupted release may or may not have happened. Releasing a free lock only raises an error.
             while depth and lives(client, outcome):
                 left = yield Ask(lock, "release", (fence, number), calls.RELEASE)
                 if left.how not in {"ok", "interrupted"}:

@@ -12,7 +12,7 @@ from tests.faults.sim.workloads.base import Inside, Resource, Scene, Workload, l
 
 
 class Philosophers(Workload):
-    """Forks are numbered, and everybody takes the lower one first; a butler lets in one fewer than could be stuck."""
+    """Dining philosophers, who take the lower fork first. A semaphore admits one fewer than could deadlock."""
 
     forks = 4
 
@@ -35,7 +35,7 @@ class Philosophers(Workload):
                 let_in = yield Ask(butler, "acquire", (True, number), calls.ACQUIRE)
                 if let_in.how != "ok":
                     continue
-            # With the highest fork first, someone would wait for his neighbour and he for him.
+            # Taking the forks in any other order could deadlock.
             for fork in sorted(rng.sample(range(self.forks), rng.choice((2, 2, 3)))):
                 lock = target("Lock", f"fork {self.name} {fork}")
                 patience = rng.choice((None, None, 1.0))
@@ -55,7 +55,7 @@ class Philosophers(Workload):
 
 
 class Pipeline(Workload):
-    """A worker takes from one queue and puts into the next while it holds a lock that guards what it writes between."""
+    """A worker moves items from one queue to the next, while it holds a lock that guards what it writes."""
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         yield self._source(client, rng, think_s)

@@ -14,7 +14,7 @@ from tests.faults.sim.workloads.base import Scene, Workload, target
 
 
 class Shared(Workload):
-    """An object of a class. Programs of an older version start again with the newer one, once they hear of it."""
+    """Uses an object of a user class. Programs of an older version restart with the new one when they learn of it."""
 
     versions: tuple[Version, ...]
     made_with: tuple[Any, ...]
@@ -46,12 +46,12 @@ class Shared(Workload):
         return (yield Ask(shared, "call", (name, DATA.dumps(values)), policy, patience))
 
     def _drawn(self, rng: random.Random) -> tuple[str, list[Any], calls.CallPolicy]:
-        """A call: its method, the arguments, and whether it may wait."""
+        """Draw a call: its method, its arguments, and whether it may wait."""
         raise NotImplementedError
 
 
 class Storing(Shared):
-    """Nothing that was stored is given out twice, or in another order."""
+    """Checks that stored items are delivered once and in order."""
 
     versions = (DEPOT,)
     made_with = (2,)
@@ -71,7 +71,7 @@ class Storing(Shared):
 
 
 class Sailing(Shared):
-    """A gate and leases, of which some outlast their holders and others do not."""
+    """Uses a gate and leases, some of which outlive their holders."""
 
     versions = CREWS
     made_with = (2, 1.5)

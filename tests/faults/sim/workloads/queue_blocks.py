@@ -16,11 +16,11 @@ from tests.faults.sim.workloads.base import Scene, Workload, lives, padded, targ
 CAPACITY: Final = 6
 BATCH_MAX: Final = 4
 MAX_DELIVERIES: Final = 5
-"""More than the three returns after which an item goes to the tail."""
+"""More than the three redeliveries after which an item goes to the tail."""
 
 
 class Jobs(Workload):
-    """Producers put batches. Consumers take them in blocks, which fail now and then, or by `get_many`."""
+    """Producers put batches. Consumers take them with `get_many`, or in blocks that sometimes fail."""
 
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)
@@ -93,7 +93,7 @@ class Jobs(Workload):
             yield Ask(queue, "tasks_done", (thread, got.session.id, n), calls.GIVE_BACK)
 
     def _collector(self, rng: random.Random) -> Thread:
-        """Takes the failed items."""
+        """Consume the failed items."""
         number = self.scene.thread_number()
         failed = target("Queue", f"jobs {self.name}{FAILED_SUFFIX}", *FAILED_ARGUMENTS)
         while self.scene.busy():

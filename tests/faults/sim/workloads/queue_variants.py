@@ -20,7 +20,7 @@ CAPACITY = 2
 
 
 class Parcels(Workload):
-    """Producers, consumers and those who wait for all to be done. A queue that was shut down is followed by another."""
+    """Producers, consumers and threads that join. A queue that was shut down is replaced by a new one."""
 
     kind: ClassVar = "Queue"
 
@@ -40,7 +40,7 @@ class Parcels(Workload):
 
     def _queue(self, generation: int | None = None) -> calls.Target:
         which = self.generation if generation is None else generation
-        # Every other one redelivers what its takers have not done.
+        # Every other queue redelivers unfinished items.
         redelivers = (which + self.scene.kernel.seed) % 2 == 0
         return target(self.kind, f"{self.kind} {self.name} {which}", CAPACITY, redelivers)
 
@@ -69,13 +69,13 @@ class Parcels(Workload):
         yield from self._close()
 
     def _closer(self) -> Thread:
-        """Producers may all be waiting for room when the consumers have gone home."""
+        """Shut the queues down at the end, since producers may still wait for room after the consumers have left."""
         while self.scene.busy():
             yield Sleep(1.0)
         yield from self._close()
 
     def _close(self) -> Generator[Ask, Outcome, None]:
-        """Whoever still waits at any of them is let go, and what comes back from now on is thrown away."""
+        """Shut down all queues immediately, which wakes their waiters and discards any requeued items."""
         every = [Ask(self._queue(each), "shutdown", (True,), calls.CHANGE) for each in range(self.generation + 1)]
         yield from insist(*every)
 
@@ -84,7 +84,7 @@ class Parcels(Workload):
         while self.scene.busy():
             if rng.random() < 0.3:
                 yield self.scene.thinks(rng, think_s)
-                continue  # in peace nobody ends a queue that is followed by another so late
+                continue  # during recovery nothing would shut down a queue that is created this late
             generation, queue = self.generation, self._queue()
             waits = rng.random() < 0.9
             policy, patience = (calls.GET, rng.choice((None, 0.3, think_s))) if waits else (calls.GET_NOWAIT, None)
@@ -108,7 +108,7 @@ class Parcels(Workload):
 
     def _done(self, queue: calls.Target, number: int, got: Outcome) -> Generator[Ask, Outcome, None]:
         done = yield Ask(queue, "task_done", (number, got.session.id), calls.CHANGE)
-        # Too many can only be where the queue has been shut down at once: it counts what is in hands no more.
+        # Too many task_done calls are possible only after an immediate shutdown, which forgets delivered items.
         assert done.how in {"ok", "lost"} or done.value in {"lock_lost", "value"}, done
 
     def _joiner(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
@@ -130,18 +130,18 @@ class Parcels(Workload):
     def _take(self, item: bytes) -> None:
         assert item in self._put, f"{item!r} was never put"
         self._taken[item] += 1
-        # An answer that nobody has acknowledged goes back with its session, and its thread may have had it in hands.
+        # An unacknowledged item is requeued when its session ends, although its thread may have received it.
         self.scene.saw("queue: came back with a lost session", int(self._taken[item] > 1))
 
 
 class LifoParcels(Parcels):
-    """The same through a LifoQueue."""
+    """The same workload with a LifoQueue."""
 
     kind = "LifoQueue"
 
 
 class PriorityParcels(Parcels):
-    """The same through a PriorityQueue."""
+    """The same workload with a PriorityQueue."""
 
     kind = "PriorityQueue"
 
@@ -150,7 +150,7 @@ PILL = b"pill"
 
 
 class SimpleParcels(Workload):
-    """A SimpleQueue; in the end a pill goes from hand to hand."""
+    """Uses a SimpleQueue. At the end, the consumers pass a sentinel along."""
 
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)

@@ -15,7 +15,7 @@ CAPACITY = 5
 
 
 class Goods(Workload):
-    """Producers and consumers; consumers go on until nothing is left."""
+    """Producers and consumers. The consumers continue until no item is left."""
 
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)
@@ -23,7 +23,7 @@ class Goods(Workload):
         self.unknown: set[bytes] = set()
         self.done: set[bytes] = set()
         self.perhaps_done: set[bytes] = set()
-        """Whose task_done was sent, and perhaps applied although nobody was left to hear of it."""
+        """The items whose task_done was sent, and may have been applied without an answer."""
         self.taken: Counter[bytes] = Counter()
         self.may_repeat: Counter[bytes] = Counter()
         self._producers: set[SimulatedClient] = set()
@@ -41,7 +41,7 @@ class Goods(Workload):
         return not self._producers and self.put <= self.done | self.perhaps_done
 
     def _producer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
-        """Puts items, and notes of which it does not know whether they are in."""
+        """Put items, recording those whose outcome is unknown."""
         number = self.scene.thread_number()
         queue = target("Queue", f"goods {self.name}", CAPACITY, True)
         self._producers.add(client)
@@ -63,7 +63,7 @@ class Goods(Workload):
         self._producers.discard(client)
 
     def _consumer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
-        """Takes items and does them; goes on after the others have stopped until there are no more."""
+        """Get and finish items, continuing after the producers have stopped until there are none."""
         number = self.scene.thread_number()
         queue = target("Queue", f"goods {self.name}", CAPACITY, True)
         while self.scene.busy() or not self.settled():
@@ -73,9 +73,9 @@ class Goods(Workload):
                 continue
             item = outcome.value
             if not lives(client, outcome):
-                continue  # it stood still with the answer in its hands, and another may have taken and done it since
+                continue  # it was paused after the answer, so another consumer may have finished the item
             self._take(item)
-            # From here until task_done is applied the item comes again if this session ends.
+            # Until task_done is applied, the item is redelivered if this session ends.
             self.may_repeat[item] += 1
             self.scene.pass_the_word(rng, client, queue, "qsize", "state")
             yield Sleep(rng.choice((0.0, 0.01, 0.3, 1.0)))
@@ -90,7 +90,7 @@ class Goods(Workload):
             self.scene.saw("queue: a task of a lost session was refused", int(done.value == "lock_lost"))
 
     def _take(self, item: bytes) -> None:
-        """A consumer got `item`: once, and once more for each consumer that was lost with it."""
+        """Check that an item is delivered once, plus once for each consumer that was lost with it."""
         assert item in self.put or item in self.unknown, f"{item!r} was never put"
         self.taken[item] += 1
         assert self.taken[item] <= 1 + self.may_repeat[item], f"{item!r} came out twice, and nobody was lost with it"

@@ -12,11 +12,11 @@ from tests.faults.sim.workloads.base import Inside, Scene, Workload, insist, tar
 
 LIMIT = 2
 MANY = 1_000_000
-"""More than anybody can be waiting for: whoever still waits in the end is let go."""
+"""More permits than there can be waiters, so that all are released at the end."""
 
 
 class SemaphoreUse(Workload):
-    """Like a lock's, among as many as the semaphore lets in."""
+    """Checks that a semaphore never has more holders than permits."""
 
     kind = "BoundedSemaphore"
 
@@ -53,15 +53,13 @@ class SemaphoreUse(Workload):
 
 
 class PermitUse(SemaphoreUse):
-    """The same with a Semaphore that has no bound: as long as nobody gives more than it took, it leaks nothing, and
-    never has a permit too many.
-    """
+    """The same for an unbounded Semaphore. With balanced releases, it neither leaks nor gains a permit."""
 
     kind = "Semaphore"
 
 
 class Tickets(Workload):
-    """Some make tickets, several at once, and others use them up: what a dead process used does not come back."""
+    """Some threads release permits in batches, and others consume them. A dead process's permits do not return."""
 
     def __init__(self, name: str, scene: Scene) -> None:
         super().__init__(name, scene)
@@ -92,13 +90,14 @@ class Tickets(Workload):
             patience = rng.choice((None, 4.0, 0.5))
             got = yield Ask(tickets, "acquire", (True, number), calls.ACQUIRE, patience)
             self.used += got.how == "ok" and got.value is True
-            # Before any was made, a user's death gives back what it took; once some were, never again.
+            # A consumer's death returns its permits only until the first extra permit has been released.
             assert self.used <= self.perhaps_made, f"{self.used} tickets were used of {self.perhaps_made}"
 
 
 class Excess(Workload):
-    """Semaphores that anybody takes from and gives to, one by one or several at once, whether it took before or not:
-    more than was there is refused where that is bounded, and changes nothing.
+    """Threads acquire and release any number of permits at random.
+
+    A bounded semaphore refuses an excess release, which changes nothing.
     """
 
     kinds = (("BoundedSemaphore", 3), ("BoundedSemaphore", 1), ("Semaphore", 1), ("Semaphore", 3))

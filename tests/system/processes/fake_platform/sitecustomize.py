@@ -32,7 +32,7 @@ def take_away(lacking):
 
 
 def play_windows():
-    """Sockets are no files there, nothing else can be waited for, and all files seem open to everybody."""
+    """Imitate Windows: sockets are not files, only sockets can be waited for, and all files look world-accessible."""
     fstat, choose, pair = os.fstat, select.select, socket.socketpair
 
     def is_socket(number):
@@ -46,7 +46,7 @@ def play_windows():
 
     def choose_among_sockets(reading, writing, failing, timeout=None):
         if not all(map(is_socket, [*reading, *writing, *failing])):
-            raise SystemError("select takes sockets alone")  # no OSError, which would pass for a closed one
+            raise SystemError("select takes sockets alone")  # not OSError, which would look like a closed socket
         return choose(reading, writing, failing, timeout)
 
     os.fstat, select.select = status_of_file, choose_among_sockets
@@ -57,6 +57,6 @@ def play_windows():
 
 take_away(ONLY_LINUX)
 if os.environ["PLAYED_SYSTEM"] == "Windows":
-    play_windows()  # `sys.platform` stays, or the standard library would ask for what Windows alone has
+    play_windows()  # `sys.platform` is unchanged, or the standard library would import Windows-only modules
 else:
     sys.platform = "darwin"

@@ -9,7 +9,7 @@ class Bank:
         self.accounts: dict[Any, float] = {}
 
     def open(self, accntno: Any) -> bool:
-        """False: it was open."""
+        """Opens an account. Returns False if it was already open."""
         is_new = accntno not in self.accounts
         self.accounts.setdefault(accntno, 0.0)
         return is_new
@@ -24,7 +24,7 @@ class Bank:
         return self.accounts[accntno]
 
     def debit(self, accntno: Any, amount: float) -> float:
-        """Returns the new balance; False, if there is not so much."""
+        """Returns the new balance, or False if the funds are insufficient."""
         if _checked(amount) > self.accounts[accntno]:
             return False
         self.accounts[accntno] -= float(amount)

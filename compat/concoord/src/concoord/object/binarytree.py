@@ -28,7 +28,7 @@ class BinaryTree:
         return self._search(target)[1] is not None
 
     def delete(self, root: None, target: Any) -> bool:
-        """False: it was not there."""
+        """Deletes a value. Returns False if it was not there."""
         parent, node = self._search(target)
         if node is None:
             return False
@@ -71,7 +71,7 @@ class BinaryTree:
 
 
 def _with(root: _Node | None, new: _Node) -> _Node:
-    """The tree, with that node and all below it at the place of its data."""
+    """Returns the tree with that node and its subtree inserted."""
     node = root
     while node is not None:
         if new.data <= node.data:

@@ -9,7 +9,7 @@ class Log:
         self.entries: list[Any] = []
 
     def write(self, entry: Any) -> None:
-        """Takes the place of all entries."""
+        """Replaces all entries with this one."""
         self.entries = [entry]
 
     def append(self, entry: Any) -> None:

@@ -13,7 +13,7 @@ class _Group:
     minsize: int
     epoch: int = 1
     strikes: dict[Any, int] = field(default_factory=dict)
-    """By member, how often it was reported in this epoch."""
+    """How often each member was reported in this epoch."""
     waiting: list[Command] = field(default_factory=list)
 
     def changed(self) -> None:

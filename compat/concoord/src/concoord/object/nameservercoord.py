@@ -10,14 +10,14 @@ class NameserverCoord:
         self.domains.setdefault(_full(subdomain), {}).setdefault(int(nodetype), set()).add(node)
 
     def delnodefromsubdomain(self, subdomain: str, nodetype: int, node: str) -> bool:
-        """False: it was not there."""
+        """Removes a node. Returns False if it was not there."""
         nodes = self.domains.get(_full(subdomain), {}).get(int(nodetype), set())
         was_there = node in nodes
         nodes.discard(node)
         return was_there
 
     def delsubdomain(self, subdomain: str) -> bool:
-        """False: it was not there."""
+        """Removes a subdomain. Returns False if it was not there."""
         return self.domains.pop(_full(subdomain), None) is not None
 
     def updatesubdomain(self, subdomain: str, nodes: dict[int, set[str]]) -> None:

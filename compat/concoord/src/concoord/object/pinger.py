@@ -8,10 +8,10 @@ from typing import Final
 from concoord.object.membership import Membership
 
 PING_S: Final = 1.0
-"""How long a round may take: other calls wait for it."""
+"""The time limit of a round, during which other calls wait."""
 
 PINGS_AT_ONCE_MAX: Final = 256
-"""Each is a thread. Members whose turn has not come by the end of the round keep their counts."""
+"""Each ping takes a thread. Members that were not pinged by the end of the round keep their counts."""
 
 
 class Pinger(Membership):

@@ -13,7 +13,7 @@ class DBarrier:
         self._parties: list[Command] = []
 
     def wait(self, _concoord_command: Command) -> int:
-        """Waits for all parties. Each gets another number, from 0 on."""
+        """Waits for all parties. Each gets a different number, starting from 0."""
         waiting = self._waiting()
         if len(waiting) + 1 < self._count:
             self._parties = [*waiting, _concoord_command]

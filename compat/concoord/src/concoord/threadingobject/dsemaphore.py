@@ -9,7 +9,7 @@ class DSemaphore:
         if count < 0:
             raise ValueError("semaphore initial value must be >= 0")
         self._count = self._initial = int(count)
-        # Invariant: one for each permit that is missing from the initial count. Any others are signals, and used up.
+        # Invariant: one entry per permit missing from the initial count. Other permits are signals, and are consumed.
         self._holders: list[Command] = []
 
     def acquire(self, _concoord_command: Command) -> bool:
@@ -29,7 +29,7 @@ class DSemaphore:
         return True
 
     def revoke(self, session: str) -> None:
-        """Gives back a permit of that process; the oldest one, if it has none."""
+        """Returns a permit of that process to the semaphore, or the oldest permit if it has none."""
         self._count += 1
         if self._holders:
             holder = next((one for one in self._holders if one.session == session), self._holders[0])

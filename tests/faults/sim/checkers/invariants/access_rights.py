@@ -22,17 +22,17 @@ if TYPE_CHECKING:
     from tests.faults.sim.core.kernel import Kernel
 
 SERVED_ON_US: Final = 1_200_000
-"""So long at most somebody is served on whose right has ended: "within a second", and a moment for the last words."""
+"""How long a client may still be served after its access ended: the documented second, plus messages in flight."""
 
 SKEW_S: Final = 0.5
-"""The replicas' clocks show the time to within that."""
+"""The maximum error of the replicas' clocks."""
 
 
 class Rightful:
-    """The simulation's secrets and files, and the judge of what is made of them.
+    """The simulation's secrets and secret files, and the checks of how they are used.
 
     Args:
-        ends_s: when the grant ends that does.
+        ends_s: when the expiring grant expires.
 
     """
 
@@ -42,10 +42,10 @@ class Rightful:
         self.ends_s = ends_s
         self.former, self.first, self.second, self.foreign = (rng.randbytes(32) for _ in range(4))
         self.present = self.first
-        """What the files of clients hold, and what their grants are made of."""
+        """The secret in the clients' files, from which their grants are derived."""
         self._skews = {replica: rng.uniform(-SKEW_S, SKEW_S) for replica in hosts}
         self._files = {replica: [(0, Keys.of(self.first))] for replica in hosts}
-        """Of each replica: since when its file has held what."""
+        """For each replica, the successive contents of its file and since when."""
         self._dialed: dict[int, tuple[Guest, Key]] = {}
         self._guests: dict[str, Guest] = {}
         self._sessions: dict[int, Guest] = {}
@@ -53,19 +53,19 @@ class Rightful:
     # --- the files
 
     def file(self, replica: int) -> Keys:
-        """What stands in that replica's file."""
+        """Return the current contents of a replica's secret file."""
         return self._files[replica][-1][1]
 
     def write(self, replica: int, keys: Keys) -> None:
-        """And what stands there from now on."""
+        """Replace the contents of a replica's secret file."""
         self._files[replica].append((self.kernel.now_us, keys))
 
     def clock_s(self, replica: int) -> float:
-        """What its clock shows, in seconds since 1970."""
+        """Return a replica's wall clock, in seconds since 1970."""
         return EPOCH_S + self._skews[replica] + self.kernel.now_us / 1e6
 
     def key(self, guest: Guest) -> Key:
-        """What stands in that guest's file now."""
+        """Return the key that a guest currently has."""
         secret = {
             "a secret that is replaced": self.first,
             "a former secret": self.former,
@@ -83,39 +83,39 @@ class Rightful:
     # --- the judge
 
     def dialed(self, connection: int, guest: Guest, key: Key) -> None:
-        """With that key."""
+        """Record that a guest has opened a connection with that key."""
         self._dialed[connection] = guest, key
         self._guests[guest.name] = guest
 
     def _has_right(self, guest: Guest, group: str, keys: Keys, clock_s: float) -> bool:
-        """By a file that holds these, at that time."""
+        """Return whether a guest has access, given these keys and this time."""
         in_time = guest.what != "a grant that ends" or clock_s < self.ends_s
         known = any(key.group == group for key in keys.all)
         return guest.kind.begins and in_time and known and guest.name not in keys.revoked
 
     def let_in(self, replica: int, connection: int, keys: Keys | None) -> None:
-        """Its handshake is done there, where these keys are in force."""
+        """Check a completed handshake against the keys in force on the replica."""
         guest, key = self._dialed[connection]
         assert keys is not None
-        # Whom a namespace alone keeps out is let in, and hears of it when he names one.
+        # A guest that is excluded only by its namespace is admitted, and refused when it names one.
         right = self._has_right(guest, key.group, keys, self.clock_s(replica)) or guest.what == "a grant for others"
         assert right, f"replica {replica} lets in {guest.name}, who has {guest.what}"
         self.kernel.seen[f"guest: let in with {guest.what}"] += 1
 
     def serves(self, replica: int, connection: int) -> None:
-        """The core hears that guest."""
+        """Check that a guest whose message reaches the core still has access."""
         guest, key = self._dialed[connection]
         now_us, well_us = self.kernel.now_us, self._hosts[replica].well_since_us
         then_us = now_us - SERVED_ON_US
         if well_us is None or well_us > then_us or guest.what == "a grant for others":
-            return  # it had no time to look
+            return  # the replica has had no time to reread its file
         keys = next(keys for since_us, keys in reversed(self._files[replica]) if since_us <= then_us)
         assert self._has_right(guest, key.group, keys, self.clock_s(replica) - SERVED_ON_US / 1e6), (
             f"replica {replica} still serves {guest.name}, who has {guest.what}"
         )
 
     def refused(self, guest: Guest, error: Exception) -> None:
-        """That is what its call came to."""
+        """Check that a guest was refused for a valid reason, with the right error."""
         assert guest.kind.refused is not None, f"{guest.name} has {guest.what}, and is refused: {error}"
         group = self.key(guest).group
         clocks = {replica: self.clock_s(replica) for replica in self._hosts}
@@ -127,13 +127,13 @@ class Rightful:
         self.kernel.seen[f"guest: refused with {guest.what}"] += 1
 
     def went_beyond(self, guest: Guest, outcome: Outcome) -> None:
-        """It has used an object of a namespace that it was not granted."""
+        """Check that a guest's call in a namespace outside its grant was refused."""
         refused = outcome.how == "error" and outcome.value == "not_allowed"
         assert refused or outcome.how in {"lost", "refused"}, f"{guest.name} looks into other namespaces: {outcome}"
         self.kernel.seen["guest: refused one object"] += refused
 
     def logged(self, command: Any, opened: list[int]) -> None:
-        """That is in the log, and has opened these sessions."""
+        """Check that a command in the log, which opened these sessions, was allowed."""
         if isinstance(command, messages.Open) and command.label in self._guests:
             guest = self._guests[command.label]
             assert guest.kind.begins, f"the log knows {guest.name}, who has {guest.what}"
@@ -143,7 +143,7 @@ class Rightful:
 
 
 class GuardedWatch(Watch):
-    """Shows the judge of rights what the log holds, too."""
+    """A log monitor that also passes each command to the access checks."""
 
     rightful: Rightful
 

@@ -26,12 +26,12 @@ GUARANTEES: Final = Path(__file__).resolve().parents[5] / "docs" / "guarantees.m
 HEAD: Final = "| call | what the caller gets |"
 
 SLACK_S: Final = 0.05
-"""From when a time is up to the thread's next line, beside what its process stood still."""
+"""The allowed delay between a timeout and the thread's next line, not counting pauses of its process."""
 
 
 @functools.cache
 def promises() -> dict[str, str]:
-    """By operation, as the table calls it: the error that is promised; "" where the call is asked again."""
+    """Parse the table: the documented error for each operation, or "" if the call is retried."""
     _, _, table = GUARANTEES.read_text(encoding="utf-8").partition(HEAD)
     found: dict[str, str] = {}
     for row in table.split("\n\n")[0].splitlines()[2:]:
@@ -44,13 +44,13 @@ def promises() -> dict[str, str]:
 
 @contextlib.contextmanager
 def heard(process: Process, call: str, *, within_s: float | None = None, waits: bool = True) -> Iterator[None]:
-    """The body makes one call, which the table knows by that name.
+    """Check the errors and the duration of the one call that the body makes.
 
     Args:
-        process: whose thread this is.
-        call: what stands in the table.
-        within_s: its time limit, where it may go without an outcome when that is up.
-        waits: it may wait; else nobody may answer in time, and then it has not happened.
+        process: the process of the calling thread.
+        call: the call's name in the table.
+        within_s: its timeout, if it may end without an outcome after that time.
+        waits: whether it may block. A non-blocking call may raise GroupUnreachable, and then had no effect.
 
     """
     began, lost, still_s = process.now(), process.known_losses, process.stood_still_s
@@ -68,7 +68,7 @@ def heard(process: Process, call: str, *, within_s: float | None = None, waits: 
 
 
 def _judge(process: Process, call: str, error: Exception, lost: int, *, waits: bool) -> None:
-    """Whether `call` may raise that. `lost`: how many sessions the process had lost when it began."""
+    """Check that `call` may raise this error. `lost` is how many sessions the process had lost when it began."""
     told, promised = type(error).__name__, promises()[call]
     assert told == promised or (type(error) is GroupUnreachable and not waits), (
         f"{process.name} heard {told} of {call}, and {GUARANTEES.name} says {promised or 'nothing of that'}: {error}"

@@ -16,26 +16,26 @@ __all__ = ["Kept"]
 
 
 class Kept:
-    """One replica's disk, through all of its lives."""
+    """What one replica's disk must contain, across restarts."""
 
     def __init__(self) -> None:
         self.promised = NO_BALLOT
-        """The highest ballot that is durable, or that a message which has left spoke of."""
+        """The highest ballot that is durable or was mentioned in a sent message."""
         self._synced: dict[int, Entry] = {}
         self._written: dict[int, list[Entry]] = {}
-        """By slot, what was handed to the disk since `_synced` was; any of it may have reached it."""
+        """The unsynced writes to each slot, any of which may have reached the disk."""
         self.doubted: frozenset[int] = frozenset()
-        """What was found to be in doubt, and has not been written since."""
+        """The slots that recovery found doubtful and that have not been rewritten."""
         self._snapshot_slot = 0
 
     def wrote(self, records: list[Record]) -> None:
-        """These were handed to the disk, and may or may not be on it from now on."""
+        """Record writes that may or may not reach the disk."""
         for record in records:
             if type(record) is Entry:
                 self._written.setdefault(record.slot, []).append(record)
 
     def synced(self, records: list[Record]) -> None:
-        """These are durable."""
+        """Record writes that are now durable."""
         for record in records:
             if type(record) is Entry:
                 self._synced[record.slot] = record
@@ -50,23 +50,23 @@ class Kept:
 
     @property
     def synced_entries(self) -> Mapping[int, Entry]:
-        """By slot, what is durable and was not found to be in doubt since."""
+        """The durable entry of each slot that has not been found doubtful since."""
         return self._synced
 
     def said(self, ballot: Ballot) -> None:
-        """A message that says so has left, or a snapshot that does was installed."""
+        """Record a promise implied by a sent message or an installed snapshot."""
         self.promised = max(self.promised, ballot)
 
     def covers(self, slot: int) -> None:
-        """A snapshot of that slot was put in place."""
+        """Record that a snapshot of that slot was stored."""
         self._snapshot_slot = max(self._snapshot_slot, slot)
 
     def found(self, durable: Durable, *, spoilt: bool) -> None:
-        """The next life begins with this.
+        """Check what a restarted replica has recovered.
 
         Args:
             durable: what storage has recovered.
-            spoilt: somebody has damaged this disk.
+            spoilt: whether the simulation has damaged this disk.
 
         """
         assert durable.promised >= self.promised, f"went back to promise {durable.promised} from {self.promised}"
@@ -87,6 +87,6 @@ class Kept:
             )
         self._synced = {slot: entry for slot, entry in entries.items() if slot not in durable.doubtful}
         self._written = {}
-        self.promised = durable.promised  # opening has made it durable, if it was not
+        self.promised = durable.promised  # opening the storage has made it durable
         self.doubted = durable.doubtful
         self._snapshot_slot = durable.snapshot_slot

@@ -22,7 +22,7 @@ __all__ = ["Early"]
 
 
 class Foreseen(NamedTuple):
-    """By a leader, under that ballot and from the state of that slot."""
+    """An answer predicted by a leader, under that ballot and from the state at that slot."""
 
     ballot: tuple[int, int]
     slot: int
@@ -43,14 +43,14 @@ class Early:
         self._seen = told.kernel.seen
         self._foreseen: dict[CallName, list[Foreseen]] = {}
         self._touched: dict[Key, int] = {}
-        """By object, the last slot that had to do with it."""
+        """The last slot that touched each object."""
         self._heard: list[PendingCall] = []
-        """Whose threads have gone on, and whose slots no thread has seen yet."""
+        """The calls whose threads have continued, but whose slots no thread has seen yet."""
 
     # --- replicas and the log
 
     def watch(self, machine: Machine) -> None:
-        """Notes what is foreseen from that state."""
+        """Record the answers that this machine predicts."""
         predict_answer = machine.predict_answer
 
         def watched(call: Call) -> Any:
@@ -63,7 +63,7 @@ class Early:
         machine.predict_answer = watched  # type: ignore[method-assign]
 
     def decided(self, slot: int, replies: list[Said]) -> None:
-        """The witness answers this, and `Told` knows it."""
+        """Check the witness's replies against the predictions, after `Told` has recorded them."""
         reference = self._told.reference
         for session, call_slot, number, status, value in replies:
             name = (session, call_slot, number)
@@ -75,20 +75,20 @@ class Early:
             if (status, value) != (Status.OK, first.answer):
                 assert status == Status.ERROR, f"call {name} was foreseen to answer {first.answer}, and not {value}"
                 changed = any(self._touched.get(key, 0) > first.slot for key in reference.touched)
-                gone = not reference.touched or value == "runtime"  # or withdrawn before it was seen
+                gone = not reference.touched or value == "runtime"  # or withdrawn before it was applied
                 assert changed or gone, f"call {name} was answered early, and refused by the very same state: {value}"
         self._touched.update(dict.fromkeys(reference.touched, slot))
 
     # --- threads
 
     def heard(self, call: PendingCall) -> None:
-        """Its thread goes on, though the log has not answered."""
+        """Record that a thread continues with an early answer, before the log has answered."""
         assert name_of(call) in self._foreseen, f"{call.operation} of {call.target} has an answer that nobody gave"
         self._seen[f"early: {call.target.kind}.{call.operation}"] += 1
         self._heard.append(call)
 
     def ahead(self) -> list[PendingCall]:
-        """What stands before a call that begins now, beside all up to the slot that some thread has seen."""
+        """Return the early-answered calls that must precede a call starting now, besides the slots already seen."""
         self._heard = [call for call in self._heard if self._is_open(call)]
         return list(self._heard)
 
@@ -102,7 +102,7 @@ class Early:
         return name_of(call)[0] in self._told.reference.sessions
 
     def behind(self, call: PendingCall, ahead: list[PendingCall]) -> int:
-        """The slot behind which the group's answer to `call` has to lie, by those that stood before it."""
+        """Return the slot after which `call` must be ordered, given the calls that must precede it."""
         reference, last = self._told.reference, 0
         for early in ahead:
             name = name_of(early)
@@ -116,7 +116,7 @@ class Early:
         return last
 
     def confirmed(self, copy: PendingCall) -> None:
-        """The client has given the call slot back. Puts the answer where `Told` looks for it."""
+        """Check an early-answered call whose call slot the client has freed, and store its answer for `Told`."""
         if copy.lost:
             self._seen["early: lost with its session"] += 1
             return

@@ -20,25 +20,23 @@ class BallotsInForce:
 
     def __init__(self) -> None:
         self.silent_us: dict[int, int] = {}
-        """By session, when the last ballot in force ended in which it was heard of."""
+        """For each session, the end of the last ballot in force during which it was heard from."""
         self._heard: set[int] = set()
         self._is_told = False
         self._began_anew = False
 
     def begins(self) -> None:
-        """A replica starts, or goes on from another's snapshot: it cannot know who was heard of in this ballot in
-        force.
-        """
+        """Record that a replica started or installed a snapshot, so it cannot know whom this leader heard from."""
         self._began_anew = True
 
     def leads(self, sessions: Iterable[int], now_us: int) -> None:
-        """Another ballot in force begins."""
+        """Record that a new ballot is in force."""
         ending = self._heard if self._is_told and not self._began_anew else sessions
         self.silent_us.update(dict.fromkeys(ending, now_us))
         self._heard, self._is_told, self._began_anew = set(), False, False
 
     def applied(self, command: Any, effects: Effects) -> None:
-        """A command was applied."""
+        """Record an applied command."""
         self._heard.update(session for session, _ in effects.opened)
         self._heard.update(effects.resumed)
         if type(command) is log_commands.Hears:

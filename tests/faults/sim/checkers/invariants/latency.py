@@ -23,33 +23,34 @@ __all__ = ["Promptness"]
 CallName = tuple[int, int, int]
 
 GRACE_US = 600_000
-"""On a way that has been well for long: many round trips of the slowest network that is drawn."""
+"""The allowed latency on a path that has long been healthy: many round trips of the slowest simulated network."""
 REPAIR_US = 4_000_000
-"""After something was wrong on the way: elections, a stream between replicas that begins again, a replica that catches
-up."""
+"""The recovery time after a fault on the path, for elections, restarted streams and catching up."""
 LOOK_EVERY_US = 100_000
 BEHIND_MAX = 20
-"""A replica that has so many entries more to apply is catching up."""
+"""A replica that is this many entries behind is considered to be catching up."""
 
 
 class Promptness:
-    """Looks at all calls that are under way, now and then."""
+    """Periodically checks the latency of all calls in progress."""
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
         self._freshest_us = -1
-        """When the latest of those calls began that were decided by the log and heard of."""
+        """The start time of the newest call whose answer from the log has arrived."""
         self._looked_us = 0
         self._goodbyes: list[tuple[WatchedClient, int, int, int]] = []
-        """Clients, their sessions, where they were connected, and when they said it."""
+        """For each closed session: its client, its id, the replica it was connected to, and when it was closed."""
         self._seen_us: dict[CallName, int] = {}
-        """When it was first seen that a call was withdrawn or abandoned, and had not come to its end."""
+        """When each withdrawn or abandoned call was first seen to be unfinished."""
         self._straggled_us = (0, 0)
-        """How long messages might straggle when that was seen last, and when that was."""
+        """The latest observed bound on the delay of stragglers, and when it was observed."""
 
     def straggling_us(self) -> int:
-        """How late messages may be on the ways of a call; 0 where none straggles. A straggler of worse weather, and
-        all behind it on its stream, may still be on its way when the weather is fine again, so that is remembered.
+        """Return how late straggling messages may be, or 0.
+
+        A straggler, and everything behind it on its stream, may still be in flight after the network has recovered, so
+        the earlier bound is remembered.
         """
         watch = self._watch
         assert watch.network is not None
@@ -60,7 +61,7 @@ class Promptness:
         return late_us if now_us <= seen_us + late_us else 0
 
     def decided(self, began_us: int) -> None:
-        """Somebody has heard what the log decided on a call that began then."""
+        """Record that a call which began at that time has received its answer from the log."""
         self._freshest_us = max(self._freshest_us, began_us)
         now_us = self._watch.kernel.now_us
         if now_us >= self._looked_us + LOOK_EVERY_US:
@@ -72,7 +73,7 @@ class Promptness:
             self._look_at_the_silent()
 
     def gave_up(self, client: WatchedClient) -> None:
-        """A client finds that the replica it is connected to does not take it up."""
+        """Check that a client which gives up on an unresponsive replica had a reason to."""
         assert self._watch.network is not None
         began_us = client.words.began_us
         well_us = self.well_since_us(client, client.line.replica, client.words.began_us)
@@ -83,11 +84,11 @@ class Promptness:
             )
 
     def said_goodbye(self, client: WatchedClient) -> None:
-        """It has ended its session properly, and its replica will hear of that."""
+        """Record that a client has closed its session cleanly, which its replica will learn."""
         self._goodbyes.append((client, client.session.id, client.line.replica, self._watch.kernel.now_us))
 
     def _is_over(self, client: WatchedClient, session: int, replica: int, said_us: int) -> bool:
-        """Whether that goodbye is done with: the session has ended, or something came between."""
+        """Return whether a close needs no more checking, because the session has ended or a fault intervened."""
         watch = self._watch
         assert watch.network is not None
         host = watch.hosts[replica]
@@ -102,16 +103,16 @@ class Promptness:
         return False
 
     def _look_at_the_silent(self) -> None:
-        """Whoever has said nothing for a lease, and a while, has none any more, however often leaders change."""
+        """Check that a session that is silent for a lease plus a margin expires, however often the leader changes."""
         watch, leader = self._watch, self._leader()
         if leader is None or watch.network is None or self.straggling_us():
             return
-        # A replica that stands still may have a keepalive in its hands, and pass it on when it wakes.
+        # A paused replica may be holding a keepalive, and forward it when it resumes.
         well_us = [host.well_since_us for host in watch.hosts.values() if host.alive]
         if None in well_us:
             return
         steady_us = max(moment for moment in well_us if moment is not None)
-        # Whoever was cut off learned late of the ballots in force before its own.
+        # A replica that was cut off learned late of the ballots before its own.
         ways = [watch.network.troubled_us(leader.number, other) for other in watch.hosts if other != leader.number]
         known_us = max(ways, default=0)
         for session, (heard_us, ttl_us) in list(watch.streams.heard.items()):
@@ -153,7 +154,7 @@ class Promptness:
         )
 
     def _due_since_us(self, began_us: int, name: CallName, call: PendingCall) -> int | None:
-        """Since when there should be an answer; None: its turn has not come."""
+        """Return since when an answer is due, or None if the call is legitimately waiting."""
         answered = self._watch.told.answered.get(name)
         if answered is not None:
             return max(began_us, answered[1])
@@ -169,7 +170,7 @@ class Promptness:
         return self._seen_us.setdefault(name, self._watch.kernel.now_us)
 
     def well_since_us(self, client: WatchedClient, replica: int, least_us: int) -> int | None:
-        """Since when nothing has been wrong with this client's way to the leader."""
+        """Return since when this client's path to the leader has been healthy."""
         watch = self._watch
         host, leader = watch.hosts.get(replica), self._leader()
         if host is None or leader is None or watch.network is None:

@@ -25,18 +25,18 @@ _CALL: Final = _TAG_OF[wire.Call]
 
 
 class LeaseSeen:
-    """One client, through all of its sessions."""
+    """The lease of one client, across all its sessions."""
 
     def __init__(self) -> None:
         self._left: dict[Hashable, float] = {}
-        """When each keepalive (session, beat) or Open (nonce) has left for the first time."""
+        """When each keepalive (session, beat) or Open (nonce) was first sent."""
         self._since: dict[int, float] = {}
-        """By session, from when its lease counts."""
+        """The time from which each session's lease counts."""
         self._connection = 0
         self._detached: set[int] = set()
 
     def says(self, connection: int, body: bytes, now: float) -> None:
-        """Its next word."""
+        """Record a message that the client sends."""
         if connection != self._connection:
             self._connection, self._detached = connection, set()
         tag = body[1]
@@ -53,7 +53,7 @@ class LeaseSeen:
                 assert message.handle not in self._detached, f"{message} is said behind its Detach"
 
     def heard(self, message: Any, session: ClientSession) -> None:
-        """It has taken that in."""
+        """Check the lease after the client has processed a message."""
         if type(message) is wire.Alive:
             left = self._left.get((message.session, message.beat))
         elif type(message) is wire.Opened:

@@ -51,21 +51,20 @@ MEMBERS_SOMETIMES: Final = (
     "members: two operators at once",
     "client: knew nobody any more",
 )
-"""What every long run should have met of this."""
+"""The coverage goals for membership changes."""
 
 LEARNERS_MAX: Final = 16
 MEMBERS_MAX: Final = 7
 SILENT_MS: Final = 1_700
-"""As `reconfiguration.py` has it, with room for clocks and a turn of the loop."""
+"""The limit in `reconfiguration.py`, plus a margin for clocks and one loop iteration."""
 KNOWN_US: Final = 2_500_000
-"""So long after a replica has fallen every leader that has been well knows it."""
+"""Every healthy leader knows of a crashed replica after this time."""
 NEAR_ENTRIES: Final = 60
-"""Whoever lacks no more may vote. A simulated log is short: in these simulations the product's own figure is this, too.
-"""
+"""A learner at most this far behind may vote. Simulated logs are short, so the product uses this value here too."""
 
 
 class Learner(NamedTuple):
-    """Whoever shall become a member."""
+    """A replica that is to become a member."""
 
     address: str
     incarnation: bytes
@@ -74,33 +73,33 @@ class Learner(NamedTuple):
 
 
 class Members:
-    """The log's word on members, read once more by other eyes."""
+    """The membership according to the log, derived independently of the product."""
 
     def __init__(self, watch: MembersWatch, configuration: Configuration) -> None:
         self.configuration = configuration
         self.slot = 0
-        """Of the present configuration's entry."""
+        """The slot of the current configuration's entry."""
         self.epochs: dict[int, tuple[int, Configuration]] = {configuration.epoch: (0, configuration)}
-        """By epoch, where it stands and what it is."""
+        """The slot and the configuration of each epoch."""
         self.learners: dict[int, Learner] = {}
         self.top = max(configuration.ids)
         self.left: dict[int, str] = {}
-        """Ids that are used up, and where they were."""
+        """The retired ids and their addresses."""
         self.left_slot: dict[int, int] = {}
-        """In which slot a member was taken out."""
+        """The slot in which each former member was removed."""
         self.directories = {member.id: member.incarnation for member in configuration.members}
-        """By id, for ever, whose it is."""
+        """The incarnation that each id permanently belongs to."""
         self.at_proposal: list[Callable[[int], None]] = []
-        """Called once each, with the node that proposes other members next."""
+        """Callbacks, each called once with the node that next proposes a membership change."""
         self._proposers: dict[Configuration, int] = {}
         self._watch = watch
         self._dumps: dict[int, Any] = {}
-        """By slot that touches it, the roster as the witness has it."""
+        """The witness's roster after each slot that changes it."""
 
     # --- the log
 
     def witnessed(self, machine: Machine, entry: Entry) -> None:
-        """Somebody applies this slot before all others."""
+        """Check an entry when the first replica applies it."""
         self._was_accepted(entry)
         if entry.kind == EntryKind.LEADS:
             leader = decode_ballot(entry.value).replica
@@ -123,9 +122,7 @@ class Members:
     _touched = False
 
     def _was_accepted(self, entry: Entry) -> None:
-        """By a quorum of the configuration that rules this slot, each on its disk. (One promise of Paxos, and all of
-        what must hold where one configuration follows another.)
-        """
+        """Check that a chosen entry is durable on a quorum of the configuration in force at its slot."""
         kept, configuration = self._watch.kept, self.configuration
         have = 0
         for member in configuration.ids:
@@ -141,7 +138,7 @@ class Members:
             assert new.epoch <= old.epoch, f"epoch {new.epoch} follows {old.epoch}"
             seen["members: a configuration came too late for its epoch"] += 1
             return
-        assert new.members, "nobody is a member"
+        assert new.members, "the configuration has no members"
         assert len(new.members) <= max(MEMBERS_MAX, len(old.members)), f"{new.ids} are more than may vote"
         assert new.cluster == old.cluster
         former = {member.id: member for member in old.members}
@@ -208,38 +205,41 @@ class Members:
         assert machine.configuration_epoch == self.configuration.epoch
 
     def followed(self, machine: Machine, slot: int) -> None:
-        """Another replica has applied that slot, too, or begins there."""
+        """Check the roster of another replica that has applied that slot, or starts from it."""
         if slot in self._dumps:
             assert machine.roster.dump() == self._dumps[slot], f"another roster at {slot}: {machine.roster.dump()}"
 
     def begins(self, machine: Machine) -> None:
-        """A replica begins from a snapshot."""
+        """Check the roster of a replica that starts from a snapshot."""
         self.followed(machine, max((slot for slot in self._dumps if slot <= machine.applied), default=0))
 
     # --- who meets whom
 
     def listens(self, listener: int, replica: int, incarnation: bytes) -> None:
-        """Somebody who introduces itself so is listened to: it is who it was, whatever the listener has read so far."""
+        """Check that an accepted peer has the incarnation that belongs to its id, however far the listener has read."""
         known = self.directories.get(replica, incarnation)
         assert known == incarnation, f"replica {listener} listens to {incarnation!r} as {replica}, which is {known!r}"
 
     def tells_it_that_it_was_removed(self, teller: int, replica: int, chosen: int) -> None:
-        """It goes for good when it hears that, so nobody may need its disk any more: an entry beyond is chosen, though
-        perhaps applied by nobody yet. (`chosen`: as the teller has it. Whether that is true is judged when it applies.)
+        """Check that a replica is told of its removal only when its disk is no longer needed, since it then exits for
+        good.
+
+        A later entry must be chosen, though perhaps not yet applied. `chosen` is the sender's view, which is verified
+        when it applies the entries.
         """
         slot = self.left_slot.get(replica)
         over = replica in self.left and (slot is None or max(self._watch.top, chosen) > slot)
         assert over, f"replica {teller} tells {replica} to go, before anything beyond slot {slot} is chosen"
 
     def admitted(self, seeds: tuple[tuple[int, str], ...]) -> None:
-        """A learner is told who the members are, as they were at some time since the group was formed."""
+        """Check that the member list given to a learner was the real one at some time."""
         known = [{member.id: member.address for member in one.members} for _, one in self.epochs.values()]
-        assert dict(seeds) in known, f"a newcomer is told that the members are {seeds}, which they never were: {known}"
+        assert dict(seeds) in known, f"a learner was given the members {seeds}, which match no configuration: {known}"
 
     # --- what leaders do and say
 
     def overhear(self, program: MovingProgram, core: Replica) -> None:
-        """Whatever this replica answers to operators, and proposes for them, from now on."""
+        """Intercept this replica's answers to operators, and the changes that it proposes for them."""
         members = core._members
         ballot_in_force, reconfigure = members.start_leading, core.paxos.reconfigure
 
@@ -273,7 +273,7 @@ class Members:
         members.start_leading, core.paxos.reconfigure = ballots_in_force, proposes  # type: ignore[method-assign]
 
     def _reported(self, core: Replica, verb: str, arguments: tuple[Any, ...], value: dict[str, Any]) -> None:
-        """An operator is told that it is so: by then it is so for ever, whoever is lost."""
+        """Check that a change reported to an operator is permanent, whichever replica is lost."""
         if verb in {"list", "join"}:
             return
         self._watch.kernel.seen[f"members: reported, {verb}"] += 1
@@ -308,24 +308,24 @@ class Members:
             assert near, f"replica {member.id} becomes a member, and has {applied} of {chosen}"
 
     def _is_survived(self, leader: int, new: Configuration) -> None:
-        """The group can go on with those of these members that have not been down for long."""
+        """Check that the new members that have not been down for long form a quorum."""
         hosts, since_us = self._watch.hosts, self._watch.kernel.now_us - KNOWN_US
         well_us = hosts[leader].well_since_us
         if well_us is None or well_us > since_us:
             return
         machines = [hosts[int(member.address[1:])] for member in new.members]
         down = sum(not host.alive and host.down_since_us < since_us for host in machines)
-        assert len(new.members) - down >= new.quorum, f"{down} of {new.ids} are down, and the group stands still"
+        assert len(new.members) - down >= new.quorum, f"{down} of {new.ids} are down, so the group has no quorum"
 
 
 def _state(core: Replica) -> tuple[Any, ...]:
-    """What a request may change."""
+    """Return the state that a request could change."""
     paxos = core.paxos
     return paxos.changing, paxos._transferring, len(core._to_propose), len(core.clients.pending), paxos._log.last
 
 
 class MembersWatch(Watch):
-    """A watch that knows of members, too."""
+    """A log monitor that also checks membership."""
 
     def __init__(self, kernel: Kernel, configuration: Configuration) -> None:
         super().__init__(kernel)

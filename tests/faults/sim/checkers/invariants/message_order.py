@@ -37,34 +37,35 @@ Answered = dict[tuple[int, int, int], tuple[int, int]]
 
 
 def _is_for_a_host(body: bytes) -> bool:
-    """A call of a user's method enters the log when it has been run: what its client says meanwhile may be first."""
+    """Return whether this calls a user's method, which is logged only after it ran, so later messages may pass it."""
     return getattr(decode(body), "operation", "") == "call"
 
 
 class Words:
-    """What one client has said on its present connection."""
+    """The messages that one client has sent on its current connection."""
 
     def __init__(self, client: SimulatedClient) -> None:
         self.client = client
         self.connection = 0
         self.began_us = -1
         self.ready_us = -1
-        """When it was taken up: the first keepalive left. -1: not yet."""
+        """When the connection became ready and sent its first keepalive, or -1."""
         self.said: dict[bytes, int] = {}
-        """Words said here for the first time that the log does not hold yet, with their numbers, in order."""
+        """The messages first sent on this connection that are not in the log yet, with their numbers, in order."""
         self.reads: dict[bytes, int] = {}
-        """Reads on their way, and how many words were said before each."""
+        """The reads in flight, and how many messages were sent before each."""
         self.count = 0
         self.taken_up = 0
-        """What the replica had applied when this connection was ready."""
+        """The replica's applied slot when this connection became ready."""
         self.beats: dict[int, tuple[int, int]] = {}
-        """By keepalive: what the replica had applied when it left, and how many words were said before it."""
+        """For each keepalive: the replica's applied slot when it was sent, and how many messages were sent before it.
+        """
         self.arrived = 0
-        """So many words have been shown to have come there."""
+        """How many messages are known to have arrived."""
         self.owed: dict[bytes, Any] = {}
-        """Words of former connections that may be lost, decoded: those that the session must not forget."""
+        """The decoded messages of earlier connections that may be lost and that the session must resend."""
         self.again: dict[bytes, Any] = {}
-        """Those that were said again here, and may be lost once more."""
+        """The messages that were resent on this connection, and may be lost again."""
         self.session: ClientSession | None = None
 
 
@@ -72,8 +73,8 @@ class Streams:
     """The connections of all clients.
 
     Args:
-        applied: what a replica has applied, and 0 while it is down.
-        stands: whether something is left of an abandoned call.
+        applied: returns a replica's applied slot, or 0 while it is down.
+        stands: returns whether an abandoned call still has an effect.
 
     """
 
@@ -81,21 +82,21 @@ class Streams:
         self._applied = applied
         self._stands = stands
         self._words: dict[bytes, Words] = {}
-        """Whose word that is, of all that is in somebody's `said`."""
+        """The connection of each message that is in some `said`."""
         self.heard: dict[int, tuple[int, int]] = {}
-        """By session: when its client last said that it lives, and the lease that it has."""
+        """For each session: when its client last sent a keepalive, and its lease."""
         self._reads: set[bytes] = set()
-        """Frames of calls that only read."""
+        """The frames of read-only calls."""
         self._unframed: list[PendingCall] = []
-        """Such calls whose frame is not made yet."""
+        """The read-only calls whose frames are not built yet."""
 
     def asks(self, call: PendingCall) -> None:
-        """A call has begun; if it goes to the log, its turn is kept."""
+        """Record the start of a call. Reads are noted, since only the other calls are ordered by the log."""
         if call.policy is READ:
             self._unframed.append(call)
 
     def says(self, words: Words, connection: int, body: bytes, now_us: int) -> None:
-        """The client's next word on that connection."""
+        """Record a message that the client sends on that connection."""
         if connection != words.connection:
             self._begin(words, connection)
             words.began_us = now_us
@@ -145,7 +146,7 @@ class Streams:
             self._words.pop(body, None)
 
     def _all_is_said_again(self, words: Words) -> None:
-        """The session has been taken up on a new connection: it has remembered all that it owes."""
+        """Check that a session which has resumed on a new connection has resent everything it must."""
         session, owed = words.client.session, words.owed
         words.owed = {}
         self._forget(owed)
@@ -160,7 +161,7 @@ class Streams:
             raise AssertionError(f"{words.client.name} came back, and did not say again {word}")
 
     def applied(self, value: bytes) -> None:
-        """The log's next entry."""
+        """Check that the log's next entry has not overtaken an earlier message of its client."""
         words = self._words.pop(value, None)
         if words is None:
             return
@@ -172,7 +173,7 @@ class Streams:
             assert first == value, f"{words.client.name}: {decode(value)} has overtaken {decode(first)}"
 
     def read_answered(self, words: Words, ask: Ask, call: PendingCall) -> None:
-        """A read was answered without the log."""
+        """Check that a read which bypassed the log has not overtaken an earlier message."""
         before = words.reads.pop(call.frame[4:], None)
         if before is None or words.client.line.connection != words.connection:
             return
@@ -182,7 +183,7 @@ class Streams:
         )
 
     def acknowledged(self, words: Words, beat: int, answered: Answered) -> None:
-        """The client hears that a keepalive has arrived. `answered`: where and when the log last answered each call."""
+        """Check an acknowledged keepalive. `answered` has the slot and time of the log's latest answer to each call."""
         session = words.client.session
         if words.client.line.connection != words.connection or beat not in words.beats:
             return

@@ -23,26 +23,27 @@ if TYPE_CHECKING:
 __all__ = ["Arrivals"]
 
 KNOWN_US: Final = 2 * HOLD_MS * 1000 + GRACE_US
-"""From the use of an item until the log knows of it."""
+"""The time from the use of an item until the log has recorded it."""
 
 
 class Arrivals:
-    """The answers that were used last, by call slot."""
+    """The most recently used answer of each call slot."""
 
     def __init__(self, watch: Watch) -> None:
         self._watch = watch
         self._used: dict[int, dict[int, tuple[int, int, WatchedClient, int]]] = {}
-        """By session and call slot: the number, when it was used, by whom, and where that was connected."""
+        """For each session and call slot: the call's number, when it was used, its client, and that client's replica.
+        """
 
     def used(self, client: WatchedClient, call: PendingCall) -> None:
-        """A thread goes on with an item."""
+        """Record that a thread has received an item."""
         session, call_slot = call.session, call.call_slot
         if session is client.session and client.session.ready and call_slot is not None:
             now_us, replica = self._watch.kernel.now_us, client.line.replica
             self._used.setdefault(session.id, {})[call_slot.index] = (call.number, now_us, client, replica)
 
     def applies(self, command: Any) -> None:
-        """The log's next entry, before it changes anything."""
+        """Check the log's next entry, before it is applied."""
         if type(command) not in {Close, Expire}:
             return
         used, session = self._used.get(command.session, {}), self._watch.reference.sessions.get(command.session)

@@ -24,12 +24,12 @@ __all__ = ["Rounds"]
 
 
 class Rounds:
-    """One life of a replica.
+    """The checks for one run of a replica, from start to crash.
 
     Args:
         core: the replica.
-        answered: says whether the log has answered that call (session, call slot, number).
-        former: the streams that its former lives have begun; this one's are added.
+        answered: returns whether the log has answered a call, given as (session, call slot, number).
+        former: the streams that it started before its last restart; new ones are added.
 
     """
 
@@ -40,10 +40,10 @@ class Rounds:
         self._streams = former
         self._ballot = NO_BALLOT
         self._beat = 0
-        """The last heartbeat that has left under that ballot, and (below) the last that each member has answered."""
+        """The last heartbeat sent under that ballot. `_beats` has the last that each member has answered."""
         self._beats: dict[int, int] = {}
         self._asked: dict[Hashable, int] = {}
-        """By what was asked in this ballot in force, the last heartbeat that had left by then."""
+        """For each request under this ballot, the last heartbeat sent before it arrived."""
         self._vouched: set[tuple[int, int]] = set()
         self._taken: dict[int, tuple[int, int]] = {}
         self._overhear()
@@ -85,7 +85,7 @@ class Rounds:
         core._streams.takes = taken  # type: ignore[method-assign]
 
     def _ballots_in_force(self) -> None:
-        """Another ballot: nothing that was answered or taken before counts."""
+        """Reset the tables if the ballot has changed, since earlier answers no longer count."""
         ballot = self._core.paxos.ballot
         if ballot != self._ballot:
             self._ballot, self._beat = ballot, 0
@@ -98,7 +98,7 @@ class Rounds:
             self._asked.setdefault(what, self._beat)
 
     def sent(self, message: Any) -> None:
-        """That has left for another replica."""
+        """Record a message sent to another replica."""
         if type(message) is Accept and message.heartbeat:
             self._ballots_in_force()
             if message.ballot == self._ballot:
@@ -110,7 +110,7 @@ class Rounds:
             self._streams.add(message.stream)
 
     def says(self, to_clients: list[tuple[int, Any]], send_now: list[tuple[int, Any]]) -> None:
-        """The words of one turn."""
+        """Check the messages of one loop iteration."""
         self._ballots_in_force()
         for connection, message in to_clients:
             if type(message) is wire.Alive:

@@ -20,24 +20,22 @@ __all__ = ["Tables"]
 
 
 class Tables:
-    """What one life of a replica has noted of its clients and, while it leads, of all sessions."""
+    """Checks a running replica's tables of its clients and, while it leads, of all sessions."""
 
     def __init__(self, core: Replica) -> None:
         self._core = core
         self._bound: dict[int, int] = {}
-        """Session -> connection, as it was one turn ago."""
+        """The connection of each session in the previous iteration."""
         self._expiring: dict[int, int] = {}
-        """Session -> its epoch when an Expire was proposed for it."""
+        """The epoch of each session when an Expire was proposed for it."""
         self._met: set[int] = set()
-        """Whom it was told of while it learns."""
+        """The peers that it was told of as a learner."""
         self._links: frozenset[int] | None = None
 
     def are_sound(
         self, to_clients: list[tuple[int, Any]], connections: Mapping[int, object], links: dict[int, str] | None = None
     ) -> None:
-        """Between two turns, of which the latter says that to clients, leaves these connections, and may ask for other
-        links.
-        """
+        """Check the tables after an iteration, given its messages to clients, open connections and new links."""
         core, hosting = self._core, self._core.clients
         sessions = core.machine.sessions
         assert hosting._links.keys() <= connections.keys(), f"{hosting._links.keys() - connections.keys()} are gone"
@@ -56,14 +54,15 @@ class Tables:
             self._links = frozenset(links)
         self._knows_who_is_who()
         self._bound = dict(hosting._connection_of_session)
-        if core._leadership is None or not core.paxos.leads:  # (it has just handed over, and notices in its next turn)
+        # It has just handed over, and notices in its next iteration.
+        if core._leadership is None or not core.paxos.leads:
             self._expiring.clear()
         else:
             self._leadership_is_sound(core._leadership)
 
     def _the_ended_are_told(self, to_clients: list[tuple[int, Any]]) -> None:
         core = self._core
-        to_clients = to_clients + core._output.to_clients  # (what a snapshot brings that was installed just now)
+        to_clients = to_clients + core._output.to_clients  # the output of a snapshot that was just installed
         for session, connection in self._bound.items():
             if session not in core.machine.sessions and connection in core.clients._links:
                 told = any(type(said) is Ended and said.session == session for _, said in to_clients)
@@ -72,8 +71,8 @@ class Tables:
     def _knows_who_is_who(self) -> None:
         core, paxos, roster = self._core, self._core.paxos, self._core.machine.roster
         learns = paxos.role is Role.LEARNER
-        if core._epoch == paxos.configuration.epoch:  # (else it notices in its next turn)
-            assert core._learns == learns, f"to its clients it is a {'member' if learns else 'newcomer'}"
+        if core._epoch == paxos.configuration.epoch:  # otherwise it notices in its next iteration
+            assert core._learns == learns, f"to its clients it is a {'member' if learns else 'learner'}"
         self._met = self._met | core.known_peers._met.keys() if learns else set()
         if not core.known_peers.is_outdated(core.machine) and not core._postponed:
             own = paxos.replica

@@ -17,7 +17,7 @@ if TYPE_CHECKING:
 
 
 class Raises(Exception):
-    """The call raises the error of this code."""
+    """The call raises the error with this code."""
 
     def __init__(self, code: str) -> None:
         super().__init__(code)
@@ -25,14 +25,14 @@ class Raises(Exception):
 
 
 class Waits:
-    """What a call that waits returns."""
+    """The type of the result of a call that has to wait."""
 
 
 WAITS = Waits()
 
 
 class Caller(NamedTuple):
-    """One call's name, and what it called."""
+    """A call's identity and its operation."""
 
     session: int
     call_slot: int
@@ -50,27 +50,27 @@ class Waiting:
     thread: int = 0
     data: Any = None
     ballot_in_force: tuple[int, ...] = ()
-    """Who led when it began to wait."""
+    """The ballot in force when it began to wait."""
 
     def leave(self) -> None:
-        """Out of its line."""
+        """Remove it from its wait queue."""
         assert self.line is not None
         self.line.remove(self)
         self.line = None
 
 
 class Model:
-    """One object."""
+    """The model of one object."""
 
     kind: ClassVar[str]
     reads: ClassVar[tuple[str, ...]] = ()
-    """Operations that change nothing, in the order of `view`."""
+    """The read-only operations, in the order of `view`."""
     read_with: ClassVar[tuple[Any, ...]] = ()
-    """What they are asked with."""
+    """The arguments of the read-only operations."""
     undoable: ClassVar[frozenset[str]] = frozenset()
-    """Operations whose answer hands out something that can be taken back."""
+    """The operations that grant something that can be undone."""
     followed: ClassVar[frozenset[str]] = frozenset()
-    """Operations that stand, and whose answer's arrival matters all the same."""
+    """The operations that cannot be undone, but for which the delivery of the answer still matters."""
 
     has_limit: ClassVar[bool] = False
 
@@ -81,30 +81,30 @@ class Model:
         self.lifetime = lifetime
         self.attached = 0
         self.given: list[int] = []
-        """The limits that a semaphore or queue has had since it was made, beside its first."""
+        """The limits that a semaphore or queue has had, besides its first."""
         self.gone = False
-        """It was deleted, though somebody may be attached to it."""
+        """Whether it was deleted. Sessions may still be attached to it."""
         self.lines: list[list[Waiting]] = []
         self.made()
 
     def made(self) -> None:
-        """Its first state."""
+        """Set up the initial state."""
         raise NotImplementedError
 
     def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
-        """Answers, or WAITS; raises Raises."""
+        """Run a call, and return its answer or WAITS, or raise `Raises`."""
         if caller.operation in self.reads:
             return self.view()[self.reads.index(caller.operation)]
         method: Callable[..., Any] = getattr(self, f"do_{caller.operation}")
         return method(caller, *arguments)
 
     def line(self) -> list[Waiting]:
-        """A new line at this object."""
+        """Create a wait queue for this object."""
         self.lines.append([])
         return self.lines[-1]
 
     def park(self, caller: Caller, line: list[Waiting], thread: int = 0, data: Any = None) -> Waits:
-        """The call waits at the end of that line."""
+        """Append a call to a wait queue."""
         for waits in [waits for other in self.lines for waits in other if thread and waits.thread == thread]:
             again = self.reference.invented or waits.caller.session == caller.session
             assert again, f"thread {thread} waits at {self.key}, and also in its former session {waits.caller.session}"
@@ -114,7 +114,7 @@ class Model:
         return WAITS
 
     def first(self, line: list[Waiting]) -> Waiting | None:
-        """The head of the line, out of it."""
+        """Remove and return the first waiter, if there is one."""
         if not line:
             return None
         waiting = line.pop(0)
@@ -122,54 +122,56 @@ class Model:
         return waiting
 
     def told(self, waiting: Waiting, value: Any) -> None:
-        """It returns `value`."""
+        """Complete a waiting call with `value`."""
         self.reference.settle(waiting, 0, value)
 
     def refused(self, waiting: Waiting, code: str) -> None:
-        """It raises."""
+        """Complete a waiting call with an error."""
         self.reference.settle(waiting, 1, code)
 
     # --- what time and death do
 
     def timed_out(self, waiting: Waiting) -> None:
-        """Its caller waits no longer, and wants to hear how it ended."""
+        """Handle the timeout of a waiting call, whose caller expects the outcome."""
         waiting.leave()
         self.told(waiting, False)
 
     def left(self, waiting: Waiting, line: list[Waiting]) -> None:
-        """Its caller is gone, and it was taken out of `line`."""
+        """Handle a waiter that was removed from `line` because its caller has gone."""
 
     def taken_back(self, caller: Caller, value: Any) -> None:
-        """The caller has gone before it could use the answer."""
+        """Undo a grant whose caller has gone before using it."""
 
     def heard(self, caller: Caller) -> None:
-        """The answer has reached the caller."""
+        """Handle the confirmation that an answer has reached its caller."""
 
     def ended(self, session: int) -> None:
-        """That session is no more; all its waits are gone already."""
+        """Handle the end of a session, whose waiters have already been removed."""
 
     def initial(self) -> bool:
-        """As new, but for whoever waits."""
+        """Return whether the object is in its initial state, ignoring waiters."""
         raise NotImplementedError
 
     def views(self) -> list[tuple[Any, ...]]:
-        """Each `view` that it had in the last entry."""
+        """Return each `view` that the object had during the last entry."""
         return [self.view()]
 
     def view(self) -> tuple[Any, ...]:
-        """What its reads answer."""
+        """Return the results of the read-only operations."""
         return ()
 
     def shown(self, shown: Any) -> tuple[Any, ...]:
-        """The same as the replicas' object has it."""
+        """Return the `view` of the replicas' object."""
         return tuple([getattr(shown, read)(None) for read in self.reads])
 
     def admits(self, arguments: tuple[Any, ...]) -> bool:
-        """Whether who says so means this object."""
+        """Return whether an attachment with these arguments matches this object."""
         return arguments == self.arguments
 
     def admits_limit(self, arguments: tuple[Any, ...], *, at_once: bool) -> bool:
-        """Whether a program may use it with another limit, which then takes effect unless `resize` has allowed it."""
+        """Return whether a program may attach with a different limit, which takes effect unless `resize` has set it
+        before.
+        """
         if not self.has_limit or self.reference.machine_version < 4:
             return False
         if not arguments:
@@ -185,31 +187,31 @@ class Model:
         return True
 
     def do_resize(self, caller: Caller, limit: int) -> None:
-        """For those that have a limit."""
+        """Change the limit of a semaphore or queue."""
         self.given = [*[other for other in self.given if other != limit][-15:], limit]
         self.limit_changed(limit)
 
     def taken_over(self, limit: int) -> None:
-        """A program is about to bring its own limit."""
+        """Prepare for a program that attaches with its own limit."""
 
     def limit_changed(self, limit: int) -> None:
-        """Puts that limit in force."""
+        """Apply a new limit."""
         raise NotImplementedError
 
     def kept(self) -> bool:
-        """Whether anybody waits here."""
+        """Return whether the object has waiters."""
         return any(self.lines)
 
 
 class Keepable(Model):
-    """A lock or semaphore. While a session keeps it, calls wait, and happen in their order when it is back."""
+    """A lock or semaphore. While a session keeps it, other calls are deferred, and run in order when it is returned."""
 
     waiting: list[Waiting]
     pins = 0
 
     @property
     def is_local(self) -> bool:
-        """Its holder keeps it, and nobody else knows whether a thread is inside."""
+        """Whether a session keeps it, so that only that process knows if a thread holds it."""
         raise NotImplementedError
 
     def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
@@ -218,19 +220,19 @@ class Keepable(Model):
         return super().call(caller, arguments)
 
     def is_known_to(self, session: int) -> bool:
-        """And to nobody else."""
+        """Return whether no other session is attached to it."""
         others = [known for id, known in self.reference.sessions.items() if id != session]
         return not self.pins and not any(self in known.handles.values() for known in others)
 
     def deferred(self) -> list[Waiting]:
-        """All who wait, out of the line."""
+        """Remove and return all waiters."""
         deferred = [*self.waiting]
         for waiting in deferred:
             waiting.leave()
         return deferred
 
     def replay(self, deferred: list[Waiting]) -> None:
-        """As if they came now."""
+        """Run deferred calls as if they had just arrived."""
         for waiting in deferred:
             try:
                 answer = self.call(waiting.caller, waiting.data)

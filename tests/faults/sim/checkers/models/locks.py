@@ -10,7 +10,7 @@ from tests.faults.sim.checkers.models.base import Caller, Keepable, Model, Raise
 
 
 class Lock(Keepable):
-    """One holder; who waits is served in the order of coming. A Lock may be released by anybody."""
+    """One holder, and waiters served in FIFO order. Any thread may release a Lock."""
 
     kind = "Lock"
     reads = ("locked", "holder")
@@ -62,11 +62,11 @@ class Lock(Keepable):
         self.pass_on()
 
     def answer(self, operation: str, fence: Any) -> Any:
-        """What an acquire returns."""
+        """Return the result of an acquire."""
         return fence
 
     def take(self, session: int, thread: int, depth: int) -> Any:
-        """It is that thread's from now on."""
+        """Make a thread the holder."""
         assert self.holder is None
         self.holder, self.depth = (session, thread), depth
         self.fence = self.reference.pledge(self)
@@ -74,16 +74,16 @@ class Lock(Keepable):
         return self.fence
 
     def same(self, fence: int | None) -> None:
-        """Whoever names another grant than the latest has lost what it held."""
+        """Raise LockLost if the fence is not that of the latest grant."""
         if fence is not None and fence != self.fence:
             raise Raises("lock_lost")
 
     def owned(self, session: int, thread: int) -> bool:
-        """As a Condition asks: a Lock is owned when anybody has it."""
+        """Return whether a Condition considers it owned. A Lock is owned when any thread holds it."""
         return self.depth > 0
 
     def pass_on(self) -> None:
-        """Free; the first in line has it, if there is one."""
+        """Free the lock, and grant it to the first waiter if there is one."""
         assert self.holder is not None
         self.reference.has_not(self.holder[0], self)
         self.holder, self.depth = None, 0
@@ -98,7 +98,7 @@ class Lock(Keepable):
             self.grant(waiting)
 
     def grant(self, waiting: Waiting) -> None:
-        """To one who waited."""
+        """Grant the lock to a waiter."""
         fence = self.take(waiting.caller.session, waiting.thread, waiting.data)
         if isinstance(waiting.owner, Condition):
             waiting.owner.has_lock_again(waiting, fence)
@@ -129,7 +129,7 @@ class Lock(Keepable):
 
 
 class RLock(Lock):
-    """Its thread may take it again; nobody else may release it."""
+    """A lock that its holder may acquire again, and that no other thread may release."""
 
     kind = "RLock"
     undoable = frozenset({"acquire", "acquire_restore", "keep"})
@@ -182,7 +182,7 @@ class RLock(Lock):
 
 
 class Condition(Model):
-    """wait() frees its lock, and answers when it holds it again: after a notify, or when time is up."""
+    """A wait releases the lock, and returns once it holds it again after a notification or a timeout."""
 
     kind = "Condition"
     reads = ("waiters",)
@@ -192,11 +192,11 @@ class Condition(Model):
         self.waiting = self.line()
         self.pins = 0
         self.locks: dict[Waiting, Lock] = {}
-        """Which lock whoever waits gave up: one that was deleted is not another one of that name."""
+        """The lock that each waiter released. A deleted lock differs from a new one with the same name."""
         self.unnotified: list[Waiting] = []
-        """Whoever waits in either line and was not notified."""
+        """The waiters in either queue that were not notified."""
         self.unheard: dict[tuple[int, int], bool] = {}
-        """(session, call slot) of answers that say "notified" and may not have arrived."""
+        """The (session, call slot) of "notified" answers that may not have been delivered."""
 
     def kept(self) -> bool:
         return super().kept() or self.pins > 0
@@ -205,7 +205,7 @@ class Condition(Model):
         lock = self._lock(caller, handle, thread, fence)
         lock.pins += 1
         self.pins += 1
-        # A waiting's data is what the lock needs of it: the depth to restore.
+        # A waiter's data is the recursion depth for the lock to restore.
         parked = self.park(caller, self.waiting, thread, lock.depth)
         self.unnotified.append(self.waiting[-1])
         self.locks[self.waiting[-1]] = lock
@@ -226,7 +226,7 @@ class Condition(Model):
         return lock
 
     def notify(self, n: int) -> None:
-        """The first `n` go to the lock's line."""
+        """Move the first `n` waiters to the lock's queue."""
         for waiting in self.waiting[:n]:
             waiting.leave()
             self.unnotified.remove(waiting)
@@ -245,7 +245,7 @@ class Condition(Model):
             waiting.line = lock.waiting
 
     def has_lock_again(self, waiting: Waiting, fence: Any) -> None:
-        """It returns, with the lock held."""
+        """Complete a wait that has reacquired the lock."""
         self._unpin(waiting)
         notified = waiting not in self.unnotified
         if notified:
@@ -269,7 +269,7 @@ class Condition(Model):
         if waiting in self.unnotified:
             self.unnotified.remove(waiting)
         else:
-            self.notify(1)  # a notify is never spent on whoever has gone
+            self.notify(1)  # a notification is never lost to a waiter that has gone
 
     def heard(self, caller: Caller) -> None:
         self.unheard.pop((caller.session, caller.call_slot), None)
@@ -301,7 +301,7 @@ class Share:
 
 
 class ReadWriteLock(Model):
-    """Readers together, a writer alone, and nobody before who came earlier: but for a thread that is inside already."""
+    """Many readers or one writer, in FIFO order, except for a thread that already holds the lock."""
 
     kind = "ReadWriteLock"
     reads = ("state",)
@@ -323,11 +323,11 @@ class ReadWriteLock(Model):
         self.taken_back(caller, fence)
 
     def has_room(self, writes: bool) -> bool:
-        """Whether one more may be inside."""
+        """Return whether another reader or writer can enter."""
         return not any(writes or one.writes for one in self.inside)
 
     def enter(self, session: int, thread: int, writes: bool) -> Any:
-        """The fence."""
+        """Grant the lock, and return the fence."""
         share = Share(self.key, session, thread, writes)
         share.fence = self.reference.pledge(share)
         self.inside.append(share)
@@ -335,7 +335,7 @@ class ReadWriteLock(Model):
         return share.fence
 
     def go_on(self) -> None:
-        """Whoever can."""
+        """Grant the lock to all waiters that can now enter."""
         while self.waiting and self.has_room(self.waiting[0].data):
             waiting = self.waiting[0]
             waiting.leave()

@@ -13,7 +13,7 @@ from tests.faults.sim.checkers.models.base import Caller, Model, Raises, Waiting
 
 @dataclass(eq=False, slots=True)
 class Handed:
-    """An item in somebody's hands."""
+    """An item that was delivered to a getter."""
 
     session: int
     call_slot: int
@@ -25,7 +25,7 @@ class Handed:
 
 
 class SimpleQueue(Model):
-    """First in, first out. An item whose answer may not have arrived comes back when its taker ends."""
+    """A FIFO queue. An item whose delivery is unconfirmed is requeued when its getter's session ends."""
 
     kind = "SimpleQueue"
     reads = ("qsize", "state")
@@ -37,12 +37,13 @@ class SimpleQueue(Model):
         self.maxsize, self.redelivers, self.max_deliveries = (*self.arguments, 0)[:3] if self.counts else (0, False, 0)
         self.items: list[Any] = []
         self.tail: list[Any] = []
-        """Items that come when there are no others."""
+        """Items that are delivered only when there are no others."""
         self.returns: dict[int, int] = {}
-        """By the number of an item's put, how often it has come back."""
+        """How often each item was requeued, by the number of its put."""
         self.handed: list[Handed] = []
         self.at_work: dict[int, int] = {}
-        """Per session: taken, known to have arrived, not done; without redelivery this is all that is kept."""
+        """For each session, the tasks that were delivered but are not done. Without redelivery, nothing else is kept.
+        """
         self.puts = 0
         self.unfinished = 0
         self.over = False
@@ -54,19 +55,19 @@ class SimpleQueue(Model):
     # --- the order of the kind
 
     def place(self, item: Any) -> None:
-        """Among the items."""
+        """Store an item."""
         self.items.append(item)
 
     def next_item(self) -> Any:
-        """The one whose turn it is."""
+        """Remove and return the next item."""
         return self.items.pop(0)
 
     def place_back(self, items: list[Any]) -> None:
-        """To where they came from."""
+        """Requeue items at their original position."""
         self.items[:0] = items
 
     def place_last(self, items: list[Any]) -> None:
-        """Behind all others."""
+        """Requeue items behind all others."""
         (self.items if self.kind in {"Queue", "SimpleQueue"} else self.tail).extend(items)
 
     def _size(self) -> int:
@@ -191,14 +192,14 @@ class SimpleQueue(Model):
         self.place((priority, self.puts, item))
 
     def _all_in(self, left: list[tuple[Any, bytes]]) -> None:
-        """As many as fit; getters make room for more."""
+        """Store as many items as fit, serving getters to make room for more."""
         while left and not self._is_full():
             while left and not self._is_full():
                 self._store(*left.pop(0))
             self._serve()
 
     def _serve(self) -> None:
-        """Those who wait share what there is equally."""
+        """Divide the available items equally among the waiting getters."""
         while self._size() and self.getters:
             share = math.ceil(self._size() / len(self.getters))
             most, _ = self.getters[0].data
@@ -232,7 +233,7 @@ class SimpleQueue(Model):
             self.refused(waiting, code)
 
     def _hand(self, caller: Caller, thread: int, block: int, items: list[Any]) -> Any:
-        """Returns the answer."""
+        """Deliver items to a caller, and return its answer."""
         for item in items:
             self.handed.append(Handed(caller.session, caller.call_slot, thread, item, block=block))
             if not (self.redelivers or block):
@@ -297,7 +298,7 @@ class SimpleQueue(Model):
                 self.handed.remove(handed)
         else:
             for handed in of_thread:
-                self._arrived(handed)  # whoever is done with it has received it
+                self._arrived(handed)  # finishing an item confirms its delivery
             if self.at_work.get(session):
                 self.at_work[session] -= 1
             elif mine:
@@ -337,7 +338,7 @@ class SimpleQueue(Model):
         self._back([handed.item for handed in back])
 
     def ended(self, session: int) -> None:
-        # Others may have said "done" of its tasks: no more than are in anybody's hands can come back or be lost.
+        # Other sessions may have finished its tasks, so no more can be requeued or lost than are outstanding.
         in_hands = max(0, self.unfinished - self._size() - self._in_blocks())
         own = [handed for handed in self.handed if handed.session == session]
         self.handed = [handed for handed in self.handed if handed.session != session]
@@ -369,7 +370,7 @@ class SimpleQueue(Model):
 
 
 class Queue(SimpleQueue):
-    """With a size, and tasks that are counted."""
+    """A queue with a maximum size and a count of unfinished tasks."""
 
     kind = "Queue"
     counts = has_limit = True
@@ -388,7 +389,7 @@ class LifoQueue(Queue):
 
 
 class PriorityQueue(Queue):
-    """The smallest first; ties by who came first."""
+    """The smallest item first, with ties in order of arrival."""
 
     kind = "PriorityQueue"
 

@@ -28,13 +28,13 @@ MODELS: dict[str, type[Model]] = {
 }
 
 Said = tuple[int, int, int, int, Any]
-"""An answer: session, call slot, number, status, and the value or the error's code."""
+"""A reply: session, call slot, number, status, and the value or error code."""
 WITHDRAWN = "runtime"
 
 
 @dataclass(eq=False, slots=True)
 class Pledge:
-    """A fence that a grant of this entry will have."""
+    """A placeholder for the fence of a grant in the current entry."""
 
     lock: Any
 
@@ -46,7 +46,7 @@ class CallSlot:
     waiting: Waiting | None = None
     answer: tuple[int, Any] | None = None
     handed_by: Model | None = None
-    """Who hears whether the answer arrived."""
+    """The model to notify when the answer's delivery is confirmed."""
 
 
 @dataclass(eq=False, slots=True)
@@ -57,30 +57,30 @@ class Session:
     call_slots: dict[int, CallSlot] = field(default_factory=dict)
     handles: dict[int, Model | str] = field(default_factory=dict)
     refused: dict[int, wire.Attach] = field(default_factory=dict)
-    """The attachments that each call tries again."""
+    """The refused attachments, which each call retries."""
     handle_top: int = 0
     has: dict[Model, None] = field(default_factory=dict)
     waits: dict[int, Waiting] = field(default_factory=dict)
 
 
 class Reference:
-    """All of it."""
+    """The reference model of the whole replicated state."""
 
     def __init__(self) -> None:
         self.invented = True
-        """It is asked what no client would say; False where each thread of a simulation has a number of its own."""
+        """Whether it may get commands that no real client would send. If not, each thread has a unique number."""
         self.machine_version = 1
         self.slot = 0
         self.fence = 0
         self.made = 0
-        """How many objects there have been."""
+        """The number of objects created so far."""
         self.classes: dict[tuple[str, str], Version] = {}
-        """Users' classes, by namespace and name."""
+        """The user classes, by namespace and name."""
         self.in_force: tuple[int, ...] = (0, 0)
         self.sessions: dict[int, Session] = {}
         self.objects: dict[tuple[str, str], Model] = {}
         self.members: dict[str, int] = {}
-        """Per namespace, the slot in which a session joined it last."""
+        """For each namespace, the slot in which a session last joined it."""
         self.said: list[Said] = []
         self.ended: list[int] = []
         """Sessions that the last entry ended."""
@@ -91,7 +91,7 @@ class Reference:
     # --- an entry
 
     def apply(self, entry: Entry, command: Any) -> list[Said]:
-        """What is answered, to whom. `command` is the entry's value, decoded."""
+        """Apply an entry and return the replies. `command` is the entry's decoded value."""
         self.slot = entry.slot
         self.said, self.ended, self.expired = [], [], False
         self.touched.clear()
@@ -193,7 +193,7 @@ class Reference:
             meant.attached -= 1
 
     def meant(self, session: int, handle: int) -> Model:
-        """The object of that handle."""
+        """Return the object of a handle."""
         found = self.sessions[session].handles.get(handle, "protocol")
         if isinstance(found, str):
             raise Raises(found)
@@ -203,12 +203,12 @@ class Reference:
         return found
 
     def has(self, session: int, model: Model) -> None:
-        """That session has something there, which its end will concern."""
+        """Record that a session has something in an object that must be cleaned up when it ends."""
         self.sessions[session].has.setdefault(model)
         self.touched.add(model.key)
 
     def has_not(self, session: int, model: Model) -> None:
-        """It has nothing there any more."""
+        """Record that a session no longer has anything in an object."""
         if session in self.sessions:
             self.sessions[session].has.pop(model, None)
         self.touched.add(model.key)
@@ -243,7 +243,7 @@ class Reference:
                 self._drop(model)
 
     def _delete(self, doomed: Model) -> None:
-        """Whoever waits at it, or waits for it elsewhere, is told; and whoever waits for them goes on."""
+        """Delete an object, fail the calls that wait on it, and wake the waiters that this unblocks."""
         doomed.gone = True
         stood = [
             (waiting, waiting.line)
@@ -305,7 +305,7 @@ class Reference:
             call_slot.handed_by = model
 
     def _next(self, id: int, session: Session, index: int, number: int) -> CallSlot:
-        """The call slot has a new call; so whoever waited there has gone, and what was answered there has arrived."""
+        """Start a new call in a call slot, which abandons its previous wait or confirms its previous answer."""
         known = session.call_slots.get(index)
         if known is not None and known.waiting is not None:
             self._gone(session, index, known)
@@ -365,7 +365,7 @@ class Reference:
             handed_by, answer = call_slot.handed_by, call_slot.answer
             can_undo = handed_by is not None and call_slot.operation in handed_by.undoable
             gave = answer is not None and answer[0] == 0 and answer[1] is not None and answer[1] is not False
-            # A grant is never said again to whoever undoes it: it would be taken for one that was on its way.
+            # A grant is never repeated to a client that undoes it, which would mistake it for one still in flight.
             if not undo or (answer is not None and not can_undo and (handed_by is not None or not gave)):
                 self.seen.append("withdrawn after it was granted")
                 self._again(id, index, call_slot)
@@ -379,14 +379,14 @@ class Reference:
         self.said.append((id, index, number, 1, WITHDRAWN))
 
     def waits(self, waiting: Waiting) -> None:
-        """That call waits from now on."""
+        """Record that a call is waiting."""
         session = self.sessions[waiting.caller.session]
         waiting.ballot_in_force = self.in_force
         session.waits[waiting.caller.call_slot] = waiting
         session.call_slots[waiting.caller.call_slot].waiting = waiting
 
     def settle(self, waiting: Waiting, status: int, value: Any) -> None:
-        """It waits no more."""
+        """Complete a waiting call."""
         caller, model = waiting.caller, waiting.owner
         self.touched.add(model.key)
         if waiting.ballot_in_force != self.in_force:
@@ -407,11 +407,11 @@ class Reference:
     # --- fences
 
     def pledge(self, lock: Any) -> Pledge:
-        """The fence of a grant in this entry."""
+        """Return a placeholder for the fence of a grant in this entry."""
         return Pledge(lock)
 
     def redeem(self, said: Said, value: Any) -> None:
-        """An answer had pledges in it, and this is what the group said instead."""
+        """Resolve the placeholders in an answer from the value that the group really returned."""
         session, index, _, status, ours = said
         fences = [
             (one, other)
@@ -427,7 +427,7 @@ class Reference:
             call_slot.answer = (status, value)
 
     def fences_given(self, fences: list[int]) -> None:
-        """All of one entry."""
+        """Check that the fences of one entry are distinct, and record the highest."""
         assert len(set(fences)) == len(fences), f"one fence for several grants: {fences}"
         self.fence = max([self.fence, *fences])
 
@@ -437,5 +437,5 @@ def _flat(value: Any) -> tuple[Any, ...]:
 
 
 def has_pledge(value: Any) -> bool:
-    """Whether a fence is still to be learnt there."""
+    """Return whether a value contains a placeholder for a fence."""
     return any(isinstance(one, Pledge) for one in _flat(value))

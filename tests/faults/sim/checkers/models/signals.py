@@ -9,7 +9,7 @@ from tests.faults.sim.checkers.models.base import Caller, Keepable, Model, Raise
 
 
 class Semaphore(Keepable):
-    """Permits. Those that an ended session had taken return, unless somebody has given more than it took."""
+    """The permits of an ended session are returned, unless some session has released more than it acquired."""
 
     kind = "Semaphore"
     reads = ("value",)
@@ -24,7 +24,7 @@ class Semaphore(Keepable):
         self.counts_things = not self.free
         self.waiting = self.line()
         self.keeping: tuple[int, int] | None = None
-        """The session, and its token."""
+        """The session that keeps it, and its token."""
         self.undone = 0
 
     @property
@@ -148,14 +148,14 @@ class Semaphore(Keepable):
 
 
 class BoundedSemaphore(Semaphore):
-    """Never more permits than at first."""
+    """A semaphore that never exceeds its initial value."""
 
     kind = "BoundedSemaphore"
     bounded = True
 
 
 class Event(Model):
-    """A flag. Whoever waits when it goes up is let go, also if it comes down at once."""
+    """A flag. Setting it wakes all current waiters, even if it is cleared immediately."""
 
     kind = "Event"
     reads = ("is_set",)
@@ -183,9 +183,9 @@ class Event(Model):
 
 
 class Barrier(Model):
-    """All parties wait until the last has come; the last of them that brought an action runs it before anybody goes on.
+    """All parties wait for the last to arrive. The last one that has an action runs it before any continues.
 
-    While an action runs the barrier is shut: whoever comes, to wait, abort or reset, stands at the door until it ends.
+    While an action runs, calls to wait, abort or reset are deferred until it ends.
     """
 
     kind = "Barrier"

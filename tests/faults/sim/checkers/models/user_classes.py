@@ -34,7 +34,7 @@ _ANY_ERROR: Final = object()
 
 
 class Object(Model):
-    """See above. Its arguments are the name of the class, what that was called with, and the version that was meant."""
+    """An object of a user class. Its arguments are the class's name, constructor arguments and requested version."""
 
     kind = "Object"
     reads = ("look",)
@@ -87,15 +87,15 @@ class Object(Model):
         return next((waiting for waiting in self.waiting if waiting.caller[:3] == key), None)
 
     def counts(self, entry: log_commands.Ran) -> bool:
-        """Whether it goes on from this state, for those who are still there."""
+        """Return whether an entry is valid: it continues from the current state, and its callers are still waiting."""
         needed = [key for step, key, _ in entry.steps if step != Step.WAITS and key[0]]
         heard = [key[2] for _, key, _ in entry.steps if key[:2] == LEFT]
         return entry.after == self.state and all(map(self._find, needed)) and set(heard) <= set(self.missed)
 
     def ran(self, entry: log_commands.Ran) -> None:
-        """One that counts."""
+        """Apply and check a valid entry."""
         reference = self.reference
-        assert entry.now_ms >= self.now_ms, "its time has gone back"
+        assert entry.now_ms >= self.now_ms, "the object's time went backwards"
         self.state, self.now_ms = entry.name, entry.now_ms
         is_run = any(step != Step.REFUSED for step, _, _ in entry.steps) or bool(entry.change)
         with mock.patch.object(time, "time", return_value=entry.now_ms / 1000):
@@ -112,7 +112,9 @@ class Object(Model):
                     for one in self._marked("left"):
                         one(self.me, str(key[2]))
             if is_run:
-                assert not any(map(self._can_go_on, self.waiting)), f"{self.key}: somebody waits who could go on"
+                assert not any(map(self._can_go_on, self.waiting)), (
+                    f"{self.key}: a waiter could proceed but was not woken"
+                )
                 due = [ceil(when * 1000) for one in self._marked("at") if (when := vars(one)["at"](self.me))]
                 assert entry.due_ms == min(due, default=None), f"{self.key} is due at {due}, not {entry.due_ms}"
         was_fresh, self.fresh = self.fresh, self.me is None or (self._is_as_made() if entry.change else self.fresh)
@@ -127,7 +129,7 @@ class Object(Model):
         return self.present.cls(*arguments, **named)
 
     def _bring(self) -> None:
-        """It is made when somebody asks for it first, and brought to the next version likewise."""
+        """Create the instance, or upgrade it to the current version, on first use."""
         present, former = self.present, self.me
         if former is None:
             self.me = self._new()
@@ -145,7 +147,7 @@ class Object(Model):
             waiting.leave()
             self.refused(waiting, "runtime")
             return
-        assert name != "crash", "no worker survives that"
+        assert name != "crash", "no worker survives this call"
         before = self.waiting[: self.waiting.index(waiting)] if is_asked else self.waiting
         assert not any(map(self._can_go_on, before)), f"{waiting.caller} goes before one who has waited longer"
         if self._marked("left") and waiting.caller.operation == "call":
@@ -167,7 +169,7 @@ class Object(Model):
         self.told(waiting, False if isinstance(outcome, list) else outcome)
 
     def _run(self, session: int, name: str, values: list[Any]) -> Any:
-        """The bytes of what it returns, or where it waits."""
+        """Run a method, and return its encoded result or where it waits."""
         marks.present.caller = str(session)
         while self._holds(name, values):
             before = deepcopy(vars(self.me))
@@ -208,12 +210,12 @@ class Object(Model):
         return (None if self.me is None else DATA.dumps(self.me.sight()),)
 
     def views(self) -> list[tuple[Any, ...]]:
-        """A read may have been run between two calls of one entry."""
+        """Include the intermediate views, since a read may have run between two calls of one entry."""
         passed, self.passed = self.passed, []
         return [*passed, self.view()]
 
     def shown(self, shown: Any) -> tuple[Any, ...]:
-        """As the next worker would find it."""
+        """Return the view of the stored image, as the next worker would load it."""
         if not shown.image:
             return (None,)
         image = Image(_loaded(self.arguments[0], shown.written_by[0]))
@@ -228,7 +230,7 @@ def _loaded(name: str, number: int) -> Loaded:
 
 
 def ran(reference: Reference, entry: log_commands.Ran) -> None:
-    """Its calls are in the log by now."""
+    """Apply the results of a worker's run, whose calls are in the log by now."""
     model = next(
         (one for one in reference.objects.values() if isinstance(one, Object) and one.number == entry.object), None
     )
@@ -241,7 +243,7 @@ def ran(reference: Reference, entry: log_commands.Ran) -> None:
 
 
 def defined(reference: Reference, coming: log_commands.Define) -> None:
-    """The group has another class, or another version of one."""
+    """Apply the definition of a new class, or of a new version of one."""
     version = next(version for version in VERSIONS if version.program == coming.program)
     known = reference.classes.get((coming.namespace, version.name))
     if known is not None and known.number >= version.number:
