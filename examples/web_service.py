@@ -16,7 +16,7 @@ from pathlib import Path
 from fastapi import FastAPI, HTTPException, Request
 
 import dthreading.asyncio as asyncio
-from dthreading import LockLost
+from dthreading import Busy, LockLost
 
 DAY_S = float(os.environ.get("DAY_S", "86400"))
 """The job runs whenever the time since 1970 is a multiple of this: at midnight UTC."""
@@ -59,11 +59,10 @@ async def upload(user: str, request: Request) -> dict[str, str]:
     """Accept an upload. The limit applies across all workers; unused semaphores cost nothing, so each user has one."""
     uploads = asyncio.Semaphore(UPLOADS_MAX, name=f"uploads of {user}")
     try:
-        async with asyncio.timeout(WAIT_S) as waiting, uploads:
-            waiting.reschedule(None)  # it is our turn, for as long as it takes
+        async with uploads.within(WAIT_S):
             digest = hashlib.sha256()
             async for chunk in request.stream():
                 digest.update(chunk)
-    except TimeoutError:
+    except Busy:
         raise HTTPException(429, f"{user} has {UPLOADS_MAX} uploads under way") from None
     return {"sha256": digest.hexdigest()}
