@@ -17,39 +17,42 @@ from typing import Any
 from benchmarks.harness import compare_revision, svg, targets
 from benchmarks.harness.core import Options, Section
 
-NAMES = {
-    "pair": "latency.lock_pair",
-    "rates": "load.throughput",
-    "queues": "load.queue_rates",
-    "raw": "load.raw_commands",
-    "calls": "cost.cpu_per_call",
-    "scale": "load.scale",
-    "footprint": "cost.memory_footprint",
-    "bounded": "cost.bounded_growth",
-    "idle": "cost.idle_cpu",
-    "page": "cost.status_page",
-    "encrypted": "latency.tls",
-    "database": "latency.database",
-    "distance": "latency.wide_area",
-    "failover": "latency.failover",
-    "moments": "latency.startup_and_kill",
-    "parts": "cost.call_profile",
-    "members": "latency.membership_change",
-    "newcomer": "latency.learner_catch_up",
-    "opcodes": "cost.opcodes",
-    "private": "latency.private_objects",
-    "kept": "latency.kept_locks",
-    "coroutines": "latency.asyncio_tasks",
-    "objects": "latency.replicated_objects",
-    "data": "cost.shared_data",
-    "traffic": "cost.traffic",
-    "at_rest": "load.idle_objects",
-    "backlog": "load.long_queue",
-    "sessions": "load.session_expiry",
-    "hogs": "load.cpu_contention",
-    "drift": "load.soak",
-}
-"""The module of each benchmark, by the name that the command line and the JSON use."""
+MODULES = (
+    "latency.lock_pair",
+    "load.throughput",
+    "load.queue_rates",
+    "load.raw_commands",
+    "cost.cpu_per_call",
+    "load.scale",
+    "cost.memory_footprint",
+    "cost.bounded_growth",
+    "cost.idle_cpu",
+    "cost.status_page",
+    "latency.tls",
+    "latency.database",
+    "latency.wide_area",
+    "latency.failover",
+    "latency.startup_and_kill",
+    "cost.call_profile",
+    "latency.membership_change",
+    "latency.learner_catch_up",
+    "cost.opcodes",
+    "latency.private_objects",
+    "latency.kept_locks",
+    "latency.asyncio_tasks",
+    "latency.replicated_objects",
+    "cost.shared_data",
+    "cost.traffic",
+    "load.idle_objects",
+    "load.long_queue",
+    "load.session_expiry",
+    "load.cpu_contention",
+    "load.soak",
+)
+"""The benchmarks, in the order in which they run."""
+
+NAMES = {module.rpartition(".")[2]: module for module in MODULES}
+"""The command line and the JSON name each benchmark after its module."""
 
 
 def main() -> int:
@@ -91,22 +94,22 @@ def main() -> int:
 
 def _parse() -> tuple[Options, argparse.Namespace]:
     parser = argparse.ArgumentParser(prog="python -m benchmarks", description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="NAME", help=f"of {', '.join(NAMES)}; all of them if left out")
-    parser.add_argument("--quick", action="store_true", help="shorter and rougher")
-    parser.add_argument("--json", type=Path, metavar="FILE", help="write the figures there as well")
+    parser.add_argument("names", nargs="*", metavar="NAME", help=f"any of {', '.join(NAMES)} (default: all)")
+    parser.add_argument("--quick", action="store_true", help="run shorter, less precise measurements")
+    parser.add_argument("--json", type=Path, metavar="FILE", help="also write the results to this file")
     parser.add_argument("--svg", type=Path, metavar="DIR", help="draw plots into this folder")
-    parser.add_argument("--strict", action="store_true", help="status 1 also when a demand of speed is missed")
+    parser.add_argument("--strict", action="store_true", help="also exit with 1 if a speed target is missed")
     parser.add_argument(
-        "--peers", type=Path, metavar="FILE", help="what benchmarks/peers/run.py wrote, for the demands"
+        "--peers", type=Path, metavar="FILE", help="the output of benchmarks/peers/run.py, for the targets"
     )
     parser.add_argument(
         "--base",
         metavar="REV",
-        help=f"compare this working tree with that revision; NAMEs are of {', '.join(compare_revision.CELLS)}",
+        help=f"compare this working tree with that revision; NAME is then any of {', '.join(compare_revision.CELLS)}",
     )
-    parser.add_argument("--commands", type=int, metavar="N", help="for `bounded` (200 000; quick: 40 000)")
-    parser.add_argument("--seconds", type=float, metavar="N", help="of each measurement in `pair`, `rates` and --base")
-    parser.add_argument("--minutes", type=float, metavar="N", help="how long `drift` and `hogs` watch")
+    parser.add_argument("--commands", type=int, metavar="N", help="for bounded_growth (200 000; quick: 40 000)")
+    parser.add_argument("--seconds", type=float, metavar="N", help="per measurement in lock_pair, throughput, --base")
+    parser.add_argument("--minutes", type=float, metavar="N", help="the duration of soak and cpu_contention")
     chosen = parser.parse_args()
     if not sys.platform.startswith("linux"):
         parser.error("these benchmarks read /proc and pin processes to CPUs, so they run on Linux only")

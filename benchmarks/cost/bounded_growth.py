@@ -28,11 +28,11 @@ def run(options: Options) -> Section:
     section = Section(f"Memory and disk over {options.commands:,} commands".replace(",", " "))
     item = bytes(_item_bytes(options.commands))
     section.notes.append(
-        f"A durable group of three; {STREAMS} clients, half of them with lock pairs and half with put and get of"
-        f" {len(item)} bytes on queues. *log* is what the log has written and not dropped, *disk* is what the data"
-        " directory takes, segments made ahead included, each of the replica that has most. A snapshot is made, and"
-        " the log before it dropped in whole segments, each 50 000 entries or 32 MB. Growth is the highest point of the"
-        " last third over that of the middle one; what grew with the commands would be at 1.5."
+        f"A durable group of three; {STREAMS} clients, half of which make lock pairs while half put and get"
+        f" {len(item)} bytes on queues. *log* is the size of the retained log and *disk* that of the data"
+        " directory, including preallocated segments; both are the maximum over the replicas. Every 50 000 entries"
+        " or 32 MB, a snapshot is taken and older log segments are dropped. Growth is the peak of the last third"
+        " divided by that of the middle third; linear growth would give 1.5."
     )
     samples: list[list[float]] = []
     with group(memory=False) as cluster, Crowd(cluster) as crowd:
@@ -49,12 +49,12 @@ def run(options: Options) -> Section:
     third = SAMPLES // 3
     written = sum(max(0.0, after[1] - before[1]) for before, after in pairwise(samples))
     highest_log, highest_disk, highest_memory = (max(row[column] for row in samples) for column in (1, 2, 3))
-    note = f"of about {written / MEGABYTE:.0f} MB written in this time"
-    section.add("highest: log", highest_log / MEGABYTE, "MB", LOG_MAX / MEGABYTE, note)
-    section.add("highest: data directory", highest_disk / MEGABYTE, "MB", DISK_MAX / MEGABYTE)
+    note = f"of about {written / MEGABYTE:.0f} MB written in total"
+    section.add("peak: log", highest_log / MEGABYTE, "MB", LOG_MAX / MEGABYTE, note)
+    section.add("peak: data directory", highest_disk / MEGABYTE, "MB", DISK_MAX / MEGABYTE)
     limit = start + 2 * LOG_BYTES
     section.add(
-        "highest: resident memory",
+        "peak: resident memory",
         highest_memory / MEGABYTE,
         "MB",
         limit / MEGABYTE,
@@ -66,14 +66,14 @@ def run(options: Options) -> Section:
         last / middle,
         "x",
         None if options.quick else GROWTH_MAX,
-        "last third to middle third",
+        "last third / middle third",
     )
     section.add("commands applied", done, "", note=f"{done / seconds:,.0f} a second".replace(",", " "))
     rows = [
         [int(row[0]), *(f"{value / MEGABYTE:.1f}" for value in row[1:4]), int(row[4])]
         for row in samples[SAMPLES // ROWS - 1 :: SAMPLES // ROWS]
     ]
-    section.tables.append(Table(["commands", "log, MB", "disk, MB", "resident, MB", "snapshot of slot"], rows))
+    section.tables.append(Table(["commands", "log, MB", "disk, MB", "resident, MB", "snapshot at slot"], rows))
     return section
 
 

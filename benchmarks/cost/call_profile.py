@@ -36,7 +36,7 @@ PARTS = (
     "follower: decode, accept, apply what was chosen, encode its answer",
     "leader: decode two answers, choose, apply",
     "leader: encode the reply",
-    "client: decode the reply, settle, finish",
+    "client: decode the reply, complete the call",
 )
 
 
@@ -197,7 +197,7 @@ def _codec(section: Section, options: Options) -> None:
 
 
 def run(options: Options) -> Section:
-    section = Section("Where the Python of one call goes")
+    section = Section("Python time of one call, by component")
     section.notes.append(
         "The sans-IO parts alone, in one process, for one command (the mean of an acquire and a release) without"
         " batching, in memory: CPU time, lower quartile of the rounds."

@@ -8,11 +8,11 @@ from benchmarks.harness.core import Cluster, Options, Section, Table, followers,
 from benchmarks.harness.worker import Worker
 
 COMMANDS_PER_PAIR = 2
-HEADS = ["", "process", "CPU us a command", "of it in the kernel", "wake-ups a pair", "system calls a pair", "which"]
+HEADS = ["", "process", "CPU us/command", "kernel share", "wake-ups/pair", "system calls/pair", "by call"]
 
 
 def run(options: Options) -> Section:
-    section = Section("What a call costs each process, one client")
+    section = Section("Cost of a call in each process, one client")
     costs = []
     for memory in (False,) if options.quick else (True, False):
         with group(memory=memory) as cluster, Worker(cluster) as worker:

@@ -15,9 +15,9 @@ SETTLE_S = 1.5
 
 def run(options: Options) -> Section:
     span_s = options.pick(20, 4)
-    section = Section("Idle")
+    section = Section("CPU use when idle")
     section.notes.append(
-        f"A durable group of three and one client with an open session (lease 10 s) and a lock, left alone for {span_s}"
+        f"A durable group of three and one client with an open session (lease 10 s) and a lock, idle for {span_s}"
         " s. CPU time is the kernel's scheduler count, user and system, all threads."
     )
     with group(memory=False) as cluster, Worker(cluster) as worker:
@@ -37,12 +37,12 @@ def run(options: Options) -> Section:
             section.add(f"CPU of an idle {name}", percent, "% of a core", PERCENT_MAX)
             ticks = (procfs.stat_cpu_s(pid) - stat_s) / spent_s * 100
             rows.append([name, percent, ticks, (procfs.wake_ups(pid) - woken) / spent_s])
-        section.tables.append(Table(["process", "% of a core", "% by /proc/PID/stat", "wake-ups a second"], rows))
+        section.tables.append(Table(["process", "% of a core", "% by /proc/PID/stat", "wake-ups/s"], rows))
         watch_s = options.pick(8, 2)
         with procfs.watched(*pids.values()) as calls:
             time.sleep(watch_s)
     for name, pid in pids.items():
         if pid in calls:
             counts = ", ".join(f"{call} {count / watch_s:.1f}" for call, count in calls[pid].counts.items())
-            section.add(f"system calls of an idle {name}", calls[pid].total / watch_s, "a second", note=counts)
+            section.add(f"system calls of an idle {name}", calls[pid].total / watch_s, "per second", note=counts)
     return section

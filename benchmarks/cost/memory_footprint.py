@@ -23,8 +23,8 @@ STREAMS = 64
 def run(options: Options) -> Section:
     section = Section("Memory of idle locks, sessions and waiters")
     section.notes.append(
-        "Growth of a replica's resident memory, leader and follower, divided by the number of what was added. The log's"
-        " entries are kept out of it by driving the group past a snapshot before."
+        "Growth of a replica's resident memory, leader and follower, divided by the number of items added. The log's"
+        " memory is excluded by first driving the group past a snapshot."
     )
     locks, sessions, waiters = options.pick(20_000, 10_000), options.pick(2000, 1000), options.pick(20_000, 10_000)
     rows = []
@@ -38,7 +38,7 @@ def run(options: Options) -> Section:
             pump(crowd, streams, 2 * STREAMS)
             each = [(now - then) / count for now, then in zip(_memory(cluster), before, strict=True)]
             rows.append([what, count, *each])
-            section.add(f"one {what}", max(each), "bytes", note=f"of {count} at one time")
+            section.add(f"one {what}", max(each), "bytes", note=f"mean of {count}")
 
         attached = crowd.open(1)
         grown("lock, attached and free", locks, lambda: _attach(crowd, attached[0], locks))
@@ -48,9 +48,9 @@ def run(options: Options) -> Section:
         crowd.close([member for member in crowd.members if member is not streams[0].member])
         pump(crowd, streams[:1], 2)
         left = cluster.leader().ask("status")
-        section.add("objects left after all that", left["objects"] - 1, "", 0, "besides the one that is still in use")
-        section.add("sessions left", left["sessions"] - 1, "", 0, "besides the one that asks")
-    section.tables.append(Table(["what", "how many", "leader, bytes each", "follower, bytes each"], rows))
+        section.add("objects left at the end", left["objects"] - 1, "", 0, "besides the one that is still in use")
+        section.add("sessions left", left["sessions"] - 1, "", 0, "besides the benchmark's own")
+    section.tables.append(Table(["item", "count", "leader, bytes each", "follower, bytes each"], rows))
     return section
 
 

@@ -61,14 +61,14 @@ class Found:
 
 
 def run(options: Options) -> Section:
-    section = Section("Bytecodes of a command")
+    section = Section("Bytecodes per command")
     version = ".".join(map(str, sys.version_info[:2]))
     section.notes.append(
         f"Bytecodes that CPython {version} runs for one command (the mean of an acquire and a release), and calls of"
-        " Python functions, in the leader, one of two followers and the client, all threads. One client makes one call"
-        f" after the other, or {THREADS} threads of it do, each with a lock of its own. Counting slows the processes"
-        " some thirty times: more calls of the threads may come together than would otherwise, and a lone caller now"
-        " and then waits so long that the service thread takes over the reading."
+        " Python functions, in the leader, one of two followers and the client, all threads. The client makes calls"
+        f" in sequence, or from {THREADS} threads that each have their own lock. Counting slows the processes"
+        " about thirty times, so more calls may be batched than usual, and a single caller occasionally"
+        " waits so long that the service thread takes over reading."
     )
     rows: list[list[object]] = []
     shown: dict[str, Found] = {}
@@ -80,13 +80,13 @@ def run(options: Options) -> Section:
                 rows.append([mode, threads or 1, name, one.steps, one.calls])
                 if not threads:
                     demand = DEMANDS[mode, name]
-                    section.add(f"{name}, {mode}", one.steps, "bytecodes a command", demand, f"{one.calls:.0f} calls")
+                    section.add(f"{name}, {mode}", one.steps, "bytecodes/command", demand, f"{one.calls:.0f} calls")
             if not threads:
                 shown = found
             else:
                 for name, one in found.items():
-                    section.add(f"{name}, {mode}, {threads} threads", one.steps, "bytecodes a command")
-    section.tables.append(Table(["", "threads", "process", "bytecodes a command", "calls a command"], rows))
+                    section.add(f"{name}, {mode}, {threads} threads", one.steps, "bytecodes/command")
+    section.tables.append(Table(["", "threads", "process", "bytecodes/command", "calls/command"], rows))
     section.tables.append(by_file(shown))
     section.tables += [by_function(name, found) for name, found in shown.items()]
     return section
@@ -121,7 +121,7 @@ def by_file(found: dict[str, Found]) -> Table:
         [file, *(counts[file] / found[name].commands for name, counts in files.items())]
         for file, _ in total.most_common(FILES)
     ]
-    return Table(["file", *found], rows, "By file: bytecodes a command, one client, durable")
+    return Table(["file", *found], rows, "By file: bytecodes/command, one client, durable")
 
 
 def by_function(name: str, found: Found) -> Table:
@@ -130,4 +130,4 @@ def by_function(name: str, found: Found) -> Table:
         [function, steps / found.commands, f"{found.counts.calls[function] / found.commands:.2f}"]
         for function, steps in found.counts.steps.most_common(FUNCTIONS)
     ]
-    return Table([f"function, {name}", "bytecodes a command", "calls a command"], rows)
+    return Table([f"function, {name}", "bytecodes/command", "calls/command"], rows)

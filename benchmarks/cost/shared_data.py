@@ -46,7 +46,7 @@ GROWTH_MAX: Final = 1.2
 def run(options: Options) -> Section:
     section, rows = Section("Shared data"), []
     rounds, count = options.pick(9, 3), options.pick(1000, 150)
-    section.notes.append(f"Medians of {rounds} rounds of {count} calls, in turns. The lock is not kept.")
+    section.notes.append(f"Medians of {rounds} rounds of {count} calls, interleaved. The lock is not kept.")
     for where, size in ("one replica", 1), ("three replicas", 3):
         with Cluster(size) as cluster:
             us = _measure(cluster, rounds, count)

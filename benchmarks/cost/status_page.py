@@ -21,10 +21,10 @@ LOCKS = 10_000
 
 def run(options: Options) -> Section:
     span_s = options.pick(20, 8)
-    section = Section("The page")
+    section = Section("CPU cost of the status page")
     section.notes.append(
-        f"A group of three in memory with {LOCKS} held locks and forty threads that wait; the leader serves the page to"
-        f" {BROWSERS} readers for {span_s} s. What it takes without them is taken off."
+        f"A group of three in memory with {LOCKS} held locks and forty waiting threads; the leader serves the page to"
+        f" {BROWSERS} readers for {span_s} s. Its CPU use without readers is subtracted."
     )
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(group(memory=True))
@@ -53,5 +53,5 @@ def run(options: Options) -> Section:
         idle = percent()
         section.add("CPU for ten browsers", percent(*[""] * BROWSERS) - idle, "% of a core", PERCENT_MAX)
         searching = percent(*(f"-{number}1" for number in range(BROWSERS))) - idle
-        section.add("CPU for ten browsers that each search for another name", searching, "% of a core", PERCENT_MAX)
+        section.add("CPU for ten browsers that each search for a different name", searching, "% of a core", PERCENT_MAX)
     return section

@@ -29,14 +29,14 @@ TOGETHER: Final = {"wire": 95, "log": 90, "written": 400}
 
 
 def run(options: Options) -> Section:
-    section = Section("Bytes of a command")
+    section = Section("Bytes per command")
     section.notes.append(
-        f"A durable group of three; one client that makes lock pairs one call after the other, {MANY} clients at once,"
-        f" and {MANY} clients that put and get items of {ITEM_BYTES} bytes. *wire*: payload of TCP, by the kernel's"
-        " count of each connection, heartbeats included; segments are those that carry any. *log*: what the log has"
-        " grown by. *written*: what the process had the kernel write to the disk, in pages of 4 KB if it goes through"
-        " the cache (`write_bytes` of /proc/PID/io). Before that each byte of the log was written once as a zero, when"
-        " its segment was made ahead; it is not in these figures. Amplification is *written* to the bytes of the"
+        f"A durable group of three; one client that makes lock pairs in sequence, {MANY} concurrent clients,"
+        f" and {MANY} clients that put and get items of {ITEM_BYTES} bytes. *wire*: TCP payload, from the kernel's"
+        " counters, including heartbeats; only segments with payload count. *log*: the growth of the log."
+        " *written*: the bytes that the kernel wrote to disk for the process, in pages of 4 KB if they go through"
+        " the cache (`write_bytes` of /proc/PID/io). The zeros written when a log segment is preallocated are"
+        " not included. Amplification is *written* divided by the size of the"
         " command as the client sent it."
     )
     commands = options.pick(3000, 600)
@@ -70,11 +70,11 @@ def run(options: Options) -> Section:
                 bounds = LONE if len(streams) == 1 else TOGETHER
                 log, written, _ = (size / count for size in found.disk["leader"])
                 for name, size in (("wire", total), ("log", log), ("written", written)):
-                    section.add(f"{what}: {name}", size, "bytes a command", bounds[name])
+                    section.add(f"{what}: {name}", size, "bytes/command", bounds[name])
     heads = ["", *(f"{sender} to {receiver}" for sender, receiver in FLOWS), "all"]
-    section.tables.append(Table(heads, wire_rows, "On the wire: bytes (segments) a command"))
-    heads = ["", "replica", "the command", "log", "by write calls", "written", "amplification"]
-    section.tables.append(Table(heads, disk_rows, "On disk: bytes a command"))
+    section.tables.append(Table(heads, wire_rows, "On the wire: bytes (segments) per command"))
+    heads = ["", "replica", "command", "log", "passed to write", "written", "amplification"]
+    section.tables.append(Table(heads, disk_rows, "On disk: bytes per command"))
     return section
 
 

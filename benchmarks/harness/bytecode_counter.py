@@ -272,7 +272,7 @@ class Counters:
 
 def _replica() -> int:
     from replicas import cli  # noqa: PLC0415
-    from replicas.daemon import lifecycle  # noqa: F401, PLC0415 - what is imported is not counted
+    from replicas.daemon import lifecycle  # noqa: F401, PLC0415 - so that the import is not counted
     from replicas.daemon.disk import logwriter  # noqa: PLC0415
     from replicas.replica import core  # noqa: PLC0415
 

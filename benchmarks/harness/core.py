@@ -37,9 +37,9 @@ class Options:
     commands: int
     """The number of commands in `bounded_growth`."""
     minutes: float | None = None
+    """The duration of `soak` and `cpu_contention`; None for the default of each."""
     seconds: float | None = None
     """The duration of one measurement in `lock_pair`, `throughput` and --base; None for the default."""
-    """For those that watch for a while; None: as long as each of them does by itself."""
 
     def span_s(self, usual: float, quick: float) -> float:
         """Return the duration of one measurement."""
@@ -145,7 +145,7 @@ class Section:
         parts = [f"## {self.title}", *self.notes]
         if self.figures:
             rows = [[f.what, f"{_text(f.value)} {f.unit}".strip(), _demand(f), f.note] for f in self.figures]
-            parts.append(Table(["what", "measured", "demand", "how"], rows).markdown())
+            parts.append(Table(["measurement", "value", "target", "note"], rows).markdown())
         parts += [table.markdown() for table in self.tables]
         return "\n\n".join(parts)
 
@@ -154,7 +154,7 @@ class Section:
 
 
 def _demand(figure: Figure) -> str:
-    return f"{figure.demand}: {'kept' if figure.kept else '**missed**'}" if figure.demand else ""
+    return f"{figure.demand}: {'met' if figure.kept else '**missed**'}" if figure.demand else ""
 
 
 def _text(value: object) -> str:

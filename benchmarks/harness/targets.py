@@ -70,7 +70,7 @@ def table(goals: list[Figure]) -> Table:
     rows = []
     for figure in goals:
         unknown = math.isnan(figure.value)
-        verdict = "not measured" if unknown else "kept" if figure.kept else "**missed**"
+        verdict = "not measured" if unknown else "met" if figure.kept else "**missed**"
         ratio = "" if unknown or figure.floor.startswith("none") else figure.value
         rows.append([figure.what, figure.measured, figure.floor, ratio, figure.demand, verdict])
-    return Table(["demand", "measured", "relative to", "ratio", "asked", ""], rows, "The demands of speed")
+    return Table(["target", "measured", "baseline", "ratio", "required", ""], rows, "Speed targets")

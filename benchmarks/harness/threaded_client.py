@@ -204,7 +204,7 @@ class Threads:
         def play(number: int) -> None:
             try:
                 found[number] = self._roles[number].run(warm_until, until)
-            except Exception as error:  # noqa: BLE001 - it is told to the benchmark, which ends with it
+            except Exception as error:  # noqa: BLE001 - reported to the benchmark, which then fails
                 found[number] = {"error": repr(error)}
 
         threads = [threading.Thread(target=play, args=(number,)) for number in range(len(found))]

@@ -70,7 +70,7 @@ class Client:
     """The worker process's side: each method is a command."""
 
     def __init__(self) -> None:
-        import dthreading  # noqa: PLC0415 - the parent has no business with a group
+        import dthreading  # noqa: PLC0415 - the parent process must not load the client
 
         self._dthreading = dthreading
         self._locks: list[Any] = []

@@ -42,9 +42,9 @@ def run(options: Options) -> Section:
     runs = options.pick(9, 3)
     with group(memory=False) as cluster, mock.patch.dict(os.environ, cluster.client_environment()):
         for what, count, pairs, clock, most in (
-            ("one task: time of a pair", 1, 300, time.perf_counter, 1.25),
-            (f"{CROWD} tasks, a lock each: time of a pair", CROWD, 5, time.perf_counter, 0.25),
-            (f"{CROWD} tasks, a lock each: the client's CPU for a pair", CROWD, 5, time.process_time, 0.25),
+            ("one task: time per pair", 1, 300, time.perf_counter, 1.25),
+            (f"{CROWD} tasks, one lock each: time per pair", CROWD, 5, time.perf_counter, 0.25),
+            (f"{CROWD} tasks, one lock each: the client's CPU per pair", CROWD, 5, time.process_time, 0.25),
         ):
             both = [[way(count, pairs, clock) / count / pairs * 1e6 for way in (tasks, threads)] for _ in range(runs)]
             ours, floor = (statistics.median(column) for column in zip(*both, strict=True))
@@ -56,16 +56,16 @@ def run(options: Options) -> Section:
             return sum(cpu_s(node.process.pid) for node in cluster.nodes)
 
         for what, way, clock in (
-            ("the replicas' CPU for a pair", tasks, replicas_cpu_s),
+            ("the replicas' CPU per pair", tasks, replicas_cpu_s),
             ("time of a blocking pair by `to_thread`", pooled, time.perf_counter),
         ):
             seconds = statistics.median(way(CROWD, 5, clock) for _ in range(runs))
-            section.add(f"{CROWD} tasks, a lock each: {what}", seconds / CROWD / 5 * 1e6, "us")
+            section.add(f"{CROWD} tasks, one lock each: {what}", seconds / CROWD / 5 * 1e6, "us")
         runtime.client().close()
         config.unbind()
     floor, ours = (statistics.median(map(float, column)) * 1000 for column in zip(*imports(3 * runs), strict=True))
     section.goal(
-        "the import", ours / floor, "x", measured=f"{ours:.1f} ms", floor=f"asyncio {floor:.1f} ms", at_most=1.1
+        "import time", ours / floor, "x", measured=f"{ours:.1f} ms", floor=f"asyncio {floor:.1f} ms", at_most=1.1
     )
     return section
 

@@ -19,7 +19,7 @@ CLIENTS = 16
 
 
 def run(options: Options) -> Section:
-    section = Section("A group whose log PostgreSQL keeps")
+    section = Section("A group with its log in PostgreSQL")
     if programs() is None:
         section.notes.append("PostgreSQL is not installed.")
         return section
@@ -27,13 +27,13 @@ def run(options: Options) -> Section:
         with group(memory=False) as three, Fleet(three, three.leader()) as one, Fleet(servers, servers.leader()) as two:
             pair_us, rate = _in_turns((one, two), options)
         failover_s = statistics.median(_failover_s(servers) for _ in range(options.pick(7, 3)))
-    section.add("a pair of one client, to a group of three's", pair_us[1] / pair_us[0], "x the time", PAIR_MAX)
-    measured, floor = f"{rate[1]:.0f} pairs/s", f"a group of three {rate[0]:.0f}"
-    what = f"pairs a second of {CLIENTS} clients"
+    section.add("pair of one client, relative to three replicas", pair_us[1] / pair_us[0], "x the time", PAIR_MAX)
+    measured, floor = f"{rate[1]:.0f} pairs/s", f"three replicas {rate[0]:.0f}"
+    what = f"pairs/s, {CLIENTS} clients"
     section.goal(what, rate[1] / rate[0], "x as many", measured=measured, floor=floor, at_least=RATE_MIN)
-    section.add("from the leader's kill -9 to the next pair", failover_s, "s", FAILOVER_MAX_S)
-    rows = [[name, pair_us[side], rate[side]] for side, name in enumerate(("a group of three", "a database"))]
-    section.tables.append(Table(["", "a pair, us", f"pairs/s of {CLIENTS}"], rows, "Medians of the turns"))
+    section.add("time from killing the leader to the next pair", failover_s, "s", FAILOVER_MAX_S)
+    rows = [[name, pair_us[side], rate[side]] for side, name in enumerate(("three replicas", "database"))]
+    section.tables.append(Table(["", "pair, us", f"pairs/s, {CLIENTS} clients"], rows, "Medians of the rounds"))
     return section
 
 

@@ -19,11 +19,11 @@ LOOP_S = 3.0
 
 
 def run(options: Options) -> Section:
-    section = Section("The leader is killed")
+    section = Section("Failover")
     section.notes.append(
-        "One client takes and gives back a lock in a loop, on a durable group of three; the leader gets the signal in"
-        " the middle of it, and is started again for the next run. A gap is between the ends of two pairs. In the last"
-        " row nothing happens."
+        "One client acquires and releases a lock in a loop, on a durable group of three; the leader gets the signal"
+        " during the loop, and is restarted for the next run. A gap is the time between the ends of two pairs. The"
+        " last row is a run without a signal."
     )
     runs = options.pick(5, 1)
     rows = []
@@ -46,7 +46,7 @@ def run(options: Options) -> Section:
                 )
             rows.append([name, runs, min(gaps), statistics.median(gaps), max(gaps)])
         rows.append(["undisturbed", 1, calm_s, calm_s, calm_s])
-    section.tables.append(Table(["", "runs", "least, s", "median, s", "longest, s"], rows))
+    section.tables.append(Table(["", "runs", "min, s", "median, s", "max, s"], rows))
     return section
 
 

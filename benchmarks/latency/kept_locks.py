@@ -42,20 +42,20 @@ def run(options: Options) -> Section:
         making = {place: on.ask("make", place) for place in MAKING}
     kept, plain = ({what: statistics.median(t[side][what] for t in turns) for what in turns[0][side]} for side in sides)
     for what, value, unit, limit in (
-        ("pair of a process that is alone", kept["alone"] * 1e6, "us", {"at_most": 10}),
+        ("uncontended pair", kept["alone"] * 1e6, "us", {"at_most": 10}),
         ("pairs of four busy threads", plain["four"] / kept["four"], "x", {"at_least": 10}),
-        ("semaphore: pair of a process that is alone", kept["permit"] * 1e6, "us", {"at_most": 10}),
+        ("semaphore: uncontended pair", kept["permit"] * 1e6, "us", {"at_most": 10}),
         ("semaphore: pairs of four busy threads", plain["permits"] / kept["permits"], "x", {"at_least": 10}),
-        ("pairs with a proxy that is made for each", plain["anew"] / kept["anew"], "x", {"at_least": 10}),
-        ("pair of two processes that share it", kept["shared"] / plain["shared"], "x", {"at_most": 1.1}),
+        ("pairs with a new proxy for each", plain["anew"] / kept["anew"], "x", {"at_least": 10}),
+        ("pair, shared by two processes", kept["shared"] / plain["shared"], "x", {"at_most": 1.1}),
         ("first acquire of a second process", (kept["first"] - plain["first"]) * 1e3, "ms more", {"at_most": 5}),
-        ("other calls beside a kept lock", kept["other"] / plain["other"], "x", {"at_most": 1.1}),
+        ("other calls while holding a kept lock", kept["other"] / plain["other"], "x", {"at_most": 1.1}),
     ):
         key = list(kept)[len(section.figures)]
         measured, floor = f"{kept[key] * 1e6:.1f} us", f"not kept {plain[key] * 1e6:.0f} us"
         section.goal(what, value, unit, measured=measured, floor=floor, **limit)
     for place, seconds in making.items():
-        section.add(f"making a named lock in {place}", seconds * 1e6, "us", 5)
+        section.add(f"creating a named lock in {place}", seconds * 1e6, "us", 5)
     return section
 
 
@@ -78,7 +78,7 @@ class Client:
     """The worker process's side: each method is a command."""
 
     def __init__(self) -> None:
-        import dthreading  # noqa: PLC0415 - the parent has no business with a group
+        import dthreading  # noqa: PLC0415 - the parent process must not load the client
 
         self._dthreading = dthreading
         self._locks: dict[str, Any] = {}

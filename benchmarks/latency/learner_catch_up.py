@@ -30,7 +30,7 @@ PACE_MIN = 0.5
 
 def run(options: Options) -> Section:
     objects = options.pick(OBJECTS, 10_000)
-    section = Section(f"A newcomer to a group with {objects:,} objects".replace(",", " "))
+    section = Section(f"A learner joins a group with {objects:,} objects".replace(",", " "))
     rows: list[list[Any]] = []
     with Cluster(3) as cluster, Crowd(cluster) as crowd, contextlib.ExitStack() as stack:
         leader = cluster.leader()
@@ -53,16 +53,16 @@ def run(options: Options) -> Section:
     section.notes.append(
         f"A durable group of three in which {HOLDERS} sessions hold {objects} locks; the snapshot has"
         f" {about['snapshot_bytes'] / 1e6:.1f} MB, the log {about['chosen']} entries. {WORKERS} clients make pairs on"
-        " locks of their own all the time. A newcomer is started beside them, on the same machine, with an empty"
-        " directory: it fetches a snapshot, applies what was decided since, and votes. The clients' pace meanwhile is"
-        " compared with that before and after."
+        " their own locks throughout. A learner is started on the same machine, with an empty"
+        " directory: it fetches a snapshot, applies the later entries, and becomes a voter. The clients' rate is"
+        " compared with their rate before and afterwards."
     )
-    section.add("until it votes", max(row[1] for row in rows), "s", VOTER_S_MAX, "from the start of its process")
+    section.add("time until it votes", max(row[1] for row in rows), "s", VOTER_S_MAX, "from the start of its process")
     slowest = min(row[5] for row in rows)
-    section.add("the clients' pace, calm to meanwhile", 1 / slowest, "times", 1 / PACE_MIN)
+    section.add("clients' slowdown during catch-up", 1 / slowest, "times", 1 / PACE_MIN)
     heads = [
-        "newcomer", "votes after, s", "of that until it listens, s", "its CPU, s", "pairs a second, calm",
-        "meanwhile, of that", "longest pair meanwhile, s", "and afterwards, s",
+        "learner", "votes after, s", "listens after, s", "its CPU, s", "pairs/s, undisturbed",
+        "relative rate during catch-up", "longest pair during, s", "longest pair after, s",
     ]  # fmt: skip
     section.tables.append(Table(heads, rows))
     return section

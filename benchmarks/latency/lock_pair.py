@@ -20,11 +20,11 @@ COMMANDS = 2
 
 
 def run(options: Options) -> Section:
-    section = Section("A lock pair of one client")
+    section = Section("Lock pair latency, one client")
     section.notes.append(
         "A round trip is a loopback ping-pong of two processes, the chain a blocking relay from a client through a"
         " leader to a follower and back, the sync an fdatasync of 4 KB that were written into a preallocated file. All"
-        " were taken in the same run, in turns with the pairs and in the same placement. The floor of a pair in memory"
+        " were measured in the same run, interleaved with the pairs and pinned alike. The baseline of a pair in memory"
         f" is {COMMANDS} chains, of a durable one {COMMANDS} chains and {COMMANDS} syncs."
         f" Load {os.getloadavg()[0]:.1f}."
     )
@@ -55,9 +55,9 @@ def _tell(section: Section, times: dict[str, dict[Placement, list[float]]], floo
         median_us = {name: floors.median_s(name, placement) * 1e6 for name in names}
         rows.append([placement.value, *(v for n in names for v in (median_us[n], floors.p99_s(n, placement) * 1e6))])
     heads = [head for name in names for head in (f"{name}, us", "p99")]
-    section.tables.append(Table(["", *heads], rows, "Floors"))
+    section.tables.append(Table(["", *heads], rows, "Baselines"))
     rows, labels = [], []
-    bars: dict[str, list[float]] = {"floor": [], "pair, median": []}
+    bars: dict[str, list[float]] = {"baseline": [], "pair, median": []}
     for mode, by_placement in times.items():
         for placement, found in by_placement.items():
             trip_us, chain_us, sync_us = (floors.median_s(name, placement) * 1e6 for name in names)
@@ -65,13 +65,13 @@ def _tell(section: Section, times: dict[str, dict[Placement, list[float]]], floo
             floor_us = COMMANDS * (chain_us + (sync_us if mode == "durable" else 0))
             rows.append([mode, placement.value, p50_us, p99_us, p50_us / trip_us, floor_us, p50_us / floor_us])
             labels.append(f"{mode}, {'unpinned' if placement is Placement.FREE else placement.name}")
-            bars["floor"].append(floor_us)
+            bars["baseline"].append(floor_us)
             bars["pair, median"].append(p50_us)
             if placement is Placement.DIFF and mode == "durable":
                 section.goal(
                     "durable pair, DIFF",
                     p50_us / floor_us,
-                    "x the floor",
+                    "x the baseline",
                     measured=f"{p50_us:.0f} us",
                     floor=f"2 x (chain {chain_us:.0f} + fdatasync {sync_us:.0f}) = {floor_us:.0f} us",
                     at_most=DURABLE_MAX,
@@ -85,7 +85,7 @@ def _tell(section: Section, times: dict[str, dict[Placement, list[float]]], floo
                     floor=f"loopback RTT {trip_us:.0f} us",
                     at_most=MEMORY_MAX,
                 )
-    heads = ["", "placement", "p50, us", "p99, us", "to RTT", "floor, us", "to its floor"]
+    heads = ["", "placement", "p50, us", "p99, us", "x RTT", "baseline, us", "x baseline"]
     section.tables.append(Table(heads, rows, "Pairs"))
-    title = "A lock pair of one client, and what the machine itself takes"
+    title = "Lock pair latency of one client, and the machine's baseline"
     section.plots.append(Plot("performance-pair", title, "us", labels, bars))

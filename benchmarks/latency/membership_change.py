@@ -19,13 +19,13 @@ STALL_S_MAX = 2.0
 
 
 def run(options: Options) -> Section:
-    section = Section("The members change under busy clients")
+    section = Section("Membership changes under load")
     section.notes.append(
-        f"{CLIENTS} client processes work on a lock around something that two must not enter, on two permits, on a"
-        " queue and on a barrier of all; meanwhile a durable group on the same machine goes from one replica to three,"
+        f"{CLIENTS} client processes use a lock around a critical section, a semaphore with two permits, a"
+        " queue and a barrier; meanwhile a durable group on the same machine goes from one replica to three,"
         " to five, each is replaced, and two are removed. A stall is the longest time that a round of any client took"
-        " (a lock, or permits with a put and a get, or a meeting of all; the barrier waits for the slowest). No call"
-        " fails, and what the clients were told is judged afterwards."
+        " (a lock, or permits with a put and a get, or a wait at the barrier, for the slowest client). No call"
+        " may fail, and the history is checked for linearizability afterwards."
     )
     rows: list[list[Any]] = []
     with tempfile.TemporaryDirectory() as folder, Cluster(1) as cluster:
@@ -44,8 +44,8 @@ def run(options: Options) -> Section:
         finally:
             busy.close()
     section.add("longest stall of any client", longest, "s", STALL_S_MAX)
-    section.add("calls judged, none failed", busy.calls, "", None, busy.undecided or "an order explains all")
-    heads = ["", "the step took, s", "longest stall, s", "rounds a second meanwhile"]
+    section.add("calls checked, none failed", busy.calls, "", None, busy.undecided or "linearizable")
+    heads = ["", "duration, s", "longest stall, s", "rounds/s"]
     section.tables.append(Table(heads, rows))
     return section
 

@@ -44,8 +44,8 @@ def run(options: Options) -> Section:
     section = Section("Private objects")
     runs = 9 if options.quick else 31
     for what, ours, theirs, most in (
-        ("making a private Lock", made(dthreading.Lock), made(threading.Lock), MAKING),
-        ("making a Lock with a name", made(partial(dthreading.Lock, name="orders")), made(threading.Lock), MAKING),
+        ("creating a private Lock", made(dthreading.Lock), made(threading.Lock), MAKING),
+        ("creating a Lock with a name", made(partial(dthreading.Lock, name="orders")), made(threading.Lock), MAKING),
         ("private Lock, with", entered(dthreading.Lock()), entered(threading.Lock()), 2.0),
         ("private RLock, with", entered(dthreading.RLock()), entered(threading.RLock()), 2.5),
         ("private Semaphore, with", entered(dthreading.Semaphore()), entered(threading.Semaphore()), 2.5),
@@ -58,7 +58,7 @@ def run(options: Options) -> Section:
         section.goal(what, ns / floor_ns, "x", measured=f"{ns:.0f} ns", floor=f"{floor_ns:.0f} ns", at_most=most)
     forks = [float(subprocess.check_output([sys.executable, "-c", FORK])) for _ in range(3 if options.quick else 9)]
     section.add(
-        f"first fork with {LOCKS:,} private locks, beyond a second one", statistics.median(forks) * 1000, "ms", 60
+        f"first fork with {LOCKS:,} private locks, minus a second fork", statistics.median(forks) * 1000, "ms", 60
     )
     return section
 

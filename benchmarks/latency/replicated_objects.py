@@ -64,15 +64,15 @@ if __name__ == "__main__":
 """
 
 CALLS: Final = {
-    "a lone call": "lone(work.add)",
+    "a single call": "lone(work.add)",
     "a read": "lone(work.value)",
-    "a call of 16 threads": "crowd()",
+    "a call among 16 threads": "crowd()",
     "a method that computes": "lone(work.compute, 10)",
 }
 RESTART: Final = "a restart after 5,000 calls"
 
-AT_MOST: Final = {"a lone call": 1.15, "a call of 16 threads": 1 / 0.9, "a method that computes": 0.5}
-IN_MEMORY_AT_MOST: Final = {"a lone call": 1.8}
+AT_MOST: Final = {"a single call": 1.15, "a call among 16 threads": 1 / 0.9, "a method that computes": 0.5}
+IN_MEMORY_AT_MOST: Final = {"a single call": 1.8}
 
 
 class Side:
@@ -123,7 +123,7 @@ def in_turns(sides: list[Side], measure: Callable[[Side], float], rounds: int) -
 
 def run(options: Options) -> Section:
     section, rounds = Section("Calls of replicated classes"), options.pick(10, 2)
-    section.notes.append(f"Medians of {rounds} rounds, in turns with a group of {revisions.PREVIOUS[:7]} beside it.")
+    section.notes.append(f"Medians of {rounds} rounds, interleaved with a group running {revisions.PREVIOUS[:7]}.")
     rows: list[list[object]] = []
     with tempfile.TemporaryDirectory(prefix="dthreading-objects-") as folder:
         file = Path(folder, "work.py")
@@ -146,5 +146,5 @@ def run(options: Options) -> Section:
                 for kind in ("dict", "list")
             ]
     section.tables.append(Table(["", "replicas", "before, us", "now, us", "ratio"], rows))
-    section.tables.append(Table(["a lone call, us", "1,000 entries", "10,000", "100,000"], sizes))
+    section.tables.append(Table(["a single call, us", "1,000 entries", "10,000", "100,000"], sizes))
     return section

@@ -40,10 +40,10 @@ HOLDS = """
 
 
 def run(options: Options) -> Section:
-    section = Section("The first moments of a process, and its last")
+    section = Section("Process start-up, and a killed lock holder")
     section.notes.append(
-        "CPU time of a process that imports dthreading, makes its first lock, which brings the modules that a call"
-        " needs, and takes it. Then, by the clock: from the SIGKILL of a lock's holder until a waiter has the lock, on"
+        "CPU time of a process that imports dthreading, creates its first lock, which loads the modules that a call"
+        " needs, and acquires it. Then the time from the SIGKILL of a lock's holder until a waiter has it, on"
         " the replicas' own machine."
     )
     with group(memory=False) as cluster:
@@ -60,19 +60,17 @@ def run(options: Options) -> Section:
         at_most=FIRST_LOCK_MS_MAX,
     )
     section.goal(
-        "a holder is killed: until the next one has the lock",
+        "time from killing a holder until a waiter has the lock",
         death,
         "s",
         measured=f"{death:.3f} s",
         floor="none: absolute",
         at_most=DEATH_S_MAX,
     )
-    rows = [["import", imports], ["first lock: its modules", loads], ["first lock: taken", takes]]
+    rows = [["import", imports], ["first lock: loading modules", loads], ["first lock: acquire", takes]]
     section.tables.append(Table(["", "CPU, ms"], rows))
     section.tables.append(
-        Table(
-            ["holders killed", "least, s", "median, s", "longest, s"], [[len(deaths), min(deaths), death, max(deaths)]]
-        )
+        Table(["holders killed", "min, s", "median, s", "max, s"], [[len(deaths), min(deaths), death, max(deaths)]])
     )
     return section
 

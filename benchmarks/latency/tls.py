@@ -22,7 +22,7 @@ PAIRS = 40
 
 
 def run(options: Options) -> Section:
-    section = Section("Encryption: what a pair costs over TLS 1.3")
+    section = Section("Cost of a lock pair over TLS 1.3")
     with tempfile.TemporaryDirectory(prefix="dthreading-") as folder:
         authority = Authority(Path(folder))
         replica, client = authority.issue("replica", "127.0.0.1"), authority.issue("client")
@@ -43,9 +43,9 @@ def run(options: Options) -> Section:
             )
     pair_us = [seconds / PAIRS * 1e6 for seconds in found.seconds]
     cpu_us = [seconds / PAIRS * 1e6 for seconds in found.cpu_s]
-    section.add("a durable pair over TLS, to one in the clear", found.time_ratio, "x the time", RATIO_MAX)
+    section.add("durable pair over TLS, relative to plaintext", found.time_ratio, "x the time", RATIO_MAX)
     section.add("", found.cpu_ratio, "x the replicas' CPU")
-    rows = [[name, pair_us[side], cpu_us[side]] for side, name in enumerate(("in the clear", "over TLS"))]
+    rows = [[name, pair_us[side], cpu_us[side]] for side, name in enumerate(("plaintext", "over TLS"))]
     section.tables.append(Table(["a pair", "us", "CPU us of all replicas"], rows, "Lower quartiles of the rounds"))
     return section
 

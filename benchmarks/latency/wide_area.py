@@ -48,7 +48,7 @@ for line in sys.stdin:
 
 
 def run(options: Options) -> Section:
-    section = Section(f"Distance: {2000 * ONE_WAY_S:.0f} ms between all hosts")
+    section = Section(f"Wide area: a round trip of {2000 * ONE_WAY_S:.0f} ms between all hosts")
     with Machines() as machines:
         try:
             network = machines.network
@@ -62,7 +62,10 @@ def run(options: Options) -> Section:
         leader = group.leader()
         turns, count = options.pick(10, 3), 10
         with _Echo(away, leader) as echo:
-            for what, machine, most in (("beside the leader", leader, BESIDE_MAX), ("on another host", away, AWAY_MAX)):
+            for what, machine, most in (
+                ("on the leader's host", leader, BESIDE_MAX),
+                ("on another host", away, AWAY_MAX),
+            ):
                 pairs: list[float] = []
                 trips: list[float] = []
                 with _Worker(machine, group.servers) as worker:
@@ -81,7 +84,7 @@ def run(options: Options) -> Section:
                 worker.start("lasting", 8.0)
                 with replica.killed():
                     gaps.append(worker.answer()["longest"])
-        section.add("the leader is killed: the longest pair of a client", percentile(gaps, 0.5), "s", DEATH_MAX_S)
+        section.add("leader killed: longest pair", percentile(gaps, 0.5), "s", DEATH_MAX_S)
     return section
 
 

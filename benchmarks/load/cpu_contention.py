@@ -76,12 +76,12 @@ class Hogs:
 def run(options: Options) -> Section:
     minutes = options.minutes or (4 / 60 if options.quick else MINUTES)
     rounds = options.pick(8, 2)
-    section = Section(f"Beside {HOGS} processes that never sleep")
+    section = Section(f"Contention with {HOGS} CPU-bound processes")
     section.notes.append(
-        f"A durable group of three and one client, which makes pairs without a pause; {HOGS} processes that only run,"
-        " at the same priority. In turns of a second with the hogs stopped and running; then with them running until"
-        f" they had {minutes:.3g} minutes in all; then the leader is killed, with them and without. An election is a"
-        " ballot beyond those that the replicas named in their status before: there was no reason for it."
+        f"A durable group of three and one client, which makes pairs continuously; {HOGS} CPU-bound processes"
+        " at the same priority. These are alternately stopped and run for a second, and then run for a total of"
+        f" {minutes:.3g} minutes; then the leader is killed, with and without contention. An unnecessary election is"
+        " a ballot higher than any that the replicas reported at the start."
     )
     with group(memory=False) as cluster, Worker(cluster) as worker, Hogs(HOGS) as hogs:
         worker.ask("locks", "one")
@@ -94,11 +94,11 @@ def run(options: Options) -> Section:
             watched_s += found["seconds"]
         elections = highest_ballot(cluster) - ballot
         gaps = {}
-        for name, beside_them in (("alone", False), ("beside hogs", True)):
+        for name, beside_them in (("no contention", False), ("under contention", True)):
             gaps[name] = [_gap(cluster, worker, hogs if beside_them else None) for _ in range(options.pick(2, 1))]
     usual, slowed = (percentile(rates, 0.5) for rates in (alone, beside))
     section.goal(
-        "pairs/s of one client beside two CPU hogs",
+        "pairs/s of one client with two CPU-bound processes",
         slowed / usual,
         "x",
         measured=f"{slowed:.0f}",
@@ -106,14 +106,14 @@ def run(options: Options) -> Section:
         at_least=SHARE_MIN,
     )
     section.add(
-        "ballots beyond the first", elections, "", 0, f"in {watched_s:.0f} s; in the turns {elections_in_turns}"
+        "unnecessary elections", elections, "", 0, f"in {watched_s:.0f} s; {elections_in_turns} while alternating"
     )
     longest_s = max(longest_s, found["longest"])
-    section.add("longest pair beside hogs", longest_s * 1e3, "ms", note=f"{found['pairs']} pairs in the last stretch")
+    section.add("longest pair, contended", longest_s * 1e3, "ms", note=f"{found['pairs']} pairs in the last phase")
     for name, seconds in gaps.items():
         section.add(f"leader killed, {name}: longest gap", max(seconds), "s", GAP_S_MAX, f"of {len(seconds)} runs")
     rows = [[i, *rates] for i, rates in enumerate(zip(alone, beside, strict=True), 1)]
-    section.tables.append(Table(["turn", "pairs/s alone", "beside hogs"], rows))
+    section.tables.append(Table(["round", "pairs/s alone", "pairs/s under contention"], rows))
     return section
 
 

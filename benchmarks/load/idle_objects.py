@@ -58,10 +58,10 @@ def run(options: Options) -> Section:
     count, rounds = options.pick(100_000, 10_000), options.pick(60, 12)
     section = Section(f"{count:,} idle named objects".replace(",", " "))
     section.notes.append(
-        "Two groups of three in memory, measured in turns: one with a single lock, one that holds besides it so many"
+        "Two groups of three in memory, measured alternately: one with a single lock, and one that also has the idle"
         " events, each named, set, and attached to by one session. The time is the median pair of a round, lower"
         " quartile of the rounds; CPU is of all three replicas together. *same*: before the second group had them."
-        " Memory is a replica's growth, the entries of the log kept out of it as in the benchmark of the footprint."
+        " Memory is a replica's growth, excluding the log's entries as in `memory_footprint`."
     )
     with contextlib.ExitStack() as stack:
         small, large = (stack.enter_context(group(memory=True)) for _ in range(2))
@@ -93,10 +93,10 @@ def run(options: Options) -> Section:
         grown("event that is set", count, KEPT_BYTES_MAX, lambda: _call(crowd, member, events, "set", CHANGE))
         glances, there = options.pick(GLANCES, GLANCES // 10), large.leader().ask("status")["objects"]
         _glance(crowd, member, glances)  # warm up the log's memory; only a leak would grow again
-        grown("lock that was made and let go of", glances, GONE_BYTES_MAX, lambda: _glance(crowd, member, glances))
+        grown("lock that was created and dropped", glances, GONE_BYTES_MAX, lambda: _glance(crowd, member, glances))
         section.add("objects left of those", large.leader().ask("status")["objects"] - there, "", 0)
-        compare(f"1 object, {count} idle ones besides", None if options.quick else RATIO_MAX)
-    heads = ["pair", "us, one", "us, many", "ratio", "CPU ratio", "p99 us, one", "p99, many", "worst ms, one", "many"]
+        compare(f"1 object, plus {count} idle ones", None if options.quick else RATIO_MAX)
+    heads = ["pair", "us, one", "us, many", "ratio", "CPU ratio", "p99 us, one", "p99, many", "max ms, one", "many"]
     section.tables.append(Table(heads, rows))
     return section
 

@@ -21,8 +21,8 @@ LEADER_US_MAX = 20.0
 def run(options: Options) -> Section:
     section = Section("Raw commands")
     section.notes.append(
-        "Lock pairs, counted as two commands, of sessions with a connection each and one command on its way. CPU"
-        f" and wake-ups are for each command; the follower is one of the two. Medians. Load {os.getloadavg()[0]:.1f}."
+        "Lock pairs, counted as two commands, from sessions that each have a connection and one command in flight. CPU"
+        f" and wake-ups are per command; the follower is one of the two. Medians. Load {os.getloadavg()[0]:.1f}."
     )
     rows = []
     for mode in ("durable",) if options.quick else ("memory", "durable"):

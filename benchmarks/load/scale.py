@@ -23,11 +23,11 @@ LEASE_MS = 10_000
 
 
 def run(options: Options) -> Section:
-    section = Section("Scale: the cost of a call does not depend on how much else there is")
+    section = Section("Scale: the cost of a call with many locks, sessions or waiters")
     section.notes.append(
-        "Two groups of three replicas in memory, little in the one and much in the other, measured in turns. The CPU"
-        " ratio is of all three replicas together. *same* has the same on both sides, and so shows what the ratio of"
-        " two equal things looks like on this machine."
+        "Two groups of three replicas in memory, one with little state and one with much, measured alternately. The CPU"
+        " ratio is of all three replicas together. *same* has equal state on both sides, and so shows the"
+        " measurement noise on this machine."
     )
     rounds, pairs = options.pick(40, 12), 40
     rows = []
@@ -53,7 +53,7 @@ def run(options: Options) -> Section:
             worker.ask("locks", "one")
         compare("pair: same", left, right, pairs, None)
         many.ask("locks", *(f"lock {number}" for number in range(LOCKS)))
-        compare(f"pair: 1 lock, {LOCKS} locks in turn", left, right, pairs, RATIO_MAX)
+        compare(f"pair: 1 lock, {LOCKS} locks in rotation", left, right, pairs, RATIO_MAX)
         many.ask("locks", "one")
         with Crowd(large, LEASE_MS) as crowd:
             crowd.open(SESSIONS)

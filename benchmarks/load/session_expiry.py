@@ -30,12 +30,12 @@ PATIENCE_S = 120.0
 
 def run(options: Options) -> Section:
     count, lease_s = options.pick(SESSIONS, SESSIONS_QUICK), options.pick(LEASE_S, LEASE_QUICK_S)
-    section = Section(f"{count:,} sessions without a client".replace(",", " "))
+    section = Section(f"{count:,} abandoned sessions".replace(",", " "))
     section.notes.append(
-        f"Two groups of three in memory, measured in turns; one holds besides so many sessions, with a lease of"
-        f" {lease_s} s, whose connections have ended without a goodbye. The time is the lower quartile, CPU is of all"
-        " three replicas together. Then the leader of that group is killed while one client makes pairs without a"
-        " pause, and the new one gives everybody a full term: so all leases end in one moment."
+        f"Two groups of three in memory, measured alternately; one also has the abandoned sessions, with a lease of"
+        f" {lease_s} s, whose connections were dropped. The time is the lower quartile, CPU is of all"
+        " three replicas together. Then the leader of that group is killed while one client makes pairs continuously."
+        " The new leader grants every session a full lease, so all leases expire at the same moment."
     )
     with contextlib.ExitStack() as stack:
         small, large = (stack.enter_context(group(memory=True)) for _ in range(2))
@@ -61,7 +61,7 @@ def run(options: Options) -> Section:
         opened_s = time.monotonic() - began
         grown = [(now - then) / count for now, then in zip(_memory(large), before, strict=True)]
         compare(f"1 session, {count + 1} sessions", None if options.quick else RATIO_MAX)
-        section.add("opened a second", count / opened_s, "", note="each with a connection of its own")
+        section.add("sessions opened per second", count / opened_s, "", note="each with a connection of its own")
         section.add("memory of a session", max(grown), "bytes", note=f"leader {grown[0]:.0f}, follower {grown[1]:.0f}")
         _leader_dies(section, large, workers[1], count, lease_s)
     section.tables.append(Table(["pair", "us, one", "us, many"], rows))
@@ -98,11 +98,11 @@ def _leader_dies(section: Section, cluster: Cluster, worker: Worker, count: int,
             longest = max(longest, found["longest"])
             ending_s += found["seconds"]
     section.add(
-        "all leases end at once: longest pair",
+        "all leases expire at once: longest pair",
         longest,
         "s",
         GAP_S_MAX,
-        f"all had ended within {ending_s:.0f} s; the longest before that: {usual * 1e3:.0f} ms",
+        f"all had expired within {ending_s:.0f} s; the longest before that: {usual * 1e3:.0f} ms",
     )
 
 

@@ -55,13 +55,13 @@ class Sample:
 
 def run(options: Options) -> Section:
     minutes = options.minutes or options.pick(24, 4) / 60
-    section = Section(f"Drift over {minutes:.3g} minutes")
+    section = Section(f"Soak test of {minutes:.3g} minutes")
     section.notes.append(
-        f"{CLIENTS} client processes make pairs without a pause, each on a lock of its own; a durable group of three."
-        f"{'' if options.quick else ' It was driven past a snapshot before: the entries of the log have their room.'}"
+        f"{CLIENTS} client processes make pairs continuously, each on its own lock; a durable group of three."
+        f"{'' if options.quick else ' It was first driven past a snapshot, to warm up the memory of the log.'}"
         " Growth is the median of the last third of the samples over that of the first one (memory: the highest point"
         " of the last third over that of the middle one, as entries come and go with each snapshot); the slope is that"
-        " of the straight line through all samples."
+        " of the least-squares line through all samples."
     )
     with contextlib.ExitStack() as stack:
         cluster = stack.enter_context(group(memory=False))
@@ -75,13 +75,13 @@ def run(options: Options) -> Section:
         samples = _watch(cluster, workers, minutes)
         elections = max(node.ask("status")["ballot"][0] for node in cluster.nodes) - ballot
     judge(section, samples, options, held_to_time=minutes >= JUDGED_MINUTES)
-    section.add("ballots beyond the first", elections, "", 0 if minutes >= JUDGED_MINUTES else None)
+    section.add("unnecessary elections", elections, "", 0 if minutes >= JUDGED_MINUTES else None)
     names = list(samples[0].resident)
     rows = [
         [f"{s.minute:.2f}", s.pairs, s.p50_us, s.p99_us, s.cpu_us["leader"], *(_mb(s.resident[n]) for n in names)]
         for s in samples[:: max(1, len(samples) // ROWS)]
     ]
-    heads = ["minute", "pairs", "p50, us", "p99, us", "leader's CPU us a command", *(f"{name}, MB" for name in names)]
+    heads = ["minute", "pairs", "p50, us", "p99, us", "leader's CPU us/command", *(f"{name}, MB" for name in names)]
     section.tables.append(Table(heads, rows, "Samples"))
     return section
 
@@ -145,23 +145,23 @@ def judge(section: Section, samples: list[Sample], options: Options, *, held_to_
     def creep(what: str, values: list[float], bound: float | None) -> None:
         slope = slope_of(times, values) / statistics.mean(values) * 100
         kept_to = bound if held_to_time else None
-        section.add(f"growth of {what}", growth_of(values), "x", kept_to, f"slope {slope:+.2f} % a minute")
+        section.add(f"growth of {what}", growth_of(values), "x", kept_to, f"slope {slope:+.2f} % per minute")
 
     creep("the pair's p50", [sample.p50_us for sample in samples], None)
-    creep("what the processes ran or waited for a core", [sample.on_core_us for sample in samples], None)
+    creep("the time running or waiting for a core", [sample.on_core_us for sample in samples], None)
     relative = [sample.p50_us / sample.on_core_us for sample in samples]
-    creep("p50 beyond that", relative, GROWTH_MAX)
+    creep("p50 relative to that time", relative, GROWTH_MAX)
     section.add(
-        "slope of the pair's p99", slope_of(times, [sample.p99_us for sample in samples]), "us a minute", note="rough"
+        "slope of the pair's p99", slope_of(times, [sample.p99_us for sample in samples]), "us per minute", note="rough"
     )
     for name in samples[0].cpu_us:
-        creep(f"the CPU of a command, {name}", [sample.cpu_us[name] for sample in samples], CPU_GROWTH_MAX)
+        creep(f"the CPU per command, {name}", [sample.cpu_us[name] for sample in samples], CPU_GROWTH_MAX)
     for name in samples[0].resident:
         sizes = [float(sample.resident[name]) for sample in samples]
         third = len(sizes) // 3
         growth = max(sizes[-third:]) / max(sizes[third:-third])
         slope = slope_of(times, sizes) / KILOBYTE
-        note = f"slope {slope:+.0f} KB a minute, {_mb(sizes[0])} MB to {_mb(sizes[-1])} MB"
+        note = f"slope {slope:+.0f} KB per minute, {_mb(sizes[0])} MB to {_mb(sizes[-1])} MB"
         section.add(f"growth of memory, {name}", growth, "x", None if options.quick else GROWTH_MAX, note)
 
 

@@ -74,19 +74,19 @@ CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int, Callable[[Found], flo
 
 
 def run(options: Options) -> Section:
-    section = Section("What many clients get done")
+    section = Section("Throughput with many clients")
     section.notes.append(
         "Clients are threads of processes: 1x1, 4x1, 4x4, 8x8 with locks of their own; 2x1, 4x2, 8x4 on one lock, with"
-        " nothing done inside; 8x4 on the semaphore; 4x2 at the barrier; each end of a queue of 100 places a process of"
-        " its own, 100 bytes an item. Unpinned. CPU is for each pair, turn, wait or item. A hand-off is an acquisition"
-        " by another client than the last one; max/min is of the turns of the most and the least served client."
+        " an empty critical section; 8x4 on the semaphore; 4x2 at the barrier; a process at each end of a queue of"
+        " size 100, with items of 100 bytes. Unpinned. CPU is per pair, turn, wait or item. A hand-off is a grant"
+        " to a client other than the previous holder; max/min compares the most and the least served client."
         f" Load {os.getloadavg()[0]:.1f}."
     )
     rates: dict[str, dict[str, float]] = {}
     for mode in ("durable",) if options.quick else ("memory", "durable"):
         rates[mode] = _mode(section, mode, options)
     series = {mode: [found[f"pairs/s, own locks, clients: {n}"] for n in OWN] for mode, found in rates.items()}
-    title = "Lock pairs a second, by the number of clients"
+    title = "Lock pairs per second, by number of clients"
     section.plots.append(Plot("performance-rates", title, "pairs/s", [str(n) for n in OWN], series, lines=True))
     return section
 
@@ -113,13 +113,13 @@ def _mode(section: Section, mode: str, options: Options) -> dict[str, float]:
                     "max/min per client, 32 on one lock",
                     found.fairness,
                     "x",
-                    measured=f"{max(counts)} and {min(counts)} turns",
+                    measured=f"{max(counts)} and {min(counts)} acquisitions",
                     floor="none: absolute",
                     at_most=FAIRNESS_MAX,
                 )
         if mode == "durable":
             _hand_offs(section, fleet, options)
-    heads = ["", "a second", "max/min", "leader CPU us", "followers CPU us", "clients CPU us"]
+    heads = ["", "per second", "max/min", "leader CPU us", "followers CPU us", "clients CPU us"]
     section.tables.append(Table(heads, rows, mode.capitalize()))
     return rates
 
@@ -139,7 +139,7 @@ def _hand_offs(section: Section, fleet: Fleet, options: Options) -> None:
     section.goal(
         f"hand-offs/s, 8 clients, durable, {placement.name}",
         rate * (chain_s + sync_s),
-        "x the floor's",
+        "x the baseline",
         measured=f"{rate:.0f}/s",
         floor=f"1 / (chain {chain_s * 1e6:.0f} + fdatasync {sync_s * 1e6:.0f} us) = {1 / (chain_s + sync_s):.0f}/s",
         at_least=HAND_OFFS_MIN,

@@ -39,21 +39,22 @@ def bench(*arguments: str) -> subprocess.CompletedProcess[str]:
 def test_speed_benchmarks_produce_figures_tables_and_plots(tmp_path: Path) -> None:
     """Every figure is a finite, non-negative number with a target, and each kind of object was measured."""
     found = tmp_path / "found.json"
-    result = bench("pair", "rates", "raw", "moments", "--json", str(found), "--svg", str(tmp_path / "plots"))
+    names = ("lock_pair", "throughput", "raw_commands", "startup_and_kill")
+    result = bench(*names, "--json", str(found), "--svg", str(tmp_path / "plots"))
     assert result.returncode == 0, result.stdout + result.stderr
     sections = json.loads(found.read_text())
-    for name in ("pair", "rates", "raw", "moments"):
+    for name in names:
         figures = sections[name]["figures"]
         assert figures, name
         assert all(figure["goal"] and figure["measured"] and figure["floor"] for figure in figures)
         assert all(math.isfinite(figure["value"]) and figure["value"] >= 0 for figure in figures)
         assert isinstance(figures[0]["kept"], bool)
-    rows = sections["rates"]["tables"][0]["rows"]
+    rows = sections["throughput"]["tables"][0]["rows"]
     assert [row[0] for row in rows] == list(throughput.CELLS)
-    placements = {row[1] for row in sections["pair"]["tables"][1]["rows"]}
+    placements = {row[1] for row in sections["lock_pair"]["tables"][1]["rows"]}
     assert placements == {placement.value for placement in cpu_placement.possible()}
-    assert [row[1] for row in sections["raw"]["tables"][0]["rows"]] == [1, 16, 64]
-    assert "The demands of speed" in result.stdout
+    assert [row[1] for row in sections["raw_commands"]["tables"][0]["rows"]] == [1, 16, 64]
+    assert "Speed targets" in result.stdout
     drawn = sorted(path.name for path in (tmp_path / "plots").iterdir())
     assert drawn == ["performance-pair.svg", "performance-rates.svg"]
     for path in (tmp_path / "plots").iterdir():
@@ -89,9 +90,9 @@ def goal(value: float, **bounds: float) -> Figure:
 @pytest.mark.parametrize(
     ("figure", "verdict"),
     [
-        (goal(2.4, at_most=2.5), "kept"),
+        (goal(2.4, at_most=2.5), "met"),
         (goal(2.6, at_most=2.5), "**missed**"),
-        (goal(0.8, at_least=0.7), "kept"),
+        (goal(0.8, at_least=0.7), "met"),
         (goal(0.6, at_least=0.7), "**missed**"),
         (goal(math.nan, at_least=0.7), "not measured"),
     ],
@@ -114,7 +115,7 @@ def test_targets_against_peers_use_peer_results() -> None:
     }
     verdicts = {row[0]: row[-1] for row in targets.table(targets.against_peers({"systems": systems})).rows}
     assert verdicts["durable pair p50, against etcd"] == "**missed**"
-    assert verdicts["pairs/s, 16 clients, against Redis with fsync"] == "kept"
+    assert verdicts["pairs/s, 16 clients, against Redis with fsync"] == "met"
     assert verdicts["queue 4x4, against PySyncObj"] == "not measured"
 
 

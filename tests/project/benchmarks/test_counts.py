@@ -161,7 +161,7 @@ def sample(minute: float, **changed: Any) -> soak.Sample:
 
 def judged(samples: list[soak.Sample]) -> set[str]:
     """Return the targets that these samples miss."""
-    section = Section("drift")
+    section = Section("soak")
     soak.judge(section, samples, Options(quick=False, commands=1), held_to_time=True)
     return {figure.what for figure in section.figures if figure.kept is False}
 
@@ -170,7 +170,7 @@ def test_drift_is_distinguished_from_steady_run() -> None:
     """Drift is also distinguished from a busier machine, where the wait for a core grows as much as the latency."""
     assert judged([sample(minute) for minute in range(30)]) == set()
     slower = [sample(minute, p50_us=1000.0 + 20 * minute) for minute in range(30)]
-    assert judged(slower) == {"growth of p50 beyond that"}
+    assert judged(slower) == {"growth of p50 relative to that time"}
     neighbours = [sample(m, p50_us=1000.0 + 20 * m, on_core_us=300.0 + 6 * m) for m in range(30)]
     assert judged(neighbours) == set()
     leak = [sample(m, resident={"leader": 30_000_000 + m * 1_000_000, "client": 20_000_000}) for m in range(30)]
