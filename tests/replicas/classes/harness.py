@@ -16,6 +16,7 @@ from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import Data
 from dthreading.wire.classes.marks import parameters_of
 from replicas.classes.methods import Method
+from replicas.classes.worker_messages import Key, Step, Stored, Tag
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
@@ -150,3 +151,22 @@ def outcome_of(side: Any, call: Iterable[Any]) -> Any:
     except Exception as error:
         return type(error).__name__
     return (type(result).__name__, result) if not hasattr(result, "__next__") else ("list", list(result))
+
+
+def stored_object(source: str, folder: Path, *arguments: Any, **fields: Any) -> Stored:
+    """A new object "it" of the class `A` in that source, as a leader sends it to a worker."""
+    program = pack(module_of(source, folder).A).program._replace(name="app.A")
+    program = program._replace(parts=tuple(part._replace(module="app") for part in program.parts))
+    made_of = Data({}).dumps([[*arguments], {}])
+    return Stored("it", program.encode(), 1, made_of, (0, ""), b"", {}, (), (), ())._replace(**fields)
+
+
+def call_message(run: int, number: int, method: str, *values: Any, is_read: bool = False) -> tuple[Any, ...]:
+    """A leader's message with a call whose key is `(1, 0, number)`."""
+    return Tag.CALL, run, 0, ((1, 0, number), method, Data({}).dumps([*values]), True, is_read)
+
+
+def answers(steps: Iterable[tuple[int, Key, Any]]) -> dict[int, Any]:
+    """The results of the calls that have returned, by their numbers."""
+    results = {key[2]: value for step, key, value in steps if step == Step.ANSWERED}
+    return {number: Data({}).loads(value) if type(value) is bytes else value for number, value in results.items()}

@@ -1,30 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Replica processes: startup, durability of acknowledged writes across SIGKILL, and clean shutdown."""
+"""Replica processes: startup, failover, and durability of acknowledged writes across SIGKILL."""
 
 from __future__ import annotations
 
 import resource
 import signal
 import socket
-from collections.abc import Iterator
 
 import pytest
 
 from dthreading.wire.messages import Call, MoveOn, Reply, Resume, Resumed, Status, Welcome
 from tests.cluster import Cluster, Node
 from tests.raw_client import Raw
-
-
-@pytest.fixture
-def three() -> Iterator[Cluster]:
-    with Cluster(3) as cluster:
-        yield cluster
-
-
-@pytest.fixture
-def one() -> Iterator[Cluster]:
-    with Cluster(1) as cluster:
-        yield cluster
 
 
 def held(cluster: Cluster, node: Node, name: str) -> list[int]:
@@ -114,37 +101,6 @@ def test_killed_leader_is_replaced_and_catches_up_after_restart(three: Cluster) 
         chosen = new.ask("status")["chosen"]
         three.until(lambda: old.ask("status")["applied"] >= chosen)
         same_state(three)
-
-
-def test_sigterm_hands_leadership_over(three: Cluster) -> None:
-    """A planned stop must not cost the group an election timeout."""
-    leader = three.leader()
-    with three.client(leader) as client:
-        client.open()
-        assert leader.stop() == 0
-        client.expect(MoveOn)
-    log = leader.log_text()
-    assert "handing over" in log
-    assert "stopped" in log
-    assert three.leader() is not leader
-
-
-@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT])
-def test_signal_stops_single_replica_cleanly(one: Cluster, number: int) -> None:
-    (node,) = one.nodes
-    with one.client() as client:
-        client.open()
-        lock = client.attach("Lock", "a")
-        client.call(lock, "acquire", True, 1)
-        node.signal(number)
-        assert node.wait() == 0
-    node.start()
-    three_sessions = node.ask("status")["sessions"]
-    assert three_sessions == 1, "the session was not closed by the end of its replica"
-
-
-def test_simultaneous_stop_of_all_replicas_exits_cleanly(three: Cluster) -> None:
-    assert three.stop() == [0, 0, 0]
 
 
 def test_suspended_leader_is_replaced_and_resumes_as_follower(three: Cluster) -> None:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Operating a group that keeps its log in PostgreSQL: options, installation, commands and error messages."""
+"""Operating a group that keeps its log in PostgreSQL: privileges, snapshots, commands and error messages."""
 
 from __future__ import annotations
 
@@ -17,22 +17,18 @@ import pytest
 
 from dthreading.wire.auth.keys import Key
 from dthreading.wire.group_ids import descends
-from replicas.daemon.database import saved_states, tables
-from replicas.daemon.database.tables import FORMAT, Tables
-from replicas.daemon.process.exits import FatalError
-from replicas.daemon.settings.options import BadOptions, parse
+from replicas.daemon.database import saved_states
+from replicas.daemon.database.tables import FORMAT
 from replicas.machine.core import Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import Configuration
-from replicas.storage import MemoryStorage
 from tests.cluster import ROOT, Cluster
 from tests.replicas.daemon.database.nemesis import DatabaseFire
-from tests.replicas.daemon.database.postgres import Postgres, Servers, Swallower
+from tests.replicas.daemon.database.postgres import Postgres, Servers
 
 Start = Callable[..., Any]
 
 ADD = "named('n', Counter).add(2)"
-URL = "postgresql://locks@db.example.org/locks"
 
 
 def server(*words: object) -> subprocess.CompletedProcess[str]:
@@ -45,81 +41,6 @@ def refusal(url: str, folder: Path) -> str:
     assert done.returncode == 2, done.stderr
     assert "Traceback" not in done.stderr
     return done.stderr
-
-
-# --- options
-
-
-@pytest.mark.parametrize(
-    "words", ["--cluster a:1", "--join a:1", "--replace 1", "--data-dir d", "--memory", "--check d", "--embedded d"]
-)
-def test_options_conflicting_with_database_are_rejected(words: str) -> None:
-    with pytest.raises(BadOptions, match=f"goes without {words.split(maxsplit=1)[0]}"):
-        parse(["--database", URL, *words.split()], {})
-
-
-@pytest.mark.parametrize(
-    "url",
-    [
-        "postgresql://me:hush@db/x",
-        "postgresql://db/x?password=hush",
-        "postgresql://db/x?sslpassword=hush",
-        "password = hush",
-    ],
-)
-def test_password_is_accepted_from_file_but_not_command_line(url: str, tmp_path: Path) -> None:
-    with pytest.raises(BadOptions, match="PGPASSFILE") as refused:
-        parse(["--database", url], {})
-    assert "hush" not in str(refused.value)
-    (tmp_path / "server.toml").write_text(f'database = "{url}"')
-    assert parse(["--config", str(tmp_path / "server.toml")], {}).database == url
-
-
-def test_url_port_is_not_mistaken_for_password() -> None:
-    url = "postgresql://db:5432/x?user=me@example.org"
-    assert parse(["--database", url], {}).database == url
-
-
-@pytest.mark.parametrize("password", ["x/hush", "hush/x", "12/hush", "x@hush", "x@y/hush"])
-def test_malformed_url_error_hides_password(password: str) -> None:
-    """libpq would take parts of it for the host, the port or the database, and name them in its errors."""
-    with pytest.raises(FatalError, match="%2F") as refused:
-        Tables(f"postgresql://me:{password}@db/x")
-    assert "hush" not in str(refused.value)
-
-
-@pytest.mark.parametrize(
-    "url", ["postgresql://me%40x:a%2F%40@db/x%40y", "postgresql://db:1/x?user=me@x", "postgresql://", "host=@abstract"]
-)
-def test_at_sign_outside_password_is_accepted(url: str) -> None:
-    assert Tables(url).name == ""
-
-
-def test_empty_database_option_is_rejected() -> None:
-    with pytest.raises(BadOptions, match="--database is empty"):
-        parse(["--database", ""], {})
-
-
-def test_install_as_service(tmp_path: Path) -> None:
-    done = server("install", "--dry-run", "--root", tmp_path, "--database", URL)
-    assert done.returncode == 0, done.stderr
-    assert f'database = "{URL}"' in done.stdout
-    assert "data-dir" not in done.stdout
-
-
-def test_install_rejects_password_in_options(tmp_path: Path) -> None:
-    """Not in its options, which all may read."""
-    (tmp_path / "server.toml").write_text('database = "postgresql://me:hush@db/x"')
-    done = server("install", "--dry-run", "--root", tmp_path, "--config", tmp_path / "server.toml")
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "/var/lib/dthreading/.pgpass" in done.stderr
-    assert "hush" not in done.stderr
-
-
-def test_install_rejects_restore_option(tmp_path: Path) -> None:
-    done = server("install", "--dry-run", "--root", tmp_path, "--database", URL, "--restore", tmp_path / "backup")
-    assert (done.returncode, done.stdout) == (2, "")
-    assert "--restore FILE --database URL" in done.stderr
 
 
 @pytest.mark.parametrize(("url", "why"), [("locks", "is no connection string"), ("host=a..b", "cannot be looked up")])
@@ -187,24 +108,6 @@ def test_database_copy_is_separate_group(postgres: Postgres, program: Start) -> 
             assert program(second)("[lock.acquire(), drain()]") == [True, [1]]
             assert descends(*(group.leader().ask("status")["cluster"] for group in (second, first)))
         assert does("[lock.release(), drain()]") == [None, [1]]
-
-
-@pytest.mark.deep
-def test_every_database_step_times_out(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those of a start are tried again at the next host; a restore ends with a sentence."""
-    said: list[str] = []
-    monkeypatch.setattr(tables, "SILENCE_S", 1)
-    monkeypatch.setattr(saved_states.log, "warning", lambda text, *values: said.append(text % values))
-    with Swallower(postgres, b"INSERT INTO dthreading_snapshot") as swallower:
-        url = f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60"
-        machine = Machine(Configuration("former", 1, (), Limits().to_settings()))
-        with pytest.raises(FatalError, match="has not answered within 1 s"):
-            saved_states.restore(url, machine, "former", 0)
-        for word in (b"INTO dthreading_group", b"SET jit", b"SELECT format", b"SELECT contents", b"dthreading_server"):
-            swallower.word = word
-            said.clear()
-            assert saved_states.enter(Tables(url), MemoryStorage(), "here:1", [])
-            assert "waiting for the database: it has not answered within 1 s" in said
 
 
 @pytest.mark.deep

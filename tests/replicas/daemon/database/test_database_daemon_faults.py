@@ -5,52 +5,16 @@ from __future__ import annotations
 
 import signal
 import subprocess
-from collections.abc import Callable
-from typing import Any
 
 import pytest
 
+from tests.replicas.daemon.database.lock_holder import Holder, Start, waiting
 from tests.replicas.daemon.database.postgres import Postgres, Servers, Swallower, programs
 
 pytestmark = pytest.mark.deep
 
-Start = Callable[..., Any]
 
 RENEWED = "all sessions have ended"
-
-
-class Holder:
-    """A program that holds the lock and has put some items, before the fault."""
-
-    def __init__(self, program: Start, group: Servers, **environment: str) -> None:
-        self.does = program(group, **environment)
-        assert self.does("lock.acquire()") is True
-        self.fence = self.does("lock.fence")
-        self.items: list[int] = []
-        self.puts()
-
-    def puts(self) -> None:
-        new = range(len(self.items), len(self.items) + 5)
-        assert self.does(f"put({new})") is None
-        self.items += new
-
-    def has_lost_nothing(self) -> None:
-        self.puts()
-        assert self.does("drain()") == self.items
-        assert self.does("lock.release()") is None
-        self._gets_a_higher_fence()
-
-    def has_lost_its_session(self) -> None:
-        assert self.does("lock.release()") == "LockLost"
-        self._gets_a_higher_fence()
-
-    def _gets_a_higher_fence(self) -> None:
-        assert self.does("lock.acquire()") is True
-        assert self.does("lock.fence") > self.fence
-
-
-def waiting(postgres: Postgres, event: str) -> list[int]:
-    return postgres.primary.ask(f"SELECT array_agg(pid) FROM pg_stat_activity WHERE wait_event ~ '{event}'") or []
 
 
 @pytest.mark.parametrize("how", ["kill", "stop"])
@@ -142,48 +106,6 @@ def test_database_outage_longer_than_lease(postgres: Postgres, group: Servers, p
     late.wait_ready()
     assert holder.does("lock.acquire()") is True
     assert holder.does("drain()") == holder.items
-
-
-def test_connection_cut_before_commit(postgres: Postgres, group: Servers, program: Start) -> None:
-    holder = Holder(program, group)
-    with postgres.holding_appends():
-        holder.does.begin("put([5])")
-        group.until(lambda: postgres.cut("wait_event = 'relation'"))
-    assert holder.does.result() is None
-    holder.items.append(5)
-    holder.has_lost_nothing()
-
-
-@pytest.mark.parametrize("how", ["pg_cancel_backend", "pg_terminate_backend"])
-def test_commit_missing_on_standby_is_not_acknowledged(
-    postgres: Postgres, group: Servers, program: Start, how: str
-) -> None:
-    """PostgreSQL says that it is done, with a warning. Who believed that would lose the item with the primary."""
-    postgres.add_standby(synchronous=True)
-    holder = Holder(program, group)
-    postgres.standby.stop()
-    holder.does.begin("put([5])")
-    (backend,) = group.until(lambda: waiting(postgres, "SyncRep"))
-    postgres.primary.ask(f"SELECT {how}({backend})")
-    group.until(lambda: "the connection to the database is lost: canceling" in group.logs())
-    group.kill()
-    postgres.fail_over()
-    group.start()
-    assert holder.does.result() is None
-    holder.items.append(5)
-    holder.has_lost_nothing()
-
-
-def test_hung_requests_leave_no_backends(postgres: Postgres, hasty: Servers) -> None:
-    """But for that of a leader who has died in one, which nobody takes for a sign of his life."""
-    postgres.add_standby(synchronous=True)
-    leader = hasty.leader()
-    postgres.standby.stop()
-    seen = set(hasty.until(lambda: waiting(postgres, "SyncRep")))
-    hasty.kill(leader)
-    hasty.until(lambda: seen.update(waiting(postgres, "SyncRep|transactionid")) or len(seen) >= 4)
-    hasty.until(lambda: len(waiting(postgres, "SyncRep|transactionid")) <= 2)
-    hasty.until(lambda: "is a standby down" in hasty.logs())
 
 
 def test_synchronous_failover_with_leader_crash(postgres: Postgres, hasty: Servers, program: Start) -> None:

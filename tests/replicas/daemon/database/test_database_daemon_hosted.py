@@ -1,62 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
-"""PostgreSQL as it is hosted: behind gateways and slow links, with public certificates and changing rights."""
+"""PostgreSQL as it is hosted: behind gateways and slow links, and with changing rights."""
 
 from __future__ import annotations
 
-import os
-import socket
-import ssl
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 import pytest
 
-from replicas.daemon.database import tables
-from replicas.daemon.database.silence import Silence
-from replicas.daemon.database.tables import Tables
-from replicas.daemon.process.exits import FatalError
 from tests.replicas.daemon.database.gateways import gateway, pooler
 from tests.replicas.daemon.database.postgres import Postgres, Servers
 
 Start = Callable[..., Any]
-
-
-def test_silence_ends_when_kernel_sends_queued_bytes() -> None:
-    near, far = socket.socketpair()
-    with near, far:
-        silence = Silence(near.fileno(), 0)
-        assert silence.seconds(1) == 1
-        near.sendall(b"request")
-        assert [silence.seconds(2), silence.seconds(5)] == [0, 3]
-        far.recv(100)
-        assert [silence.seconds(6), silence.seconds(8)] == [0, 2]
-        far.sendall(b"answer")
-        assert silence.seconds(9) == 0
-
-
-@pytest.mark.parametrize(
-    ("variable", "known", "expected"), [(None, "python", "python"), (None, None, "usual"), ("own", "python", "own")]
-)
-def test_libpq_is_told_where_system_certificates_are(
-    variable: str | None, known: str | None, expected: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    (tmp_path / "usual").touch()
-    paths = ssl.get_default_verify_paths()._replace(cafile=known, capath=None)
-    monkeypatch.setattr(ssl, "get_default_verify_paths", lambda: paths)
-    monkeypatch.setattr(tables, "CERTIFICATE_BUNDLES", (tmp_path / "missing", tmp_path / "usual"))
-    monkeypatch.setattr(os, "environ", {"SSL_CERT_FILE": variable} if variable else {})
-    Tables("postgresql://db/locks?sslrootcert=system")
-    assert Path(os.environ["SSL_CERT_FILE"]).name == expected
-
-
-@pytest.mark.deep
-@pytest.mark.parametrize("round_robin", [0, 1])
-def test_transaction_pooler_is_refused(postgres: Postgres, round_robin: int) -> None:
-    with pooler(postgres, f"pool_mode = transaction\nserver_round_robin = {round_robin}") as url:
-        with pytest.raises(FatalError, match="is a pooler"):
-            Tables(url).make()
-        assert postgres.primary.ask("SELECT to_regclass('dthreading_group')") is None
 
 
 @pytest.mark.deep

@@ -13,11 +13,9 @@ from typing import Any
 import pytest
 
 from replicas.daemon.metrics.endpoints import MISSING, Monitoring
-from replicas.daemon.metrics.figures import BEHIND_MAX, unready
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.options import parse
 from replicas.daemon.sockets.listener import bind
-from replicas.paxos.consensus import Role
 
 
 def test_health_endpoints_work_without_prometheus_client(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -32,22 +30,6 @@ def test_health_endpoints_work_without_prometheus_client(monkeypatch: pytest.Mon
         (HTTPStatus.OK, "ok"),
         (HTTPStatus.SERVICE_UNAVAILABLE, "it is in no group yet"),
     ]
-
-
-@pytest.mark.parametrize(
-    ("changed", "why"),
-    [
-        ({}, ""),
-        ({"role": Role.LEARNER}, "it is no member of the group"),
-        ({"leader": None}, "it hears no leader"),
-        ({"told": 10 + BEHIND_MAX}, ""),
-        ({"told": 11 + BEHIND_MAX}, f"it has {BEHIND_MAX + 1} log entries to catch up with"),
-    ],
-)
-def test_readiness_reason_for_each_replica_state(changed: dict[str, Any], why: str) -> None:
-    paxos = SimpleNamespace(**{"role": Role.FOLLOWER, "leader": 2, "told": 10, **changed})
-    core: Any = SimpleNamespace(paxos=paxos, machine=SimpleNamespace(applied=10))
-    assert unready(core) == why
 
 
 def test_invalid_or_busy_metrics_address_is_refused() -> None:

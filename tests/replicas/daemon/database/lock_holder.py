@@ -1,0 +1,45 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A client program whose lock and items are checked after a fault, and a query for waiting backends."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Any
+
+from tests.replicas.daemon.database.postgres import Postgres, Servers
+
+Start = Callable[..., Any]
+
+
+class Holder:
+    """A program that holds the lock and has put some items, before the fault."""
+
+    def __init__(self, program: Start, group: Servers, **environment: str) -> None:
+        self.does = program(group, **environment)
+        assert self.does("lock.acquire()") is True
+        self.fence = self.does("lock.fence")
+        self.items: list[int] = []
+        self.puts()
+
+    def puts(self) -> None:
+        new = range(len(self.items), len(self.items) + 5)
+        assert self.does(f"put({new})") is None
+        self.items += new
+
+    def has_lost_nothing(self) -> None:
+        self.puts()
+        assert self.does("drain()") == self.items
+        assert self.does("lock.release()") is None
+        self._gets_a_higher_fence()
+
+    def has_lost_its_session(self) -> None:
+        assert self.does("lock.release()") == "LockLost"
+        self._gets_a_higher_fence()
+
+    def _gets_a_higher_fence(self) -> None:
+        assert self.does("lock.acquire()") is True
+        assert self.does("lock.fence") > self.fence
+
+
+def waiting(postgres: Postgres, event: str) -> list[int]:
+    return postgres.primary.ask(f"SELECT array_agg(pid) FROM pg_stat_activity WHERE wait_event ~ '{event}'") or []

@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The connection that carries the log's requests: failures to connect, and requests that hang or break off."""
+
+from __future__ import annotations
+
+from unittest.mock import Mock
+
+import psycopg
+import pytest
+
+from replicas.daemon.database.postgres_link import PostgresLink
+from replicas.daemon.process.exits import ExitCode, FatalError
+from replicas.database.requests import Answer, Lost, Read
+from tests.replicas.daemon.database.lock_holder import Holder, Start, waiting
+from tests.replicas.daemon.database.postgres import Postgres, Servers
+from tests.replicas.daemon.harness import ManualLoop
+
+
+def test_failed_connect_loses_request_and_next_request_reconnects(loop: ManualLoop) -> None:
+    answers: list[Answer] = []
+    errors = [psycopg.OperationalError("no\n\troute"), psycopg.OperationalError("starting up")]
+    link = PostgresLink(loop, 1, Mock(side_effect=errors), answers.append, pytest.fail)
+    for expected in ("no route", "starting up"):
+        link.ask(Read(0))
+        assert not answers
+        loop.until(lambda: answers)
+        assert answers.pop() == Lost(expected)
+
+
+def test_fatal_error_is_reported_instead_of_answer(loop: ManualLoop) -> None:
+    refusals: list[FatalError] = []
+    error = FatalError(ExitCode.FAILED, "another group")
+    PostgresLink(loop, 1, Mock(side_effect=error), pytest.fail, refusals.append).ask(Read(0))
+    assert loop.until(lambda: refusals) == [error]
+
+
+@pytest.mark.deep
+def test_connection_cut_before_commit(postgres: Postgres, group: Servers, program: Start) -> None:
+    holder = Holder(program, group)
+    with postgres.holding_appends():
+        holder.does.begin("put([5])")
+        group.until(lambda: postgres.cut("wait_event = 'relation'"))
+    assert holder.does.result() is None
+    holder.items.append(5)
+    holder.has_lost_nothing()
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("how", ["pg_cancel_backend", "pg_terminate_backend"])
+def test_commit_missing_on_standby_is_not_acknowledged(
+    postgres: Postgres, group: Servers, program: Start, how: str
+) -> None:
+    """PostgreSQL says that it is done, with a warning. Who believed that would lose the item with the primary."""
+    postgres.add_standby(synchronous=True)
+    holder = Holder(program, group)
+    postgres.standby.stop()
+    holder.does.begin("put([5])")
+    (backend,) = group.until(lambda: waiting(postgres, "SyncRep"))
+    postgres.primary.ask(f"SELECT {how}({backend})")
+    group.until(lambda: "the connection to the database is lost: canceling" in group.logs())
+    group.kill()
+    postgres.fail_over()
+    group.start()
+    assert holder.does.result() is None
+    holder.items.append(5)
+    holder.has_lost_nothing()
+
+
+@pytest.mark.deep
+def test_hung_requests_leave_no_backends(postgres: Postgres, hasty: Servers) -> None:
+    """But for that of a leader who has died in one, which nobody takes for a sign of his life."""
+    postgres.add_standby(synchronous=True)
+    leader = hasty.leader()
+    postgres.standby.stop()
+    seen = set(hasty.until(lambda: waiting(postgres, "SyncRep")))
+    hasty.kill(leader)
+    hasty.until(lambda: seen.update(waiting(postgres, "SyncRep|transactionid")) or len(seen) >= 4)
+    hasty.until(lambda: len(waiting(postgres, "SyncRep|transactionid")) <= 2)
+    hasty.until(lambda: "is a standby down" in hasty.logs())

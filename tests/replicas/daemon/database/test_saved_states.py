@@ -1,0 +1,141 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Saving and loading whole states in the database."""
+
+from __future__ import annotations
+
+import psycopg
+import pytest
+
+from dthreading.wire.group_ids import descends
+from replicas.daemon.database import saved_states, tables
+from replicas.daemon.database.tables import Tables
+from replicas.daemon.disk.snapshot_thread import restored
+from replicas.daemon.process.exits import ExitCode, FatalError
+from replicas.database.requests import Doubt, Save
+from replicas.machine.core import Machine
+from replicas.objects.machine_limits import Limits
+from replicas.paxos.values import Configuration
+from replicas.storage import MemoryStorage, SnapshotHeader
+from tests.replicas.daemon.database.postgres import Postgres, Swallower
+from tests.replicas.machine.harness import Bench, Client
+
+
+class FakeTables:
+    """One snapshot and the name of one secret. `make` first raises the given errors."""
+
+    name, group, secret, is_exposed, term = "locks", "", "", False, 1
+
+    def __init__(self, *errors: Exception) -> None:
+        self.errors = list(errors)
+        self.snapshot: tuple[bytes, bytes] | None = None
+
+    def make(self, address: str) -> bool:
+        if self.errors:
+            raise self.errors.pop(0)
+        return self.snapshot is not None
+
+    def found(self, header: SnapshotHeader, contents: bytes) -> bool:
+        self.snapshot = header.encode(), contents
+        return True
+
+    def save(self, term: int, replica: int, header: SnapshotHeader, contents: bytes, *, renews: bool) -> bool:
+        return term == self.term and self.found(header, contents)
+
+    def load(self) -> tuple[bytes, bytes] | None:
+        return self.snapshot
+
+    def claim_secret(self, name: str) -> str:
+        self.secret = self.secret or name
+        return self.secret
+
+    def enter(self, address: str) -> int:
+        return 7
+
+
+def enter(tables: FakeTables, *secret_names: str) -> str:
+    """Starts a server, and returns the id of its group."""
+    storage = MemoryStorage()
+    assert saved_states.enter(tables, storage, "one:7450", list(secret_names)) == 7
+    assert storage.snapshot.configuration.cluster == tables.group
+    return tables.group
+
+
+def snapshot_of(bench: Bench) -> MemoryStorage:
+    storage, machine = MemoryStorage(), bench.machine
+    writer = storage.begin_snapshot(SnapshotHeader(machine.applied, Configuration("g", 1, (), b""), 0, machine.digest))
+    writer.write(machine.dump())
+    writer.finish()
+    return storage
+
+
+def test_first_server_founds_group_and_second_loads_it() -> None:
+    tables = FakeTables()
+    assert enter(tables) == enter(tables) != enter(FakeTables())
+
+
+def test_server_needs_group_secret_among_its_own() -> None:
+    tables = FakeTables()
+    assert enter(tables, "old") == enter(tables, "new", "old")
+    with pytest.raises(FatalError, match="lacks the secret of the group in locks"):
+        enter(tables, "new")
+
+
+def test_unreachable_database_is_awaited_and_each_reason_logged_once(
+    logged: list[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(saved_states, "AGAIN_S", 0)
+    enter(FakeTables(*map(psycopg.OperationalError, ("refused", "refused", "starting up"))))
+    assert logged == [f"WARNING waiting for the database: {reason}" for reason in ("refused", "starting up")]
+
+
+@pytest.mark.parametrize("reason", ["password authentication failed", 'database "locks" does not exist'])
+def test_permanent_error_is_not_retried(reason: str) -> None:
+    with pytest.raises(FatalError, match=f"the database cannot be used: {reason}") as raised:
+        enter(FakeTables(psycopg.OperationalError(reason)))
+    assert raised.value.code is ExitCode.REFUSED
+
+
+def test_damaged_snapshot_is_refused() -> None:
+    tables = FakeTables()
+    enter(tables)
+    header, contents = tables.snapshot
+    tables.snapshot = header, contents[:-1]
+    with pytest.raises(FatalError, match="the snapshot in locks is damaged"):
+        enter(tables)
+
+
+@pytest.mark.parametrize("doubt", Doubt)
+def test_save_ends_sessions_after_loss_and_renames_copied_group(bench: Bench, ann: Client, doubt: Doubt) -> None:
+    tables, loaded = FakeTables(), MemoryStorage()
+    header = saved_states.save(tables, snapshot_of(bench), 7, Save(tables.term, doubt))
+    assert saved_states.load(tables, loaded) == header
+    assert list(restored(loaded).sessions) == ([] if doubt >= Doubt.LOSS else [ann.id])
+    assert descends(header.configuration.cluster, "g") == (doubt is Doubt.COPIED)
+
+
+def test_save_after_term_has_ended_returns_none(bench: Bench) -> None:
+    assert saved_states.save(FakeTables(), snapshot_of(bench), 7, Save(0, Doubt.NONE)) is None
+
+
+def test_raise_fence_floor_keeps_other_settings() -> None:
+    raised = Limits.from_settings(saved_states.raise_fence_floor(Limits(machine_version=3).to_settings(), 2**52))
+    assert raised.fence_floor > 2**52
+    assert raised == Limits(machine_version=3, fence_floor=raised.fence_floor)
+
+
+@pytest.mark.deep
+def test_every_database_step_times_out(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Those of a start are tried again at the next host; a restore ends with a sentence."""
+    said: list[str] = []
+    monkeypatch.setattr(tables, "SILENCE_S", 1)
+    monkeypatch.setattr(saved_states.log, "warning", lambda text, *values: said.append(text % values))
+    with Swallower(postgres, b"INSERT INTO dthreading_snapshot") as swallower:
+        url = f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60"
+        machine = Machine(Configuration("former", 1, (), Limits().to_settings()))
+        with pytest.raises(FatalError, match="has not answered within 1 s"):
+            saved_states.restore(url, machine, "former", 0)
+        for word in (b"INTO dthreading_group", b"SET jit", b"SELECT format", b"SELECT contents", b"dthreading_server"):
+            swallower.word = word
+            said.clear()
+            assert saved_states.enter(Tables(url), MemoryStorage(), "here:1", [])
+            assert "waiting for the database: it has not answered within 1 s" in said

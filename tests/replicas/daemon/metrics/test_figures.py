@@ -1,0 +1,91 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The figures that are read from a replica, and its readiness."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from replicas.daemon.metrics.figures import BEHIND_MAX, FRESH_S, FigureReader, Figures, unready
+from replicas.daemon.metrics.table import METRICS
+from replicas.paxos.consensus import Role
+from tests.replicas.daemon.harness import Running
+
+
+def read(running: Running, reader: FigureReader | None = None) -> Figures:
+    return running.loop.run_until_complete((reader or FigureReader(running.daemon, running.health)).read())
+
+
+def contend(running: Running) -> None:
+    """Three sessions want the lock "orders", and the queue "jobs" gets two items."""
+    for _ in range(3):
+        client = running.client()
+        client.acquire("orders")
+    jobs = client.attach("Queue", "jobs", 0, False)
+    for _ in range(2):
+        client.call(jobs, "put", True, b"item", None)
+
+
+def test_figures_count_sessions_objects_waiters_and_items(running: Running) -> None:
+    contend(running)
+    figures = read(running)
+    wanted = {"ready": True, "leads": True, "members": 1, "sessions": 3, "connections": 3, "queued_items": 2}
+    assert {name: figures[name] for name in wanted} == wanted
+    assert {kind: count for (kind,), count in figures["objects"].items() if count} == {"Lock": 1, "Queue": 1}
+    assert list(figures["waiting_calls"].values()) == list(figures["longest_line"].values()) == [2]
+    assert figures["entries"] == running.daemon.core.machine.applied
+    assert figures.keys() <= {metric.name for metric in METRICS}
+
+
+def test_objects_are_not_named_by_default(running: Running) -> None:
+    contend(running)
+    assert not [name for name in read(running) if name.startswith("object_")]
+
+
+def test_metrics_names_option_names_busiest_objects(start_daemon: Callable[..., Running]) -> None:
+    running = start_daemon("--metrics", "127.0.0.1:0", "--metrics-names")
+    contend(running)
+    figures = read(running)
+    assert figures["object_line"] == {("test", "orders", "Lock"): 2}
+    assert figures["object_queued_items"] == {("test", "jobs", "Queue"): 2}
+
+
+def test_figures_are_cached_briefly(running: Running) -> None:
+    reader = FigureReader(running.daemon, running.health)
+    assert read(running, reader)["sessions"] == 0
+    running.client()
+    assert read(running, reader)["sessions"] == 0
+    running.loop.advance(FRESH_S)
+    assert read(running, reader)["sessions"] == 1
+
+
+def test_group_counters_are_withheld_during_replay(running: Running) -> None:
+    core = running.daemon.core
+    core.replayed = core.machine.applied + 100
+    assert not {"entries", "elections"} & read(running).keys()
+
+
+def test_replica_without_group_reports_only_itself(forming: Running) -> None:
+    figures = read(forming)
+    assert not figures["ready"]
+    assert [kind for (kind,), count in figures["worries"].items() if count] == ["no_group"]
+    assert not {"leads", "sessions", "disk_used_bytes"} & figures.keys()
+
+
+@pytest.mark.parametrize(
+    ("changed", "why"),
+    [
+        ({}, ""),
+        ({"role": Role.LEARNER}, "it is no member of the group"),
+        ({"leader": None}, "it hears no leader"),
+        ({"told": 10 + BEHIND_MAX}, ""),
+        ({"told": 11 + BEHIND_MAX}, f"it has {BEHIND_MAX + 1} log entries to catch up with"),
+    ],
+)
+def test_readiness_reason_for_each_replica_state(changed: dict[str, Any], why: str) -> None:
+    paxos = SimpleNamespace(**{"role": Role.FOLLOWER, "leader": 2, "told": 10, **changed})
+    core: Any = SimpleNamespace(paxos=paxos, machine=SimpleNamespace(applied=10))
+    assert unready(core) == why

@@ -1,0 +1,95 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The document that the page and `dthreading top` show."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from dthreading.wire.messages import StackReply, StackRequest
+from replicas.daemon.page.overview import LISTED_MAX, PATIENCE_S, ROUND_S, Overview, View
+from tests.replicas.daemon.harness import Running
+
+
+@pytest.fixture
+def overview(running: Running) -> Iterator[Overview]:
+    made = Overview(running.daemon, running.health)
+    yield made
+    made.close()
+
+
+def document(running: Running, overview: Overview, **view: Any) -> dict[str, Any]:
+    """The document, for which no program reports a stack."""
+    task = running.loop.create_task(overview.document(View(**view)))
+    running.loop.until(lambda: task.done() or running.loop.advance(PATIENCE_S / 10))
+    return json.loads(task.result())
+
+
+def names(shown: dict[str, Any]) -> list[str]:
+    return sorted(entry["name"] for entry in shown["objects"])
+
+
+def test_document_lists_members_totals_and_holders(running: Running, overview: Overview) -> None:
+    holder, waiter = running.client(), running.client()
+    holder.acquire("orders")
+    waiter.acquire("orders")
+    shown = document(running, overview)
+    assert [(member["replica"], member["role"], member["behind"]) for member in shown["members"]] == [(1, "leader", 0)]
+    assert shown["totals"] == {"sessions": 2, "objects": 1, "waiting": 1}
+    (lock,) = shown["objects"]
+    assert [party["session"] for party in lock["holders"] + lock["waiters"]] == [holder.session, waiter.session]
+    assert (shown["worries"], shown["deadlocks"], shown["is_cut"]) == ([], [], False)
+
+
+def test_view_of_namespace_hides_other_objects_and_totals(running: Running, overview: Overview) -> None:
+    client = running.client()
+    client.acquire("orders", namespace="shop")
+    client.acquire("salaries", namespace="payroll")
+    shown = document(running, overview, namespaces=("sh*",))
+    assert (names(shown), shown["totals"]) == (["orders"], {})
+
+
+def test_document_is_cached_for_one_round(running: Running, overview: Overview) -> None:
+    client = running.client()
+    client.acquire("orders")
+    first = document(running, overview)
+    client.acquire("stock")
+    assert document(running, overview) == first
+    running.loop.advance(ROUND_S)
+    assert names(document(running, overview)) == ["orders", "stock"]
+
+
+def test_long_list_is_truncated(running: Running, overview: Overview) -> None:
+    client = running.client()
+    for number in range(LISTED_MAX + 1):
+        client.acquire(f"lock {number}")
+    shown = document(running, overview)
+    assert (len(shown["objects"]), shown["is_cut"]) == (LISTED_MAX, True)
+
+
+def test_opened_object_shows_holders_innermost_own_frame(running: Running, overview: Overview) -> None:
+    client = running.client()
+    client.acquire("orders")
+    task = running.loop.create_task(overview.document(View(opened=("test", "orders"))))
+    stack = ("/usr/lib/python3.13/subprocess.py:10", "/srv/shop.py:3", "/srv/main.py:9")
+    client.write(StackReply(client.take(StackRequest).number, (stack,)))
+    running.loop.until(task.done)
+    (lock,) = json.loads(task.result())["objects"]
+    (holder,) = lock["holders"]
+    assert (lock["is_open"], holder["places"], holder["line"]) == (True, list(stack), "/srv/shop.py:3")
+
+
+def test_silent_program_does_not_block_document(running: Running, overview: Overview) -> None:
+    running.client().acquire("orders")
+    (lock,) = document(running, overview, opened=("test", "orders"))["objects"]
+    assert not lock["holders"][0].get("line")
+
+
+def test_document_before_group_exists_raises_connection_error(forming: Running) -> None:
+    overview = Overview(forming.daemon, forming.health)
+    with pytest.raises(ConnectionError, match="in no group yet"):
+        document(forming, overview)
+    overview.close()

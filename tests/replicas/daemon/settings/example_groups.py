@@ -1,0 +1,10 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Member lists for `--cluster`."""
+
+from __future__ import annotations
+
+THREE = "127.0.0.1:7001,127.0.0.1:7002,127.0.0.1:7003"
+
+
+FAR = "198.51.100.1:7450,198.51.100.2:7450,198.51.100.3:7450"
+"""Addresses that documents may name, and no machine has."""

@@ -1,0 +1,71 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Reading options from a TOML file, and converting their values."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from replicas.daemon.settings.address import BadOptions
+from replicas.daemon.settings.option_table import OPTIONS, Kind, parser
+from replicas.daemon.settings.options import parse
+
+
+@pytest.mark.parametrize(
+    ("text", "message"),
+    [
+        ("listen = 3", "must be a string"),
+        ("lease = 'soon'", "must be a number"),
+        ("memory = 2", "must be true or false"),
+        ("heartbeat-ms = 1.5", "must be a whole number"),
+        ("cluster = [1]", "must be a string"),
+        ("lisen = 'x'", "unknown key 'lisen'"),
+        ("config = 'x'", "unknown key 'config'"),
+        ("= 3", "not a TOML file"),
+    ],
+)
+def test_config_file_errors_include_file_name(tmp_path: Path, text: str, message: str) -> None:
+    file = tmp_path / "replica.toml"
+    file.write_text(text)
+    with pytest.raises(BadOptions) as refusal:
+        parse(["--config", str(file)], {})
+    assert message in str(refusal.value)
+    assert str(file) in str(refusal.value)
+
+
+def test_config_file_with_byte_order_mark_is_accepted(tmp_path: Path) -> None:
+    file = tmp_path / "replica.toml"
+    file.write_bytes("\ufefflease = 3.0\r\n".encode())
+    assert parse(["--config", str(file)], {}).lease_s == 3
+
+
+@pytest.mark.parametrize(
+    ("encoding", "message"), [("utf-16", "UTF-16: save it as UTF-8"), ("latin-1", r"UTF-8 \(line 2\)")]
+)
+def test_config_file_in_other_encoding_is_refused(tmp_path: Path, encoding: str, message: str) -> None:
+    file = tmp_path / "replica.toml"
+    file.write_text("lease = 3.0\n# für alle\n", encoding=encoding)
+    with pytest.raises(BadOptions, match=message):
+        parse(["--config", str(file)], {})
+
+
+@pytest.mark.parametrize(
+    ("kind", "given", "expected"),
+    [
+        (Kind.LIST, ["a:1", "b:1"], "a:1,b:1"),
+        (Kind.FLAG, "false", False),
+        (Kind.WHOLE, "12", 12),
+        (Kind.NUMBER, 3, 3.0),
+        (Kind.MILLISECONDS, "250", 250),
+        (Kind.MILLISECONDS, "1.5s", 1500),
+    ],
+)
+def test_value_is_converted_to_its_kind(kind: Kind, given: object, expected: object) -> None:
+    value = kind.check("--option", given)
+    assert (value, type(value)) == (expected, type(expected))
+
+
+def test_option_that_is_not_given_is_none_so_that_file_applies() -> None:
+    given = vars(parser().parse_args(["--log-json"]))
+    assert [option.name for option in OPTIONS if given[option.key] is not None] == ["log-json"]

@@ -1,0 +1,87 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Working out the address that a replica advertises, the one that it binds, and its group's members."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from replicas.daemon.settings import placement
+from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.settings.options import parse
+from tests.replicas.daemon.settings.example_groups import FAR, THREE
+
+
+def test_join_option_overrides_cluster_from_config_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its disk is lost, and the file says how the group began, and so where this replica is found."""
+    monkeypatch.setattr(placement, "_is_here", lambda member: member.host == "198.51.100.3")
+    file = tmp_path / "server.toml"
+    file.write_text(f"cluster = {FAR.split(',')}")
+    options = parse(["--config", str(file), "--join", "198.51.100.2:7450", "--replace", "3"], {})
+    assert options.join == (Address("198.51.100.2", 7450),)
+    assert options.address == options.listen == Address("198.51.100.3", 7450)
+    assert options.cluster == (options.address,)
+    with pytest.raises(BadOptions, match="give one of the two"):
+        parse(["--cluster", THREE, "--join", "127.0.0.1:7002"], {})
+
+
+def test_advertise_address_may_differ_from_listen_address() -> None:
+    """In a container, or behind a translated address."""
+    options = parse(["--listen", "0.0.0.0:7000", "--advertise", "198.51.100.2:7450", "--cluster", FAR], {})
+    assert (str(options.listen), str(options.address), options.replica) == ("0.0.0.0:7000", "198.51.100.2:7450", 2)
+    options = parse(["--advertise", "198.51.100.1:7450"], {})
+    assert (str(options.listen), str(options.address)) == ("0.0.0.0:7450", "198.51.100.1:7450")
+
+
+def test_replica_id_is_inferred_from_local_address(monkeypatch: pytest.MonkeyPatch) -> None:
+    """An operator gives one command three times."""
+    for number in (1, 2, 3):
+        here = f"198.51.100.{number}"
+        monkeypatch.setattr(placement, "_is_here", lambda member, here=here: member.host == here)
+        for more in ([], ["--listen", "0.0.0.0:7450"]):
+            options = parse(["--cluster", FAR, *more], {})
+            assert (options.replica, str(options.address)) == (number, f"{here}:7450")
+
+
+def test_join_defaults_to_source_address_towards_group(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(placement, "_source_address_for", lambda server: "198.51.100.7")
+    options = parse(["--join", "198.51.100.1:7450"], {})
+    assert (str(options.listen), str(options.address)) == ("198.51.100.7:7450", "198.51.100.7:7450")
+
+
+def test_host_name_resolving_to_loopback_listens_on_all_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Debian gives a machine's own name the address 127.0.1.1, which others take for themselves."""
+    monkeypatch.setattr(placement, "_resolved", lambda address: [(socket.AF_INET, "127.0.1.1")])
+    options = parse(["--listen", "one:7450"], {})
+    assert (str(options.listen), str(options.address)) == ("0.0.0.0:7450", "one:7450")
+
+
+def test_listen_fd_takes_address_from_socket() -> None:
+    with socket.socket() as bound:
+        bound.bind(("127.0.0.1", 0))
+        options = parse(["--listen-fd", str(bound.fileno())], {})
+        assert (options.listen.host, options.listen.port) == bound.getsockname()
+
+
+@pytest.mark.parametrize(
+    ("family", "name", "message"),
+    [
+        (socket.AF_UNIX, "\0here", "the abstract socket @here"),
+        (socket.AF_UNIX, "", "no such socket"),
+        (socket.AF_UNIX, "relative", "must be absolute"),
+        (socket.AF_NETLINK, (0, 0), "no such socket"),
+    ],
+)
+def test_listen_fd_with_unusable_socket_is_refused(
+    family: int, name: Any, message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Nobody can be told of it, or nobody could dial it. (systemd takes `ListenStream=@here`.)"""
+    monkeypatch.chdir(tmp_path)
+    with socket.socket(family, socket.SOCK_RAW if family == socket.AF_NETLINK else socket.SOCK_STREAM) as bound:
+        if name:
+            bound.bind(name)
+        with pytest.raises(BadOptions, match=message):
+            parse(["--listen-fd", str(bound.fileno())], {})

@@ -1,0 +1,106 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Loading a replica's credentials from its options, and reloading their files."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+
+from dthreading.wire.auth.grants import Grant
+from dthreading.wire.auth.keys import Key, Keys
+from replicas.daemon.settings.address import Address, BadOptions
+from replicas.daemon.settings.options import parse
+from replicas.daemon.sockets.credentials import Credentials, Unencrypted, credentials
+from tests.replicas.daemon.certificate_authority import Authority
+
+OLD, NEW = b"o" * 32, b"n" * 32
+
+
+@pytest.fixture
+def secret_file(tmp_path: Path) -> Path:
+    return tmp_path / "secret"
+
+
+def write(path: Path, *lines: str) -> None:
+    path.touch(0o600)
+    path.write_text("".join(f"{line}\n" for line in lines))
+
+
+def load(secret_file: Path, *arguments: str) -> Credentials:
+    return credentials(parse(["--data-dir", f"{secret_file}.data", "--secret-file", str(secret_file), *arguments], {}))
+
+
+def test_missing_secret_is_created_once(secret_file: Path) -> None:
+    keys = load(secret_file).keys
+    assert keys == Keys.of(bytes.fromhex(secret_file.read_text())) == load(secret_file).keys
+
+
+def test_private_unix_socket_needs_no_secret(secret_file: Path, tmp_path: Path) -> None:
+    assert load(secret_file, "--listen", f"unix:{tmp_path}/socket").keys is None
+    assert not secret_file.exists()
+
+
+@pytest.mark.parametrize(
+    ("arguments", "advice"),
+    [
+        ("--join 127.0.0.1:7451", "copy it there from one of the members"),
+        ("--advertise one:7450 --cluster one:7450,two:7450,three:7450", "make it on one machine"),
+    ],
+)
+def test_secret_shared_with_other_replicas_is_not_created(secret_file: Path, arguments: str, advice: str) -> None:
+    with pytest.raises(BadOptions, match=advice):
+        load(secret_file, *arguments.split())
+    assert not secret_file.exists()
+
+
+def test_grant_in_place_of_secret_is_refused(secret_file: Path) -> None:
+    write(secret_file, f"{Grant('group', 'id')} {OLD.hex()}")
+    with pytest.raises(BadOptions, match="holds a grant, which is for clients"):
+        load(secret_file)
+
+
+def test_reload_picks_up_rotation_and_revocation_once(secret_file: Path) -> None:
+    write(secret_file, OLD.hex())
+    loaded = load(secret_file)
+    assert loaded.reload() == ""
+    write(secret_file, NEW.hex(), OLD.hex(), "revoked 1f")
+    assert loaded.reload().endswith("revoked is 1f")
+    assert loaded.keys == Keys((Key.of(NEW), Key.of(OLD)), frozenset({"1f"}))
+    assert loaded.identities(Address("one", 7450)) == [Key.of(NEW)]
+    assert loaded.reload() == ""
+
+
+def test_reload_of_unusable_file_keeps_keys_and_warns_once(secret_file: Path, logged: list[str]) -> None:
+    write(secret_file, OLD.hex())
+    loaded = load(secret_file)
+    write(secret_file, "half")
+    assert (loaded.reload(), loaded.reload(), loaded.keys) == ("", "", Keys.of(OLD))
+    assert len([line for line in logged if line.startswith("WARNING a changed file is not used")]) == 1
+
+
+def test_certificate_follows_first_secret_after_reload(secret_file: Path) -> None:
+    write(secret_file, OLD.hex())
+    loaded = load(secret_file)
+    before = loaded.shown(loaded.accept())
+    write(secret_file, NEW.hex(), OLD.hex())
+    loaded.reload()
+    fresh = Credentials(Keys.of(NEW))
+    assert loaded.shown(loaded.accept()) == fresh.shown(fresh.accept()) != before
+
+
+def test_secret_and_issued_certificate_are_both_tried_over_tcp(secret_file: Path, tmp_path: Path) -> None:
+    authority = Authority(tmp_path)
+    write(secret_file, OLD.hex())
+    write(tmp_path / "names", "name=replica role=peer")
+    files = {"cert": authority.issue("replica"), "ca": authority.file, "names": tmp_path / "names"}
+    loaded = load(secret_file, *(f"--tls-{name}={path}" for name, path in files.items()))
+    key, issued = loaded.identities(Address("one", 7450))
+    assert (key, issued.certificate) == (Key.of(OLD), str(files["cert"]))
+    assert loaded.identities(Address.parse("unix:/socket")) == [key]
+
+
+@pytest.mark.parametrize("keys", [None, Keys(())])
+def test_accept_without_secret_raises_unencrypted(keys: Keys | None) -> None:
+    with pytest.raises(Unencrypted, match="has no secret"):
+        Credentials(keys).accept()

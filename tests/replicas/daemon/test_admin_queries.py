@@ -1,0 +1,86 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How a daemon routes operators' queries, and which ones it refuses."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading.wire.messages import Answer, Query, StackReply, StackRequest
+from replicas.daemon.admin_queries import validate_address
+from tests.replicas.daemon.harness import Running
+
+
+def test_state_query_is_answered_by_replica(running: Running) -> None:
+    client = running.client()
+    client.acquire("orders")
+    (lock,) = running.operator().query("locks", "orders")
+    assert [holder["session"] for holder in lock["holders"]] == [client.session]
+
+
+def test_status_is_answered_before_group_exists(forming: Running) -> None:
+    assert forming.operator().query("status")["role"] == "forming"
+
+
+@pytest.mark.parametrize("name", ["members.add", "objects.list"])
+def test_request_before_group_exists_is_sent_elsewhere(forming: Running, name: str) -> None:
+    answer = forming.operator().query(name)
+    assert (answer["done"], answer["elsewhere"]) == (False, True)
+    assert answer["say"] == f"{forming.daemon.options.address} is in no group yet"
+
+
+def test_state_query_before_group_exists_disconnects(forming: Running) -> None:
+    with pytest.raises(ConnectionError):
+        forming.operator().query("locks", "")
+
+
+def test_query_with_too_many_arguments_disconnects_only_its_sender(running: Running) -> None:
+    other = running.operator()
+    with pytest.raises(ConnectionError):
+        running.operator().query("locks", *range(10))
+    assert other.query("locks", "") == ()
+
+
+def test_invalid_member_address_does_not_reach_log(running: Running) -> None:
+    applied = running.daemon.core.machine.applied
+    answer = running.operator().query("members.add", "no port")
+    assert answer["refused"]
+    assert "is not an address" in answer["say"]
+    assert running.daemon.core.machine.applied == applied
+
+
+def test_forced_command_records_operators_credentials(running: Running, logged: list[str]) -> None:
+    session = running.client().session
+    assert running.operator().query("end", session, "ada") is True
+    assert any(f"session {session} was ended by force: ada, with " in line for line in logged)
+
+
+def test_where_is_forwarded_to_sessions_program(running: Running) -> None:
+    program, operator = running.client(), running.operator()
+    operator.write(Query(7, "where", (program.session, 42)))
+    request = program.take(StackRequest)
+    assert request.threads == (42,)
+    program.write(StackReply(request.number, (("shop.py:3",),)))
+    assert operator.take(Answer) == Answer(7, (("shop.py:3",),))
+
+
+@pytest.mark.parametrize("session", [12345, "text"])
+def test_where_for_unknown_session_is_answered_with_none(running: Running, session: Any) -> None:
+    assert running.operator().query("where", session, 42) is None
+
+
+@pytest.mark.parametrize(
+    ("name", "arguments", "is_invalid"),
+    [
+        ("members.add", ("one:7450",), False),
+        ("members.add", ("one",), True),
+        ("members.add", (), False),
+        ("members.join", ("one", b"incarnation"), True),
+        ("members.replace", ("3", "one:7450"), False),
+        ("members.replace", ("one:7450", "3"), True),
+        ("members.remove", ("3",), False),
+    ],
+)
+def test_validate_address_checks_only_address_argument(name: str, arguments: tuple[Any, ...], is_invalid: bool) -> None:
+    assert bool(validate_address(Query(1, name, arguments))) == is_invalid

@@ -1,0 +1,103 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Starting worker processes, and reporting those that end or take too long."""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import subprocess
+from collections.abc import Iterator
+from pathlib import Path
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from replicas.classes.worker_messages import MAKING, Done, Failed, Tag
+from replicas.daemon.worker_processes import METHOD_S_MAX, POLL_S, Workers
+from tests.replicas.classes.harness import answers, call_message, stored_object
+from tests.replicas.daemon.harness import ManualLoop
+
+SOURCE = """
+import os, signal
+class A:
+    def probe(self, data): return len(data), os.getenv("DTHREADING_SECRET_FILE")
+    def crash(self): os.kill(os.getpid(), signal.SIGTERM)
+    def hang(self):
+        print(os.getpid())
+        signal.pause()
+"""
+
+WORKER, RUN, KEY = 3, 5, (1, 0, 8)
+
+
+class FakeReplica:
+    """Records what its workers report."""
+
+    def __init__(self, loop: ManualLoop, folder: Path) -> None:
+        self.loop, self.folder = loop, folder
+        self.messages: list[Done | Failed] = []
+        self.slow_ms: list[int] = []
+        self.workers = Workers(loop, lambda: self)
+
+    def call(self, method: str, *values: Any) -> None:
+        """Starts a worker with one object, and sends it the call `KEY`."""
+        load = Tag.LOAD, RUN, 0, stored_object(SOURCE, self.folder)
+        self.workers.tell([(WORKER, (None, ())), (WORKER, load), (WORKER, call_message(RUN, 8, method, *values))])
+
+    def failure(self) -> Failed:
+        (failed,) = self.loop.until(lambda: [message for message in self.messages if isinstance(message, Failed)])
+        return failed
+
+    def on_worker_message(self, number: int, message: Done | Failed) -> None:
+        assert number == WORKER
+        self.messages.append(message)
+
+    def worker_is_slow(self, number: int, run: int, key: tuple[int, ...], for_ms: int) -> None:
+        assert (number, run, key) == (WORKER, RUN, KEY)
+        self.slow_ms.append(for_ms)
+
+
+@pytest.fixture
+def replica(loop: ManualLoop, tmp_path: Path) -> Iterator[FakeReplica]:
+    made = FakeReplica(loop, tmp_path)
+    with contextlib.closing(made.workers):
+        yield made
+    loop.run_until_complete(loop.shutdown_default_executor())  # which may be waiting for a killed process
+
+
+def test_call_larger_than_pipe_is_answered_without_replicas_settings(
+    replica: FakeReplica, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("DTHREADING_SECRET_FILE", "/secret")
+    replica.call("probe", bytes(300_000))
+    results = replica.loop.until(lambda: answers(step for done in replica.messages for step in done.steps))
+    assert results == {8: (300_000, None)}
+
+
+def test_crash_is_blamed_on_running_call(replica: FakeReplica) -> None:
+    replica.call("crash")
+    assert replica.failure() == Failed(RUN, KEY, "runtime", "has ended its worker by SIGTERM, and changed nothing")
+
+
+def test_hanging_call_is_reported_as_slow_and_then_killed(replica: FakeReplica, logged: list[str]) -> None:
+    replica.call("hang")
+    (line,) = replica.loop.until(lambda: logged)
+    pid = int(line.removeprefix("INFO object 'it': "))
+    polls = int(METHOD_S_MAX / POLL_S)
+    replica.loop.advance(3600)  # a suspended machine
+    assert not replica.slow_ms
+    for _ in range(polls):
+        replica.loop.advance(POLL_S)
+    assert replica.slow_ms == [count * POLL_S * 1000 for count in range(1, polls)]
+    assert replica.failure()[:3] == (RUN, KEY, "limit")
+    replica.loop.until(lambda: not Path(f"/proc/{pid}").exists())
+
+
+def test_failure_to_start_is_reported_after_tell_returns(replica: FakeReplica, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(subprocess, "Popen", Mock(side_effect=OSError(errno.ENOMEM, "no memory")))
+    replica.call("probe", b"")
+    assert not replica.messages
+    failed = replica.failure()
+    assert failed[:3] == (0, MAKING, "internal")
+    assert "no memory" in failed.why
