@@ -29,7 +29,7 @@ _numbers = itertools.count(1)
 
 
 def module_of(text: str, folder: Path) -> Any:
-    """A module with that text, in a file of its own: classes are found by their files."""
+    """Imports that text as a module. It is written to a file, since the bundler reads a class's source."""
     name = f"written_{next(_numbers)}"
     file = folder / f"{name}.py"
     file.write_text(text, encoding="utf-8")
@@ -43,7 +43,7 @@ def module_of(text: str, folder: Path) -> Any:
 
 
 class Led(Bench):
-    """A state whose leader runs what each entry brings, unless `holds`."""
+    """A state machine with a leader whose workers run after each entry, unless `holds` is set."""
 
     def __init__(self) -> None:
         settings = Limits(machine_version=MACHINE_VERSION).to_settings()
@@ -71,20 +71,20 @@ class Led(Bench):
         return effects
 
     def go_on(self, seconds: float = 0) -> None:
-        """So much later."""
+        """Advances the clock, and runs the workers until they are idle."""
         self.now_s += seconds
         if self._workers is not None and not self.holds:
             self._workers.run_until_idle()
 
     def again(self) -> None:
-        """Another replica leads, from a snapshot, with new workers."""
+        """Fails over: restores the state from a snapshot, with a new leader and new workers."""
         whole = self.machine.dump()
         self.machine = Machine.restore([whole])
         assert self.machine.dump() == whole
         self._lead()
 
     def bring(self, cls: type, version: int = 1) -> None:
-        """Each class that is brought is another text of the first."""
+        """Registers the class. Later classes are registered as new versions of the first."""
         packed = pack(cls)
         self.name = self.name or packed.program.name
         module = self.name.rpartition(".")[0]
@@ -96,11 +96,11 @@ class Led(Bench):
         self.do(log_commands.Define("n", version, program.encode(), replaces=True))
 
     def attach(self, *arguments: Any, name: str = "it") -> Handle:
-        """A new client's."""
+        """Attaches a new client to the object."""
         return self.open().attach("Object", name, self.name, self.data.dumps([[*arguments], {}]))
 
     def say(self, handle: Handle, method: str, *values: Any) -> Any:
-        """What a call returns or raises."""
+        """Calls the method, and returns its result or raises its error."""
         return self.result(handle.call(method, self.data.dumps([*values])))
 
     def result(self, answer: Any) -> Any:
@@ -109,12 +109,12 @@ class Led(Bench):
         return self.data.loads(answer) if type(answer) is bytes else answer
 
     def logged_since(self, count: int) -> int:
-        """The bytes of all entries but so many."""
+        """The size in bytes of the log entries after the first `count`."""
         return sum(len(entry.value) for entry in self.log[count:])
 
 
 class Replica(Led):
-    """One object of a class, as a group has it; asked in the words of callers."""
+    """One replicated object of a class, called with ordinary arguments."""
 
     def __init__(self, cls: type, *arguments: Any) -> None:
         super().__init__()
@@ -144,7 +144,7 @@ class Plain:
 
 
 def outcome_of(side: Any, call: Iterable[Any]) -> Any:
-    """What a call gives on one side, so that it can be compared."""
+    """The type and value of a call's result, or the name of its error, for comparison."""
     name, *arguments = call
     try:
         result = side.call(name, *arguments)

@@ -207,7 +207,7 @@ def test_computed_class_attribute_is_same_in_worker(echo: Any) -> None:
 
 @pytest.mark.parametrize(("method", "name"), [("spoil", "RULES"), ("remember", "cache")])
 def test_runtime_mutation_outside_self_is_rejected(echo: Any, method: str, name: str) -> None:
-    """The next worker would not know of it. Nor does the next call."""
+    """The change would be lost with this worker, so the next call does not see it either."""
     with local.group():
         shared = echo.Echo()
         for _ in range(2):
@@ -225,7 +225,7 @@ class _Runs:
 
 
 def test_worker_does_not_unpickle_arguments(echo: Any, tmp_path: Path) -> None:
-    """Whoever may call an object could run anything there."""
+    """Otherwise any caller could run arbitrary code in the worker."""
     replica = Replica(plain_class(echo.Echo))
     body = pickle.dumps([_Runs(tmp_path / "touched")])
     foreign = msgpack.ExtType(3, msgpack.packb(["object", "subprocess.Popen", {}]))

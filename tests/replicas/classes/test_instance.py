@@ -77,7 +77,7 @@ def entry(tables: Tables, *steps: Any, after: Any = None) -> log_commands.Ran:
 
 
 def test_entry_for_stale_state_is_ignored(tables: Tables) -> None:
-    """A reset has come between, or a deposed leader's entry is chosen after all."""
+    """This happens after a reset, or when a deposed leader's entry is chosen after all."""
     table = tables.attach()
     waits = tables.waits("first", table=table)
     before = tables.object("it").state
@@ -91,7 +91,7 @@ def test_entry_for_stale_state_is_ignored(tables: Tables) -> None:
 
 
 def test_entry_answering_withdrawn_call_is_ignored(tables: Tables) -> None:
-    """Else what was taken for one who has given up would be nobody's."""
+    """Otherwise the result taken for a caller that has given up would be lost."""
     first, second = tables.waits("first"), tables.waits("first")
     tables.holds = True
     assert first.withdraw() is False

@@ -12,7 +12,7 @@ from tests.replicas.classes.harness import Plain, Replica, module_of
 
 REST, *SECTIONS = (Path(__file__).parent / "language.txt").read_text(encoding="utf-8").split("\n--- ")
 METHODS = dict(section.split("\n", 1) for section in SECTIONS)
-"""By what it is about, the text of a method of the class `Own`, with which the rest ends."""
+"""By topic, source text that ends with a method of the class `Own`."""
 
 
 def text() -> str:
@@ -28,7 +28,7 @@ def own(tmp_path_factory: pytest.TempPathFactory) -> type:
 
 @pytest.mark.parametrize("what", METHODS)
 def test_method_matches_plain_python(what: str, own: type) -> None:
-    """Its answer, with the type of each part; and the object comes back from its image."""
+    """The result has the same value and types, and the object can be restored from its image."""
     name = f"m{list(METHODS).index(what)}"
     plain, replica = Plain(own), Replica(own)
     expected = plain.call(name)

@@ -78,13 +78,13 @@ DIGEST = "import store; from dthreading.objects.bundling.bundler import pack; pr
 
 
 def find(version: str) -> str:
-    """That CPython; "" where this machine has none."""
+    """The path of that CPython version; "" if it is not installed."""
     found = subprocess.run([ROOT / ".ci/find-python", version], check=False, capture_output=True, text=True)
     return found.stdout.strip()
 
 
 def test_type_parameters_do_not_change_class_digest(tmp_path: Path) -> None:
-    """Programs on newer Pythons may write it so, and replicas on the oldest one run it."""
+    """A program on a newer Python may use this syntax while the replicas run the oldest version."""
     written = {sys.executable: "", **{str(python): "[T]" for python in map(find, ("3.12", "3.13")) if python}}
     digests = {}
     for number, (python, types) in enumerate(written.items()):
@@ -128,7 +128,7 @@ def test_state_is_portable_across_python_versions(tmp_path: Path) -> None:
     # Others have no msgpack of their own, and this one's runs there in pure Python.
     path = os.pathsep.join([str(ROOT), str(Path(msgpack.__file__).parents[1])])
     environment = {**os.environ, "PYTHONPATH": path, "PYTHONDONTWRITEBYTECODE": "1"}
-    for turn, python in enumerate([found[-1], *found]):
+    for index, python in enumerate([found[-1], *found]):
         command = [str(python), "-c", PLAY, str(program), str(tmp_path / "kept")]
         ran = subprocess.run(command, cwd=ROOT, env=environment, check=False, capture_output=True, text=True)
-        assert (ran.stderr, ran.stdout) == ("", f"{3 + turn} {1 + turn}\n")
+        assert (ran.stderr, ran.stdout) == ("", f"{3 + index} {1 + index}\n")

@@ -60,26 +60,26 @@ class Store:
 
 @pytest.mark.parametrize("seed", range(6))
 def test_large_dicts_match_plain_dicts(tmp_path: Path, seed: int) -> None:
-    """Whoever shares their entries, whatever fails half way, and whenever another worker goes on."""
+    """This holds with shared entries, calls that fail half-way, and changes of worker."""
     cls, rng = module_of(STORE, tmp_path).Store, random.Random(seed)
     plain, replica = Plain(cls, 300), Replica(cls, 300)
     names = [name[1:] for name in vars(cls) if name[0] == "_" != name[1]]
-    for turn in range(150):
+    for iteration in range(150):
         steps = [(rng.choice(names), rng.choice((rng.randrange(8), rng.randrange(400)))) for _ in range(3)]
         fails = rng.random() < 0.3
         expected = "LookupError" if fails else copy.deepcopy(outcome_of(plain, ("do", steps, False)))
-        assert outcome_of(replica, ("do", steps, fails)) == expected, (turn, steps)
+        assert outcome_of(replica, ("do", steps, fails)) == expected, (iteration, steps)
         if rng.random() < 0.1:
             replica.again()
         if rng.random() < 0.2:
-            assert replica.call("all") == plain.call("all"), turn
+            assert replica.call("all") == plain.call("all"), iteration
     replica.again()
     assert replica.call("all") == plain.call("all")
     assert len(replica.object("it").tables) >= 4
 
 
 def test_call_cost_is_proportional_to_change(tmp_path: Path) -> None:
-    """In the log, and in what is pickled: the image itself is small."""
+    """Both the log entry and the pickled image stay small."""
     replica = Replica(module_of(STORE, tmp_path).Store, 5_000)
     replica.call("do", [("like", 1)], False)
     before = len(replica.log)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Typical user-written classes behave as in plain Python, or are rejected with an accurate one-sentence message."""
+"""Typical user-written classes behave as in plain Python, or are rejected with an accurate message."""
 
 from __future__ import annotations
 
@@ -92,7 +92,7 @@ def shop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Any:
 
 
 def test_typical_class_matches_plain_python(shop: Any) -> None:
-    """Helpers of other files, by either import; types made by calls; bases in brackets; slices and iterators."""
+    """It uses helpers from other files, types made by calls, generic bases, slices and iterators."""
     plain, replica = Plain(plain_class(shop)), Replica(plain_class(shop))
     for call in PLAY:
         assert outcome_of(replica, call) == outcome_of(plain, call), call
@@ -129,12 +129,12 @@ class Meeting:
 
 
 def test_then_forwards_caller_to_private_method(tmp_path: Path) -> None:
-    """So many that some begin to use the object while others still bring its class."""
+    """There are enough threads that some use the object while others still register its class."""
     parties = 12
     with (
         ThreadPoolExecutor(parties) as pool,
         local.group() as group,
-    ):  # whose end ends those who wait, if one has failed
+    ):  # closing the group ends the waiters if one has failed
         meeting = module_of(MEETING, tmp_path).Meeting(parties)
         assert [one.result() for one in as_completed([pool.submit(meeting.wait) for _ in range(parties)])] == [
             1
@@ -146,7 +146,7 @@ def test_then_forwards_caller_to_private_method(tmp_path: Path) -> None:
 
 
 def test_object_stays_attached_during_concurrent_registration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The other one turns the proxy to the object anew; what this call is made to must stay attached until it ends."""
+    """Another thread attaches the proxy again; this call's target must stay attached until the call ends."""
     with local.group() as group:
         meeting, client = module_of(MEETING, tmp_path).Meeting(1), group.own
         call, detach = client.call, client.detach
@@ -166,7 +166,7 @@ def test_object_stays_attached_during_concurrent_registration(tmp_path: Path, mo
 
 
 def test_class_is_registered_with_each_local_group(tmp_path: Path) -> None:
-    """Each test of a user's has a group of its own, and the class is that of his module."""
+    """Each of a user's tests has its own group, but they share the class."""
     cls = module_of(MEETING, tmp_path).Meeting
     for _ in range(2):
         with local.group():
@@ -185,7 +185,7 @@ class Seats:
 
 
 def test_object_used_by_waiter_after_reset_is_not_dropped(tmp_path: Path) -> None:
-    """Else it would be dropped with its last user, and what was taken would be free again."""
+    """Otherwise it would be dropped with its last user, and the seat would be free again."""
     with ThreadPoolExecutor(1) as pool, local.group() as group:
         seats = named("seats", module_of(SEATS, tmp_path).Seats)
         seats.take()
@@ -211,7 +211,7 @@ class Bells:
 
 
 def test_scheduled_calls_due_together_all_run(tmp_path: Path) -> None:
-    """A method that does one thing a time is called again, though the next is due at the same moment."""
+    """A method that handles one event per call is called again if the next is due at the same time."""
     with local.group():
         bells = module_of(BELLS, tmp_path).Bells(1.0, 1.0, 2.0)
         until(lambda: bells.count == 3)
@@ -235,7 +235,7 @@ class Gate:
 
 
 def test_time_based_guard_and_schedule_fire_without_calls(tmp_path: Path) -> None:
-    """A guard that looks at the clock is asked again, and what is due at a datetime is done, though nobody calls."""
+    """Guards that read the clock are evaluated again, and `@at` accepts a datetime."""
     with ThreadPoolExecutor(1) as pool, local.group() as group:
         gate = named("gate", module_of(GATE, tmp_path).Gate, 5)
         assert not gate.look()
@@ -313,7 +313,7 @@ def test_name_errors_have_clear_messages(tmp_path: Path) -> None:
 
 
 def test_subclass_is_replicated_or_rejected(tmp_path: Path) -> None:
-    """Else its own methods would run here, each call in them by itself, and others could come between."""
+    """Otherwise its methods would run locally, and other callers could interleave with the calls in them."""
     cls: Any = module_of(KINDS, tmp_path).Box
 
     class Larger(cls):  # type: ignore[misc]
@@ -327,7 +327,7 @@ def test_subclass_is_replicated_or_rejected(tmp_path: Path) -> None:
 
 
 def test_class_default_does_not_shadow_instance_attribute(tmp_path: Path) -> None:
-    """The class has it, and each object for itself: that one is with the group."""
+    """The proxy reads the replicated instance's attribute, not the class's default."""
     module = module_of(KINDS, tmp_path)
     with local.group():
         box, settings = module.Box(), module.Settings("ours")
@@ -339,7 +339,7 @@ def test_class_default_does_not_shadow_instance_attribute(tmp_path: Path) -> Non
 
 
 def test_exit_receives_exception_as_text(tmp_path: Path) -> None:
-    """No other process may know its class. It must not be hidden by one of ours, nor the end be left out."""
+    """Other processes may not know the exception's class. It must still propagate, and `__exit__` must run."""
     with local.group():
         box = module_of(KINDS, tmp_path).Box()
         with pytest.raises(ZeroDivisionError), box:
@@ -363,7 +363,7 @@ assert data.loads(data.dumps({Size.LARGE: 1, "other": 2})) == {Size.LARGE: 1, "o
 
 @pytest.mark.parametrize("pure", ["", "1"])
 def test_str_enum_keys_with_both_msgpack_implementations(pure: str) -> None:
-    """msgpack comes in two makes, and replicas may have either."""
+    """Replicas may have the C or the pure Python implementation."""
     subprocess.run([sys.executable, "-c", KEYS], env={**os.environ, "MSGPACK_PUREPYTHON": pure}, check=True)
 
 
@@ -383,7 +383,7 @@ class Watch:
 
 
 def test_read_returns_current_state_and_time(tmp_path: Path) -> None:
-    """Also one that rests on the time."""
+    """This includes reads whose result depends on the clock."""
     with local.group() as group:
         watch = module_of(WATCH, tmp_path).Watch()
         assert (watch.since(), watch.since(), watch.since(2)) == (0, 0, -2)
@@ -422,7 +422,7 @@ class Plan(Drawing):
 
 
 def test_abstract_class_cannot_be_instantiated(tmp_path: Path) -> None:
-    """Neither for callers, who hear Python's own words, nor inside of a method."""
+    """Callers get Python's own error, and so do methods."""
     shapes = module_of(SHAPES, tmp_path)
     with local.group() as group:
         for make in (shapes.Drawing, lambda: named("drawing", shapes.Drawing)):
@@ -455,7 +455,7 @@ class Tally:
 
 
 def test_operators_are_remote_calls(tmp_path: Path) -> None:
-    """What a class defines can be used; where it says that it cannot do it, Python's own sentence comes."""
+    """A method that returns NotImplemented gives Python's usual TypeError."""
     with local.group() as group:
         first = tally = named("tally", module_of(TALLY, tmp_path).Tally)
         tally += 3
@@ -504,7 +504,7 @@ class Office:
 
 
 def test_annotated_types_and_sentinels_can_be_sent(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whatever these classes are, and by whichever name. Another one is in nobody's way until then."""
+    """An annotated class that cannot be sent causes an error only when an instance is passed."""
     (tmp_path / "helpers_of_users.py").write_text(f"{HELPERS}NOTHING = object()\n", encoding="utf-8")
     monkeypatch.syspath_prepend(str(tmp_path))
     monkeypatch.delitem(sys.modules, "helpers_of_users", raising=False)
@@ -529,7 +529,7 @@ def test_annotated_types_and_sentinels_can_be_sent(tmp_path: Path, monkeypatch: 
 
 
 def test_installed_programs_own_modules_are_bundled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """What runs where it was written runs where it was installed, too."""
+    """A program that works in its source tree also works from site-packages."""
     package = tmp_path / "site-packages" / "shop_of_users"
     package.mkdir(parents=True)
     (package / "__init__.py").touch()
@@ -603,7 +603,7 @@ class Shelf(MutableMapping):
 
 
 def test_dict_views_are_sent_as_lists(tmp_path: Path) -> None:
-    """Both ways; but none can be kept."""
+    """This holds for arguments and results, but a view cannot be stored on `self`."""
     with local.group() as group:
         shelf = module_of(SHELF, tmp_path).Shelf()
         mine = {"a": 1, "b": 2}
@@ -616,7 +616,7 @@ def test_dict_views_are_sent_as_lists(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("base", ["dict", "list", "set", "int", "str", "Decimal", "datetime", "deque"])
 def test_subclass_of_data_type_is_rejected(base: str, tmp_path: Path) -> None:
-    """Its callers would have a proxy without what makes it one."""
+    """The proxy would lack the base type's behaviour."""
     head = "from collections import deque; from datetime import datetime; from decimal import Decimal\n"
     with pytest.raises(TypeError, match=rf"A is a kind of {base}, .* keep one on self"):
         module_of(f"{head}from dthreading.objects import replicated\n@replicated\nclass A({base}): pass\n", tmp_path)

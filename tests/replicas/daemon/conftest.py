@@ -53,7 +53,7 @@ def logged(monkeypatch: pytest.MonkeyPatch) -> Iterator[list[str]]:
 
 @pytest.fixture
 def start_daemon(loop: ManualLoop, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[..., Running]]:
-    """Starts a daemon with these options, without a disk and on the loop's clock. Its address is `unix:{tmp_path}/1`."""
+    """Starts a daemon with these options, in memory and on the loop's clock. Its address is `unix:{tmp_path}/1`."""
     monkeypatch.setattr(server, "configure_logging", lambda **_: None)  # this and the next change the whole process
     monkeypatch.setattr(server, "raise_descriptor_limit", lambda connections_max: connections_max)
     monkeypatch.setattr(server, "now_ms", lambda: int(loop.time() * 1000))

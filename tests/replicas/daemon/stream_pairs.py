@@ -15,8 +15,8 @@ LARGE = bytes(range(256)) * 40_000
 """More than any socket takes at once."""
 
 
-class Talker(asyncio.BufferedProtocol):
-    """Notes what happens to it."""
+class Recorder(asyncio.BufferedProtocol):
+    """A protocol that records its callbacks and the data that it receives."""
 
     def __init__(self) -> None:
         self.transport: Any = None
@@ -49,31 +49,31 @@ class Talker(asyncio.BufferedProtocol):
 
 
 class Pair:
-    """Two talkers that are connected."""
+    """Two connected streams, with their protocols."""
 
     def __init__(self, loop: Loop) -> None:
         self.loop = loop
         ours, theirs = socket.socketpair()
-        self.ours, self.theirs = Talker(), Talker()
-        for end, talker in ((ours, self.ours), (theirs, self.theirs)):
+        self.ours, self.theirs = Recorder(), Recorder()
+        for end, recorder in ((ours, self.ours), (theirs, self.theirs)):
             end.setblocking(False)
-            Stream(loop, end, talker)
+            Stream(loop, end, recorder)
 
     async def until(self, condition: Callable[[], object]) -> None:
         async with asyncio.timeout(20):
-            while not condition():  # noqa: ASYNC110 - whatever it is, it takes some turns of the loop
+            while not condition():  # noqa: ASYNC110 - any condition takes a few iterations of the loop
                 await asyncio.sleep(0)
 
 
-def run(story: Callable[[Loop], Awaitable[None]]) -> list[BaseException]:
-    """Run it in a loop; what callbacks raised."""
+def run(scenario: Callable[[Loop], Awaitable[None]]) -> list[BaseException]:
+    """Runs the scenario in a new loop, and returns the exceptions that callbacks raised."""
     raised: list[BaseException] = []
 
     async def main() -> None:
         loop = asyncio.get_running_loop()
         assert isinstance(loop, Loop)
         loop.set_exception_handler(lambda _, context: raised.append(context["exception"]))
-        await story(loop)
+        await scenario(loop)
 
     with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(main())

@@ -59,7 +59,7 @@ def test_failed_start_is_retried_with_growing_pauses(
 
 
 def test_dns_port_in_use_is_refused() -> None:
-    """For each kind of socket: two that share one would answer half of the questions each."""
+    """This holds for UDP and TCP: two servers on one port would each get half of the queries."""
     for kind in (socket.SOCK_DGRAM, socket.SOCK_STREAM):
         with socket.socket(socket.AF_INET, kind) as other:
             other.bind(("127.0.0.1", 0))

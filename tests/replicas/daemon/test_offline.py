@@ -23,7 +23,7 @@ TIMEOUT_S = 30
 
 @pytest.fixture
 def three(tmp_path: Path) -> Iterator[Cluster]:
-    """A group of three that has kept something and is switched off."""
+    """A stopped group of three with some state."""
     with Cluster(3, directory=tmp_path / "cluster") as cluster:
         with cluster.client() as client:
             client.open(600_000)
@@ -127,7 +127,7 @@ def test_recover_unsafe_creates_new_group_from_survivor(three: Cluster, tmp_path
     newest = lone.ask("status")["chosen"]
     three.until(lambda: learner.ask("status")["applied"] >= newest)
 
-    # Those of the old group that come back find the new one at the survivor's address, and end with one sentence.
+    # Old members that restart find the new group at the survivor's address, and exit with a message.
     addresses = ",".join(node.address for node in (old, survivor, three.nodes[2]))
     for returned in (old, three.nodes[2]):
         returned.options = ("--cluster", addresses)
@@ -141,7 +141,7 @@ def test_recover_unsafe_creates_new_group_from_survivor(three: Cluster, tmp_path
 
 
 def test_recover_unsafe_refused_while_majority_is_possible(three: Cluster, tmp_path: Path) -> None:
-    """One other member runs: this one need only be started again, and there would be two groups otherwise."""
+    """If one other member runs, restarting this one is enough, and recovering it would make two groups."""
     first, second, third = three.nodes
     first.start(wait=False)
     three.until(lambda: first.ask("status"))
@@ -175,8 +175,8 @@ def test_recover_unsafe_treats_unresolvable_members_as_lost(
 
 
 def test_live_group_keeps_serving_after_its_copy_is_recovered(three: Cluster, tmp_path: Path) -> None:
-    """Somebody has recovered a copy of a directory while nobody could be reached: the old group's members say what they
-    are told, and serve on.
+    """A copy of a directory was recovered while no member was reachable. The old group's members log that, and keep
+    serving.
     """
     first, second, third = three.nodes
     copy = tmp_path / "new"
@@ -195,7 +195,7 @@ def test_live_group_keeps_serving_after_its_copy_is_recovered(three: Cluster, tm
 
 
 def test_recover_unsafe_warns_about_corruption_mark(three: Cluster, tmp_path: Path) -> None:
-    """It may be all that is left; whoever recovers it is told what was found."""
+    """The marked directory may be the only one left, so it is recovered with a warning."""
     node = three.nodes[0]
     storage = Storage.open(Directory(node.data))
     assert storage.identity is not None

@@ -13,8 +13,8 @@ WELL = {"address": "one:1", "cluster": "g", "role": "follower", "leader": 2, "se
 OUTSIDE = {"cluster": "", "role": "joining", "leader": None}
 
 
-def told(outages: ProblemLog, seconds: range, **facts: Any) -> list[str]:
-    """All lines of these seconds, in which that is otherwise than well."""
+def logged_lines(outages: ProblemLog, seconds: range, **facts: Any) -> list[str]:
+    """The lines that are logged during these seconds, with these changes to a healthy status."""
     status = {**WELL, "ids": (1, 2, 3), "directory": "/data", "snapshot_bytes": 0, **facts}
     lines = []
     for second in seconds:
@@ -25,52 +25,54 @@ def told(outages: ProblemLog, seconds: range, **facts: Any) -> list[str]:
 
 def test_lost_majority_is_logged_at_start_and_at_recovery() -> None:
     outages, two, three = ProblemLog(), (2, "two:1"), (3, "three:1")
-    assert told(outages, range(10)) == []
-    (line,) = told(outages, range(10, 20), silent=[two], leader=1)
+    assert logged_lines(outages, range(10)) == []
+    (line,) = logged_lines(outages, range(10, 20), silent=[two], leader=1)
     assert line.startswith("one:1 does not hear replica 2 at two:1: start it, ")
-    silence, lost = told(outages, range(20, 86420), silent=[two, three], leader=None, in_reach=1)
+    silence, lost = logged_lines(outages, range(20, 86420), silent=[two, three], leader=None, in_reach=1)
     assert silence.startswith("one:1 does not hear replica 3 at three:1: ")
     assert lost.startswith("one:1 hears no leader: the majority is lost. 1 of the 3 members is in reach, and nothing")
-    assert told(outages, range(86420, 86430), silent=[two], leader=3) == [
+    assert logged_lines(outages, range(86420, 86430), silent=[two], leader=3) == [
         "replica 3 at three:1 is back, after 24 h",
         "one:1 hears a leader again, after 24 h",
     ]
 
 
 def test_brief_outage_is_not_logged() -> None:
-    """Nobody is to get up for a restart."""
+    """A restart must not alert an operator."""
     outages = ProblemLog()
-    assert told(outages, range(3), silent=[(2, "two:1")], leader=None) == []
-    assert told(outages, range(3, 20)) == []
+    assert logged_lines(outages, range(3), silent=[(2, "two:1")], leader=None) == []
+    assert logged_lines(outages, range(3, 20)) == []
 
 
 def test_no_leader_with_all_members_reachable_is_logged() -> None:
-    """It is said as it is: whoever looks for a dead machine would look in vain."""
-    (line,) = told(ProblemLog(), range(5), leader=None)
+    """The message must not suggest that a machine is down."""
+    (line,) = logged_lines(ProblemLog(), range(5), leader=None)
     assert "3 of the 3 members are in reach, and have not agreed on one" in line
 
 
 def test_replaced_member_is_logged_as_removed_not_recovered() -> None:
-    """Though somebody answers at its address."""
+    """Its replacement answers at the same address."""
     outages = ProblemLog()
-    told(outages, range(5), silent=[(3, "three:1")])
-    assert told(outages, range(6, 8), ids=(1, 2, 4)) == ["replica 3 at three:1 is no member any more, after 6 s"]
+    logged_lines(outages, range(5), silent=[(3, "three:1")])
+    assert logged_lines(outages, range(6, 8), ids=(1, 2, 4)) == [
+        "replica 3 at three:1 is no member any more, after 6 s"
+    ]
 
 
 def test_low_disk_space_is_logged_immediately_and_once() -> None:
     outages = ProblemLog()
-    (line,) = told(outages, range(1), disk_free=90_000_000)
+    (line,) = logged_lines(outages, range(1), disk_free=90_000_000)
     assert line.endswith("make room where /data is")
-    assert told(outages, range(1, 9), disk_free=20_000_000) == []
-    assert told(outages, range(9, 12), disk_free=10**10) == ["the disk of one:1 is in order again, after 9 s"]
+    assert logged_lines(outages, range(1, 9), disk_free=20_000_000) == []
+    assert logged_lines(outages, range(9, 12), disk_free=10**10) == ["the disk of one:1 is in order again, after 9 s"]
 
 
 def test_superseded_problem_is_not_logged_as_resolved() -> None:
     outages = ProblemLog()
-    (line,) = told(outages, range(5), hindrance="nobody listens", **OUTSIDE)
+    (line,) = logged_lines(outages, range(5), hindrance="nobody listens", **OUTSIDE)
     assert line == "one:1 is in no group yet: nobody listens"
-    (line,) = told(outages, range(5, 10), hindrance="the group is full", **OUTSIDE)
+    (line,) = logged_lines(outages, range(5, 10), hindrance="the group is full", **OUTSIDE)
     assert line == "one:1 is in no group yet: the group is full"
-    (line,) = told(outages, range(10, 15), disk_lost="1", **OUTSIDE)
+    (line,) = logged_lines(outages, range(10, 15), disk_lost="1", **OUTSIDE)
     assert line.endswith("run `dthreading members replace 1 one:1`")
-    assert told(outages, range(15, 20)) == ["one:1 has its place in the group, after 5 s"]
+    assert logged_lines(outages, range(15, 20)) == ["one:1 has its place in the group, after 5 s"]

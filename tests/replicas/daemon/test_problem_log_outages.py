@@ -31,22 +31,22 @@ def test_outage_is_logged_by_every_replica() -> None:
 
 
 def status(cluster: Cluster) -> str:
-    """What `dthreading status` complains of, which is why it ends with 1."""
+    """The problems that `dthreading status` prints. It exits with 1 if there are any."""
     servers = ",".join(node.address for node in cluster.nodes if node.running)
     done = run(["-m", "dthreading.commands", "status"], cluster.client_environment(DTHREADING_SERVERS=servers))
     assert done.returncode == bool(done.stderr), done.stderr
     return done.stderr
 
 
-def without_its_disk(node: Node) -> None:
-    """Started as always."""
+def restart_without_data(node: Node) -> None:
+    """Kills the replica, deletes its data, and starts it with the same options."""
     node.kill()
     shutil.rmtree(node.data)
     node.start(wait=False)
 
 
 def grown(cluster: Cluster) -> list[Node]:
-    """One has become three."""
+    """Grows a group of one to three members."""
     learners = [cluster.add_learner(cluster.nodes[0].address).listen() for _ in range(2)]
     assert cluster.members("add", *(node.address for node in learners)).returncode == 0
     return cluster.nodes
@@ -54,13 +54,13 @@ def grown(cluster: Cluster) -> list[Node]:
 
 @pytest.mark.parametrize("whom_it_joined", ["runs", "is gone"])
 def test_data_loss_of_joined_member_is_reported_with_working_fix(whom_it_joined: str, nobody: str) -> None:
-    """It is told everywhere, once, and what is told repairs it; a second time as well."""
+    """The advice is logged once and shown by `status`. Following it repairs the group, also a second time."""
     with Cluster(1) as cluster:
         first, _, victim = grown(cluster)
         victim.joins = victim.joins if whom_it_joined == "runs" else nobody
         for _ in range(2):
             was = victim.ask("status")["replica"]
-            without_its_disk(victim)
+            restart_without_data(victim)
             advice = f"run `dthreading members replace {was} {victim.address}`"
             silence = f"does not hear replica {was} at "
             cluster.until(lambda: advice in victim.log_text() and silence in first.log_text())
@@ -73,23 +73,23 @@ def test_data_loss_of_joined_member_is_reported_with_working_fix(whom_it_joined:
 
 
 def test_second_data_loss_of_founding_member_names_current_id() -> None:
-    """Its list calls it by the id that it had at first, to which nobody answers any more."""
+    """Its `--cluster` list implies its original id, which is no longer in the group."""
     with Cluster(3) as cluster:
         victim = cluster.nodes[2]
         victim.joins, victim.options = cluster.nodes[0].address, ("--replace", "3")
-        without_its_disk(victim)
+        restart_without_data(victim)
         victim.wait_ready()
         victim.joins, victim.options = "", ("--cluster", ",".join(node.address for node in cluster.nodes))
-        without_its_disk(victim)
+        restart_without_data(victim)
         assert victim.wait() == 5
         assert victim.log_text().rstrip().endswith("--replace 4.")
 
 
 def test_data_loss_of_sole_founder_advises_join_and_replace() -> None:
-    """It does so again, and there are two groups."""
+    """It founds a second group at the same address."""
     with Cluster(1) as cluster:
         victim, *_ = grown(cluster)
-        without_its_disk(victim)
+        restart_without_data(victim)
         advice = "start it on an empty directory with --join and --replace 1"
         cluster.until(lambda: advice in victim.log_text())
         assert advice in status(cluster)

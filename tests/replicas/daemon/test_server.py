@@ -21,7 +21,7 @@ def held(cluster: Cluster, node: Node, name: str) -> list[int]:
 
 
 def same_state(cluster: Cluster) -> None:
-    """All have it, as soon as all have applied the same; states that differ stay different."""
+    """Waits until all replicas have the same digest."""
     cluster.until(lambda: len({node.ask("status")["digest"] for node in cluster.nodes}) == 1)
 
 
@@ -113,7 +113,7 @@ def test_suspended_leader_is_replaced_and_resumes_as_follower(three: Cluster) ->
 
 
 def test_restarted_memory_replica_refuses_to_vote() -> None:
-    """What it had promised is forgotten; it says so, and how it is to be replaced."""
+    """It has forgotten its promises, and its message says how to replace it."""
     with Cluster(3, memory=True) as cluster:
         leader = cluster.leader()
         victim = next(node for node in cluster.nodes if node is not leader)
@@ -164,7 +164,7 @@ def test_group_forms_only_when_all_members_are_up() -> None:
 
 
 def test_unauthenticated_listener_on_member_port_gets_no_link() -> None:
-    """The link proves the secret both ways before a word is said over it."""
+    """Both ends prove the secret before any message is sent."""
     cluster = Cluster(3)
     try:
         first, second, third = cluster.nodes
@@ -192,14 +192,14 @@ def test_unauthenticated_listener_on_member_port_gets_no_link() -> None:
 
 
 def fill(cluster: Cluster, client: Raw, queue: int, megabytes: int) -> None:
-    """Through a queue, and out of it again but for one item: enough bytes for a snapshot."""
+    """Passes enough bytes through a queue to cause a snapshot, and leaves one item in it."""
     for _ in range(megabytes):
         client.call(queue, "put", True, bytes(1_000_000), None)
         client.call(queue, "get", True)
 
 
 def test_state_survives_log_truncation_by_snapshots(three: Cluster) -> None:
-    """Whoever was away meanwhile gets a snapshot; whoever restarts begins at his own."""
+    """A replica that was away receives a snapshot, and one that restarts loads its own."""
     leader = three.leader()
     away = next(node for node in three.nodes if node is not leader)
     with three.client(leader) as client:
@@ -231,7 +231,7 @@ def test_state_survives_log_truncation_by_snapshots(three: Cluster) -> None:
 
 
 def test_next_log_segment_is_preallocated(one: Cluster) -> None:
-    """Else a batch, and all that the loop serves, waits until 16 MB of zeros are on the disk."""
+    """Otherwise a batch, and the whole loop, would wait until 16 MB of zeros are written."""
     (node,) = one.nodes
     with one.client() as client:
         client.open()
@@ -248,7 +248,7 @@ def use(client: Raw, lock: int, times: int) -> None:
 
 
 def test_disk_write_failure_exits_with_one_line_error(one: Cluster) -> None:
-    """A failed write is never tried again: what the page cache forgot would be reported as written."""
+    """A failed write is never retried: data that the page cache has dropped would be reported as written."""
     (node,) = one.nodes
     with one.client() as client:
         client.open()

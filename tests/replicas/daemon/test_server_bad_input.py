@@ -46,28 +46,28 @@ def is_served(client: Raw) -> bool:
     return type(fence) is int
 
 
-def until_cut(stranger: socket.socket) -> None:
+def until_disconnected(connection: socket.socket) -> None:
     """Reads until the server has ended the connection."""
     with contextlib.suppress(ConnectionError):
-        while stranger.recv(65536):
+        while connection.recv(65536):
             pass
 
 
 def test_random_bytes_do_not_affect_other_clients(cluster: Cluster, healthy: Raw) -> None:
     rng = random.Random(7)
     for _ in range(200):
-        with connect(cluster.nodes[0].address) as stranger, contextlib.suppress(ConnectionError):
-            stranger.sendall(rng.randbytes(rng.randrange(1, 5000)))
+        with connect(cluster.nodes[0].address) as connection, contextlib.suppress(ConnectionError):
+            connection.sendall(rng.randbytes(rng.randrange(1, 5000)))
     assert is_served(healthy)
 
 
 def test_random_frames_after_handshake_disconnect_sender(cluster: Cluster, healthy: Raw) -> None:
-    """Whoever knows the secret may still be broken: he is cut, and nobody else notices."""
+    """An authenticated client may still be buggy. It is disconnected, and other clients are not affected."""
     rng = random.Random(8)
     for _ in range(100):
         with cluster.client(cluster.nodes[0]) as client, contextlib.suppress(ConnectionError):
             client.socket.sendall(frame(rng.randbytes(rng.randrange(1, 200))))
-            until_cut(client.socket)
+            until_disconnected(client.socket)
     assert is_served(healthy)
 
 
@@ -91,7 +91,7 @@ def test_mutated_messages_do_not_affect_other_clients(cluster: Cluster, healthy:
 
 
 def test_well_formed_invalid_calls_get_error_replies(cluster: Cluster, healthy: Raw) -> None:
-    """Anything that is a message goes into the log: apply must answer all of it with an error, and never break."""
+    """Any well-formed call goes into the log, so applying it must give an error and never raise."""
     with cluster.client() as client:
         session = client.open(60_000)
         lock = client.attach("Lock", "odd")
@@ -112,8 +112,8 @@ def test_well_formed_invalid_calls_get_error_replies(cluster: Cluster, healthy: 
 
 
 def test_oversized_semaphore_release_disconnects_client(cluster: Cluster, healthy: Raw) -> None:
-    """Replicas add up what clients say, and an answer may be longer by so much. Whoever says more than a client may is
-    cut: else everybody who looks at that semaphore would lose one connection after the other.
+    """Replicas add up the released permits. An unbounded sum would not fit an answer, and would disconnect every
+    client that reads the semaphore.
     """
     honest = healthy.attach("Semaphore", "permits", 0)
     assert healthy.call(honest, "value") == 0
@@ -126,7 +126,7 @@ def test_oversized_semaphore_release_disconnects_client(cluster: Cluster, health
             with cluster.client() as hostile:
                 hostile.open()
                 hostile.say(words(hostile, huge))
-                until_cut(hostile.socket)
+                until_disconnected(hostile.socket)
     largest = 2 ** (8 * limits.INT_BYTES_MAX - 1) - 1
     for _ in range(3):
         healthy.call(honest, "release", largest)
@@ -136,28 +136,28 @@ def test_oversized_semaphore_release_disconnects_client(cluster: Cluster, health
 
 @pytest.mark.parametrize("size", [0, 4097, 2**24 + 1, 2**31, 2**32 - 1])
 def test_invalid_length_prefix_disconnects_peer(cluster: Cluster, healthy: Raw, size: int) -> None:
-    with connect(cluster.nodes[0].address) as stranger:
-        stranger.sendall(struct.pack(">I", size))
-        until_cut(stranger)
+    with connect(cluster.nodes[0].address) as connection:
+        connection.sendall(struct.pack(">I", size))
+        until_disconnected(connection)
     assert is_served(healthy)
 
 
 def test_oversized_frame_disconnects_authenticated_client(cluster: Cluster, healthy: Raw) -> None:
     with cluster.client() as client:
         client.socket.sendall(struct.pack(">I", 2**24 + 1))
-        until_cut(client.socket)
+        until_disconnected(client.socket)
     assert is_served(healthy)
 
 
 def test_partial_frames_time_out_at_handshake_deadline(cluster: Cluster, healthy: Raw) -> None:
     """They cost a descriptor until the handshake's deadline, and then nothing."""
     with contextlib.ExitStack() as stack:
-        strangers = [stack.enter_context(connect(cluster.nodes[0].address)) for _ in range(50)]
-        for place, stranger in enumerate(strangers):
-            stranger.sendall(frame(b"\x95" + b"x" * 40)[: place % 20])
+        connections = [stack.enter_context(connect(cluster.nodes[0].address)) for _ in range(50)]
+        for place, connection in enumerate(connections):
+            connection.sendall(frame(b"\x95" + b"x" * 40)[: place % 20])
         assert is_served(healthy)
-        for stranger in strangers:
-            until_cut(stranger)
+        for connection in connections:
+            until_disconnected(connection)
     assert is_served(healthy)
 
 
@@ -166,7 +166,7 @@ def test_using_another_clients_session_is_refused(cluster: Cluster, healthy: Raw
     with cluster.client() as thief:
         thief.open()
         thief.say(Call(healthy.session, 0, 10**6, 1, "acquire", (True, 1), False))
-        until_cut(thief.socket)
+        until_disconnected(thief.socket)
     with cluster.client() as thief:
         thief.say(Resume(healthy.session, b"guess" * 3 + b"!"))
         with pytest.raises(Refused, match="another client's"):
@@ -186,7 +186,7 @@ def test_using_another_clients_session_is_refused(cluster: Cluster, healthy: Raw
 def test_member_request_with_invalid_address_is_refused(
     cluster: Cluster, healthy: Raw, query_name: str, before: tuple[str, ...], address: str, after: tuple[object, ...]
 ) -> None:
-    """Every replica dials whoever is admitted, now and after each start: none could live with such an entry."""
+    """Every replica dials each admitted address at every start, so an invalid one must not reach the log."""
     answer = cluster.nodes[0].ask(f"members.{query_name}", *before, address, *after)
     assert answer["refused"]
     assert "is not an address" in answer["say"]
@@ -205,8 +205,8 @@ def test_member_id_of_5000_digits_is_reported_as_unknown(cluster: Cluster, healt
 
 @pytest.mark.parametrize("place", range(3))
 def test_condition_with_oversized_lock_name_disconnects_client(cluster: Cluster, healthy: Raw, place: int) -> None:
-    """What a Condition is over is said in full to whoever waits with another lock. An answer that fits no frame would
-    end the replica that owes it, and the next one that its client turns to.
+    """The lock's name is quoted in the error for a waiter with another lock. An answer that fits no frame would
+    stop each replica that the client connects to.
     """
     words = ["n", "l", "Lock"]
     words[place] = "\0" * 5_000_000  # four characters each where they are named
@@ -214,13 +214,13 @@ def test_condition_with_oversized_lock_name_disconnects_client(cluster: Cluster,
         session = hostile.open()
         lock, condition = hostile.attach("Lock", "l"), hostile.attach("Condition", "long", *words)
         hostile.say(Call(session, 1, 1, condition, "wait", (lock, 1, None), False))
-        until_cut(hostile.socket)
+        until_disconnected(hostile.socket)
     assert is_served(healthy)
 
 
 @pytest.mark.parametrize("place", range(3))
 def test_open_with_oversized_fields_is_refused(cluster: Cluster, healthy: Raw, place: int) -> None:
-    """Its label stands at each of its locks in what operators are shown: 8 MB a hundred thousand times."""
+    """A session's label is repeated for each of its locks in operators' listings."""
     words: list[object] = [b"n" * 16, "n", "l"]
     words[place] *= 100_000  # type: ignore[operator]
     with cluster.client() as hostile:
@@ -231,7 +231,7 @@ def test_open_with_oversized_fields_is_refused(cluster: Cluster, healthy: Raw, p
 
 
 def test_client_that_does_not_read_is_disconnected(cluster: Cluster, healthy: Raw) -> None:
-    """Its answers are kept up to a limit; then it is cut, and the replica's memory is its own again."""
+    """Its answers are buffered up to a limit; then it is disconnected and the memory is freed."""
     with cluster.client() as client:
         session = client.open(60_000)
         queue = client.attach("Queue", "large", 0, False)
@@ -247,7 +247,7 @@ def test_client_that_does_not_read_is_disconnected(cluster: Cluster, healthy: Ra
 
 
 def test_idle_connections_do_not_block_other_clients(cluster: Cluster, healthy: Raw) -> None:
-    """Silent strangers and silent clients by the hundred: a descriptor each, and nobody waits for them."""
+    """Hundreds of silent connections, authenticated or not, cost one descriptor each and delay nobody."""
     soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
     wanted = 2 * IDLE_CONNECTIONS + 100
     if hard != resource.RLIM_INFINITY and hard < wanted:

@@ -24,7 +24,7 @@ RENEWAL = b"all sessions end"
 
 
 class Server:
-    """Its state is the list of all commands."""
+    """A server whose state is the list of all applied commands."""
 
     def __init__(self, bench: Bench, replica: int) -> None:
         self.database, self.id = bench.database, replica
@@ -52,19 +52,19 @@ class Server:
         self.failed += output.failed
 
     def ask(self, *, hears: bool = True) -> bool:
-        """One question, if it has any."""
+        """Sends the log's pending request, if it has one."""
         self.take()
-        question, self.log.request = self.log.request, None
-        if question is not None and self.is_cut:
+        request, self.log.request = self.log.request, None
+        if request is not None and self.is_cut:
             self.is_cut = False
             self.log.heard(Lost("cut"))
-        elif question is not None:
+        elif request is not None:
             self.database.connected[self.id] = f"r{self.id}"
-            answer = self.database.answer(self.id, question)
+            answer = self.database.answer(self.id, request)
             self.log.heard(answer if hears else Lost("cut"))
-        return question is not None
+        return request is not None
 
-    def turn(self, now_ms: int) -> None:
+    def run_once(self, now_ms: int) -> None:
         log = self.log
         log.tick(now_ms)
         while self.ask():
@@ -90,7 +90,7 @@ class Server:
 
 
 class Bench:
-    """`leader` and `follower` are those of the beginning, with one command in the log."""
+    """Servers on one database. `leader` and `follower` are the initial ones, and the log has one command."""
 
     def __init__(self, *, synchronous: bool = False) -> None:
         self.database = Database(SnapshotHeader(1, Configuration("g", 1, (), b""), 0, b""), [])
@@ -122,7 +122,7 @@ class Bench:
             self.now_ms += STEP_MS
             for server in self.servers:
                 if not server.stands_still:
-                    server.turn(self.now_ms)
+                    server.run_once(self.now_ms)
 
     def leading(self) -> Server:
         for _ in range(400):
@@ -133,14 +133,14 @@ class Bench:
         raise AssertionError("nobody leads")
 
     def commit(self, value: bytes) -> Server:
-        """And the others have time to read it."""
+        """Commits the command, and lets the other servers read it."""
         leader = self.leading()
         leader.log.propose_all(deque([value]))
         self.wait(400)
         return leader
 
     def lose(self, value: bytes) -> None:
-        """It is answered, and then a standby without it takes over."""
+        """Commits the command, and then fails over to a standby that lacks it."""
         rows = self.database.rows
         self.commit(value)
         self.fail_over(rows)
@@ -216,7 +216,7 @@ def test_unanswered_append_is_applied_once(bench: Bench, arrives: bool) -> None:
 
 
 def test_no_entries_are_delivered_before_term_is_acquired(bench: Bench) -> None:
-    """Its clients would be answered from what may not be on the standby."""
+    """Otherwise its clients would be answered from entries that may not be on the standby."""
     leader = bench.leader
     leader.log.propose_all(deque([b"second"]))
     leader.ask(hears=False)
@@ -265,7 +265,7 @@ def test_leader_rewrites_entries_to_backup_from_earlier_term(bench: Bench, forme
 
 
 def test_former_leader_defers_to_later_one_after_lost_election(bench: Bench) -> None:
-    """He has not heard of it, is back first, and would go on without what the other one has answered."""
+    """The former leader is back first, and would otherwise drop entries that its successor has acknowledged."""
     bench.leader.stands_still = True
     bench.lose(b"second")
     bench.leader.stands_still, bench.follower.stands_still = False, True
@@ -301,7 +301,7 @@ def test_no_rewrite_after_other_leader_in_lower_term() -> None:
 
 
 def test_entries_read_only_by_follower_are_rewritten(bench: Bench) -> None:
-    """Or that one would find another log than it knows, and have all sessions ended."""
+    """Otherwise the follower would find that the log has diverged, and end all sessions."""
     rows = bench.database.rows
     bench.leader.log.propose_all(deque([b"second"]))
     bench.leader.ask(hears=False)
@@ -381,7 +381,7 @@ def test_copy_in_other_database_system_ends_all_sessions() -> None:
 
 @pytest.mark.parametrize("more", [0, 1, 5])
 def test_diverged_log_ends_all_sessions(bench: Bench, more: int) -> None:
-    """A volume was brought back, which nothing shows, and a server that knew nothing has gone on from there."""
+    """A volume was restored undetectably, and a new server has appended to the older log."""
     rows = bench.database.rows
     for value in (b"second", b"third", b"fourth"):
         bench.commit(value)
@@ -407,9 +407,9 @@ def test_diverged_log_ends_all_sessions(bench: Bench, more: int) -> None:
 def test_corrupt_batch_is_not_applied(bench: Bench, entries: bytes) -> None:
     bench.leader.log.propose_all(deque([b"x"]))
     bench.leader.take()
-    question = bench.leader.log.request
-    assert type(question) is Append
-    bench.leader.log.request = question._replace(batch=question.batch._replace(entries=entries))
+    request = bench.leader.log.request
+    assert type(request) is Append
+    bench.leader.log.request = request._replace(batch=request.batch._replace(entries=entries))
     bench.wait(200)
     assert bench.follower.log.outcome
     assert bench.follower.state == [b"first"]
@@ -441,7 +441,7 @@ def test_lone_server_reports_position_of_corruption(bench: Bench, damage: dict[s
 
 
 def test_diverged_log_after_reconnect_is_not_reported_corrupt(bench: Bench) -> None:
-    """An operator would delete what is sound."""
+    """An operator who is told of corruption would delete intact data."""
     rows = bench.database.rows
     bench.commit(b"second")
     bench.kill(bench.leader)
@@ -463,7 +463,7 @@ def test_server_of_other_group_leaves_tables_unchanged(bench: Bench) -> None:
 
 @pytest.mark.parametrize("seed", range(20))
 def test_random_faults_keep_answered_entries_or_end_all_sessions(seed: int) -> None:
-    """Servers die and stand still at any moment, also in the midst of seeing to a loss."""
+    """Servers crash and pause at any moment, even while they recover from a loss."""
     bench, rng = Bench(), random.Random(seed)
     answered: list[bytes] = []
     past: list[Rows] = []

@@ -23,7 +23,7 @@ Found = dict[str, list[str] | OSError]
 
 @pytest.fixture
 def system(monkeypatch: pytest.MonkeyPatch) -> Found:
-    """What the system finds from now on."""
+    """Replaces the system's resolver for the rest of the test."""
     found: Found = {}
 
     def look_up(host: str, port: int | None, *_: Any, **__: Any) -> Any:
@@ -37,7 +37,7 @@ def system(monkeypatch: pytest.MonkeyPatch) -> Found:
 
 
 def looked_up(at: HostResolver, *nodes: Node) -> list[tuple[str, ...]]:
-    """What is known of each afterwards."""
+    """Looks the hosts up, and returns their addresses."""
     asyncio.run(at.look_up(nodes))
     return [tuple(at.addresses(node.host)) for node in nodes]
 
@@ -52,7 +52,7 @@ def test_failed_lookup_keeps_previous_addresses(system: Found) -> None:
 
 
 def test_loopback_address_is_replaced_by_source_address(system: Found, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Debian gives a machine's own name 127.0.1.1. What others reach it at is its address on the way to them."""
+    """Debian resolves a machine's own name to 127.0.1.1. Others reach it at its source address towards them."""
     system.update(one=["127.0.1.1"], two=["192.0.2.2"])
     monkeypatch.setattr(addresses, "_source_address", lambda others: ("192.0.2.1",) if others == ["192.0.2.2"] else ())
     assert looked_up(HostResolver(), ONE, TWO) == [("192.0.2.1",), ("192.0.2.2",)]
@@ -60,7 +60,7 @@ def test_loopback_address_is_replaced_by_source_address(system: Found, monkeypat
 
 
 def test_search_domain_name_is_replaced_by_in_zone_name(system: Found) -> None:
-    """As in a cluster whose machines append its domain: `locks-0.locks.default.svc`. Others would look in vain."""
+    """A name such as `locks-0.locks.default.svc` resolves only with the cluster's search domain."""
     full, short = Node(1, "one.example.org", 7450), Node(2, "locks-0.locks.default.svc", 7450)
     at, domain = HostResolver(), dns.name.from_text("locks.example.org")
     system.update({"one.example.org": ["192.0.2.1"], "one.example.org.": ["192.0.2.1"], short.host: ["192.0.2.2"]})

@@ -31,7 +31,7 @@ def cluster() -> Iterator[Cluster]:
 
 
 def port(node: Node) -> int:
-    """Where its name server is asked."""
+    """The port of the replica's name server."""
     line = re.compile(rf"answers questions of DNS for {DOMAIN} at 127\.0\.0\.1:(\d+)")
     node.cluster.until(lambda: line.search(node.log_text()))
     return int(line.findall(node.log_text())[-1])
@@ -51,14 +51,14 @@ def ports(node: Node) -> set[int]:
         return set()
 
 
-def beside(cluster: Cluster) -> list[int]:
-    """The processes that look after the names of this group."""
+def dns_processes(cluster: Cluster) -> list[int]:
+    """The pids of this group's DNS processes."""
     parents = {node.process.pid for node in cluster.nodes if node.process is not None}
     return [pid for pid in processes_with("replicas.dns", DOMAIN) if parent(pid) in parents]
 
 
 def parent(pid: int) -> int:
-    """0: it has just ended, as those of other tests may."""
+    """The parent's pid; 0 if the process has just exited, as those of other tests may."""
     try:
         return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
     except OSError:
@@ -79,16 +79,16 @@ def test_answers_follow_membership_changes(cluster: Cluster) -> None:
 def test_name_server_is_restarted_and_exits_with_its_replica(cluster: Cluster) -> None:
     one = cluster.nodes[0]
     cluster.until(lambda: ports(one))
-    (pid,) = beside(cluster)
+    (pid,) = dns_processes(cluster)
     os.kill(pid, signal.SIGKILL)
-    cluster.until(lambda: ports(one) and beside(cluster) != [pid])
-    (pid,) = beside(cluster)
+    cluster.until(lambda: ports(one) and dns_processes(cluster) != [pid])
+    (pid,) = dns_processes(cluster)
     one.kill()
     cluster.until(lambda: state_of(pid) in {"", "Z"})
 
 
 def test_tcp_serves_pipelined_queries_despite_stalled_client(cluster: Cluster) -> None:
-    """Who does not end what he began is no trouble to others."""
+    """A client that sends half a query does not delay others."""
     one = cluster.nodes[0]
     cluster.until(lambda: ports(one))
     query = dns.message.make_query(SERVICE, "SRV")
@@ -100,5 +100,5 @@ def test_tcp_serves_pipelined_queries_despite_stalled_client(cluster: Cluster) -
             for _ in range(3):
                 answer, _ = dns.query.receive_tcp(connection)
                 assert answer.answer
-            connection.sendall(b"\x00\x03abc")  # no question at all
+            connection.sendall(b"\x00\x03abc")  # not a query
             assert connection.recv(1) == b""

@@ -33,7 +33,7 @@ FOUR = View(
     ),
     leads=False,
 )
-"""Members as operators name them: by addresses of both kinds, by a full name, by one that their machines know."""
+"""Members named by an IPv4 address, an IPv6 address, a fully qualified name, and a short name."""
 
 KNOWN = {"five.example.net": ["198.51.100.5"], "six": ["198.51.100.6", "2001:db8::6"]}
 
@@ -43,7 +43,7 @@ def responder(view: View = FOUR) -> Responder:
 
 
 def ask(at: Responder, name: str, kind: str, *, udp: bool = True, **more: Any) -> Message:
-    """The answer, which is the same when it was remembered."""
+    """Returns the response, after checking that the cached one is the same."""
     query = dns.message.make_query(name, kind, **more)
     first, second = (at.answer(query.to_wire(), udp=udp) for _ in range(2))
     assert first is not None
@@ -111,7 +111,7 @@ def test_concoord_srv_name_returns_same_members() -> None:
 
 
 def test_srv_answer_includes_addresses_of_in_zone_targets() -> None:
-    """Or a client would have to ask three times more."""
+    """Otherwise a client would need three more queries."""
     answer = ask(responder(), SERVICE, "SRV")
     found = {(str(records.name).split(".")[0], record.to_text()) for records in answer.additional for record in records}
     one, three = ("replica-1", "192.0.2.1"), ("replica-3", "2001:db8::3")
@@ -129,7 +129,7 @@ def test_srv_answer_includes_addresses_of_in_zone_targets() -> None:
     ],
 )
 def test_negative_answer_is_authoritative_with_soa(name: str, kind: str, code: int) -> None:
-    """With the SOA, which says how long that may be remembered. A name that has others below it does exist."""
+    """The SOA says how long the answer may be cached. A name with other names below it does exist."""
     answer = ask(responder(), name, kind)
     assert answer.rcode() == code
     assert not answer.answer
@@ -163,13 +163,13 @@ def test_name_with_too_many_labels_is_refused() -> None:
 
 
 def test_replica_without_zone_answers_servfail() -> None:
-    """A learner knows members of before; that there are none would be remembered by everybody."""
+    """A learner knows only former members, and resolvers would cache an empty answer."""
     assert ask(Responder(DOMAIN, None), SERVICE, "SRV").rcode() == dns.rcode.SERVFAIL
     assert ask(Responder(DOMAIN, None), "example.com", "SRV").rcode() == dns.rcode.REFUSED
 
 
 def test_any_query_returns_one_record_set() -> None:
-    """A small question with a forged sender must not become a large answer."""
+    """A small query with a forged source address must not cause a large response."""
     assert len(ask(responder(), "locks.example.org", "ANY").answer) == 1
 
 
@@ -191,7 +191,7 @@ def test_unsupported_edns_version_gets_badvers() -> None:
 
 
 def header(packet: bytes, **fields: int) -> bytes:
-    """With other numbers in its header."""
+    """The packet with these fields of its header replaced."""
     names = ("id", "flags", "questions", "answers", "authorities", "more")
     values = dict(zip(names, struct.unpack_from("!6H", packet), strict=True))
     return struct.pack("!6H", *{**values, **fields}.values()) + packet[12:]
@@ -211,7 +211,7 @@ def header(packet: bytes, **fields: int) -> bytes:
     ],
 )
 def test_invalid_header_is_dropped_or_gets_error_code(fields: dict[str, int], code: int | None) -> None:
-    """What is an answer itself is not answered: two servers would talk for ever."""
+    """A response gets no response, or two servers could answer each other for ever."""
     query, at = dns.message.make_query("locks.example.org", "A").to_wire(), responder()
     assert at.answer(query, udp=True), "which is remembered"
     answer = at.answer(header(query, **fields), udp=True)
@@ -224,7 +224,7 @@ def test_invalid_header_is_dropped_or_gets_error_code(fields: dict[str, int], co
 
 
 def packets(chance: random.Random, count: int) -> Any:
-    """Some noise, and for the greater part questions in which something is wrong."""
+    """Some random bytes, and mostly corrupted queries."""
     names = ["locks.example.org", SERVICE, "x.locks.example.org", "example.com", "a." * 100 + "example.org", "."]
     kinds = ["A", "SRV", "TXT", "SOA", "ANY", "AXFR", "OPT", "TYPE65280"]
     edns: list[dict[str, Any]] = [{}, *({"payload": size} for size in (0, 512, 65535))]
@@ -247,7 +247,7 @@ def packets(chance: random.Random, count: int) -> Any:
 
 @pytest.mark.parametrize("count", [3_000, pytest.param(60_000, marks=pytest.mark.deep)])
 def test_fuzzed_packets_do_not_break_responder(count: int) -> None:
-    """Each is answered or not, never with more than was asked for, and the next question is answered as ever."""
+    """No response exceeds the allowed size, and the next valid query is still answered."""
     at = responder()
     answered = 0
     for number, packet in enumerate(packets(random.Random(count), count)):
@@ -265,9 +265,7 @@ def test_fuzzed_packets_do_not_break_responder(count: int) -> None:
 
 
 def test_cached_answer_keeps_query_id_and_letter_case(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Parsing and writing take twenty times as long as finding the answer. Its asker's number, and the case of his
-    letters, are his own.
-    """
+    """Responses are cached because parsing and encoding take twenty times as long as the lookup."""
     at = responder()
     ask(at, "locks.example.org", "A", use_edns=0)
     monkeypatch.setattr(dns.message, "from_wire", None)

@@ -34,7 +34,7 @@ def server() -> Iterator[str]:
 
 @pytest.fixture
 def client(server: str, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """As a replica makes it, in an environment that knows loopback alone."""
+    """A client as a replica makes it, in an environment that points only at loopback."""
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         monkeypatch.delenv(name)
     given = {"ACCESS_KEY_ID": "none", "SECRET_ACCESS_KEY": "none", "EC2_METADATA_DISABLED": "true"}
@@ -66,7 +66,7 @@ def zone(view: View) -> Zone:
 
 
 def records(client: Any, hosted: str) -> dict[tuple[str, str], set[str]]:
-    """What stands there now, but for Amazon's own."""
+    """The zone's records, without those that Amazon creates."""
     found = client.list_resource_record_sets(HostedZoneId=hosted)["ResourceRecordSets"]
     return {
         (entry["Name"], entry["Type"]): {record["Value"] for record in entry["ResourceRecords"]}
@@ -76,7 +76,7 @@ def records(client: Any, hosted: str) -> dict[tuple[str, str], set[str]]:
 
 
 def write(client: Any, hosted: str, name: str, kind: str, value: str) -> None:
-    """Somebody has a record of his own."""
+    """Writes a record that does not belong to the group."""
     entry = {"Name": name, "Type": kind, "TTL": 60, "ResourceRecords": [{"Value": value}]}
     batch = {"Changes": [{"Action": "CREATE", "ResourceRecordSet": entry}]}
     client.change_resource_record_sets(HostedZoneId=hosted, ChangeBatch=batch)
@@ -102,12 +102,12 @@ def test_sync_writes_only_changes_in_one_batch(client: Any, hosted: str) -> None
 
 
 def test_sync_by_former_leader_does_not_overwrite_newer_records(client: Any, hosted: str) -> None:
-    """It comes late; or its successor writes between its look at the records and its change."""
+    """Its sync comes late, or its successor writes between its read and its write."""
     route53.sync(client, hosted, zone(THREE), THREE)
     fifth = FOURTH._replace(epoch=9, nodes=FOURTH.nodes[1:])
 
     class Late:
-        """What the former leader has, whose request is on its way while another one is served."""
+        """The former leader's client, whose change is delayed until the successor has written."""
 
         def __getattr__(self, name: str) -> Any:
             return getattr(client, name)
@@ -175,15 +175,15 @@ def test_sync_raises_conflict_if_new_member_name_is_taken(kind: str, value: str,
 
 
 def test_sync_raises_conflict_if_domain_is_in_use(client: Any, hosted: str) -> None:
-    """By a machine, or by another group: programs would find now one, now the other."""
+    """If a machine or another group has the name, programs would reach either one at random."""
     write(client, hosted, "locks.example.org", "A", "198.51.100.1")
     with pytest.raises(route53.ZoneConflict, match="that no group made"):
         route53.sync(client, hosted, zone(THREE), THREE)
     other = dns.name.from_text("others.example.org")
     route53.sync(client, hosted, zone_of(other, THREE, lambda host: [host]), THREE)
-    stranger = THREE._replace(group="3c4d", epoch=99)
+    other_group = THREE._replace(group="3c4d", epoch=99)
     with pytest.raises(route53.ZoneConflict, match="is the name of the group 1f2e in Route 53, and this one is 3c4d"):
-        route53.sync(client, hosted, zone_of(other, stranger, lambda host: [host]), stranger)
+        route53.sync(client, hosted, zone_of(other, other_group, lambda host: [host]), other_group)
     heir = THREE._replace(group="1f2e.aa", epoch=1)
     assert route53.sync(client, hosted, zone_of(other, heir, lambda host: [host]), heir)
 

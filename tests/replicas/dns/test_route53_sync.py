@@ -21,7 +21,7 @@ LED = View("1f2e", 1, (), leads=True)
 
 @pytest.fixture
 def kept(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
-    """The epochs that were written; what a test puts there before is raised first."""
+    """The epochs that were written. An exception that a test puts into the list is raised first."""
     seen: list[Any] = []
 
     def sync(client: object, hosted: str, zone: Zone, view: View) -> int:
@@ -37,14 +37,14 @@ def kept(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     return seen
 
 
-def run(story: Callable[[Route53Sync], Any]) -> None:
-    """A story beside one that keeps records."""
+def run(scenario: Callable[[Route53Sync], Any]) -> None:
+    """Runs the scenario while the sync task runs."""
 
     async def both() -> None:
         records = Route53Sync("example.org")
         running = asyncio.ensure_future(records.run())
         async with asyncio.timeout(30):
-            await story(records)
+            await scenario(records)
         running.cancel()
 
     asyncio.run(both())
@@ -56,7 +56,7 @@ async def until(condition: Callable[[], object]) -> None:
 
 
 def test_only_leader_syncs_and_once_per_change(kept: list[Any]) -> None:
-    async def story(records: Route53Sync) -> None:
+    async def scenario(records: Route53Sync) -> None:
         records.update(ZONE, LED._replace(leads=False))
         records.update(ZONE, LED)
         await until(lambda: kept == [1])
@@ -66,29 +66,29 @@ def test_only_leader_syncs_and_once_per_change(kept: list[Any]) -> None:
         records.update(ZONE, LED._replace(epoch=3))
         await until(lambda: kept == [1, 3])
 
-    run(story)
+    run(scenario)
 
 
 def test_failed_sync_is_logged_and_retried_with_backoff(kept: list[Any], caplog: pytest.LogCaptureFixture) -> None:
     kept += [route53.ZoneConflict("somebody has that name"), OSError("nobody is there")]
 
-    async def story(records: Route53Sync) -> None:
+    async def scenario(records: Route53Sync) -> None:
         records.update(ZONE, LED)
         await until(lambda: kept == [1])
 
-    run(story)
+    run(scenario)
     said = [record.getMessage() for record in caplog.records]
     assert said[0] == "the records in Route 53 are not kept: somebody has that name; again in 0.002 s"
     assert said[1] == "the records in Route 53 are not kept: nobody is there; again in 0.004 s"
 
 
 def test_sync_reconnects_to_pick_up_late_credentials(kept: list[Any], monkeypatch: pytest.MonkeyPatch) -> None:
-    """A client looks for them once, when it is made."""
+    """A boto3 client looks for credentials only once, when it is made."""
     clients = iter(("one without credentials", "a client"))
     monkeypatch.setattr(route53, "connect", lambda: next(clients))
 
-    async def story(records: Route53Sync) -> None:
+    async def scenario(records: Route53Sync) -> None:
         records.update(ZONE, LED)
         await until(lambda: kept == [1])
 
-    run(story)
+    run(scenario)

@@ -31,7 +31,7 @@ for line in sys.stdin:
 
 
 class Program:
-    """A process with a `lock` and a queue of `jobs`, which evaluates what it is told. An error of ours is its name."""
+    """A process with a `lock` and a queue `jobs` that evaluates expressions. A dthreading error gives its name."""
 
     def __init__(self, group: Cluster, **environment: str) -> None:
         environment = {"DTHREADING_LEASE": "120", "DTHREADING_NAMESPACE": "test", **environment}
@@ -64,14 +64,14 @@ def postgres() -> Iterator[Postgres]:
 
 @pytest.fixture
 def group(postgres: Postgres) -> Iterator[Servers]:
-    """Two, whose leader stays though the machine is busy."""
+    """Two servers with a long election timeout, so that the leader stays on a busy machine."""
     with Servers(postgres.url, options=("--heartbeat-ms", "100", "--election-ms", "3000")) as made:
         yield made
 
 
 @pytest.fixture
-def hasty(postgres: Postgres) -> Iterator[Servers]:
-    """Two that do not wait long, for tests that need them to give up."""
+def short_timeouts(postgres: Postgres) -> Iterator[Servers]:
+    """Two servers with a short election timeout, for tests that need a timeout to expire."""
     with Servers(postgres.url, options=("--heartbeat-ms", "100", "--election-ms", "400")) as made:
         yield made
 

@@ -32,7 +32,7 @@ OF_STANDBYS = ("synchronous", "standby-down", "two-primaries", "asynchronous", "
 
 
 class Faults(Striker):
-    """One after the other. Each leaves a leader, and no standby."""
+    """Injects faults one at a time. After each there is a leader, and no standby."""
 
     KINDS: ClassVar = (*OF_SERVERS, "stop", "kill-all", *OF_THE_DATABASE, *OF_STANDBYS)
 
@@ -118,7 +118,7 @@ class Faults(Striker):
 
 
 class DatabaseFire(Fire):
-    """Clients are killed and stopped meanwhile."""
+    """A nemesis run against the database, during which clients are also killed and paused."""
 
     def __init__(self, postgres: Postgres, folder: Path, kinds: tuple[str, ...], seed: int) -> None:
         super().__init__(folder, 2, kinds, seed, machines=False)
@@ -133,7 +133,7 @@ class DatabaseFire(Fire):
 
 
 def main() -> int:
-    """Returns 1 if something was found."""
+    """Returns 1 if a violation was found."""
     parser = argparse.ArgumentParser(prog="python -m tests.replicas.daemon.database.nemesis", description=__doc__)
     parser.add_argument("--minutes", type=float, default=3.0, help="of faults in all")
     parser.add_argument("--round", type=float, default=3.0, help="minutes after which a history is judged")

@@ -32,7 +32,7 @@ SMALL = "listen_addresses = ''\nshared_buffers = 16MB\nmax_connections = 40\nwal
 
 
 def programs() -> Path | None:
-    """Where initdb and its like are."""
+    """The folder of `initdb` and the other PostgreSQL programs."""
     named, on_path = os.getenv("POSTGRES_BIN"), shutil.which("initdb")
     debian = sorted(Path("/usr/lib/postgresql").glob("*/bin/initdb"))
     return (
@@ -41,7 +41,7 @@ def programs() -> Path | None:
 
 
 class Instance:
-    """One data directory, which has its socket, too, and its postmaster or none."""
+    """One data directory, which also holds its socket, and its server process if that runs."""
 
     def __init__(self, keeper: Reaper, name: str) -> None:
         self.name, self.data, self._keeper = name, keeper.folder / name, keeper
@@ -57,7 +57,7 @@ class Instance:
             return self._keeper.start(command, stdout=log, stderr=log, cwd="/", env={"LC_ALL": "C"}, **user)
 
     def make(self, program: str, *words: object) -> None:
-        """Its directory is what that program makes."""
+        """Creates the data directory with that program."""
         self.stop()
         shutil.rmtree(self.data, ignore_errors=True)
         assert self._start(program, "-D", self.data, "-U", "postgres", "--no-sync", *words).wait() == 0, self.log()
@@ -67,7 +67,7 @@ class Instance:
         self.until(lambda: self.ask("SELECT true"))
 
     def stop(self, number: int = signal.SIGQUIT) -> None:
-        """As in a crash; with SIGINT in good order."""
+        """Stops the server as in a crash, or cleanly with SIGINT."""
         if self.process is not None:
             self.process.send_signal(number)
             self.process.wait()
@@ -78,7 +78,7 @@ class Instance:
         return psycopg.connect(host=str(self.data), user="postgres", autocommit=True, options=options)
 
     def ask(self, statement: str) -> Any:
-        """The first value that it gives, if any."""
+        """Runs the statement, and returns the first value of its result, if any."""
         with self.connect() as connection:
             cursor = connection.execute(statement)
             return (cursor.fetchone() or (None,))[0] if cursor.description else None
@@ -122,14 +122,14 @@ class Postgres:
         self._keeper.close()
 
     def copy(self, *words: str) -> None:
-        """The standby's directory is a backup of the primary as it is now."""
+        """Replaces the standby's directory with a backup of the primary."""
         self.standby.make("pg_basebackup", "-h", self.primary.data, "--checkpoint=fast", *words)
         (self.standby.data / ".s.PGSQL.5432.lock").unlink()
         with (self.standby.data / "postgresql.auto.conf").open("a") as settings:
             settings.write("synchronous_standby_names = ''\n")
 
     def add_standby(self, *, synchronous: bool) -> None:
-        """Until it streams, and the group's leader has noted whether it is waited for."""
+        """Returns once the standby streams and the group's leader has recorded whether it is synchronous."""
         self.primary.set("synchronous_standby_names", "")
         self.copy("--write-recovery-conf")
         self.standby.start()
@@ -148,13 +148,13 @@ class Postgres:
             self.primary.promote()
 
     def cut(self, which: str = "true") -> int:
-        """Ends the connections of servers. How many."""
+        """Terminates the replicas' connections, and returns their number."""
         ours = "FROM pg_stat_activity WHERE application_name LIKE 'dthreading-server%'"
         return int(self.primary.ask(f"SELECT count(pg_terminate_backend(pid)) {ours} AND {which}"))
 
     @contextlib.contextmanager
     def frozen(self, *only: int) -> Iterator[None]:
-        """Connections stay and new ones are accepted, and none is answered. Or just those of these backends."""
+        """Suspends all processes of the database, or only these. Connections stay open but get no answer."""
         assert self.primary.process is not None
         backends = self.primary.ask("SELECT array_agg(pid) FROM pg_stat_activity WHERE pid <> pg_backend_pid()")
         pids = [pid for pid in (self.primary.process.pid, *backends) if not only or pid in only]
@@ -181,18 +181,18 @@ class Postgres:
 
     @contextlib.contextmanager
     def holding_appends(self) -> Iterator[None]:
-        """They wait, and reads do not."""
+        """Blocks appends to the log, but not reads."""
         with self.primary.connect() as connection, connection.transaction():
             connection.execute("LOCK dthreading_log IN SHARE MODE")
             yield
 
 
-class Swallower:
-    """A host that leads to the primary, until a connection says `word`: nothing of that one arrives any more."""
+class BlackHole:
+    """A proxy to the primary that stops forwarding a connection once it carries `word`."""
 
     def __init__(self, postgres: Postgres, word: bytes | None) -> None:
         self.word, self._primary = word, postgres.primary.data
-        self.host = self._primary.with_name("swallower")
+        self.host = self._primary.with_name("black_hole")
         self.host.mkdir()
         self._listener = socket.create_server(f"{self.host}/.s.PGSQL.5432", family=socket.AF_UNIX)
         self._ends = threading.Event()
@@ -229,14 +229,14 @@ class Swallower:
 
 
 class Servers(Cluster):
-    """So many with that database."""
+    """A group of servers that keep their log in that database."""
 
     def __init__(self, url: str, size: int = 2, options: Sequence[str] = (), **more: Any) -> None:
         super().__init__(size, options=options, **more)
         self.terms.database = url
 
     def leader(self, timeout_s: float = 60.0) -> Any:
-        """The one that leads and has begun: there is no majority to be asked."""
+        """The leader with the highest ballot. There is no majority to ask."""
 
         def leading() -> Any:
             leaders = [(status["ballot"], node) for node, status in self.ask("status") if status["role"] == "leader"]
@@ -252,7 +252,7 @@ class Servers(Cluster):
         return "".join(node.log() for node in self.nodes)
 
     def command(self, *words: object, servers: str = "") -> subprocess.CompletedProcess[str]:
-        """`dthreading ...`."""
+        """Runs the `dthreading` command."""
         environment = self.client_environment(DTHREADING_SERVERS=servers or self.address)
         command = [sys.executable, "-m", "dthreading.commands", *map(str, words)]
         return subprocess.run(command, env=environment, cwd=ROOT, capture_output=True, text=True, check=False)

@@ -53,7 +53,7 @@ def test_invalid_database_url_is_rejected(url: str, why: str, tmp_path: Path) ->
 
 @pytest.mark.deep
 def test_documented_role_privileges_suffice(postgres: Postgres, program: Start, tmp_path: Path) -> None:
-    """Whatever its own settings are, and though it may not see which database it is. Less is refused in a sentence."""
+    """The role's own settings do not matter, nor does access to `pg_control_system`. Fewer rights are refused."""
     assert "does not exist" in refusal(f"{postgres.url} dbname=none", tmp_path)
     postgres.primary.ask("CREATE ROLE locks LOGIN; CREATE SCHEMA locks; ALTER ROLE locks SET search_path = locks")
     url = f"{postgres.url} user=locks dbname=postgres"
@@ -94,7 +94,7 @@ def test_snapshots_truncate_log_and_corrupt_one_is_rejected(
 
 @pytest.mark.deep
 def test_database_copy_is_separate_group(postgres: Postgres, program: Start) -> None:
-    """With the items, and without the members and sessions of the one that lives on."""
+    """The copy has the items, but not the members and sessions of the original, which keeps running."""
     postgres.primary.ask("CREATE DATABASE locks")
     with Servers(f"{postgres.url} dbname=locks", 1) as first:
         does = program(first)
@@ -112,7 +112,7 @@ def test_database_copy_is_separate_group(postgres: Postgres, program: Start) -> 
 
 @pytest.mark.deep
 def test_server_without_group_secret_is_rejected(postgres: Postgres, tmp_path: Path) -> None:
-    """Also while no other runs. It can be changed as docs/security.md says, and replaced as the refusal says."""
+    """It is rejected even while no other server runs. Rotating the secret and the advice in the error both work."""
     with Servers(postgres.url, 1) as group:
         assert "lacks the secret of the group" in refusal(postgres.url, tmp_path)
         old, new = group.secret, bytes(range(32))
@@ -132,7 +132,7 @@ def test_server_without_group_secret_is_rejected(postgres: Postgres, tmp_path: P
 
 @pytest.mark.deep
 def test_commands_and_metrics_in_database_mode(postgres: Postgres, program: Start) -> None:
-    """Each is given the follower alone, which passes nothing on."""
+    """Each command is given only the follower's address, and a follower forwards nothing."""
     with Servers(postgres.url, options=("--metrics", "127.0.0.1:0", "--election-ms", "3000")) as group:
         leader, follower = group.leader(), group.follower()
         assert "durable in the database postgres at" in follower.ready_line
@@ -172,7 +172,7 @@ def test_commands_and_metrics_in_database_mode(postgres: Postgres, program: Star
 
 @pytest.mark.deep
 def test_group_migrates_to_database_and_back(postgres: Postgres, program: Start, tmp_path: Path) -> None:
-    """At the same address, so its client goes on."""
+    """The address stays the same, so the client keeps working."""
     backup = tmp_path / "backup"
     with Cluster(1) as group:
         (node,), does = group.nodes, program(group)
@@ -215,7 +215,7 @@ def test_machine_version_upgrades_once_all_servers_support_it(postgres: Postgres
 
 @pytest.mark.deep
 def test_history_under_nemesis_is_consistent(postgres: Postgres, tmp_path: Path) -> None:
-    """But for an asynchronous failover, which a busy machine may meet with a change of leader."""
+    """Asynchronous failover is left out: on a busy machine it may coincide with a change of leader."""
     fire = DatabaseFire(postgres, tmp_path, ("kill-leader", "pause", "stop", "cut", "late", "restart"), seed=1)
     judgement = fire.run(15)
     assert not judgement.faults, "\n\n".join([str(judgement), fire.story, *judgement.faults])

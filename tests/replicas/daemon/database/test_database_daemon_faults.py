@@ -9,7 +9,7 @@ import subprocess
 import pytest
 
 from tests.replicas.daemon.database.lock_holder import Holder, Start, waiting
-from tests.replicas.daemon.database.postgres import Postgres, Servers, Swallower, programs
+from tests.replicas.daemon.database.postgres import BlackHole, Postgres, Servers, programs
 
 pytestmark = pytest.mark.deep
 
@@ -19,7 +19,7 @@ RENEWED = "all sessions have ended"
 
 @pytest.mark.parametrize("how", ["kill", "stop"])
 def test_leader_exit_loses_nothing(group: Servers, program: Start, how: str) -> None:
-    """A client that was told of the leader alone goes on with the other one."""
+    """A client that was configured with only the leader's address moves to the other server."""
     leader = group.leader()
     holder = Holder(program, group, DTHREADING_SERVERS=leader.address)
     getattr(group, how)(leader)
@@ -33,51 +33,55 @@ def test_killing_all_servers_loses_nothing(group: Servers, program: Start) -> No
     holder.has_lost_nothing()
 
 
-def test_paused_leader_is_replaced(hasty: Servers, program: Start) -> None:
-    """Another leads; he who wakes decides nothing from what he knew."""
-    leader = hasty.leader()
-    holder = Holder(program, hasty)
-    hasty.pause(leader)
-    other = program(hasty, DTHREADING_SERVERS=hasty.leader().address)
+def test_paused_leader_is_replaced(short_timeouts: Servers, program: Start) -> None:
+    """When the old leader resumes, it decides nothing from its stale state."""
+    leader = short_timeouts.leader()
+    holder = Holder(program, short_timeouts)
+    short_timeouts.pause(leader)
+    other = program(short_timeouts, DTHREADING_SERVERS=short_timeouts.leader().address)
     assert other("put([5])") is None
     holder.items.append(5)
-    hasty.resume(leader)
+    short_timeouts.resume(leader)
     assert holder.does("jobs.qsize()") == 6
     holder.has_lost_nothing()
 
 
-def test_leader_partitioned_from_database(postgres: Postgres, hasty: Servers, program: Start) -> None:
-    """From the database, and not from its clients."""
-    with Swallower(postgres, None) as swallower:
-        hasty.stop()
-        hasty.terms.database = f"host={swallower.host} user=postgres"
-        former, other = hasty.nodes
+def test_leader_partitioned_from_database(postgres: Postgres, short_timeouts: Servers, program: Start) -> None:
+    """Its clients can still reach it."""
+    with BlackHole(postgres, None) as black_hole:
+        short_timeouts.stop()
+        short_timeouts.terms.database = f"host={black_hole.host} user=postgres"
+        former, other = short_timeouts.nodes
         former.start()
-        holder = Holder(program, hasty)
-        hasty.terms.database = postgres.url
+        holder = Holder(program, short_timeouts)
+        short_timeouts.terms.database = postgres.url
         other.start()
-        swallower.word = b""
-        hasty.until(lambda: other.ask("status")["role"] == "leader")
+        black_hole.word = b""
+        short_timeouts.until(lambda: other.ask("status")["role"] == "leader")
         holder.has_lost_nothing()
 
 
-def test_frozen_database_is_reported_and_servers_can_stop(postgres: Postgres, hasty: Servers, program: Start) -> None:
-    """Servers say so, also one that starts, and can be stopped meanwhile."""
-    holder = Holder(program, hasty)
-    leader, follower = hasty.leader(), hasty.follower()
+def test_frozen_database_is_reported_and_servers_can_stop(
+    postgres: Postgres, short_timeouts: Servers, program: Start
+) -> None:
+    """A server that starts meanwhile reports it too."""
+    holder = Holder(program, short_timeouts)
+    leader, follower = short_timeouts.leader(), short_timeouts.follower()
     with postgres.frozen():
         assert leader.stop() == 0
         leader.start(wait=False)
-        hasty.until(lambda: "has not answered" in follower.log() and "waiting for the database" in leader.log())
+        short_timeouts.until(
+            lambda: "has not answered" in follower.log() and "waiting for the database" in leader.log()
+        )
     leader.wait_ready()
     holder.has_lost_nothing()
 
 
-@pytest.mark.parametrize("word", [b"PREPARE", b"dthreading_read\0"], ids=["while it connects", "in a question"])
+@pytest.mark.parametrize("word", [b"PREPARE", b"dthreading_read\0"], ids=["while it connects", "in a request"])
 def test_silent_database_host_is_skipped(postgres: Postgres, program: Start, word: bytes) -> None:
     with (
-        Swallower(postgres, word) as swallower,
-        Servers(f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60", 1) as group,
+        BlackHole(postgres, word) as black_hole,
+        Servers(f"host={black_hole.host},{postgres.primary.data} user=postgres connect_timeout=60", 1) as group,
     ):
         Holder(program, group).has_lost_nothing()
         assert "has not answered" in group.logs()
@@ -92,7 +96,7 @@ def test_database_restart_loses_nothing(postgres: Postgres, group: Servers, prog
 
 
 def test_database_outage_longer_than_lease(postgres: Postgres, group: Servers, program: Start) -> None:
-    """The holder hears of its loss, `status` says why, a server that starts waits, and all goes on afterwards."""
+    """The holder gets LockLost, `status` gives the reason, a starting server waits, and the group recovers."""
     holder = Holder(program, group, DTHREADING_LEASE="10")
     late = group.follower()
     postgres.primary.stop()
@@ -108,12 +112,12 @@ def test_database_outage_longer_than_lease(postgres: Postgres, group: Servers, p
     assert holder.does("drain()") == holder.items
 
 
-def test_synchronous_failover_with_leader_crash(postgres: Postgres, hasty: Servers, program: Start) -> None:
+def test_synchronous_failover_with_leader_crash(postgres: Postgres, short_timeouts: Servers, program: Start) -> None:
     postgres.add_standby(synchronous=True)
-    holder = Holder(program, hasty)
-    hasty.kill()
+    holder = Holder(program, short_timeouts)
+    short_timeouts.kill()
     postgres.fail_over()
-    hasty.start()
+    short_timeouts.start()
     holder.has_lost_nothing()
 
 
@@ -121,7 +125,7 @@ def test_synchronous_failover_with_leader_crash(postgres: Postgres, hasty: Serve
 def test_leader_rewrites_entries_lost_by_database(
     postgres: Postgres, group: Servers, program: Start, what: str
 ) -> None:
-    """And it is there for good: servers that never knew it find it."""
+    """The rewritten entries are durable: servers that never saw them find them."""
     if what == "standby":
         postgres.add_standby(synchronous=False)
         postgres.standby.stop(signal.SIGINT)
@@ -145,7 +149,7 @@ def test_server_started_after_old_backup_does_not_reuse_leader_id(
 ) -> None:
     postgres.copy("--write-recovery-conf")
     group.stop()
-    leader, newcomer = group.nodes
+    leader, new_server = group.nodes
     leader.start()
     holder = Holder(program, group)
     replica = leader.ask("status")["replica"]
@@ -154,7 +158,7 @@ def test_server_started_after_old_backup_does_not_reuse_leader_id(
     is_past = f"SELECT now() > founded + interval '{replica} s' FROM dthreading_group"  # no restore is so fast
     group.until(lambda: postgres.primary.ask(is_past))
     known = postgres.primary.ask("SELECT max(id) FROM dthreading_server")
-    newcomer.start(wait=False)
+    new_server.start(wait=False)
     group.until(lambda: postgres.primary.ask("SELECT max(id) FROM dthreading_server") > known)
     assert postgres.primary.ask("SELECT max(id) FROM dthreading_server") > replica
     group.resume(leader)
@@ -162,7 +166,7 @@ def test_server_started_after_old_backup_does_not_reuse_leader_id(
 
 
 def test_dump_restored_under_open_connections(postgres: Postgres, group: Servers, program: Start) -> None:
-    """The leader notes that these are other tables, or the next server would take them for a copy."""
+    """The leader records that the tables are new; otherwise the next server would take them for a copy."""
     place = ("-h", postgres.primary.data, "-U", "postgres", "-d", "postgres")
     dump = subprocess.check_output([f"{programs()}/pg_dump", *place, "--format=custom"])
     holder = Holder(program, group)
@@ -173,26 +177,28 @@ def test_dump_restored_under_open_connections(postgres: Postgres, group: Servers
     holder.has_lost_nothing()
 
 
-def test_asynchronous_failover_with_leader_crash(postgres: Postgres, hasty: Servers, program: Start) -> None:
-    """What the other server has read is kept, and all sessions end. Commits had waited for the standby at first."""
+def test_asynchronous_failover_with_leader_crash(postgres: Postgres, short_timeouts: Servers, program: Start) -> None:
+    """What the other server has read is kept, and all sessions end. The standby was synchronous at first."""
     postgres.add_standby(synchronous=True)
     postgres.add_standby(synchronous=False)
     postgres.standby.stop(signal.SIGINT)
-    holder = Holder(program, hasty)
-    leader, slot = hasty.leader(), postgres.primary.ask("SELECT max(last) FROM dthreading_log")
-    hasty.until(lambda: all(node.ask("status")["applied"] >= slot for node in hasty.nodes))
-    hasty.pause(leader)
+    holder = Holder(program, short_timeouts)
+    leader, slot = short_timeouts.leader(), postgres.primary.ask("SELECT max(last) FROM dthreading_log")
+    short_timeouts.until(lambda: all(node.ask("status")["applied"] >= slot for node in short_timeouts.nodes))
+    short_timeouts.pause(leader)
     postgres.primary.stop()
-    hasty.kill(leader)
+    short_timeouts.kill(leader)
     postgres.fail_over()
     holder.has_lost_its_session()
     assert holder.does("drain()") == holder.items
 
 
 @pytest.mark.parametrize("what", ["standby", "volume"])
-def test_database_rollback_with_no_live_server(postgres: Postgres, hasty: Servers, program: Start, what: str) -> None:
-    """What came later is gone, and no fence comes again. Of a volume that was brought back somebody has to tell."""
-    holder = Holder(program, hasty)
+def test_database_rollback_with_no_live_server(
+    postgres: Postgres, short_timeouts: Servers, program: Start, what: str
+) -> None:
+    """Later entries are lost, but no fence is repeated. A restored volume must be reported by the operator."""
+    holder = Holder(program, short_timeouts)
     if what == "standby":
         postgres.add_standby(synchronous=False)
         postgres.standby.stop(signal.SIGINT)
@@ -200,14 +206,14 @@ def test_database_rollback_with_no_live_server(postgres: Postgres, hasty: Server
         postgres.copy()
     holder.fence = holder.does("[lock.release(), lock.acquire(), lock.fence][-1]")
     holder.puts()
-    hasty.kill()
+    short_timeouts.kill()
     postgres.fail_over()
     if what == "volume":
         postgres.primary.ask("UPDATE dthreading_group SET system = 'restored', leader = 0")
-    hasty.start()
+    short_timeouts.start()
     holder.has_lost_its_session()
     assert holder.does("drain()") == holder.items[:5]
-    assert RENEWED in hasty.logs()
+    assert RENEWED in short_timeouts.logs()
 
 
 @pytest.mark.parametrize(
@@ -219,27 +225,31 @@ def test_database_rollback_with_no_live_server(postgres: Postgres, hasty: Server
     ],
     ids=["chain", "truncated", "missing"],
 )
-def test_corrupt_batch_with_no_live_server(postgres: Postgres, hasty: Servers, program: Start, damage: str) -> None:
-    """Each start ends with the same sentence, and what that says works."""
-    holder = Holder(program, hasty)
+def test_corrupt_batch_with_no_live_server(
+    postgres: Postgres, short_timeouts: Servers, program: Start, damage: str
+) -> None:
+    """Each start fails with the same message, and its advice works."""
+    holder = Holder(program, short_timeouts)
     assert holder.does("jobs.qsize()") == 5
     sound = postgres.primary.ask("SELECT max(last) FROM dthreading_log")
     holder.puts()
-    hasty.kill()
+    short_timeouts.kill()
     postgres.primary.ask(f"{damage} WHERE first = {sound + 1}")
-    node = hasty.nodes[0]
+    node = short_timeouts.nodes[0]
     for _ in range(2):
-        hasty.until(lambda: node.start(wait=False).wait() == 2)  # with 1 if a busy machine has cost it a connection
+        short_timeouts.until(
+            lambda: node.start(wait=False).wait() == 2
+        )  # with 1 if a busy machine has cost it a connection
         message = node.log().splitlines()[-1]
         assert f"is damaged behind slot {sound}" in message
     postgres.primary.ask(message.split("`")[1])
-    hasty.start()
+    short_timeouts.start()
     holder.has_lost_its_session()
     assert holder.does("drain()") == holder.items[:5]
 
 
 def test_replaced_primary_confirms_nothing(postgres: Postgres, group: Servers, program: Start) -> None:
-    """Not even a read, which writes no row: it waits for the standby that has taken its place."""
+    """Even a read, which writes no row, waits for the standby that has replaced the primary."""
     postgres.add_standby(synchronous=True)
     holder = Holder(program, group)
     postgres.standby.promote()
@@ -252,7 +262,7 @@ def test_replaced_primary_confirms_nothing(postgres: Postgres, group: Servers, p
 
 
 def test_pg_dump_blocks_nothing(postgres: Postgres, group: Servers, program: Start) -> None:
-    """Neither appends, nor a server that starts, nor a snapshot."""
+    """Appends, starting servers and snapshots all proceed."""
     with postgres.dumping():
         holder = Holder(program, group)
         group.restart()

@@ -50,7 +50,7 @@ def test_connection_cut_before_commit(postgres: Postgres, group: Servers, progra
 def test_commit_missing_on_standby_is_not_acknowledged(
     postgres: Postgres, group: Servers, program: Start, how: str
 ) -> None:
-    """PostgreSQL says that it is done, with a warning. Who believed that would lose the item with the primary."""
+    """PostgreSQL reports success with a warning. Acknowledging that would lose the item with the primary."""
     postgres.add_standby(synchronous=True)
     holder = Holder(program, group)
     postgres.standby.stop()
@@ -67,13 +67,13 @@ def test_commit_missing_on_standby_is_not_acknowledged(
 
 
 @pytest.mark.deep
-def test_hung_requests_leave_no_backends(postgres: Postgres, hasty: Servers) -> None:
-    """But for that of a leader who has died in one, which nobody takes for a sign of his life."""
+def test_hung_requests_leave_no_backends(postgres: Postgres, short_timeouts: Servers) -> None:
+    """Only the backend of a leader that died during a request stays, and it does not count as a heartbeat."""
     postgres.add_standby(synchronous=True)
-    leader = hasty.leader()
+    leader = short_timeouts.leader()
     postgres.standby.stop()
-    seen = set(hasty.until(lambda: waiting(postgres, "SyncRep")))
-    hasty.kill(leader)
-    hasty.until(lambda: seen.update(waiting(postgres, "SyncRep|transactionid")) or len(seen) >= 4)
-    hasty.until(lambda: len(waiting(postgres, "SyncRep|transactionid")) <= 2)
-    hasty.until(lambda: "is a standby down" in hasty.logs())
+    seen = set(short_timeouts.until(lambda: waiting(postgres, "SyncRep")))
+    short_timeouts.kill(leader)
+    short_timeouts.until(lambda: seen.update(waiting(postgres, "SyncRep|transactionid")) or len(seen) >= 4)
+    short_timeouts.until(lambda: len(waiting(postgres, "SyncRep|transactionid")) <= 2)
+    short_timeouts.until(lambda: "is a standby down" in short_timeouts.logs())

@@ -16,7 +16,7 @@ from replicas.machine.core import Machine
 from replicas.objects.machine_limits import Limits
 from replicas.paxos.values import Configuration
 from replicas.storage import MemoryStorage, SnapshotHeader
-from tests.replicas.daemon.database.postgres import Postgres, Swallower
+from tests.replicas.daemon.database.postgres import BlackHole, Postgres
 from tests.replicas.machine.harness import Bench, Client
 
 
@@ -125,17 +125,17 @@ def test_raise_fence_floor_keeps_other_settings() -> None:
 
 @pytest.mark.deep
 def test_every_database_step_times_out(postgres: Postgres, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those of a start are tried again at the next host; a restore ends with a sentence."""
+    """A starting server retries at the next host; a restore fails with a message."""
     said: list[str] = []
     monkeypatch.setattr(tables, "SILENCE_S", 1)
     monkeypatch.setattr(saved_states.log, "warning", lambda text, *values: said.append(text % values))
-    with Swallower(postgres, b"INSERT INTO dthreading_snapshot") as swallower:
-        url = f"host={swallower.host},{postgres.primary.data} user=postgres connect_timeout=60"
+    with BlackHole(postgres, b"INSERT INTO dthreading_snapshot") as black_hole:
+        url = f"host={black_hole.host},{postgres.primary.data} user=postgres connect_timeout=60"
         machine = Machine(Configuration("former", 1, (), Limits().to_settings()))
         with pytest.raises(FatalError, match="has not answered within 1 s"):
             saved_states.restore(url, machine, "former", 0)
         for word in (b"INTO dthreading_group", b"SET jit", b"SELECT format", b"SELECT contents", b"dthreading_server"):
-            swallower.word = word
+            black_hole.word = word
             said.clear()
             assert saved_states.enter(Tables(url), MemoryStorage(), "here:1", [])
             assert "waiting for the database: it has not answered within 1 s" in said

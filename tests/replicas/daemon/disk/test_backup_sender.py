@@ -30,7 +30,7 @@ from tests.raw_client import Raw
 from tests.system.programs import Programs
 
 CALL_SLOTS = 100
-"""Calls on their way at one time."""
+"""The number of calls in flight."""
 
 
 def backup(cluster: Cluster, file: Path) -> dict[str, object]:
@@ -44,7 +44,7 @@ def server(*arguments: str) -> subprocess.CompletedProcess[str]:
 
 
 def restored(cluster: Cluster, file: Path, node: Node, new: Path) -> None:
-    """The group has gone; what the backup has takes the place of one of its members, alone."""
+    """Stops the group, and starts a group of one from the backup at a member's address."""
     cluster.kill()
     done = server("--restore", str(file), "--data-dir", str(new), "--listen", node.address)
     assert done.returncode == 0, done.stderr
@@ -66,8 +66,8 @@ def puts(client: Raw, queues: list[int], number: int) -> None:
 
 
 def test_backup_is_consistent_under_concurrent_writes(three: Cluster, tmp_path: Path) -> None:
-    """Somebody puts each number into one queue, then into another. Whoever held something, waited, or had not got his
-    item yet is gone in the restored group, and what he had is back.
+    """A client puts each number into one queue and then into another. The restored group has no sessions: their
+    holds are released and their unacknowledged items are back.
     """
     file, node, stopped = tmp_path / "backup", three.nodes[1], threading.Event()
 
@@ -113,7 +113,7 @@ def test_backup_is_consistent_under_concurrent_writes(three: Cluster, tmp_path: 
 
 
 def test_restored_group_does_not_reuse_session_ids(tmp_path: Path) -> None:
-    """Its program goes on with the new group, and knows by that id alone whether it still holds what it took."""
+    """A program that moves to the new group relies on its session id to tell whether it still has its holds."""
     with Cluster(1, directory=tmp_path / "cluster") as cluster:
         backup(cluster, tmp_path / "backup")
         for _ in range(20):
@@ -127,7 +127,7 @@ def test_restored_group_does_not_reuse_session_ids(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("count", [1_000, pytest.param(100_000, marks=pytest.mark.deep)])
 def test_restore_preserves_every_object(three: Cluster, tmp_path: Path, count: int) -> None:
-    """Compared one by one, with what a client is told of it."""
+    """Objects are compared as clients see them."""
     file, node = tmp_path / "backup", three.nodes[0]
     with three.client(timeout_s=120) as client:
         client.open(600_000)
@@ -143,7 +143,7 @@ def test_restore_preserves_every_object(three: Cluster, tmp_path: Path, count: i
 
 
 def each(client: Raw, count: int, operation: str, arguments: Callable[[int], tuple[object, ...]]) -> list[object]:
-    """One call of each of so many queues; the answers."""
+    """Makes one call on each queue, and returns the answers."""
     answers: list[object] = []
     for start in range(0, count, CALL_SLOTS):
         numbers = range(start, min(start + CALL_SLOTS, count))
@@ -169,7 +169,7 @@ def each(client: Raw, count: int, operation: str, arguments: Callable[[int], tup
 
 
 def test_clients_and_pickles_work_with_restored_group(three: Cluster, tmp_path: Path) -> None:
-    """Programs that hold, wait or rest, and proxies in pickles and in items. Members that come back end."""
+    """This covers holders, waiters, idle programs, and proxies in pickles and items. Former members exit."""
     holds = """
         import pickle
         lock = threading.Lock(name="lock")
@@ -243,7 +243,7 @@ def test_restore_rejects_invalid_backup_file(tmp_path: Path) -> None:
 
 
 def test_backup_requires_access_to_all_namespaces() -> None:
-    """It has what is in the queues of all."""
+    """A backup contains the items of every namespace."""
     said: list[object] = []
     backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
     query = Query(1, "backup.begin", ())
@@ -254,7 +254,7 @@ def test_backup_requires_access_to_all_namespaces() -> None:
 
 
 def test_backup_refused_before_any_entry_is_applied() -> None:
-    """A snapshot of no slot would pass for one that its disk has lost, and end the replica."""
+    """A snapshot of slot 0 would be taken for one that the disk has lost, and stop the replica."""
     said: list[object] = []
     backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
     new = cast("Replica", SimpleNamespace(machine=SimpleNamespace(applied=0)))
@@ -274,7 +274,7 @@ def test_checksum_is_independent_of_chunk_boundaries() -> None:
 
 
 def test_backup_is_sent_in_full_size_parts() -> None:
-    """A state comes record by record, of which there may be millions, and some are as long as a frame."""
+    """A state is encoded record by record. There may be millions, and some are as large as a frame."""
     for records in [b"record"] * 500_000, [bytes(3 * PART_BYTES + 1)]:
         *parts, last = sealed(records, "group", 1)
         assert [len(part) for part in parts] == [PART_BYTES] * (sum(map(len, records)) // PART_BYTES)
@@ -282,7 +282,7 @@ def test_backup_is_sent_in_full_size_parts() -> None:
 
 
 def test_fences_of_two_restores_do_not_overlap() -> None:
-    """The first one has given as many as it could until the second was made."""
+    """The first group is assumed to grant at the highest possible rate until the second is restored."""
     made_s = 1_800_000_000
     first = fence_floor(5, made_s)
     assert fence_floor(5, made_s + 60) >= first + 60 * FENCES_PER_S

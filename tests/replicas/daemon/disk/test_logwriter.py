@@ -63,7 +63,7 @@ class Bench:
 
 
 def test_batches_added_during_sync_are_written_together() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         disk = Disk()
         bench = Bench(disk, slow=True)
         disk.gate.clear()
@@ -84,13 +84,13 @@ def test_batches_added_during_sync_are_written_together() -> None:
         assert bench.writer.idle
         bench.writer.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_message_without_records_waits_for_earlier_batches() -> None:
-    """An acknowledgement repeated for a lost one speaks of entries that may be on their way to the disk."""
+    """A repeated acknowledgement may cover entries that are not synced yet."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         disk = Disk()
         bench = Bench(disk, slow=True)
         disk.gate.clear()
@@ -105,15 +105,15 @@ def test_message_without_records_waits_for_earlier_batches() -> None:
         assert bench.synced[1] == (0, [(2, "late")])
         bench.writer.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_slow_sync_moves_writes_to_thread(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A loop that waits for a disk answers no heartbeat, so writing in the loop is for as long as the disk is fast."""
+    """A loop that waits for the disk answers no heartbeat, so it writes only while the disk is fast."""
     monkeypatch.setattr(logwriter, "SLOW_S", -1.0)
     monkeypatch.setattr(logwriter, "SLOW_FOR_S", math.inf)
 
-    async def story() -> None:
+    async def scenario() -> None:
         disk = Disk()
         bench = Bench(disk)
         bench.writer.add(1, [1], [])
@@ -123,13 +123,13 @@ def test_slow_sync_moves_writes_to_thread(monkeypatch: pytest.MonkeyPatch) -> No
         await bench.until(lambda: len(bench.synced) == 2)
         bench.writer.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_time_on_writer_thread_grows_with_sync_duration(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A disk that hangs now and then makes no heartbeat wait a second time; a moment's delay costs next to nothing."""
+    """A disk that hangs occasionally must not delay heartbeats twice, and a brief delay should cost little."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         bench = Bench(Disk())
         for took_s, penalty_s in ((0.001, None), (0.011, 0.121), (0.1, 10.0), (1.0, 1000.0)):
             bench.writer.slow_until_s = 0.0
@@ -140,12 +140,12 @@ def test_time_on_writer_thread_grows_with_sync_duration(monkeypatch: pytest.Monk
             until_s = 0.0 if penalty_s is None else 10.0 + took_s + penalty_s
             assert bench.writer.slow_until_s == pytest.approx(until_s)
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("here", [True, False])
 def test_failed_sync_stops_writes_and_messages(here: bool) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         disk = Disk()
         disk.error = StorageFailed("the disk is gone")
         bench = Bench(disk, slow=not here)
@@ -158,14 +158,14 @@ def test_failed_sync_stops_writes_and_messages(here: bool) -> None:
         assert disk.durable == []
         bench.writer.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("here", [True, False])
 def test_unexpected_write_error_stops_replica(here: bool) -> None:
-    """A thread that died in silence would leave a leader that is heard by all and never writes again."""
+    """If the thread died silently, the leader would keep sending heartbeats and never write again."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         heard: list[BaseException] = []
         disk = Disk()
         bench = Bench(disk, slow=not here)
@@ -181,19 +181,19 @@ def test_unexpected_write_error_stops_replica(here: bool) -> None:
         loop.call_soon(bench.writer.go)
         await bench.until(lambda: bool(heard))
         assert "two syncs in flight" in repr(heard[0]) + repr(heard[0].__cause__)
-        assert not isinstance(heard[0], OSError), "that would count as some connection's own trouble"
+        assert not isinstance(heard[0], OSError), "an OSError would be taken for one connection's error"
         assert bench.synced == []
         assert bench.writer.broken or here
         bench.writer.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 def test_memory_only_batch_is_durable_immediately() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         bench = Bench(None)
         bench.writer.add(1, [1], [(2, "a")])
         assert bench.writer.go()
         assert bench.synced == [(1, [(2, "a")])]
 
-    asyncio.run(story())
+    asyncio.run(scenario())

@@ -15,7 +15,7 @@ from replicas.storage import StorageFailed
 
 
 class Slow:
-    """A storage whose segments take as long as `gate` is closed."""
+    """A storage that blocks in preparing a segment while `gate` is closed."""
 
     def __init__(self) -> None:
         self.gate = threading.Event()
@@ -30,9 +30,9 @@ class Slow:
 
 
 def test_repeated_prepare_requests_are_coalesced() -> None:
-    """It is said after each sync. While the thread is at something long, that would be a queue without an end."""
+    """A request follows each sync, so the queue would grow without bound during a long job."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         storage = Slow()
         keeper = SnapshotKeeper(storage, asyncio.get_running_loop(), None)  # type: ignore[arg-type]
         keeper.prepare()
@@ -52,14 +52,14 @@ def test_repeated_prepare_requests_are_coalesced() -> None:
         assert storage.prepared == 3
         keeper.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())
 
 
 @pytest.mark.parametrize("error", [StorageFailed("no room"), ProtocolError("a snapshot of another version")])
 def test_only_storage_errors_are_reported_as_disk_failures(error: Exception) -> None:
-    """An operator who is told of the disk replaces it; an error of ours, or of a peer's, he would meet again there."""
+    """An operator would replace the disk in vain if the cause is a bug or a peer's data."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         told: asyncio.Future[tuple[str, object]] = asyncio.get_running_loop().create_future()
 
         class Storage:
@@ -82,4 +82,4 @@ def test_only_storage_errors_are_reported_as_disk_failures(error: Exception) -> 
         keeper.prepare()  # and nothing more is done, or told of
         keeper.close()
 
-    asyncio.run(story())
+    asyncio.run(scenario())

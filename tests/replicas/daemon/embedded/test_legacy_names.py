@@ -38,7 +38,7 @@ class Group:
 
 @pytest.fixture
 def shop(tmp_path: Path) -> Path:
-    """A project with two scripts, one of them below, and another project in it."""
+    """A project with a script at its top, one in a subfolder, and a nested project."""
     for file in "pyproject.toml", "fill.py", "tools/count.py", "other/setup.py", "other/fill.py", "env/bin/serve":
         (tmp_path / "shop" / file).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / "shop" / file).touch()
@@ -46,7 +46,7 @@ def shop(tmp_path: Path) -> Path:
 
 
 def test_legacy_namespace_of_project_script_is_found(shop: Path) -> None:
-    """Also one that is gone; and what was typed in there."""
+    """This includes deleted scripts and interactive sessions in the project's folder."""
     for left in "fill.py", "tools/count.py", "env/bin/serve", "gone/long/ago.py", "-", "-c":
         group = Group(f"{shop}/{left}")
         assert group.home(shop) == f"{shop}/{left}"
@@ -56,7 +56,7 @@ def test_legacy_namespace_of_project_script_is_found(shop: Path) -> None:
 
 
 def test_non_script_namespaces_and_conditions_are_ignored(shop: Path) -> None:
-    """Nor is a word that somebody has chosen, or a Condition, which keeps nothing."""
+    """An explicitly chosen namespace is not legacy, and a Condition has no state to move."""
     group = Group(str(shop / "other"), "fill", "")
     assert group.home(shop) is None
     group.leave(str(shop / "fill.py"), "Condition", (str(shop / "fill.py"), "q.lock", "RLock"))
@@ -79,7 +79,7 @@ def test_ambiguous_legacy_namespaces_warn_and_match_nothing(shop: Path, caplog: 
 
 
 def test_object_created_after_upgrade_is_not_legacy(shop: Path) -> None:
-    """A program may have chosen its own path for a namespace, and shares with nobody then."""
+    """A program may choose its own path as a namespace, and must then share with no other program."""
     group = Group()
     bench = group.client.bench
     bench.do(log_commands.Inherit(bench.machine.registry.made))
@@ -90,7 +90,7 @@ def test_object_created_after_upgrade_is_not_legacy(shop: Path) -> None:
 
 
 def test_launcher_namespace_is_matched_to_project(shop: Path, tmp_path: Path) -> None:
-    """The project's that has it, or that of the first who asks. What tests have left is nobody's."""
+    """It goes to the project that contains it, or else to the first that asks. Tests' namespaces go to none."""
     assert Group("/usr/bin/gunicorn").home(shop) == "/usr/bin/gunicorn"
     assert Group("/usr/bin/gunicorn", str(shop / "fill.py")).home(shop) == str(shop / "fill.py")
     assert Group("/usr/bin/gunicorn", "/usr/bin/uwsgi").home(shop) is None
@@ -99,7 +99,7 @@ def test_launcher_namespace_is_matched_to_project(shop: Path, tmp_path: Path) ->
 
 
 def test_legacy_pickle_resolves_like_its_name(shop: Path) -> None:
-    """What is there and moves, or was at rest: to the project. What stays, and what is no script's, is left alone."""
+    """Objects that move or do not exist resolve to the project. Those that stay, or are no script's, do not."""
     fill, count = str(shop / "fill.py"), str(shop / "tools" / "count.py")
 
     def leads(group: Group, script: str) -> str:

@@ -26,7 +26,7 @@ else:
 
 @pytest.fixture
 def program() -> Iterator[subprocess.Popen[str]]:
-    """Started by this process; it has forked another, whose number it says, and waits for that to end."""
+    """A child process that forks, prints its child's pid, and waits for that child."""
     command = [sys.executable, "-c", FORKS]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as started:
         yield started
@@ -61,7 +61,7 @@ def test_last_process_to_end_releases_namespace(program: subprocess.Popen[str]) 
 
 
 def test_namespace_without_known_users_gets_grace_period() -> None:
-    """This replica was started again, or the processes are those of another container."""
+    """This happens after the replica restarts, or when the processes are in another container."""
     programs = NamespaceUsers(grace_s=10)
     programs.uses(0, "jobs")
     assert programs.keep("jobs", 100.0)

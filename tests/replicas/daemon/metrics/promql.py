@@ -40,7 +40,7 @@ def scrape(*urls: str) -> dict[str, Vector]:
 
 
 def selectors(query: str) -> Iterator[tuple[str, set[str]]]:
-    """Each metric that a query names, with the labels that it asks of it, in braces or by grouping."""
+    """Each metric that a query names, with the labels that it selects or groups by."""
     grouped: set[str] = set()
     found: list[promql.VectorSelector] = []
 
@@ -72,7 +72,7 @@ def selectors(query: str) -> Iterator[tuple[str, set[str]]]:
 
 
 class Looks:
-    """Two looks. `ask` answers what a query finds: its series with their values, or one number."""
+    """Evaluates PromQL over two scrapes. `ask` returns a query's series with their values, or one number."""
 
     def __init__(self, before: dict[str, Vector], after: dict[str, Vector]) -> None:
         self._before = before
@@ -139,7 +139,7 @@ def _combined(operator: str, left: Any, right: Any) -> Any:
 
 
 def _quantiles(part: float, buckets: Vector) -> Vector:
-    """The upper bound of the bucket that it falls into, without Prometheus' guess where in it."""
+    """The upper bound of the quantile's bucket, without Prometheus' interpolation."""
     series: dict[Labels, list[tuple[float, float]]] = defaultdict(list)
     for labels, value in buckets.items():
         bound = next(float(value) for name, value in labels if name == "le")

@@ -25,25 +25,25 @@ from tests.replicas.daemon.metrics.promql import Looks, Vector, scrape
 
 RULES = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"][0]["rules"]
 ALERTS = {rule["alert"]: rule["expr"] for rule in RULES if not rule["alert"].endswith("Away")}
-"""But those that go by what is not there, which takes a Prometheus: see tests/system/deploy."""
+"""Without the alerts on absent series, which need a real Prometheus: see tests/system/deploy."""
 WAIT_S = 60.0
 LONG_MS = 600_000
 """A lease that outlives the test."""
 SLOW_S = 0.3
 SHORT_MS = 6000
-"""One that does not, half of which is long enough to be seen on a busy machine."""
+"""A lease that expires during the test. Half of it is long enough to be observed on a busy machine."""
 
 
 class Watched:
-    """A group, and who looks at its metrics and at nothing else."""
+    """A group that is observed only through its metrics."""
 
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.seen: dict[str, Vector] = {}
-        """All samples there have ever been."""
+        """All samples that were ever scraped."""
 
     def slow_down(self, seconds: float) -> None:
-        """Each write to any disk takes so much longer."""
+        """Adds this delay to each write to a disk."""
         for node in self.cluster.nodes:
             slow_disk.set_delay(node.data, seconds)
 
@@ -60,7 +60,7 @@ class Watched:
     def until(
         self, alert: str, before: dict[str, Vector], limit: float | None = None, act: Callable[[], Any] = int
     ) -> None:
-        """Act and look until it fires. `limit`: in place of the alert's own, where that takes minutes to reach."""
+        """Acts and scrapes until the alert fires. `limit` replaces a threshold that would take minutes to reach."""
         query = ALERTS[alert] if limit is None else re.sub(r"(>) [\d.]+$", rf"\1 {limit}", ALERTS[alert])
         deadline = time.monotonic() + WAIT_S
         while time.monotonic() < deadline:
@@ -91,23 +91,23 @@ def session(group: Watched, ttl_ms: int = LONG_MS) -> Raw:
     return raw
 
 
-def turn(raw: Raw, handle: int) -> None:
-    """A lock is taken and given back."""
+def use_lock(raw: Raw, handle: int) -> None:
+    """Acquires and releases the lock."""
     raw.call(handle, "acquire", True, 1)
     raw.call(handle, "release", None)
 
 
-def nothing_is_found_where_nothing_is_wrong(group: Watched) -> None:
-    """Of what does not depend on how busy this machine is."""
+def healthy_group(group: Watched) -> None:
+    """Only alerts that do not depend on the machine's load are checked."""
     before = group.look()
     with session(group) as raw:
-        turn(raw, raw.attach("Lock", "quiet"))
+        use_lock(raw, raw.attach("Lock", "quiet"))
         looks = Looks(before, group.look())
     timed = {"DthreadingSlowDisk", "DthreadingSlowCommands", "DthreadingStuckCommands", "DthreadingElections"}
     assert [name for name, query in ALERTS.items() if name not in timed and looks.ask(query)] == []
 
 
-def a_lock_with_a_long_line_that_stands_still(group: Watched) -> None:
+def stuck_lock(group: Watched) -> None:
     before = group.look()
     with session(group) as raw:
         handle = raw.attach("Lock", "crowded")
@@ -125,7 +125,7 @@ def a_lock_with_a_long_line_that_stands_still(group: Watched) -> None:
         raw.call(handle, "release", None)
 
 
-def a_thread_that_waits_for_itself(group: Watched) -> None:
+def self_deadlock(group: Watched) -> None:
     before = group.look()
     with session(group) as raw:
         handle = raw.attach("Lock", "twice")
@@ -137,7 +137,7 @@ def a_thread_that_waits_for_itself(group: Watched) -> None:
         raw.call(handle, "release", None)
 
 
-def a_limit_that_was_reached(group: Watched) -> None:
+def limit_reached(group: Watched) -> None:
     before = group.look()
     with session(group) as raw:
         raw.say(Keepalive(raw.session, 1))  # what comes before may have been said on a former connection
@@ -153,28 +153,28 @@ def a_limit_that_was_reached(group: Watched) -> None:
         group.until("DthreadingLimitReached", before, act=put)
 
 
-def a_program_that_falls_silent(group: Watched) -> None:
+def silent_program(group: Watched) -> None:
     before = group.look()
     with session(group, SHORT_MS):
         group.until("DthreadingSessionsInJeopardy", before)
         group.until("DthreadingSessionsExpired", before)
 
 
-def a_disk_that_gets_slower(group: Watched) -> None:
+def slowing_disk(group: Watched) -> None:
     with session(group) as raw:
         handle = raw.attach("Lock", "written")
-        turn(raw, handle)
+        use_lock(raw, handle)
         before = group.look()
         group.slow_down(SLOW_S)
         try:
-            group.until("DthreadingSlowDisk", before, act=lambda: turn(raw, handle))
-            group.until("DthreadingSlowCommands", before, act=lambda: turn(raw, handle))
+            group.until("DthreadingSlowDisk", before, act=lambda: use_lock(raw, handle))
+            group.until("DthreadingSlowCommands", before, act=lambda: use_lock(raw, handle))
         finally:
             group.slow_down(0)
 
 
-def replicas_that_fall_behind_and_a_majority_that_is_lost(group: Watched) -> None:
-    """First one member stands still, then the other one, and the leader cannot decide anything alone."""
+def lagging_follower_and_lost_majority(group: Watched) -> None:
+    """One follower is paused and then the other, after which the leader can decide nothing."""
     cluster = group.cluster
     leader = cluster.leader()
     one, two = (node for node in cluster.nodes if node is not leader)
@@ -183,14 +183,14 @@ def replicas_that_fall_behind_and_a_majority_that_is_lost(group: Watched) -> Non
         before = group.look()
         one.signal(signal.SIGSTOP)
         try:
-            group.until("DthreadingFollowerBehind", before, 20, act=lambda: turn(raw, handle))
+            group.until("DthreadingFollowerBehind", before, 20, act=lambda: use_lock(raw, handle))
             group.until("DthreadingMemberSilent", before)
             two.signal(signal.SIGSTOP)
             while not stopped(two):
                 pass
 
             def call() -> None:
-                """The stopwatch may still rest from the last command, so there are some more."""
+                """Makes several calls, since the stopwatch pauses between samples."""
                 raw.number += 1
                 raw.say(Call(raw.session, raw.number, 1, handle, "acquire", (False, 1), False))
 
@@ -202,8 +202,8 @@ def replicas_that_fall_behind_and_a_majority_that_is_lost(group: Watched) -> Non
     cluster.leader()
 
 
-def an_operator_who_uses_force(group: Watched) -> None:
-    """Each replica's log says who it was."""
+def forced_command(group: Watched) -> None:
+    """Each replica's log names the operator."""
     before, cluster = group.look(), group.cluster
     with session(group) as raw:
         raw.call(raw.attach("Lock", "doomed"), "acquire", True, 1)
@@ -215,8 +215,8 @@ def an_operator_who_uses_force(group: Watched) -> None:
     assert line in run(["-m", "dthreading.commands", "status"], cluster.client_environment()).stderr
 
 
-def a_restart_that_is_no_news(group: Watched) -> None:
-    """The log is read again, with all that has happened so far. A counter that showed it would seem to have risen."""
+def restart(group: Watched) -> None:
+    """A restart replays the log. Counters must not appear to rise because of that."""
     node = group.cluster.nodes[0]
     group.cluster.until(lambda: all(scrape(group.urls()[0])[f"{PREFIX}forced_total"].values()))
     before = scrape(group.urls()[0])
@@ -231,8 +231,8 @@ def a_restart_that_is_no_news(group: Watched) -> None:
     assert node.log_text().count("by force") == 1
 
 
-def a_directory_that_is_taken_away(group: Watched) -> None:
-    """Only what it is known by: the replica is needed yet."""
+def removed_directory(group: Watched) -> None:
+    """Only the file that identifies the directory is removed, since the replica is still needed."""
     before, node = group.look(), group.cluster.nodes[0]
     away = (node.data / LOCK_NAME).rename(node.data.with_name("away"))
     group.until("DthreadingDirectoryGone", before)
@@ -249,25 +249,25 @@ def elections(group: Watched) -> None:
     leader.start()
 
 
-STORIES = (
-    nothing_is_found_where_nothing_is_wrong,
-    a_lock_with_a_long_line_that_stands_still,
-    a_thread_that_waits_for_itself,
-    a_limit_that_was_reached,
-    a_program_that_falls_silent,
-    a_disk_that_gets_slower,
-    replicas_that_fall_behind_and_a_majority_that_is_lost,
-    an_operator_who_uses_force,
-    a_restart_that_is_no_news,
-    a_directory_that_is_taken_away,
+SCENARIOS = (
+    healthy_group,
+    stuck_lock,
+    self_deadlock,
+    limit_reached,
+    silent_program,
+    slowing_disk,
+    lagging_follower_and_lost_majority,
+    forced_command,
+    restart,
+    removed_directory,
     elections,
 )
 
 
 def test_alerts_detect_faults_from_metrics(group: Watched) -> None:
-    """And each metric is served with its own labels, but for those that take certificates, or a database."""
-    for story in STORIES:
-        story(group)
+    """Also, each metric is served with its labels, except those that need certificates or a database."""
+    for scenario in SCENARIOS:
+        scenario(group)
     missing = []
     for metric in METRICS:
         names = [PREFIX + metric.name + end for end in ("", "_total", "_count")]

@@ -19,7 +19,7 @@ from replicas.daemon.sockets.listener import bind
 
 
 def test_health_endpoints_work_without_prometheus_client(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A supervisor's probes work where Prometheus' package is not installed, and its page says what it needs."""
+    """The probes still answer, and /metrics names the missing package."""
     monkeypatch.setitem(sys.modules, "prometheus_client", None)
     monkeypatch.delitem(sys.modules, "replicas.daemon.metrics.exposition", raising=False)
     daemon: Any = SimpleNamespace(core=None, log=SimpleNamespace())

@@ -41,7 +41,7 @@ def test_every_problem_kind_has_alert_and_documentation() -> None:
 
 
 def test_dashboard_and_alerts_query_only_served_metrics() -> None:
-    """Each name, and each label of it, of the dashboard's panels and of the alerts."""
+    """Both the names and the labels are checked."""
     board = json.loads((ROOT / "deploy" / "dashboard.json").read_text())
     queries = [target["expr"] for panel in board["panels"] for target in panel["targets"]]
     groups = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]

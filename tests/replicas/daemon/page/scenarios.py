@@ -55,7 +55,7 @@ def line_of(programs: Programs, script: str, words: str) -> str:
 
 
 def forty_wait(group: Cluster, programs: Programs) -> str:
-    """For one program, which waits for another; each on another replica. The line that it all depends on."""
+    """Forty threads wait for a program that waits for another, each on its own replica. Returns the blocking line."""
     first, second, third = group.servers.split(",")
     programs(KEEPER, script="report", DTHREADING_SERVERS=first).hears("holds")
     programs(BETWEEN, script="restock", DTHREADING_SERVERS=second).hears("holds")
@@ -64,7 +64,7 @@ def forty_wait(group: Cluster, programs: Programs) -> str:
 
 
 def two_cross(programs: Programs) -> str:
-    """Each waits for what the other has, at this line."""
+    """Two programs deadlock on two locks. Returns the line at which they wait."""
     both = [programs(CROSSING, *names, script="cross") for names in (("left", "right"), ("right", "left"))]
     for program in both:
         program.hears("holds")
@@ -75,7 +75,7 @@ def two_cross(programs: Programs) -> str:
 
 @contextlib.contextmanager
 def holding(group: Cluster, *names: str, namespace: str = "test", label: str = "raw") -> Iterator[Raw]:
-    """A session that has these locks, and says nothing."""
+    """A session that holds these locks and sends no keepalives."""
     with group.client(timeout_s=PATIENCE_S) as raw:
         raw.open(600_000, namespace, label)
         for name in names:
@@ -126,7 +126,7 @@ def address(environment: dict[str, str], *words: str) -> str:
 
 @contextlib.contextmanager
 def get(url: str, path: str, tls: ssl.SSLContext | None = None, **headers: str) -> Iterator[http.client.HTTPResponse]:
-    """With the key or ticket of that address, if it has one."""
+    """Sends a GET request, with the key or ticket in that URL if it has one."""
     parts = urlsplit(url)
     if tls is None:
         connection = http.client.HTTPConnection(parts.netloc, timeout=PATIENCE_S)
@@ -146,7 +146,7 @@ def status_of(url: str, path: str, tls: ssl.SSLContext | None = None, **headers:
 
 
 def seen(url: str, wanted: Callable[[Any], object] = bool, query: str = "", tls: ssl.SSLContext | None = None) -> Any:
-    """The first overview that is as wanted."""
+    """Returns the first overview for which `wanted` is true."""
     ends_s, overview = time.monotonic() + PATIENCE_S, None
     while time.monotonic() < ends_s:
         with get(url, f"/overview?{query}", tls) as answer:

@@ -42,7 +42,7 @@ CONTRAST = """
 
 class Browser(webdriver.Chrome):
     def texts(self, selector: str) -> list[str]:
-        """In one step, since the page changes."""
+        """Reads all texts in one step, since the page keeps changing."""
         return self.execute_script(
             "return [...document.querySelectorAll(arguments[0])].map(e => e.innerText)", selector
         )
@@ -60,7 +60,7 @@ class Browser(webdriver.Chrome):
         self.execute_cdp_cmd("Emulation.setEmulatedMedia", media)
 
     def is_in_sight(self, selector: str) -> bool:
-        """Without scrolling; and nothing can be scrolled sideways."""
+        """Whether the element is visible without scrolling, on a page that does not scroll sideways."""
         script = """const box = document.querySelector(arguments[0])?.getBoundingClientRect();
             return box?.bottom <= innerHeight && box.right <= innerWidth && document.body.scrollWidth <= innerWidth"""
         return self.execute_script(script, selector)
@@ -83,7 +83,7 @@ def chromium(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Browser]:
 
 @pytest.fixture
 def browser(chromium: Browser, group: Cluster) -> Iterator[Browser]:
-    """At the group's page. No test ends with an error of a script, or a breach of the page's policy."""
+    """A browser at the group's page. A script error or a violation of the page's policy fails the test."""
     chromium.be(DESK)
     chromium.get(address(group.client_environment()))
     chromium.shows("#pause", "Live")
@@ -95,7 +95,7 @@ def browser(chromium: Browser, group: Cluster) -> Iterator[Browser]:
 def test_blocking_source_line_is_visible_without_scrolling(
     browser: Browser, group: Cluster, programs: Programs
 ) -> None:
-    """Without a click or a reload; on a desk and on a phone, light and dark, in a contrast that all can read."""
+    """No click or reload is needed, on desktop and phone, in light and dark mode, with sufficient contrast."""
     browser.shows("#urgent", "All is well")
     line = forty_wait(group, programs)
     browser.shows(".card .count", "40")
@@ -150,7 +150,7 @@ def test_names_and_labels_are_html_escaped(browser: Browser, group: Cluster) -> 
 
 
 def test_long_address_does_not_stretch_role_tag(browser: Browser) -> None:
-    """Such as the socket of the group that nobody has configured."""
+    """The embedded group's socket has such an address."""
     script = """const height = () => document.querySelector("#members .tag").offsetHeight, before = height();
         document.querySelectorAll("#members bdi").forEach((address) => address.append("/folder".repeat(20)));
         return height() - before"""

@@ -20,7 +20,7 @@ from tests.replicas.daemon.page.scenarios import address, forty_wait, get, holdi
 from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 
 ENCRYPTED = ("--page", "127.1:0")
-"""Loopback, by a name that a replica does not trust to be."""
+"""A name for loopback that a replica does not treat as local."""
 
 
 def page_of(node) -> str:
@@ -29,7 +29,7 @@ def page_of(node) -> str:
 
 
 def test_every_replica_reports_blocking_source_line(group: Cluster, programs: Programs) -> None:
-    """Whichever leads, and wherever the programs are connected. It is the program's own line, not a library's."""
+    """The line is the program's own, not a library's, wherever the program is connected."""
     line = forty_wait(group, programs)
 
     def is_found(overview) -> bool:
@@ -123,7 +123,7 @@ def test_deadlock_is_shown_once_and_only_to_its_namespace(group: Cluster, progra
 
 
 def test_out_of_range_thread_id_does_not_hide_holder(group: Cluster) -> None:
-    """Its number is whatever a client says."""
+    """A client may send any number as its thread id."""
     with holding(group) as raw:
         for name, thread in (("below", -1), ("beyond", 2**200)):
             raw.call(raw.attach("Lock", name), "acquire", True, thread)
@@ -136,7 +136,7 @@ def test_out_of_range_thread_id_does_not_hide_holder(group: Cluster) -> None:
 
 
 def test_silent_session_is_shown_as_at_risk_then_expired(group: Cluster) -> None:
-    """By a follower, too, though only the leader knows of leases."""
+    """A follower shows it too, although only the leader tracks leases."""
     url = page_of(next(node for node in group.nodes if node is not group.leader()))
     endangered = []
 
@@ -205,7 +205,7 @@ def test_certificate_key_has_rights_from_names_file(tmp_path: Path) -> None:
 
 
 def test_page_command_opens_browser_with_ticket_not_key(tmp_path: Path) -> None:
-    """Its command line, which all users can read, has no key."""
+    """All users can read the browser's command line."""
     browser = tmp_path / "browser"
     browser.write_text(f'#!/bin/sh\necho "$1" > {tmp_path}/asked\n')
     browser.chmod(0o700)

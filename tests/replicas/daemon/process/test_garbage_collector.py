@@ -90,7 +90,7 @@ print("fine")
 
 
 def run(program: str) -> str:
-    """In a process of its own: it is about all objects that there are."""
+    """Runs the code in its own process, since the collector affects all objects."""
     return subprocess.run([sys.executable, "-c", program], check=True, capture_output=True, text=True).stdout
 
 
@@ -99,5 +99,5 @@ def test_incremental_collection_frees_only_unreachable_cycles() -> None:
 
 
 def test_collection_threshold_scales_with_live_objects() -> None:
-    """A search begins once there may be as much again as is alive, and not before."""
+    """A full collection begins only once the number of objects may have doubled."""
     assert run(THRESHOLD) == "fine\n"

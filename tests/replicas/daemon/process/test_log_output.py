@@ -64,7 +64,7 @@ def test_log_limiter_emits_burst_then_suppressed_count(caplog: pytest.LogCapture
 
 
 def test_log_limiter_suppresses_repeats_from_one_host(caplog: pytest.LogCaptureFixture) -> None:
-    """As a member does that has another secret. Others are still told of."""
+    """A member with the wrong secret causes such repeats. Other hosts are still logged."""
     logging.getLogger("dthreading").propagate = True
     limiter = LogLimiter()
     for second in range(500):

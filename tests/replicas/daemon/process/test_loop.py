@@ -13,7 +13,7 @@ from tests.replicas.daemon.stream_pairs import Pair, run
 
 
 def test_soon_runs_after_ready_sockets_and_before_next_poll() -> None:
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         order: list[str] = []
         pairs = [Pair(loop) for _ in range(3)]
         for pair in pairs:
@@ -21,29 +21,29 @@ def test_soon_runs_after_ready_sockets_and_before_next_poll() -> None:
             def heard() -> None:
                 order.append("heard")
                 if order.count("heard") == 1:
-                    loop.soon(lambda: order.append("turn"))
+                    loop.soon(lambda: order.append("soon"))
 
             pair.ours.on_data = heard
             pair.theirs.transport.write(b"!")
-        await pairs[0].until(lambda: "turn" in order)
-        assert order == ["heard", "heard", "heard", "turn"]
+        await pairs[0].until(lambda: "soon" in order)
+        assert order == ["heard", "heard", "heard", "soon"]
         outside: list[str] = []
-        loop.soon(lambda: outside.append("turn"))
+        loop.soon(lambda: outside.append("soon"))
         assert not outside
         await asyncio.sleep(0)
-        assert outside == ["turn"]
+        assert outside == ["soon"]
         for pair in pairs:
             pair.ours.transport.abort()
             await pair.theirs.ended.wait()
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 @pytest.mark.parametrize("asked", ["an event", "a callback", "a timer", "another thread's callback"])
 def test_asyncio_callback_scheduled_by_socket_handler_wakes_loop(asked: str) -> None:
-    """Nothing else happens afterwards, and the next timer is far away: without that it would be waited for."""
+    """No other event follows and the next timer is far away, so a missed wake-up would hang."""
 
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         pair, happened = Pair(loop), asyncio.Event()
         thread = threading.Thread(target=loop.call_soon_threadsafe, args=(happened.set,))
         pair.ours.on_data = {
@@ -58,14 +58,14 @@ def test_asyncio_callback_scheduled_by_socket_handler_wakes_loop(asked: str) -> 
         pair.ours.transport.abort()
         await pair.theirs.ended.wait()
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_busy_sockets_do_not_starve_timers() -> None:
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         pair, rung = Pair(loop), asyncio.Event()
-        for talker in (pair.ours, pair.theirs):
-            talker.on_data = lambda talker=talker: talker.transport.write(b"!")  # type: ignore[misc]
+        for recorder in (pair.ours, pair.theirs):
+            recorder.on_data = lambda recorder=recorder: recorder.transport.write(b"!")  # type: ignore[misc]
         pair.ours.transport.write(b"!")
         loop.call_later(0.01, rung.set)
         async with asyncio.timeout(60):
@@ -74,13 +74,13 @@ def test_busy_sockets_do_not_starve_timers() -> None:
         pair.ours.transport.abort()
         await pair.theirs.ended.wait()
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_reused_descriptor_gets_no_stale_events() -> None:
-    """Of two that are ready, the first one's bytes end the second, and a new connection takes its number."""
+    """Two connections are ready. Serving the first closes the second, and a new one reuses its descriptor."""
 
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         pairs = [Pair(loop), Pair(loop)]
         made: list[Pair] = []
         for one, other in (pairs, pairs[::-1]):
@@ -95,18 +95,20 @@ def test_reused_descriptor_gets_no_stale_events() -> None:
             pair.theirs.transport.write(b"!")
         await pairs[0].until(lambda: made)
         new = made[0]
-        assert {talker.transport.get_extra_info("socket").fileno() for talker in (new.ours, new.theirs)} & descriptors
+        assert {
+            recorder.transport.get_extra_info("socket").fileno() for recorder in (new.ours, new.theirs)
+        } & descriptors
         new.theirs.transport.write(b"hello")
         await new.until(lambda: new.ours.heard == b"hello")
         for pair in (*pairs, *made):
             pair.ours.transport.abort()
             await pair.theirs.ended.wait()
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_callback_error_goes_to_handler_and_spares_other_streams() -> None:
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         pairs = [Pair(loop) for _ in range(2)]
 
         def broken() -> None:
@@ -120,13 +122,13 @@ def test_callback_error_goes_to_handler_and_spares_other_streams() -> None:
             pair.ours.transport.abort()
             await pair.theirs.ended.wait()
 
-    assert [type(error) for error in run(story)] == [ZeroDivisionError]
+    assert [type(error) for error in run(scenario)] == [ZeroDivisionError]
 
 
 def test_rescheduled_alarm_fires_once_at_new_time() -> None:
-    """Moved forward, it is not waited out; and nothing of asyncio's has to be due for it."""
+    """An alarm that is moved earlier fires then, even if asyncio has nothing to do."""
 
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         rung: asyncio.Queue[float] = asyncio.Queue()
         loop.sockets.alarm = lambda: rung.put_nowait(loop.time())
         loop.sockets.alarm_s = loop.time() + 3000
@@ -136,4 +138,4 @@ def test_rescheduled_alarm_fires_once_at_new_time() -> None:
         await asyncio.sleep(0)
         assert rung.empty()
 
-    assert run(story) == []
+    assert run(scenario) == []

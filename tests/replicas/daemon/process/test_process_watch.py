@@ -28,7 +28,7 @@ def child() -> Iterator[subprocess.Popen[bytes]]:
 def test_process_exit_is_reported_once(
     child: subprocess.Popen[bytes], monkeypatch: pytest.MonkeyPatch, *, built_in: bool
 ) -> None:
-    """As long as it is asked for; a zombie is dead. Interpreters that lack the function do as well."""
+    """A zombie counts as exited. Interpreters without `os.pidfd_open` behave the same."""
     if not built_in:
         monkeypatch.delattr(os, "pidfd_open")
     died: asyncio.Queue[int] = asyncio.Queue()
@@ -53,7 +53,7 @@ def test_process_exit_is_reported_once(
 
 
 def test_pidfd_open_failure_reports_no_exit(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An old kernel, or a sandbox."""
+    """An old kernel or a sandbox may refuse the call."""
 
     def refuses(process: int) -> int:
         raise PermissionError(process)
@@ -69,7 +69,7 @@ def test_pidfd_open_failure_reports_no_exit(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_pid_space_differs_between_pid_namespaces() -> None:
-    """It has a space of its own for them, whatever else it shares."""
+    """A container has its own pids, even if it shares everything else."""
     unshare = shutil.which("unshare")
     ask = [sys.executable, "-c", "from dthreading._system.processes import pid_space; print(pid_space())"]
     if unshare is None or subprocess.run([unshare, "-Urpf", "true"], check=False, capture_output=True).returncode:

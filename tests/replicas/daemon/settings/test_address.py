@@ -25,7 +25,7 @@ def test_address_parse_and_str_round_trip(text: str, host: str, port: int, path:
 
 
 NO_ADDRESSES = ["", "7450", "127.0.0.1", "127.0.0.1:70000", "::1:7450", "unix:x", "a:b:1", "h:-1", "unix:/\udcff"]
-"""The last one is a path that is not UTF-8: no other replica, and no client, could be told of it."""
+"""The last is a path that is not UTF-8, which could not be sent to other replicas or clients."""
 
 
 @pytest.mark.parametrize("text", NO_ADDRESSES)

@@ -93,7 +93,7 @@ def test_invalid_options_raise_one_line_message(argv: list[str], message: str) -
 
 
 def test_missing_home_directory_error_names_option_to_set(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A container that runs under a number, as some do: nobody knows where its user keeps things."""
+    """Some containers run under a user id that has no entry in /etc/passwd."""
 
     def nobody(number: int) -> None:
         raise KeyError(number)

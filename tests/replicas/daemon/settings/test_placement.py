@@ -16,7 +16,7 @@ from tests.replicas.daemon.settings.example_groups import FAR, THREE
 
 
 def test_join_option_overrides_cluster_from_config_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its disk is lost, and the file says how the group began, and so where this replica is found."""
+    """After a lost disk, the file's `cluster` still gives this replica's own address."""
     monkeypatch.setattr(placement, "_is_here", lambda member: member.host == "198.51.100.3")
     file = tmp_path / "server.toml"
     file.write_text(f"cluster = {FAR.split(',')}")
@@ -29,7 +29,7 @@ def test_join_option_overrides_cluster_from_config_file(tmp_path: Path, monkeypa
 
 
 def test_advertise_address_may_differ_from_listen_address() -> None:
-    """In a container, or behind a translated address."""
+    """This is needed in a container or behind NAT."""
     options = parse(["--listen", "0.0.0.0:7000", "--advertise", "198.51.100.2:7450", "--cluster", FAR], {})
     assert (str(options.listen), str(options.address), options.replica) == ("0.0.0.0:7000", "198.51.100.2:7450", 2)
     options = parse(["--advertise", "198.51.100.1:7450"], {})
@@ -37,7 +37,7 @@ def test_advertise_address_may_differ_from_listen_address() -> None:
 
 
 def test_replica_id_is_inferred_from_local_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    """An operator gives one command three times."""
+    """An operator runs the same command on all three hosts."""
     for number in (1, 2, 3):
         here = f"198.51.100.{number}"
         monkeypatch.setattr(placement, "_is_here", lambda member, here=here: member.host == here)
@@ -53,7 +53,7 @@ def test_join_defaults_to_source_address_towards_group(monkeypatch: pytest.Monke
 
 
 def test_host_name_resolving_to_loopback_listens_on_all_interfaces(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Debian gives a machine's own name the address 127.0.1.1, which others take for themselves."""
+    """Debian resolves a machine's own name to 127.0.1.1, which other machines cannot reach."""
     monkeypatch.setattr(placement, "_resolved", lambda address: [(socket.AF_INET, "127.0.1.1")])
     options = parse(["--listen", "one:7450"], {})
     assert (str(options.listen), str(options.address)) == ("0.0.0.0:7450", "one:7450")
@@ -78,7 +78,7 @@ def test_listen_fd_takes_address_from_socket() -> None:
 def test_listen_fd_with_unusable_socket_is_refused(
     family: int, name: Any, message: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Nobody can be told of it, or nobody could dial it. (systemd takes `ListenStream=@here`.)"""
+    """Its address cannot be advertised or dialed. systemd accepts `ListenStream=@here`."""
     monkeypatch.chdir(tmp_path)
     with socket.socket(family, socket.SOCK_RAW if family == socket.AF_NETLINK else socket.SOCK_STREAM) as bound:
         if name:

@@ -41,7 +41,7 @@ def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
 
 @pytest.fixture(scope="module")
 def three(authority: Authority) -> Iterator[Cluster]:
-    """Three replicas that know no secret. (Their tests' own queries need one: so they have that as well.)"""
+    """Three replicas with issued certificates. They also have a secret, for the test's own queries."""
     names = authority.folder / "names"
     names.write_text(NAMES)
     options = ("--tls-cert", str(authority.issue("replica", "127.0.0.1")), "--tls-ca", str(authority.file))
@@ -50,7 +50,7 @@ def three(authority: Authority) -> Iterator[Cluster]:
 
 
 def environment(cluster: Cluster, authority: Authority, certificate: Path, **more: str) -> dict[str, str]:
-    """Of a program that has this certificate, and no secret."""
+    """The environment of a program that has this certificate and no secret."""
     own = {"DTHREADING_TLS_CERT": str(certificate), "DTHREADING_TLS_CA": str(authority.file)}
     return cluster.client_environment(**own, DTHREADING_SECRET_FILE="/nowhere", **more)
 
@@ -69,8 +69,8 @@ def test_certificate_grants_rights_listed_in_names_file(three: Cluster, authorit
 
 
 def test_certificate_missing_from_names_file_is_refused(three: Cluster, authority: Authority) -> None:
-    refused = result_of(environment(three, authority, authority.issue("stranger")))
-    assert "the certificate of 'stranger' is in no line" in refused
+    refused = result_of(environment(three, authority, authority.issue("unlisted")))
+    assert "the certificate of 'unlisted' is in no line" in refused
 
 
 def test_certificate_from_another_ca_is_refused(three: Cluster, authority: Authority, tmp_path: Path) -> None:
@@ -81,7 +81,7 @@ def test_certificate_from_another_ca_is_refused(three: Cluster, authority: Autho
 
 
 def test_client_refuses_untrusted_replica_certificate(three: Cluster, authority: Authority, tmp_path: Path) -> None:
-    """Here the client believes another authority."""
+    """The client trusts another authority."""
     ada = authority.issue("ada")
     refused = result_of({**environment(three, authority, ada), "DTHREADING_TLS_CA": str(Authority(tmp_path).file)})
     assert refused.startswith("NotAuthenticated")
@@ -119,7 +119,7 @@ def test_names_file_error_reports_line_number(line: str) -> None:
 
 
 def test_expiring_certificate_is_reported_until_replaced(authority: Authority) -> None:
-    """In the log, and where an operator looks. Nothing is started anew."""
+    """It appears in the log and in the status, and replacing it needs no restart."""
     names = authority.folder / "names"
     names.write_text(NAMES)
     own = authority.issue("replica", "127.0.0.1", days=3)

@@ -76,14 +76,14 @@ class FakeHandler:
 
     def asked(self, connection: int, query: Query, body: bytes) -> None:
         if query.name != "known":
-            raise ProtocolError("unknown question")
+            raise ProtocolError("unknown query")
         self.clients.send(connection, Answer(query.number, {}))
 
     def on_replica_connected(self, connection: object) -> None:
         self.replicas.append(connection)
 
 
-class Stranger:
+class Peer:
     """The client's end, with asyncio's streams."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
@@ -111,7 +111,7 @@ class Stranger:
         self.say(connector.challenged(challenge))
         return await self.hear()
 
-    async def is_cut(self) -> bool:
+    async def is_disconnected(self) -> bool:
         """Whether the server ends the connection (waits for it)."""
         try:
             while await asyncio.wait_for(self.reader.read(65536), 10):
@@ -130,15 +130,15 @@ class Bench:
         self.handler = handler
         self.clients = clients
         self.port = port
-        self.strangers: list[Stranger] = []
+        self.peers: list[Peer] = []
 
-    async def connect(self) -> Stranger:
-        stranger = Stranger(*await asyncio.open_connection("127.0.0.1", self.port))
-        self.strangers.append(stranger)
-        return stranger
+    async def connect(self) -> Peer:
+        peer = Peer(*await asyncio.open_connection("127.0.0.1", self.port))
+        self.peers.append(peer)
+        return peer
 
 
-def run(story: Callable[[Bench], Awaitable[None]], *, most: int = 100) -> None:
+def run(scenario: Callable[[Bench], Awaitable[None]], *, most: int = 100) -> None:
     """A listening `Clients` in a fresh loop, and everything closed afterwards."""
 
     async def main() -> None:
@@ -150,11 +150,11 @@ def run(story: Callable[[Bench], Awaitable[None]], *, most: int = 100) -> None:
         server = Server(loop, listening, handler.clients.accept, 100)
         bench = Bench(handler, handler.clients, listening.getsockname()[1])
         try:
-            await story(bench)
+            await scenario(bench)
         finally:
-            for stranger in bench.strangers:
-                stranger.writer.close()
-                await asyncio.gather(stranger.writer.wait_closed(), return_exceptions=True)
+            for peer in bench.peers:
+                peer.writer.close()
+                await asyncio.gather(peer.writer.wait_closed(), return_exceptions=True)
             server.close()
             listening.close()
             handler.clients.close()
@@ -171,21 +171,21 @@ def _heard_log(caplog: pytest.LogCaptureFixture) -> None:
 
 
 def test_client_with_secret_is_served(caplog: pytest.LogCaptureFixture) -> None:
-    async def story(bench: Bench) -> None:
-        stranger = await bench.connect()
-        assert await stranger.shake_hands() == Welcome("c", 1, "", ())
-        assert await stranger.is_served(1)
-        stranger.writer.close()
+    async def scenario(bench: Bench) -> None:
+        peer = await bench.connect()
+        assert await peer.shake_hands() == Welcome("c", 1, "", ())
+        assert await peer.is_served(1)
+        peer.writer.close()
         await asyncio.wait_for(bench.handler.gone.wait(), 10)
 
-    run(story)
+    run(scenario)
     assert caplog.records == [], "a client that comes and goes is no news"
 
 
 BAD_BYTES = {
     "http": b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
     "a huge length": b"\xff\xff\xff\xff",
-    "a length above a stranger's": (limits.HANDSHAKE_FRAME_BYTES_MAX + 1).to_bytes(4, "big"),
+    "a length above the handshake's limit": (limits.HANDSHAKE_FRAME_BYTES_MAX + 1).to_bytes(4, "big"),
     "an empty frame": b"\0\0\0\0",
     "no msgpack": frame(b"\xc1\xc1\xc1"),
     "no message": frame(b"\x93\x01\x02\x03"),
@@ -201,82 +201,82 @@ BAD_BYTES = {
 
 @pytest.mark.parametrize("what", BAD_BYTES)
 def test_bad_bytes_close_only_that_connection_and_log_once(what: str, caplog: pytest.LogCaptureFixture) -> None:
-    async def story(bench: Bench) -> None:
+    async def scenario(bench: Bench) -> None:
         healthy = await bench.connect()
         await healthy.shake_hands()
-        stranger = await bench.connect()
-        stranger.writer.write(BAD_BYTES[what])
-        assert await stranger.is_cut()
+        peer = await bench.connect()
+        peer.writer.write(BAD_BYTES[what])
+        assert await peer.is_disconnected()
         assert await healthy.is_served(1)
 
-    run(story)
+    run(scenario)
     (record,) = caplog.records
     assert "ended the connection from 127.0.0.1:" in record.getMessage()
 
 
 def test_bad_connection_warnings_are_rate_limited(caplog: pytest.LogCaptureFixture) -> None:
-    """A stranger must not be able to fill the disk with our log."""
+    """An unauthenticated peer must not be able to fill the disk with log lines."""
 
-    async def story(bench: Bench) -> None:
+    async def scenario(bench: Bench) -> None:
         rng = random.Random(4)
         healthy = await bench.connect()
         await healthy.shake_hands()
         for beat in range(100):
-            stranger = await bench.connect()
+            peer = await bench.connect()
             # A first byte that makes the length impossible, so that every one of them ends by itself.
-            stranger.writer.write(b"\x7f" + rng.randbytes(rng.randrange(3, 300)))
-            assert await stranger.is_cut()
+            peer.writer.write(b"\x7f" + rng.randbytes(rng.randrange(3, 300)))
+            assert await peer.is_disconnected()
             assert await healthy.is_served(beat)
 
-    run(story)
+    run(scenario)
     assert 0 < len(caplog.records) <= 12
 
 
 def test_invalid_message_after_handshake_disconnects_client() -> None:
-    async def story(bench: Bench) -> None:
-        stranger = await bench.connect()
-        await stranger.shake_hands()
-        stranger.say(Keepalive(7, 1))
-        stranger.writer.write(frame(encode(Query(1, "known", ()))))
-        assert await stranger.is_cut()
+    async def scenario(bench: Bench) -> None:
+        peer = await bench.connect()
+        await peer.shake_hands()
+        peer.say(Keepalive(7, 1))
+        peer.writer.write(frame(encode(Query(1, "known", ()))))
+        assert await peer.is_disconnected()
         await asyncio.wait_for(bench.handler.gone.wait(), 10)
         assert bench.handler.heard == [Keepalive(7, 1)], "what came before it was in order"
 
-    run(story)
+    run(scenario)
 
 
 def test_protocol_version_mismatch_is_rejected_with_both_versions() -> None:
-    async def story(bench: Bench) -> None:
-        stranger = await bench.connect()
-        stranger.say(Hello("dthreading", 99, 0, b"n" * 16))
-        answer = await stranger.hear()
+    async def scenario(bench: Bench) -> None:
+        peer = await bench.connect()
+        peer.say(Hello("dthreading", 99, 0, b"n" * 16))
+        answer = await peer.hear()
         assert isinstance(answer, Rejected)
         assert "version 1" in answer.reason
         assert "version 99" in answer.reason
-        assert await stranger.is_cut()
+        assert await peer.is_disconnected()
 
-    run(story)
+    run(scenario)
 
 
 def test_wrong_secret_is_rejected_as_not_authenticated() -> None:
-    async def story(bench: Bench) -> None:
-        stranger = await bench.connect()
-        stranger.say(Hello("dthreading", 1, 0, b"n" * 16))
-        challenge = await stranger.hear()
+    async def scenario(bench: Bench) -> None:
+        peer = await bench.connect()
+        peer.say(Hello("dthreading", 1, 0, b"n" * 16))
+        challenge = await peer.hear()
         assert isinstance(challenge, Challenge)
         assert SECRET not in challenge.proof
-        stranger.say(Proof(challenge.proof))  # the acceptor's own proof, sent back
-        answer = await stranger.hear()
+        peer.say(Proof(challenge.proof))  # the acceptor's own proof, sent back
+        answer = await peer.hear()
         assert isinstance(answer, Rejected)
         assert answer.code == "not_authenticated"
-        assert await stranger.is_cut()
+        assert await peer.is_disconnected()
         assert bench.handler.heard == []
 
-    run(story)
+    run(scenario)
 
 
 def test_incomplete_handshake_times_out() -> None:
-    async def story(bench: Bench) -> None:
+    async def scenario(bench: Bench) -> None:
         silent, half = await bench.connect(), await bench.connect()
         half.writer.write(frame(encode(Hello("dthreading", 1, 0, b"n" * 16)))[:9])
         healthy = await bench.connect()
@@ -285,38 +285,38 @@ def test_incomplete_handshake_times_out() -> None:
         assert due_s == bench.handler.clock_s + clients_module.HANDSHAKE_S
         bench.handler.clock_s = due_s
         assert bench.clients.sweep() is None
-        assert await silent.is_cut()
-        assert await half.is_cut()
+        assert await silent.is_disconnected()
+        assert await half.is_disconnected()
         assert await healthy.is_served(1), "a client may be silent for as long as it likes"
 
-    run(story)
+    run(scenario)
 
 
 def test_oldest_unauthenticated_connection_is_evicted_when_full() -> None:
-    """Whoever fills the table without saying who he is cannot keep out those who may come in."""
+    """Unauthenticated connections must not keep out clients that have the secret."""
 
-    async def story(bench: Bench) -> None:
+    async def scenario(bench: Bench) -> None:
         healthy = await bench.connect()
         await healthy.shake_hands()
         crowd = [await bench.connect() for _ in range(12)]
         late = await bench.connect()
         assert isinstance(await late.shake_hands(), Welcome)
-        assert await crowd[0].is_cut(), "the oldest stranger goes first"
+        assert await crowd[0].is_disconnected(), "the oldest unauthenticated connection goes first"
         assert await late.is_served(1)
         assert await healthy.is_served(2)
 
-    run(story, most=8)
+    run(scenario, most=8)
 
 
 def test_client_over_connection_limit_is_rejected_with_reason() -> None:
-    async def story(bench: Bench) -> None:
+    async def scenario(bench: Bench) -> None:
         healthy = await bench.connect()
         await healthy.shake_hands()
         late = await bench.connect()
         assert await late.shake_hands() == Rejected("limit", "1 connections are the most (--connections-max)")
         assert await healthy.is_served(1)
 
-    run(story, most=1)
+    run(scenario, most=1)
 
 
 def test_client_that_does_not_read_is_disconnected(
@@ -324,50 +324,50 @@ def test_client_that_does_not_read_is_disconnected(
 ) -> None:
     monkeypatch.setattr(clients_module, "UNREAD_BYTES_MAX", 100_000)
 
-    async def story(bench: Bench) -> None:
-        stranger = await bench.connect()
-        await stranger.shake_hands()
-        stranger.writer.transport.pause_reading()
+    async def scenario(bench: Bench) -> None:
+        peer = await bench.connect()
+        await peer.shake_hands()
+        peer.writer.transport.pause_reading()
         while not bench.handler.gone.is_set():
             bench.clients.send(1, Reply(0, 1, Status.OK, bytes(200_000)))
             await asyncio.sleep(0)
 
-    run(story)
+    run(scenario)
     assert "does not read" in caplog.text
 
 
 def test_half_closed_client_is_dropped_after_linger_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """It has closed its end for writing, and what waits for it fits no socket: a descriptor and megabytes, for ever."""
+    """Otherwise a client that stops reading would keep a descriptor and megabytes of buffer for ever."""
     monkeypatch.setattr(connections_module, "LINGER_S", 0.01)
 
-    async def story(bench: Bench) -> None:
-        stranger = await bench.connect()
-        await stranger.shake_hands()
-        stranger.writer.transport.pause_reading()
+    async def scenario(bench: Bench) -> None:
+        peer = await bench.connect()
+        await peer.shake_hands()
+        peer.writer.transport.pause_reading()
         for _ in range(10):
             bench.clients.send(1, Reply(0, 1, Status.OK, bytes(1_000_000)))
         bench.clients.outgoing.flush()
-        stranger.writer.write_eof()
+        peer.writer.write_eof()
         await asyncio.wait_for(bench.handler.gone.wait(), 10)
         assert len(bench.clients) == 0
 
-    run(story)
+    run(scenario)
 
 
 def test_unknown_query_disconnects_operator() -> None:
-    async def story(bench: Bench) -> None:
+    async def scenario(bench: Bench) -> None:
         operator = await bench.connect()
         await operator.shake_hands(Role.ADMIN)
         operator.say(Query(3, "known", ()))
         assert await operator.hear() == Answer(3, {})
         operator.say(Query(4, "unknown", ()))
-        assert await operator.is_cut()
+        assert await operator.is_disconnected()
 
-    run(story)
+    run(scenario)
 
 
 def test_oversized_query_answer_becomes_error() -> None:
-    async def story(bench: Bench) -> None:
+    async def scenario(bench: Bench) -> None:
         operator = await bench.connect()
         await operator.shake_hands(Role.ADMIN)
         bench.clients.send(1, Answer(1, bytes(limits.FRAME_BYTES_MAX + 1)))
@@ -375,46 +375,46 @@ def test_oversized_query_answer_becomes_error() -> None:
         assert isinstance(answer, Answer)
         assert "too large" in answer.value["error"]
 
-    run(story)
+    run(scenario)
 
 
 def test_client_sending_large_replica_message_is_disconnected() -> None:
-    async def story(bench: Bench) -> None:
-        stranger = await bench.connect()
-        await stranger.shake_hands(Role.REPLICA)
+    async def scenario(bench: Bench) -> None:
+        peer = await bench.connect()
+        await peer.shake_hands(Role.REPLICA)
         assert len(bench.handler.replicas) == 1
         client = await bench.connect()
         await client.shake_hands()
         opened = Opened(b"n" * 200_000, 1, 1)
         client.writer.write(frame(encode(opened)))
-        assert await client.is_cut(), "a replica's word from a client"
+        assert await client.is_disconnected(), "a replica's word from a client"
 
-    run(story)
+    run(scenario)
 
 
 def test_oversized_call_reply_becomes_limit_exceeded() -> None:
-    """An older log may hold a call that is answered so: whoever sends it again must not end replica after replica."""
+    """An older log may hold such a call, and resending it must not stop one replica after another."""
 
-    async def story(bench: Bench) -> None:
-        stranger = await bench.connect()
-        await stranger.shake_hands()
-        assert await stranger.is_served(1)
+    async def scenario(bench: Bench) -> None:
+        peer = await bench.connect()
+        await peer.shake_hands()
+        assert await peer.is_served(1)
         (number,) = bench.clients._clients
         bench.clients.send(number, Reply(3, 4, Status.ERROR, ("mismatch", "x" * limits.FRAME_BYTES_MAX, ())))
-        reply = await stranger.hear()
+        reply = await peer.hear()
         assert isinstance(reply, Reply)
         assert reply[:3] == (3, 4, Status.ERROR)
         with pytest.raises(LimitExceeded, match="FRAME_BYTES_MAX"):
             raise from_wire(*reply.value)
-        assert await stranger.is_served(2)
+        assert await peer.is_served(2)
 
-    run(story)
+    run(scenario)
 
 
 def test_too_many_pending_queries_disconnect_operator() -> None:
     """A read of the socket brings thousands of queries, and an answer may take as much as a frame."""
 
-    async def story(bench: Bench) -> None:
+    async def scenario(bench: Bench) -> None:
         asked: list[int] = []
 
         def ask(connection: int, query: Query, body: bytes) -> None:
@@ -432,8 +432,8 @@ def test_too_many_pending_queries_disconnect_operator() -> None:
             assert await patient.hear() == Answer(number, {})
         asked.clear()
         hasty.writer.write(b"".join(frame(encode(Query(number, "locks", ()))) for number in range(3000)))
-        assert await hasty.is_cut()
+        assert await hasty.is_disconnected()
         assert len(asked) == clients_module.QUERIES_MAX
         bench.clients.send(second, Answer(1, {}))
 
-    run(story)
+    run(scenario)

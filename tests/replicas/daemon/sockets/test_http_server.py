@@ -18,8 +18,8 @@ from replicas.daemon.sockets.http_server import HttpServer, Request, Response
 Place = tuple[str, int]
 
 
-def played(story: Callable[[Place], Awaitable[None]]) -> None:
-    """With a server of three pages, on the daemon's own kind of loop."""
+def run_scenario(scenario: Callable[[Place], Awaitable[None]]) -> None:
+    """Runs the scenario against a server with three pages, on the daemon's loop."""
 
     async def good(request: Request) -> Response:
         return Response.of(HTTPStatus.OK, f"good {request.headers.get('accept', '')}")
@@ -31,15 +31,15 @@ def played(story: Callable[[Place], Awaitable[None]]) -> None:
         with socket.create_server(("127.0.0.1", 0)) as listening:
             served = HttpServer({"/good": good, "/bad": bad})
             await served.open(listening)
-            await story(listening.getsockname())
+            await scenario(listening.getsockname())
             served.close()
 
     with asyncio.Runner(loop_factory=Loop) as runner:
         runner.run(whole())
 
 
-async def said(place: Place, request: bytes, *, ends: bool = False) -> bytes:
-    """The whole answer to these bytes."""
+async def response_to(place: Place, request: bytes, *, ends: bool = False) -> bytes:
+    """Sends these bytes, and returns the whole response."""
     reader, writer = await asyncio.open_connection(*place)
     writer.write(request)
     if ends:
@@ -63,52 +63,52 @@ REQUESTS = {
 
 
 def test_each_request_gets_expected_status_and_body() -> None:
-    async def story(place: Place) -> None:
+    async def scenario(place: Place) -> None:
         for request, (status, body) in REQUESTS.items():
-            head, _, came = (await said(place, request)).partition(b"\r\n\r\n")
+            head, _, came = (await response_to(place, request)).partition(b"\r\n\r\n")
             assert (head.split()[1], came) == (str(status).encode(), body), request[:60]
             length = next(line for line in head.split(b"\r\n") if line.startswith(b"Content-Length"))
             assert request.startswith(b"HEAD") or int(length.split()[1]) == len(body)
-        assert b" 400 " in await said(place, b"GET /good HTT", ends=True)
-        assert await said(place, b"", ends=True) == b"", "somebody looked whether the port is open"
+        assert b" 400 " in await response_to(place, b"GET /good HTT", ends=True)
+        assert await response_to(place, b"", ends=True) == b"", "somebody looked whether the port is open"
 
-    played(story)
+    run_scenario(scenario)
 
 
 def test_random_bytes_do_not_break_server() -> None:
-    """Some of them look like a request in part. Each visit ends, with an answer of HTTP or none."""
+    """Some inputs resemble requests. Each connection ends, with an HTTP response or none."""
     rng = random.Random(5)
     pieces = [piece for request in REQUESTS for piece in request[:99].split(b" ")]
 
-    async def story(place: Place) -> None:
+    async def scenario(place: Place) -> None:
         for _ in range(300):
             noise = [rng.choice(pieces) if rng.random() < 0.7 else rng.randbytes(rng.randrange(40)) for _ in range(5)]
-            answer = await said(place, b" ".join(noise), ends=True)
+            answer = await response_to(place, b" ".join(noise), ends=True)
             assert not answer or answer.startswith(b"HTTP/1.1 ")
-        assert b"good" in await said(place, b"GET /good HTTP/1.1\r\n\r\n")
+        assert b"good" in await response_to(place, b"GET /good HTTP/1.1\r\n\r\n")
 
-    played(story)
+    run_scenario(scenario)
 
 
 def test_handler_error_returns_500_for_that_request_only() -> None:
-    async def story(place: Place) -> None:
-        assert b" 500 " in await said(place, b"GET /bad HTTP/1.1\r\n\r\n")
-        assert b"good" in await said(place, b"GET /good HTTP/1.1\r\n\r\n")
+    async def scenario(place: Place) -> None:
+        assert b" 500 " in await response_to(place, b"GET /bad HTTP/1.1\r\n\r\n")
+        assert b"good" in await response_to(place, b"GET /good HTTP/1.1\r\n\r\n")
 
-    played(story)
+    run_scenario(scenario)
 
 
 def test_idle_connections_get_408_and_excess_connections_503(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Those who say nothing are answered when their time is up, and whoever comes while there are too many at once."""
+    """Silent connections time out, and those over the limit are refused at once."""
     monkeypatch.setattr(http_server, "REQUEST_S", 1.0)
 
-    async def story(place: Place) -> None:
+    async def scenario(place: Place) -> None:
         silent = [await asyncio.open_connection(*place) for _ in range(http_server.VISITS_MAX)]
-        assert b" 503 " in await said(place, b"")
+        assert b" 503 " in await response_to(place, b"")
         for reader, writer in silent:
             assert b" 408 " in await reader.read()
             writer.close()
-        while b" 503 " in await said(place, b"GET /good HTTP/1.1\r\n\r\n"):
+        while b" 503 " in await response_to(place, b"GET /good HTTP/1.1\r\n\r\n"):
             pass  # the last of them are still on their way out
 
-    played(story)
+    run_scenario(scenario)

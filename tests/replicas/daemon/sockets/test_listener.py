@@ -22,7 +22,7 @@ from replicas.daemon.sockets import listener
 
 
 def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.socket]) -> None:
-    """A replica whose machine has lost its address looks so often for another one, and then ends."""
+    """Runs a listener that has lost its address, lets it try three times to rebind, and closes it."""
     tries: list[int] = []
     looked: list[asyncio.Future[None]] = []
 
@@ -37,7 +37,7 @@ def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.
     monkeypatch.setattr(listener, "listen", listen)
     options: Any = SimpleNamespace(listen_fd=None, listen=Address("locks.example", 7450))
 
-    async def story() -> None:
+    async def scenario() -> None:
         loop: Any = asyncio.get_running_loop()
         looked.append(loop.create_future())
         with socket.create_server(("127.0.0.1", 0)) as first:
@@ -47,7 +47,7 @@ def look_three_times(monkeypatch: pytest.MonkeyPatch, find: Callable[[], socket.
             assert first.fileno() != -1
 
     with asyncio.Runner(loop_factory=Loop) as runner:
-        runner.run(story())
+        runner.run(scenario())
 
 
 def test_rebind_failure_is_logged_once(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
@@ -61,7 +61,7 @@ def test_rebind_failure_is_logged_once(monkeypatch: pytest.MonkeyPatch, caplog: 
 
 
 def test_rebind_rejects_loopback_address(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without any address, a machine may know its own name as 127.0.0.2. The replica would stay there for ever."""
+    """A machine without an address may resolve its own name to 127.0.0.2, where the replica would stay for ever."""
     found: list[socket.socket] = []
 
     def find() -> socket.socket:

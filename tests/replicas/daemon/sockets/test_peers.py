@@ -39,7 +39,7 @@ def accepted(slot: int) -> Accepted:
 
 
 class FakeReplica:
-    """Both ends of the links of one replica; notes what it hears."""
+    """Both ends of one replica's links. It records what it receives."""
 
     def __init__(self, number: int, secret: bytes = SECRET, cluster: str = "c") -> None:
         self.number = number
@@ -79,7 +79,7 @@ class FakeReplica:
             self.changed.clear()
             await asyncio.wait_for(self.changed.wait(), 10)
 
-    # Host of Clients
+    # ClientsHandler
 
     def now_s(self) -> float:
         return 0.0
@@ -94,7 +94,7 @@ class FakeReplica:
         connection.is_old = self.others_are_old
         self.peers.on_connected(connection)
 
-    # Host of Peers
+    # PeersHandler
 
     def introduction(self, to: int) -> Introduction:
         return Introduction(self.cluster, self.number, b"i", to)
@@ -122,9 +122,9 @@ class FakeReplica:
         return 0.0
 
 
-def run(story: Callable[[], Awaitable[None]]) -> None:
+def run(scenario: Callable[[], Awaitable[None]]) -> None:
     async def main() -> None:
-        await story()
+        await scenario()
         for _ in range(20):  # transports end in callbacks of their own
             await asyncio.sleep(0)
 
@@ -139,7 +139,7 @@ def _heard_log(caplog: pytest.LogCaptureFixture) -> None:
 
 
 def test_link_delivers_messages_in_order() -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         first.peers.link({2: await second.listen()})
         first.peers.send(2, ConfirmKeepalive(0, 0))  # no link yet: dropped
@@ -152,13 +152,13 @@ def test_link_delivers_messages_in_order() -> None:
         first.close()
         second.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_acknowledgement_returns_on_incoming_connection() -> None:
     """The follower has no link of its own here."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         leader, follower = FakeReplica(1), FakeReplica(2)
         leader.peers.link({2: await follower.listen()})
         await leader.until(lambda: leader.ups == [2])
@@ -170,13 +170,13 @@ def test_acknowledgement_returns_on_incoming_connection() -> None:
         leader.close()
         follower.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_version_0_1_0_leader_is_acknowledged_on_outgoing_link() -> None:
-    """It would end a connection of its own on which anything comes back."""
+    """That version closes an outgoing connection on which it receives anything."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         leader, follower = FakeReplica(1), FakeReplica(2)
         follower.others_are_old = True
         address = await leader.listen()
@@ -193,11 +193,11 @@ def test_version_0_1_0_leader_is_acknowledged_on_outgoing_link() -> None:
         leader.close()
         follower.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_non_acknowledgement_reply_resets_link(caplog: pytest.LogCaptureFixture) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         first.peers.link({2: await second.listen()})
         await first.until(lambda: first.ups == [2])
@@ -209,12 +209,12 @@ def test_non_acknowledgement_reply_resets_link(caplog: pytest.LogCaptureFixture)
         first.close()
         second.close()
 
-    run(story)
+    run(scenario)
     assert "no link to replica 2" in caplog.text
 
 
 def test_broken_link_is_redialed(caplog: pytest.LogCaptureFixture) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         address = await second.listen()
         first.peers.link({2: address})
@@ -228,15 +228,15 @@ def test_broken_link_is_redialed(caplog: pytest.LogCaptureFixture) -> None:
         first.close()
         again.close()
 
-    run(story)
+    run(scenario)
     assert "lost the link to replica 2" in caplog.text
 
 
 def test_dial_is_retried_when_resolver_thread_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Names are looked up in threads. When one cannot be had for a moment, the link must not be lost for ever."""
+    """Names are resolved in threads. A temporary lack of threads must not lose the link for good."""
     monkeypatch.setattr(peers, "DIAL_S_MIN", 0.001)
 
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         look_up = first.loop.getaddrinfo
 
@@ -250,7 +250,7 @@ def test_dial_is_retried_when_resolver_thread_cannot_start(monkeypatch: pytest.M
         first.close()
         second.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_resolver_failure_is_logged_with_resolver_message(caplog: pytest.LogCaptureFixture) -> None:
@@ -259,7 +259,7 @@ def test_resolver_failure_is_logged_with_resolver_message(caplog: pytest.LogCapt
     async def unknown(*arguments: object, **more: object) -> None:
         raise socket.gaierror(socket.EAI_NONAME, "Name or service not known")
 
-    async def story() -> None:
+    async def scenario() -> None:
         first = FakeReplica(1)
         first.loop.getaddrinfo = unknown
         first.rng = lambda: first.changed.set() or 0.0
@@ -267,15 +267,15 @@ def test_resolver_failure_is_logged_with_resolver_message(caplog: pytest.LogCapt
         await first.until(lambda: caplog.messages)
         first.close()
 
-    run(story)
+    run(scenario)
     assert caplog.messages == ["no link to replica 2 at gone.invalid:7450: Name or service not known"]
 
 
 def test_link_reset_while_dialing_reconnects_without_timeout(monkeypatch: pytest.MonkeyPatch) -> None:
-    """What was disconnected before it was connected says nothing on the connection, so nobody must wait for it to."""
+    """A connection that was closed while dialing sends nothing, so the link must not wait for its handshake."""
     monkeypatch.setattr(peers, "HANDSHAKE_S", 3600.0)
 
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         connect = first.loop.sock_connect
         dialing, gate = asyncio.Event(), asyncio.Event()
@@ -294,7 +294,7 @@ def test_link_reset_while_dialing_reconnects_without_timeout(monkeypatch: pytest
         first.close()
         second.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_unreachable_peer_is_logged_once(
@@ -304,7 +304,7 @@ def test_unreachable_peer_is_logged_once(
     monkeypatch.setattr(peers, "DIAL_S_MIN", 0.001)
     monkeypatch.setattr(peers, "DIAL_S_MAX", 0.001)
 
-    async def story() -> None:
+    async def scenario() -> None:
         first = FakeReplica(1)
         tries = 0
 
@@ -319,13 +319,13 @@ def test_unreachable_peer_is_logged_once(
         await first.until(lambda: tries > 10)
         first.close()
 
-    run(story)
+    run(scenario)
     assert caplog.text.count("no link to replica 2") == 1
     assert not [record for record in caplog.records if record.levelno > logging.INFO], "it is restarted, mostly"
 
 
 def test_link_to_wrong_replica_id_is_refused(caplog: pytest.LogCaptureFixture) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         first, third = FakeReplica(1), FakeReplica(3)
         first.peers.link({2: await third.listen()})
         while "it refused us" not in caplog.text:  # noqa: ASYNC110 - a log has no event
@@ -334,7 +334,7 @@ def test_link_to_wrong_replica_id_is_refused(caplog: pytest.LogCaptureFixture) -
         first.close()
         third.close()
 
-    run(story)
+    run(scenario)
     assert "refused the link from 127.0.0.1:" in caplog.text
     assert "it means to reach replica 2" in caplog.text
 
@@ -342,12 +342,12 @@ def test_link_to_wrong_replica_id_is_refused(caplog: pytest.LogCaptureFixture) -
 def test_repeated_refusals_have_bounded_log_output(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A member of a running group on another group's directory, say: both sides dial each other for ever."""
+    """For example, a member runs on another group's directory, and both sides dial each other for ever."""
     monkeypatch.setattr(peers, "DIAL_S_MIN", 0.001)
     monkeypatch.setattr(peers, "DIAL_S_MAX", 0.001)
     monkeypatch.setattr(peers, "STABLE_S", 60.0)
 
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         second.gone.add(1)
         monkeypatch.setattr(peers, "REMOVED", "another code")  # else it would end
@@ -365,11 +365,11 @@ def test_repeated_refusals_have_bounded_log_output(
         first.close()
         second.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_dialable_skips_invalid_addresses(caplog: pytest.LogCaptureFixture) -> None:
-    """It may stand in a log from before it was refused at the door: to end would be to end at each start anew."""
+    """An older log may hold such an address, and raising would stop the replica at every start."""
     there = {1: "127.0.0.1:7450", 4: "nonsense", 5: "unix:/run/x"}
     assert peers.dialable(there) == {1: Address("127.0.0.1", 7450), 5: Address("", 0, "/run/x")}
     (record,) = caplog.records
@@ -377,7 +377,7 @@ def test_dialable_skips_invalid_addresses(caplog: pytest.LogCaptureFixture) -> N
 
 
 def test_link_with_wrong_secret_fails(caplog: pytest.LogCaptureFixture) -> None:
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1), FakeReplica(2, secret=os.urandom(32))
         first.peers.link({2: await second.listen()})
         while "no link to replica 2" not in caplog.text:  # noqa: ASYNC110 - a log has no event
@@ -386,14 +386,14 @@ def test_link_with_wrong_secret_fails(caplog: pytest.LogCaptureFixture) -> None:
         first.close()
         second.close()
 
-    run(story)
+    run(scenario)
     assert "could not prove that it knows our secret" in caplog.text
 
 
 def test_replica_without_group_may_send_only_formation_status(caplog: pytest.LogCaptureFixture) -> None:
     """One that lost its data must not vote, accept or forward."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1, cluster=""), FakeReplica(2)
         first.peers.link({2: await second.listen()})
         await first.until(lambda: first.ups == [2])
@@ -404,14 +404,14 @@ def test_replica_without_group_may_send_only_formation_status(caplog: pytest.Log
         first.close()
         second.close()
 
-    run(story)
+    run(scenario)
     assert "Forward from a replica that is in no group" in caplog.text
 
 
 def test_new_peer_connection_supersedes_old_one() -> None:
-    """What still comes over the old one is older than what came over the new one."""
+    """Messages on the old connection are older than those already received on the new one."""
 
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         first.peers.link({2: await second.listen()})
         await first.until(lambda: first.ups == [2])
@@ -423,16 +423,16 @@ def test_new_peer_connection_supersedes_old_one() -> None:
         first.close()
         second.close()
 
-    run(story)
+    run(scenario)
 
 
 def test_messages_to_peer_that_does_not_read_are_dropped(
     caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Its queue must not grow for ever, and news must not wait behind old news."""
+    """The queue must be bounded, and new messages must not wait behind stale ones."""
     monkeypatch.setattr(peers, "UNREAD_BYTES_MAX", 100_000)
 
-    async def story() -> None:
+    async def scenario() -> None:
         first, second = FakeReplica(1), FakeReplica(2)
         first.peers.link({2: await second.listen()})
         await first.until(lambda: first.ups == [2])
@@ -458,4 +458,4 @@ def test_messages_to_peer_that_does_not_read_are_dropped(
         first.close()
         second.close()
 
-    run(story)
+    run(scenario)

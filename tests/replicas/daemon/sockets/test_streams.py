@@ -16,11 +16,11 @@ import pytest
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.sockets import streams
 from replicas.daemon.sockets.streams import Server, Stream, connect
-from tests.replicas.daemon.stream_pairs import LARGE, Pair, Talker, run
+from tests.replicas.daemon.stream_pairs import LARGE, Pair, Recorder, run
 
 
 def test_stream_delivers_in_order_with_flow_control() -> None:
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         pair = Pair(loop)
         pair.ours.transport.set_write_buffer_limits(high=100_000, low=1_000)
         reader = pair.theirs.transport.get_extra_info("socket").fileno()
@@ -40,11 +40,11 @@ def test_stream_delivers_in_order_with_flow_control() -> None:
         pair.ours.transport.abort()
         await pair.theirs.ended.wait()
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_close_flushes_and_abort_discards() -> None:
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         pair = Pair(loop)
         pair.ours.transport.write(LARGE)
         pair.ours.transport.close()
@@ -59,11 +59,11 @@ def test_close_flushes_and_abort_discards() -> None:
         await other.theirs.ended.wait()
         assert len(other.theirs.heard) < len(LARGE)
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_connection_lost_is_called_once_and_deferred() -> None:
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         pair = Pair(loop)
         for _ in range(2):
             pair.ours.transport.close()
@@ -73,13 +73,13 @@ def test_connection_lost_is_called_once_and_deferred() -> None:
         await pair.theirs.ended.wait()
         assert pair.ours.happened == pair.theirs.happened == ["made", "lost"]
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_no_data_is_delivered_after_abort() -> None:
     """Two connections are ready in one select, and serving the first ends the second."""
 
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         pairs = [Pair(loop), Pair(loop)]
         for one, other in (pairs, pairs[::-1]):
             one.ours.on_data = other.ours.transport.abort
@@ -92,47 +92,47 @@ def test_no_data_is_delivered_after_abort() -> None:
             pair.ours.transport.abort()
             await pair.theirs.ended.wait()
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 @pytest.mark.parametrize("waits", [False, True], ids=["at once", "behind what waits"])
 def test_pending_data_is_read_after_write_fails(waits: bool) -> None:
-    """A client that ends behind its last item has said that it has it, whatever was on its way to it."""
+    """A client may acknowledge its last item and exit while an answer is on its way to it."""
 
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         ours, theirs = socket.socketpair()
         ours.setblocking(False)
-        talker = Talker()
-        stream = Stream(loop, ours, talker)
+        recorder = Recorder()
+        stream = Stream(loop, ours, recorder)
         if waits:
             stream.write(LARGE)
         theirs.sendall(b"last words")
         theirs.close()
         stream.write(b"an answer")
         stream.write(b"another")
-        await talker.ended.wait()
-        assert talker.heard == b"last words"
-        assert talker.happened.count("lost") == 1
+        await recorder.ended.wait()
+        assert recorder.heard == b"last words"
+        assert recorder.happened.count("lost") == 1
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_connect_and_accept_over_unix_and_tcp(tmp_path: Path, nobody: str) -> None:
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         path = str(tmp_path / "socket")
         local = socket.socket(socket.AF_UNIX)
         local.bind(path)
         internet = socket.create_server(("127.0.0.1", 0))
         for listening, address in ((local, path), (internet, ("localhost", internet.getsockname()[1]))):
-            accepted: list[Talker] = []
+            accepted: list[Recorder] = []
 
-            def make(accepted: list[Talker] = accepted) -> Talker:
-                accepted.append(Talker())
+            def make(accepted: list[Recorder] = accepted) -> Recorder:
+                accepted.append(Recorder())
                 return accepted[-1]
 
             server = Server(loop, listening, make, 10)
-            talker = Talker()
-            stream = await connect(loop, address, talker)
+            recorder = Recorder()
+            stream = await connect(loop, address, recorder)
             stream.write(b"hello")
             pair = Pair(loop)
             await pair.until(lambda: accepted and accepted[0].heard == b"hello")
@@ -149,9 +149,9 @@ def test_connect_and_accept_over_unix_and_tcp(tmp_path: Path, nobody: str) -> No
             listening.close()
         host, port = nobody.split(":")
         with pytest.raises(ConnectionRefusedError):
-            await connect(loop, (host, int(port)), Talker())
+            await connect(loop, (host, int(port)), Recorder())
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_accept_retries_after_descriptor_exhaustion(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -173,16 +173,16 @@ def test_accept_retries_after_descriptor_exhaustion(monkeypatch: pytest.MonkeyPa
         def __getattr__(self, name: str) -> Any:
             return getattr(self.real, name)
 
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         listening = socket.create_server(("127.0.0.1", 0))
-        accepted: list[Talker] = []
+        accepted: list[Recorder] = []
 
-        def make() -> Talker:
-            accepted.append(Talker())
+        def make() -> Recorder:
+            accepted.append(Recorder())
             return accepted[-1]
 
         server = Server(loop, Listening(listening), make, 10)  # type: ignore[arg-type]
-        stream = await connect(loop, ("127.0.0.1", listening.getsockname()[1]), Talker())
+        stream = await connect(loop, ("127.0.0.1", listening.getsockname()[1]), Recorder())
         pair = Pair(loop)
         await pair.until(lambda: accepted)
         pair.ours.transport.abort()
@@ -192,48 +192,48 @@ def test_accept_retries_after_descriptor_exhaustion(monkeypatch: pytest.MonkeyPa
         server.close()
         listening.close()
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_accept_backs_off_on_broken_listening_socket(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Somebody who shares it has shut it down: it is ready for ever, and every look says no."""
+    """Another process that shares the socket has shut it down, so it is always ready and `accept` always fails."""
     monkeypatch.setattr(streams, "ACCEPT_PAUSE_S", 3600.0)
 
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         with socket.create_server(("127.0.0.1", 0)) as listening:
-            server = Server(loop, listening, Talker, 10)
+            server = Server(loop, listening, Recorder, 10)
             listening.shutdown(socket.SHUT_RDWR)
             for _ in range(50):
                 await asyncio.sleep(0)
             server.close()
 
-    (error,) = run(story)
+    (error,) = run(scenario)
     assert isinstance(error, OSError)
     assert error.errno == errno.EINVAL
 
 
 @pytest.mark.parametrize("address", ["/a\0b", ("a\0b", 80), ("a" * 100 + ".example", 80)])
 def test_connect_to_malformed_address_raises_oserror(address: Any) -> None:
-    """Whoever dials is ready for an OSError: such a name may have come from anywhere."""
+    """Callers handle only OSError, and the name may come from a peer."""
 
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         with pytest.raises(OSError):
-            await connect(loop, address, Talker())
+            await connect(loop, address, Recorder())
 
-    assert run(story) == []
+    assert run(scenario) == []
 
 
 def test_connect_to_unresponsive_host_times_out(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The kernel alone would try for two minutes, with pauses in which the host may long be there again."""
+    """The kernel alone would retry for two minutes, with long pauses in which the host may be back."""
     monkeypatch.setattr(streams, "CONNECT_S", 0.1)
 
-    async def story(loop: Loop) -> None:
+    async def scenario(loop: Loop) -> None:
         with socket.create_server(("127.0.0.1", 0), backlog=0) as full, contextlib.ExitStack() as others:
-            for _ in range(3):  # whoever comes when its line is full gets no answer
+            for _ in range(3):  # fills the backlog, so that the next one gets no answer
                 other = others.enter_context(socket.socket())
                 other.setblocking(False)
                 other.connect_ex(full.getsockname())
             with pytest.raises(TimeoutError):
-                await connect(loop, full.getsockname(), Talker())
+                await connect(loop, full.getsockname(), Recorder())
 
-    run(story)
+    run(scenario)

@@ -36,7 +36,7 @@ class Relay:
         self._listener = socket.create_server(("127.0.0.1", 0))
         self.address = f"127.0.0.1:{self._listener.getsockname()[1]}"
         self.carried = bytearray()
-        """What clients said through it."""
+        """The bytes that clients have sent through it."""
         self._stopping = threading.Event()
         self._threads = [threading.Thread(target=self._accept)]
         self._threads[0].start()
@@ -84,7 +84,7 @@ def settings(one: Cluster, server: str, **more: Any) -> Settings:
 
 
 def test_connection_through_forwarded_port_is_encrypted(one: Cluster, relay: Relay) -> None:
-    """The client finds out that something stands between, and encrypts from then on."""
+    """The client detects the relay, and uses TLS from then on."""
     client = Client(settings(one, relay.address))
     try:
         for _ in range(20):
@@ -109,7 +109,7 @@ assert items.get() == item
 
 
 def test_large_item_round_trips_through_forwarded_port(one: Cluster, relay: Relay) -> None:
-    """It is many records long, in both directions."""
+    """The item spans many TLS records in both directions."""
     environment = one.client_environment(DTHREADING_SERVERS=relay.address)
     subprocess.run([sys.executable, "-W", "error", "-c", PROGRAM], env=environment, check=True, timeout=60)
 

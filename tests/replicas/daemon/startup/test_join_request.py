@@ -24,7 +24,7 @@ from replicas.replica.members import member_requests
 
 
 class Handler:
-    """Is told nothing here."""
+    """A handler that these tests never expect to be called."""
 
     def admitted(self, admission: object) -> None:
         raise AssertionError("nobody was admitted")
@@ -48,7 +48,7 @@ class Handler:
 def test_malformed_join_answer_is_reported_as_error(
     answer: dict[str, Any], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A process that waits for nothing any more, and says so nowhere, is the worst of all that could become of it."""
+    """The request must not stop silently, which would leave the process waiting for ever."""
     options = options_module.parse(
         ["--join", "127.0.0.1:1", "--data-dir", str(tmp_path), "--listen", "127.0.0.1:2"], {}
     )
@@ -85,7 +85,7 @@ def test_malformed_join_answer_is_reported_as_error(
 
 
 def test_join_in_progress_is_not_reported_as_blocked(tmp_path: Path) -> None:
-    """Every learner is told so; that an operator has to do something first is another matter."""
+    """Every learner gets that answer. Only one that needs an operator's action counts as blocked."""
     options = options_module.parse(
         ["--join", "127.0.0.1:1", "--data-dir", str(tmp_path), "--listen", "127.0.0.1:2"], {}
     )
@@ -118,7 +118,7 @@ GO_AWAY = {"refused": True, "removed": True, "say": "go away"}
 
 @pytest.mark.parametrize("words", [[WELCOME, Answer(1, {}), Answer(2, GO_AWAY)], [Answer(2, GO_AWAY)]])
 def test_member_that_skips_challenge_is_not_trusted(words: list[Any], tmp_path: Path) -> None:
-    """Or whoever has taken a member's port could send a learner away, or into a group of his own."""
+    """Otherwise a process on a member's port could refuse a learner, or admit it to another group."""
 
     class Impostor(Connection):
         def opened(self) -> None:

@@ -19,11 +19,11 @@ HOSTS = ["one", "two", "three"]
 
 
 class AcceptedError(Exception):
-    """The command has gone on to the hosts."""
+    """The command has passed its checks and begun to work on the hosts."""
 
 
 def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
-    """At each look those hosts answer that name a leader, or none. The last look stays."""
+    """Each status query takes the next dict, which maps the answering hosts to their leader. The last repeats."""
     coming = list(looks)
 
     def ask(*_: str) -> Reply:

@@ -31,12 +31,12 @@ GET = "import dthreading.queue; print(dthreading.queue.Queue(name='items').get(t
 
 
 def follow(simulation: Simulation, said: str) -> None:
-    """The user types the line that `up` ends with."""
+    """Runs the command that `up` prints at its end."""
     simulation.type(*shlex.split(said.splitlines()[-1]))
 
 
 def members(simulation: Simulation) -> dict[str, int]:
-    """Their ids by their hosts' names, as a program on the user's machine finds them. All is well with them."""
+    """Checks that the group is healthy, and returns its members' ids by host name."""
     names = {f"{host.address}:7450": name for name, host in simulation.hosts.items()}
     answers = json.loads(simulation.type("dthreading", "status", "--json"))["replicas"]
     return {names[answer["address"]]: answer["replica"] for answer in answers}
@@ -157,7 +157,7 @@ def test_running_member_whose_folder_is_gone_is_replaced(simulation: Simulation)
 
 
 def test_only_replica_whose_folder_is_gone_can_be_stopped(simulation: Simulation) -> None:
-    """The host also has a noisy login, and the user's ssh a command for interactive ones."""
+    """The host's login also prints text, and the user's ssh configuration has a RemoteCommand."""
     simulation.add("one")
     (simulation.home("one") / ".ssh").mkdir()
     (simulation.home("one") / ".ssh/rc").write_text("printf 'no newline'; echo warning >&2")
