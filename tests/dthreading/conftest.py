@@ -23,7 +23,7 @@ def _quiet_names(monkeypatch):
 
 @pytest.fixture
 def group():
-    """The group, which has all objects from the start; they must not have broken by the end."""
+    """An in-process group that has even private objects from the start. None of them may break during the test."""
     with mock.patch.dict(proxy.local_class_of, clear=True), local.group() as running:
         yield running
         assert not running.faults
@@ -31,7 +31,7 @@ def group():
 
 @pytest.fixture
 def late_group():
-    """The group for objects that come to it late, when they are shared."""
+    """An in-process group to which private objects move only when they are shared."""
     with local.group() as running:
         yield running
         assert not running.faults
@@ -45,7 +45,7 @@ def other(group):
 
 @pytest.fixture
 def _hasty():
-    """Threads take turns often."""
+    """Makes the interpreter switch threads often."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-5)
     yield
@@ -84,7 +84,7 @@ def background():
 
 
 def waiting_in(group, proxy, queue="waiting"):
-    """Until somebody stands in that queue of the replicated object: the state itself is asked, not a clock."""
+    """Returns once a call is in that wait queue of the replicated object."""
     target = proxy._proxy_target
     pause = threading.Event()
     for _ in range(WAIT_S * 1000):

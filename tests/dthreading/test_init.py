@@ -23,7 +23,7 @@ OURS = {"Lock", "RLock", "Condition", "Semaphore", "BoundedSemaphore", "Event", 
 
 @pytest.mark.parametrize("name", threading.__all__)
 def test_exports_all_threading_names(name):
-    """The very same object, but for the seven that distribute: `except` and `isinstance` work across modules."""
+    """All but the seven distributed classes are the same objects, so `except` and `isinstance` work across modules."""
     assert name in dthreading.__all__
     assert (getattr(dthreading, name) is getattr(threading, name)) == (name not in OURS)
 
@@ -35,7 +35,7 @@ def test_exports_all_queue_names(name):
 
 
 def test_star_import():
-    """All that `__all__` promises exists, once."""
+    """Each name in `__all__` exists, and is listed once."""
     namespace = {}
     exec("from dthreading import *", namespace)
     assert set(dthreading.__all__) <= set(namespace)
@@ -43,7 +43,7 @@ def test_star_import():
 
 
 def test_private_and_deprecated_names_come_from_stdlib():
-    """Old spellings and private helpers that programs use anyway; a name that nobody has is an AttributeError."""
+    """Programs use old spellings and private helpers. An unknown name still raises AttributeError."""
     assert dthreading._DummyThread is threading._DummyThread
     assert dthreading.currentThread is threading.currentThread
     with pytest.raises(AttributeError, match="no_such_name"):
@@ -64,7 +64,7 @@ def test_setting_excepthook_sets_stdlib_hook(monkeypatch):
 
 
 def test_excepthook_can_be_patched(monkeypatch):
-    """`mock.patch` sets it, and puts back the one that was there, whoever had set that."""
+    """`mock.patch` sets it, and restores the previous hook, through whichever module that was set."""
     monkeypatch.setattr(threading, "excepthook", print)
     with mock.patch.object(dthreading, "excepthook") as hook:
         assert threading.excepthook is hook
@@ -80,7 +80,6 @@ def test_excepthook_can_be_patched(monkeypatch):
 
 @pytest.mark.parametrize("name", ["Lock", "get_ident", "_shutdown", *sorted(set(threading.__all__) - {"excepthook"})])
 def test_patching_other_names_leaves_stdlib_unchanged(name):
-    """In this module: the real one is everybody's."""
     before = getattr(dthreading, name), getattr(threading, name)
     with mock.patch.object(dthreading, name, "patched"):
         assert getattr(dthreading, name) == "patched"
@@ -139,7 +138,7 @@ HEAVY = {"asyncio", "dataclasses", "inspect", "multiprocessing", "secrets", "ssl
 
 
 def test_import_loads_few_modules():
-    """All else comes with the first name that needs it. Counted in modules, which are the same on every machine."""
+    """The rest is imported on first use. Unlike a time, the number of modules is the same on every machine."""
     ask = """
         import sys, contextlib, functools, importlib, queue, threading, warnings
         before = {*sys.modules}
@@ -156,7 +155,7 @@ def test_import_loads_few_modules():
 
 
 def test_start_directory_is_recorded_at_import(tmp_path):
-    """It may go elsewhere in between: what was typed in belongs to the folder that it was started in."""
+    """An interactive program belongs to the folder that it was started in, even if it changes directory later."""
     ask = "import dthreading, os; os.chdir('/'); print(dthreading.projects.STARTED_IN)"
     command = [sys.executable, "-c", f"import sys; sys.path += {sys.path!r}\n{ask}"]
     done = subprocess.run(command, check=True, capture_output=True, text=True, cwd=tmp_path)
@@ -164,7 +163,7 @@ def test_start_directory_is_recorded_at_import(tmp_path):
 
 
 def test_clock_functions_are_bound_at_import():
-    """A test may stop them before it makes its first lock, whose lease must go on."""
+    """A test may freeze the clocks before it makes its first lock, whose lease must still be renewed."""
     ask = """
         import dthreading, time
         time.monotonic = time.sleep = None
@@ -177,7 +176,7 @@ def test_clock_functions_are_bound_at_import():
 
 
 def test_lock_needs_no_imports_after_class_import(tmp_path):
-    """Whoever changes the root folder afterwards finds no module any more, and has private and shared locks."""
+    """After `chroot` no module can be imported, but private and shared locks must work."""
     program = textwrap.dedent(
         """
         import sys

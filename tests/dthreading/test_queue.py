@@ -53,7 +53,7 @@ def outcome(function, *arguments, **options):
     ],
 )
 def test_arguments_are_validated_like_stdlib(kind, maxsize, use):
-    """Negative timeouts above all: an error only where the standard library looks at them."""
+    """In particular, a negative timeout raises only where the standard library checks it."""
     ours = outcome(use, getattr(queue, kind)(maxsize))
     assert ours == outcome(use, getattr(stdlib, kind)(maxsize))
 
@@ -99,7 +99,7 @@ def test_non_numeric_maxsize_raises():
 
 
 def test_maxsize_assignment_wakes_putters(background, until_waiting):
-    """Putters who wait are let in when there is room; other processes see it too."""
+    """Waiting puts proceed once there is room, and other processes see the new limit."""
     q = queue.Queue(1, name="tasks")
     q.put(1)
     putter = background(q.put, 2)
@@ -114,7 +114,7 @@ def test_maxsize_assignment_wakes_putters(background, until_waiting):
 
 
 class Wrapping(queue.Queue):
-    """Marks what goes in, takes the mark off what comes out, and refuses some."""
+    """Wraps items in `_put`, unwraps them in `_get`, and refuses some."""
 
     def _init(self, maxsize):
         super()._init(maxsize)
@@ -147,7 +147,7 @@ def test_subclass_overrides_put_and_get_hooks():
 
 
 class Forwarding(queue.Queue):
-    """Its _put puts into another queue first: each put has its own way to wait."""
+    """Its `_put` first puts into another queue, so two puts with different options are nested."""
 
     def __init__(self, log):
         super().__init__(1)
@@ -229,7 +229,6 @@ def test_subclass_can_set_name_attribute():
 @pytest.mark.parametrize("item", [lambda: 1, threading.Lock(), (1, [threading.Lock()]), object(), (1, object())])
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
 def test_put_unpicklable_item_raises_type_error(kind, item):
-    """At put, and nothing was put."""
     q = getattr(queue, kind)()
     with pytest.raises(TypeError):
         q.put(item)
@@ -237,7 +236,7 @@ def test_put_unpicklable_item_raises_type_error(kind, item):
 
 
 def test_put_bare_object_raises_unless_module_global():
-    """The copy that comes out would be equal to nothing: a worker would wait for its sentinel for ever."""
+    """A copy would be equal to nothing, so a worker would wait for its sentinel for ever."""
     q = queue.Queue()
     with pytest.raises(TypeError, match="`item is SENTINEL` would never be true"):
         q.put(object())
@@ -255,14 +254,14 @@ def shout():
 
 
 class Loud:
-    """Runs code where it is unpickled."""
+    """Runs code when it is unpickled."""
 
     def __reduce__(self):
         return shout, ()
 
 
 class Backwards:
-    """A serializer of the user's."""
+    """A custom serializer."""
 
     @staticmethod
     def dumps(item):
@@ -274,7 +273,7 @@ class Backwards:
 
 
 def test_serializer_disables_unpickling():
-    """Whoever has one of their own may have it for that reason, and anybody who can put could send a pickle."""
+    """A user may choose a serializer to avoid pickle, and any producer could still send one."""
     queue.Queue(name="guarded").put(Loud())
     with pytest.raises(ItemUnreadable, match="serializer= rules out"):
         queue.Queue(name="guarded", serializer=Backwards).get()
@@ -285,7 +284,7 @@ def test_serializer_disables_unpickling():
 
 
 def test_custom_serializer():
-    """Chosen by the user; a queue without it cannot read what was put with it, and says so."""
+    """A queue without that serializer cannot read the item, and says so."""
     q = queue.Queue(name="tasks", serializer=Backwards)
     q.put([1])
     assert q.get() == "[1]"
@@ -297,10 +296,10 @@ def test_custom_serializer():
 
 
 def test_queue_as_item():
-    """A proxy is sent by its name: the answer's queue may travel with the question."""
-    questions, answers = queue.Queue(), queue.SimpleQueue()
-    questions.put(("what", answers))
-    questions.get()[1].put("that")
+    """A proxy is sent by name, so a request can carry the queue for its reply."""
+    requests, answers = queue.Queue(), queue.SimpleQueue()
+    requests.put(("what", answers))
+    requests.get()[1].put("that")
     assert answers.get() == "that"
 
 
@@ -338,7 +337,6 @@ class Job:
     ],
 )
 def test_priority_queue_returns_smallest_first(items):
-    """Whatever plain values can say."""
     q = queue.PriorityQueue()
     for item in reversed(items):
         q.put(item)
@@ -346,7 +344,7 @@ def test_priority_queue_returns_smallest_first(items):
 
 
 def test_priority_queue_ties_are_fifo():
-    """So `(priority, anything)` works, where a heap would compare the anythings."""
+    """So `(priority, payload)` works with any payload, where a heap would compare the payloads."""
     q = queue.PriorityQueue()
     items = [(1, {"b": 1}), (1, {"a": 2}), (0, None), (1, {"c": 3})]
     for item in items:
@@ -356,7 +354,7 @@ def test_priority_queue_ties_are_fifo():
 
 @pytest.mark.parametrize("item", [None, {}, print, (None, 1), Wrapping, float("nan"), (1, float("nan"))])
 def test_priority_queue_rejects_unorderable_item(item):
-    """At put, and it is not left in the queue."""
+    """`put` raises, and the item is not left in the queue."""
     q = queue.PriorityQueue()
     with pytest.raises((TypeError, ValueError)):
         q.put(item)
@@ -372,7 +370,7 @@ def test_priority_queue_rejects_mixed_types():
 
 
 def test_priority_queue_key():
-    """For all that replicas cannot compare."""
+    """A key orders items that replicas cannot compare."""
     q = queue.PriorityQueue(key=lambda item: -item["n"])
     for n in (1, 3, 2):
         q.put({"n": n})
@@ -383,7 +381,7 @@ def test_priority_queue_key():
 
 
 def test_item_is_redelivered_after_session_loss(group, other):
-    """An item whose getter's process ends before task_done() goes back to the head, where the queue is told to."""
+    """With `redeliver`, an item whose consumer exits before `task_done()` returns to the head."""
     q = queue.Queue(name="tasks", redeliver=True)
     q.put("first")
     q.put("second")
@@ -395,7 +393,7 @@ def test_item_is_redelivered_after_session_loss(group, other):
 
 @pytest.mark.parametrize("redeliver", [True, False])
 def test_task_done_after_session_loss_keeps_count(group, redeliver):
-    """It went back, or was counted as lost: a count that were lowered once more would end a join too early."""
+    """The item was redelivered or counted as lost. Lowering the count again would end a join too early."""
     q = queue.Queue(name="tasks", redeliver=redeliver)
     q.put("one")
     assert q.get() == "one"
@@ -420,7 +418,6 @@ def test_redeliver_default_from_environment(monkeypatch):
 
 
 def test_join_returns_when_tasks_are_lost(group, other, background, until_waiting):
-    """Nobody waits for the dead."""
     q = queue.Queue(name="tasks")
     q.put("first")
     target = _target(q)
@@ -437,7 +434,7 @@ def test_join_returns_when_tasks_are_lost(group, other, background, until_waitin
 
 
 def test_put_during_session_loss_raises_outcome_unknown(group, background, until_waiting):
-    """It is not repeated: it may be in the queue."""
+    """The put is not retried, since the item may already be in the queue."""
     q = queue.Queue(1, name="tasks")
     q.put(1)
     putter = background(q.put, 2)
@@ -448,7 +445,7 @@ def test_put_during_session_loss_raises_outcome_unknown(group, background, until
 
 
 def test_get_retries_in_new_session(group, other, background, until_waiting):
-    """Its item, if it had one, is back in the queue: it is asked again."""
+    """An item that it was granted is back in the queue, so a retry is safe."""
     q = queue.Queue(name="tasks")
     getter = background(q.get)
     until_waiting(q, "getters")
@@ -459,7 +456,6 @@ def test_get_retries_in_new_session(group, other, background, until_waiting):
 
 
 def test_interrupted_get_consumes_no_item(background, until_waiting, interruptible):
-    """The item that comes later is for somebody else."""
     q = queue.Queue()
 
     def interrupt():
@@ -487,7 +483,7 @@ def test_same_name_with_other_arguments_raises_mismatch():
 
 
 def test_reentrant_put_keeps_order(monkeypatch):
-    """A finalizer or a signal handler that puts while a put is under way keeps the order, and takes no lock of ours."""
+    """A finalizer or signal handler may put during another put, and must not wait for an internal lock."""
     q = queue.SimpleQueue()
     encode = queue.encode_item
     nested = [2, 3]
@@ -503,7 +499,7 @@ def test_reentrant_put_keeps_order(monkeypatch):
 
 
 def test_failed_outer_put_still_sends_nested_puts():
-    """They have returned to their callers; the next put may never come."""
+    """They have already returned, and there may be no later put to send them."""
     q = queue.SimpleQueue()
 
     class Unsendable:
@@ -517,7 +513,7 @@ def test_failed_outer_put_still_sends_nested_puts():
 
 
 def test_failed_nested_put_is_logged(monkeypatch, caplog):
-    """Its caller has returned, and the outer caller has no part in it."""
+    """The nested put has already returned, and the error does not concern the outer caller."""
     q = queue.SimpleQueue()
     encode = queue.encode_item
     nested = [threading.Lock()]
@@ -534,7 +530,7 @@ def test_failed_nested_put_is_logged(monkeypatch, caplog):
 
 
 def test_put_from_finalizer_collected_with_queue(group):
-    """All finalizers run before the proxy lets go of its object: the last words of a program are put as well."""
+    """All finalizers run before the proxy detaches from its object."""
     seen = []
 
     class Last:
@@ -557,7 +553,7 @@ def test_put_from_finalizer_collected_with_queue(group):
 
 
 def test_queue_resurrected_by_finalizer_works(group):
-    """It goes on, as any object does; it must not have been let go of behind its back."""
+    """The proxy must not have been detached meanwhile."""
     saved = []
 
     class Saver:
@@ -579,7 +575,7 @@ def test_queue_resurrected_by_finalizer_works(group):
 
 
 def test_garbage_collection_runs_no_library_code():
-    """What is raised there the interpreter throws away, and a Ctrl-C that comes just then would be lost."""
+    """The interpreter ignores exceptions in finalizers, so a Ctrl-C that arrived there would be lost."""
     ran = []
     sys.setprofile(lambda frame, event, _: ran.append(frame.f_code.co_filename))
     gc.collect()
@@ -597,7 +593,7 @@ def test_simple_queue_has_no_task_methods():
 
 
 def test_generic_subscription():
-    """`Queue[int]` in annotations, and called."""
+    """`Queue[int]` works in annotations, and can be called."""
     for kind in (queue.Queue, queue.PriorityQueue, queue.LifoQueue, queue.SimpleQueue):
         assert kind[int] is not None
     q = queue.Queue[int](3)
@@ -613,9 +609,7 @@ def _target(q):
 
 @pytest.mark.parametrize("kind", ["Queue", "SimpleQueue"])
 def test_unreadable_item_error_keeps_its_bytes(kind, monkeypatch):
-    """It is out of the queue, as with multiprocessing's: every getter would meet it again. But its bytes are there, so
-    that they can be read once what is missing is there.
-    """
+    """As in multiprocessing the item is removed, or every get would fail on it. Its bytes can be decoded later."""
     tasks = getattr(queue, kind)(name="tasks")
     module = types.ModuleType("plugin")
     module.Job = type("Job", (), {"__module__": "plugin"})

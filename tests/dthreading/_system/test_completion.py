@@ -18,8 +18,8 @@ def exit_code(*words):
     return exited.value.code
 
 
+@pytest.mark.deep  # `make test` does not install shtab
 def test_script_offers_directories_for_option_of_subcommand(capsys):
-    pytest.importorskip("shtab")
     assert exit_code("--completion", "bash") == 0
     assert "_shtab_shop_export___into_COMPGEN=_shtab_compgen_dirs" in capsys.readouterr().out
 

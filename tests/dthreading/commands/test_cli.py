@@ -60,7 +60,7 @@ def test_locks_as_json(busy: Cluster) -> None:
 
 
 def test_replica_without_leader_is_reported(tmp_path: Path) -> None:
-    """It answers, and nothing can be decided: that must not look as if all were well."""
+    """It answers, but nothing can be decided, so the group must not look healthy."""
     with Cluster(3, memory=False) as cluster:
         survivor, *others = cluster.nodes
         cluster.until(lambda: survivor.ask("status")["applied"])
@@ -86,7 +86,7 @@ def test_unreachable_group_and_bad_usage_exit_nonzero(busy: Cluster, tmp_path: P
 
 
 def test_idle_embedded_group_is_reported_as_not_running(tmp_path: Path) -> None:
-    """It leaves when nobody uses it; that the name of its socket is not there says nothing to who asks then."""
+    """The group exits when it is idle. An error about its missing socket would not explain that."""
     for command in ("status", "locks", "members list"):
         result = run(["-m", "dthreading.commands", *command.split()], {"XDG_STATE_HOME": str(tmp_path)})
         assert result.returncode == 1
@@ -100,7 +100,7 @@ def test_idle_embedded_group_is_reported_as_not_running(tmp_path: Path) -> None:
     ["status", "locks", "why a", "sessions", "delete a", "backup none", "members remove 1", "objects list"],
 )
 def test_authentication_failure_is_not_reported_as_unreachable(command: str, busy: Cluster, tmp_path: Path) -> None:
-    """That would send him to look at networks and firewalls."""
+    """That would send the operator to check networks and firewalls."""
     make_keys(tmp_path / "another")
     (tmp_path / "granted").touch(0o600)
     (tmp_path / "granted").write_text(ask(busy, "grant").stdout)

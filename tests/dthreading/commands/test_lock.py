@@ -35,7 +35,7 @@ def cluster() -> Iterator[Cluster]:
 
 @pytest.fixture
 def start(cluster: Cluster, request: pytest.FixtureRequest) -> Iterator[Start]:
-    """Starts `dthreading lock` with a shell's script, in a namespace of the test's own."""
+    """Starts `dthreading lock` with a shell script, in a namespace of this test."""
     started: list[subprocess.Popen[str]] = []
     usual = cluster.client_environment(DTHREADING_LEASE="120", DTHREADING_NAMESPACE=request.node.name)
 
@@ -59,7 +59,7 @@ def hears(process: subprocess.Popen[str]) -> str:
 
 
 def ends(process: subprocess.Popen[str], line: str = "\n") -> tuple[int, str]:
-    """Its status and complaints, once all that it has started have ended."""
+    """Its exit status and error output, once it and all its children have exited."""
     _, said = process.communicate(line, TIMEOUT_S)
     return process.returncode, said
 
@@ -119,12 +119,12 @@ def test_bad_arguments_run_nothing(words: str, cluster: Cluster) -> None:
 
 
 def test_unreachable_or_refusing_group_has_own_exit_status(start: Start, cluster: Cluster, tmp_path: Path) -> None:
-    """A cron job that takes the one for the other never runs, and nobody hears of it."""
+    """A cron job that mistook this for a busy lock would never run, and nobody would notice."""
     make_keys(tmp_path / "another")
     assert ends(start(f"a --secret-file {tmp_path}/another"))[0] == 69
-    hasty = cluster.client_environment(DTHREADING_LEASE="0.5", DTHREADING_PATIENCE="0.1")
+    impatient = cluster.client_environment(DTHREADING_LEASE="0.5", DTHREADING_PATIENCE="0.1")
     for waiting in "--no-wait", "--wait 0.1":
-        assert ends(start(f"a {waiting} --servers unix:{tmp_path}/none", env=hasty))[0] == 69
+        assert ends(start(f"a {waiting} --servers unix:{tmp_path}/none", env=impatient))[0] == 69
 
 
 @pytest.mark.parametrize("name", ["TERM", "INT", "HUP", "USR1"])

@@ -12,7 +12,7 @@ from dthreading.testing.nemesis import NEMESES, Nemesis
 
 
 class Written:
-    """A replica that does what it is told."""
+    """A fake replica."""
 
     def __init__(self, name: str) -> None:
         self.name = name
@@ -64,7 +64,7 @@ class Group:
             self.harm.remove(("slow", replica.name))
 
     def replace(self, replica: Written) -> Written:
-        """By one that has its name: whatever was wrong with it is gone."""
+        """Replaces a replica by a healthy one of the same name."""
         self.harm = {harm for harm in self.harm if harm[1] != replica.name}
         self.seen.append(("replaced", replica.name))
         self.struck.release()

@@ -69,7 +69,7 @@ os.kill(os.getpid(), signal.SIGKILL)
 
 
 def test_forked_child_gets_its_own_results(tmp_path: Path) -> None:
-    """The child's write is refused. It lands after the parent's read, before that looks for its answer."""
+    """The child's refused write arrives between the parent's read and the parent's look at its result."""
     program = f"""
 import os
 from dthreading.testing.resource import Resource

@@ -19,7 +19,7 @@ from dthreading.wire.auth.keys import Keys
 from tests.tracing import traced
 
 HUGE = msgpack.ExtType(1, b"\x7f" * 1900)
-"""An int of 4,577 digits, in less than a stranger's frame: Python refuses to write it as text."""
+"""An int of 4,577 digits, which fits a handshake frame. Python refuses to convert it to text."""
 
 ARRAY_16, ARRAY_32 = b"\xdc\xff\xff", b"\xdd\x00\x01\x00\x00"
 
@@ -39,7 +39,7 @@ def peak_of(body: bytes) -> int:
     ("head", "end"), [(b"\x92", b"\xa1\xff"), (b"\x92", b"\x81\x90\xc0"), (b"\x81", b"")], ids=["text", "key", "value"]
 )
 def test_malformed_frame_leaks_no_memory(head: bytes, end: bytes) -> None:
-    """A stranger may send as many as he likes. msgpack kept what it had read of each, up to version 1.2.0."""
+    """An unauthenticated peer may send any number of them. Up to version 1.2.0, msgpack leaked what it had read."""
     body = head + msgpack.packb(bytes(2000)) + end
     peak_of(body)  # the first error of a kind may leave something in a cache
     tracemalloc.start()
@@ -53,14 +53,14 @@ def test_malformed_frame_leaks_no_memory(head: bytes, end: bytes) -> None:
 
 
 def test_huge_tag_raises_protocol_error() -> None:
-    """A stranger may send this: anything but ProtocolError would end the replica."""
+    """An unauthenticated peer may send this, and any other exception would crash the replica."""
     with pytest.raises(ProtocolError):
         codec.decode(msgpack.packb([HUGE]))
 
 
 @pytest.mark.parametrize("place", [1, 2])
 def test_hello_with_huge_int_raises_protocol_error(place: int) -> None:
-    """Its version and its role are named in what is said about them."""
+    """The error message quotes the version and the role."""
     hello: list[Any] = [1, messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, 0, b"n" * 16]
     hello[place + 1] = HUGE
     with pytest.raises(ProtocolError):
@@ -85,7 +85,7 @@ def test_nested_arrays_use_memory_linear_in_frame_size(head: bytes, size: int) -
 )
 @pytest.mark.parametrize("size", [300, 3000, 100_000])
 def test_decode_steps_are_linear_in_frame_size(unit: bytes, size: int) -> None:
-    """Lines of ours that run for it, counted: each byte may cost a few, however the frame is made."""
+    """Counts the executed lines: each byte may cost a few, whatever the frame contains."""
     body = ARRAY_32 + unit * (size // len(unit))
     lines = 0
 
@@ -100,7 +100,7 @@ def test_decode_steps_are_linear_in_frame_size(unit: bytes, size: int) -> None:
 
 
 def test_few_long_arrays_use_bounded_memory() -> None:
-    """As many as pass uncounted."""
+    """As many long arrays as pass without a scan."""
     assert peak_of(ARRAY_32 * 16 + bytes(4000)) < 20_000_000
     assert peak_of(ARRAY_16 * 16 + bytes(60_000)) < 20_000_000
 

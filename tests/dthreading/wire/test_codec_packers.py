@@ -18,7 +18,7 @@ def expected(value: Any) -> bytes:
 
 
 def test_packing_is_thread_safe() -> None:
-    """Ints beyond 64 bits make the packer call Python in the middle of its work, where threads take turns."""
+    """For ints beyond 64 bits the packer calls back into Python, where threads may switch."""
     wrong: list[Any] = []
 
     def work(seed: int) -> None:
@@ -59,7 +59,7 @@ def test_nested_pack_uses_separate_packer() -> None:
 
 
 def test_packer_is_discarded_after_error() -> None:
-    """Half of what it had packed would stand before the next value."""
+    """Its partial output would precede the next value."""
     pack = codec.packing(codec._pack_other)
     for _ in range(3):
         with pytest.raises(TypeError):

@@ -15,7 +15,7 @@ from dthreading.wire.values import PICKLED, decode_item, encode_item
 
 
 class Missing(enum.Enum):
-    """Sentinels as many write them."""
+    """Sentinels as members of an enum, a common idiom."""
 
     TOKEN = object()
     OTHER = threading.Thread()
@@ -23,14 +23,12 @@ class Missing(enum.Enum):
 
 @pytest.mark.parametrize("item", [*Missing, [Missing.TOKEN, {"stop": Missing.TOKEN}]])
 def test_enum_member_round_trips_with_any_value(item):
-    """Pickle sends the value, and a copy of many is equal to none."""
+    """Pickle sends a member's value, and the copy of an `object()` is equal to no member's."""
     assert decode_item(encode_item(item)) == item
 
 
 def test_legacy_sentinel_does_not_import_script(tmp_path, monkeypatch):
-    """It is that of a module which is loaded here, or of an installed one; any other may be the program of its
-    sender.
-    """
+    """Only a loaded or installed module is used. Any other may be the sender's program, which importing would run."""
     call = b"\x80\x05cdthreading.wire.values\n_global_named\n(V%s\nV%s\ntR."
     (tmp_path / "somebodys_script.py").write_text("STOP = object()")
     monkeypatch.syspath_prepend(tmp_path)

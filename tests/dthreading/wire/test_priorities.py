@@ -33,7 +33,7 @@ from replicas.objects.kinds.queue import PriorityQueue
 
 
 class Level(enum.Enum):
-    """Ordered as in the recipe of the documentation, and not as its members stand."""
+    """Ordered as in the documentation's OrderedEnum recipe, and not in the order of definition."""
 
     HIGH = 3
     LOW = 1
@@ -117,7 +117,7 @@ tables = columns.flatmap(lambda names: some.lists(some.tuples(*[KINDS[name] for 
 
 @given(tables | some.sampled_from(sorted(KINDS)).flatmap(lambda name: some.lists(KINDS[name], max_size=4)))
 def test_priority_order_matches_python(items: list[Any]) -> None:
-    """Of single items, and of tuples, where what the first field leaves open the second one says."""
+    """For single items, and for tuples whose second field breaks ties."""
     for one in items:
         for other in items:
             assert (priority_of(one) < priority_of(other)) == (one < other)  # type: ignore[operator]
@@ -130,7 +130,7 @@ numbers = some.integers() | some.floats(allow_nan=False) | some.decimals(allow_n
 
 @given(some.lists(numbers, max_size=5), some.lists(numbers | some.fractions(), max_size=5))
 def test_mixed_numbers_keep_their_order(items: list[Any], more: list[Any]) -> None:
-    """Of however many digits: at worst two that no float can tell apart are equal."""
+    """At worst, two numbers that round to the same float compare equal."""
     more = [item for item in more if not isinstance(item, Decimal)]  # those compare with no Fraction
     for mixed in items, more:
         for less, greater in pairwise(sorted(mixed)):
@@ -139,7 +139,7 @@ def test_mixed_numbers_keep_their_order(items: list[Any], more: list[Any]) -> No
 
 @pytest.mark.parametrize("number", ["1e999999999", "-1e999999999", "1e-999999999", "Infinity"])
 def test_huge_decimal_becomes_float(number: str) -> None:
-    """To be written out it would take all memory there is."""
+    """As an int it would exhaust the memory."""
     assert priority_of(Decimal(number)) == float(number)
 
 
@@ -168,7 +168,7 @@ NOW = dt.datetime.combine(dt.date(2026, 5, 1), dt.time(12))
     ids=lambda item: type(item).__name__,
 )
 def test_incomparable_items_have_incomparable_priorities(one: Any, other: Any) -> None:
-    """A TypeError for who brings it, and no order that nobody has asked for."""
+    """So `put` raises TypeError, and no arbitrary order is used."""
     for pair in (one, other), (other, one), ((1, one), (1, other)):
         with pytest.raises(TypeError):
             _ = pair[0] < pair[1]
@@ -183,7 +183,7 @@ def test_type_marks_are_unique() -> None:
 
 @pytest.mark.parametrize("beside", [None, {}, {"a": 1}, {1}, Counter("a"), print, 1j, np.array([1]), ValueError()])
 def test_unordered_field_ends_the_priority(beside: Any) -> None:
-    """Beside a priority. Sets and counters compare, but a part of something is not before it."""
+    """Sets and counters count as unordered, since their `<` only tests for a subset."""
     assert priority_of((1, beside, 2)) == model.priority((1, beside, 2)) == (1,)
 
 
@@ -220,7 +220,7 @@ class Backwards(int):
 
 
 def test_subclass_with_custom_order_raises_type_error() -> None:
-    """It would be served in the opposite one."""
+    """Replicas would use the order of its base class."""
     with pytest.raises(TypeError, match="cannot order by a Backwards"):
         priority_of((1, Backwards(1)))
     with pytest.raises(TypeError, match="only user code knows its order"):
@@ -228,7 +228,7 @@ def test_subclass_with_custom_order_raises_type_error() -> None:
 
 
 def test_priority_can_be_sent_at_any_nesting_depth() -> None:
-    """Marks are tuples too, and frames nest only so deep. Released replicas take the same."""
+    """Type marks add a level, and the depth of a frame is limited, in released replicas too."""
     for depth in range(NESTING_MAX + 3):
         item: Any = NOW
         for _ in range(depth):

@@ -53,7 +53,7 @@ class Coded(ExceptionGroup[Exception]):
 
 
 class Reduced(Exception):
-    """Says itself how it is pickled."""
+    """Defines its own pickling."""
 
     def __init__(self, number: int) -> None:
         super().__init__(f"number {number}")
@@ -74,7 +74,7 @@ class Frozen(Exception):
 
 
 class Short(Exception):
-    """Says how it is pickled, and is wrong."""
+    """Defines its own pickling, incorrectly."""
 
     def __init__(self, one: int, two: int) -> None:
         super().__init__(one)
@@ -124,7 +124,7 @@ def fails_during(error: BaseException, other: BaseException) -> Callable[[], obj
 
 
 def sight(error: BaseException | None) -> Any:
-    """All that can be seen of it, but for its traceback."""
+    """All observable state of an exception, except its traceback."""
     if error is None:
         return None
     names = [name for name in dir(error) if not name.startswith("_") and name not in {"obj", "exceptions"}]
@@ -170,13 +170,13 @@ def sight(error: BaseException | None) -> Any:
     ids=lambda error: type(error).__name__,
 )
 def test_exception_round_trips_with_cause(error: BaseException) -> None:
-    """Whatever its `__init__` takes, and with what it was raised from."""
+    """Whatever arguments its `__init__` takes."""
     assert sight(decode_item(encode_item(error))) == sight(error)
     assert sight(decode_item(encode_item(("in", [error])))[1][0]) == sight(error)
 
 
 def test_exception_item_loads_with_plain_pickle() -> None:
-    """They load the pickle as it is, so it names nothing that is ours."""
+    """Released clients load the pickle as it is, so it must name nothing of dthreading."""
     error = raised(fails_from(Keyword("no", status=404), None))
     assert sight(pickle.loads(encode_item(error)[1:])) == sight(error)
 
@@ -198,13 +198,13 @@ def test_cyclic_causes_round_trip() -> None:
     ids=lambda error: type(error).__name__,
 )
 def test_unloadable_exception_is_refused_on_encode(error: BaseException) -> None:
-    """At `put`, where somebody can repair it, and not in the process that takes it out."""
+    """The error is raised in the producer, which can fix it, and not in the consumer."""
     with pytest.raises(TypeError, match="cannot be put into a distributed queue"):
         encode_item(error)
 
 
 def test_unpicklable_context_is_dropped() -> None:
-    """Nobody has chosen to send that."""
+    """The user did not choose to send the context."""
     error = raised(fails_during(ValueError("text"), Keyword("holds a lock", status=threading.Lock())))  # type: ignore[arg-type]
     out = decode_item(encode_item(error))
     assert (type(out), out.args, out.__context__) == (ValueError, ("text",), None)
@@ -217,7 +217,7 @@ def test_copyreg_reducer_is_used(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def test_exception_pickle_keeps_released_module_name() -> None:
-    """What b587be1 has put is read by this name, and what is put today is read there."""
+    """Items of b587be1 and of today's version must load in the other one."""
     item = encode_item(Frozen(7))
     assert b"dthreading.wire.raised" in item
     assert b"give" in item

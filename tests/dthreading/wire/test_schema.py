@@ -40,7 +40,7 @@ class Pair(NamedTuple):
 
 
 class Odd(NamedTuple):
-    """Every sort of field there is, and some that no message of ours has yet."""
+    """Has every type of field, including some that no message uses yet."""
 
     anything: Any
     pairs: tuple[Pair, ...]
@@ -95,7 +95,6 @@ def as_unpacked(value: Any) -> Any:
 
 @pytest.mark.parametrize("hint", [int, str, bytes, bool, float])
 def test_comparison_detects_missing_field_check(hint: type, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The comparison bites: without one line of one check it fails."""
     from dthreading.wire import schema
 
     fields = [("first", Any), ("second", hint)]

@@ -146,7 +146,7 @@ def test_priority_of_tuple_is_longest_orderable_prefix(item, priority):
 
 
 class Own:
-    """Only its own code knows its order."""
+    """A class with an order that only its own code knows."""
 
     def __lt__(self, other):
         return id(self) < id(other)
@@ -157,8 +157,6 @@ OWN = Own()
 
 @pytest.mark.parametrize("item", [OWN, (OWN, "job"), [(OWN,)], ((OWN, 1), "job"), (1, OWN), (1, [2, (OWN,)])])
 def test_priority_error_names_unorderable_type(item):
-    """That a tuple cannot be compared would be untrue, and would not say which of its fields to change. Nor is it taken
-    in silence, in no order, because it stands one tuple deeper.
-    """
+    """The error names the field's type and not the tuple, at any depth."""
     with pytest.raises(TypeError, match="cannot order by a Own: "):
         priority_of(item)

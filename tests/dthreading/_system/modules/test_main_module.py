@@ -14,7 +14,7 @@ from dthreading._system.modules.main_module import MainModule, find_loaded
 
 @pytest.fixture
 def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """That of a module which is loaded as `shop.chores`."""
+    """The file of a module that is loaded as `shop.chores`."""
     path = tmp_path / "shop" / "chores.py"
     path.parent.mkdir()
     path.touch()
@@ -25,7 +25,7 @@ def file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
 
 
 def test_find_loaded_matches_local_file_by_identity(file: Path, tmp_path: Path) -> None:
-    """By whatever path; and no other of its name."""
+    """Any path to the file matches, but another file of the same name does not."""
     assert find_loaded(MainModule("chores", str(file))) == "shop.chores"
     (tmp_path / "link").symlink_to(file.parent)
     assert find_loaded(MainModule("chores", str(tmp_path / "link" / "chores.py"))) == "shop.chores"
@@ -36,7 +36,7 @@ def test_find_loaded_matches_local_file_by_identity(file: Path, tmp_path: Path) 
 
 @pytest.mark.usefixtures("file")
 def test_find_loaded_matches_remote_file_by_name() -> None:
-    """There the project may lie in another folder."""
+    """On another machine the project may be in another folder."""
     assert find_loaded(MainModule("chores", "/nowhere/here/shop/chores.py")) == "shop.chores"
     assert find_loaded(MainModule("shop.chores", "/nowhere/here/shop/chores.py")) == "shop.chores"
     assert find_loaded(MainModule("chores", "/nowhere/here/chores.py")) is None

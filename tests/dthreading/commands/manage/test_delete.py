@@ -14,7 +14,6 @@ from tests.dthreading.commands.harness import ask, entry
 
 
 def test_delete_reports_deleted_and_refuses_object_in_use() -> None:
-    """What it refuses is as it was; and whoever asks for a deleted object gets a new one."""
     with Cluster(1) as cluster:
         with cluster.client() as client:
             client.open(60_000, label="holder.py")

@@ -15,7 +15,7 @@ from dthreading.wire.auth.keys import load_keys, make_keys
 
 
 def test_grant_redirected_to_file_gets_mode_600(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Others could read it else, so programs would refuse it."""
+    """Programs would refuse a file that others can read."""
     secret, target = tmp_path / "secret", tmp_path / "orders.secret"
     make_keys(secret)
     former = os.umask(0o022)

@@ -11,83 +11,83 @@ NOW_S = 1_800_000_000.0
 
 
 def member(address: str, **more: object) -> dict[str, Any]:
-    """An answer of a replica that is well."""
-    well = {"address": address, "asked": address, "member": True, "cluster": "g1", "leader": 1, "role": "follower"}
-    well |= {"servers": ["a:1", "b:1", "c:1"], "directory": "/data"}
-    return {**well, "snapshot_bytes": 0, "disk_free": 10**10, "directory_gone": False, **more}
+    """The status of a healthy member."""
+    healthy = {"address": address, "asked": address, "member": True, "cluster": "g1", "leader": 1, "role": "follower"}
+    healthy |= {"servers": ["a:1", "b:1", "c:1"], "directory": "/data"}
+    return {**healthy, "snapshot_bytes": 0, "disk_free": 10**10, "directory_gone": False, **more}
 
 
-def told(*answers: dict[str, Any], configured: tuple[str, ...] = ("a:1", "b:1", "c:1")) -> list[str]:
+def reported(*answers: dict[str, Any], configured: tuple[str, ...] = ("a:1", "b:1", "c:1")) -> list[str]:
     return list(problems(list(answers), configured, NOW_S))
 
 
 def test_learners_and_older_replicas_are_not_problems() -> None:
-    """A learner hears no leader yet, and a replica of an older version says less."""
+    """A learner knows no leader yet, and an older replica reports fewer fields."""
     learning = member("c:1", member=False, role="newcomer", leader=None)
     joining = member("d:1", member=False, role="joining", leader=None, cluster="")
     former = member("b:1", certificate_ends=None)
     del former["disk_free"], former["directory_gone"]
-    assert told(member("a:1"), former, learning, joining) == []
+    assert reported(member("a:1"), former, learning, joining) == []
 
 
 def test_replaced_member_in_server_list_is_reported() -> None:
     gone = {"address": "c:1", "error": "Connection refused", "member": False}
-    (line,) = told(member("a:1"), member("b:1"), member("d:1"), gone)
+    (line,) = reported(member("a:1"), member("b:1"), member("d:1"), gone)
     assert line.endswith("d:1 is: name that in its place")
     assert line.startswith("c:1 is no member of the group g1, and did not answer: Connection refused.")
-    (line,) = told(member("a:1"), member("b:1"), gone)
+    (line,) = reported(member("a:1"), member("b:1"), gone)
     assert "Take it out of the list" in line
 
 
 def test_low_disk_threshold_depends_on_snapshot_size() -> None:
-    assert told(member("a:1", disk_free=200_000_000)) == []
-    (line,) = told(member("a:1", disk_free=200_000_000, snapshot_bytes=80_000_000))
+    assert reported(member("a:1", disk_free=200_000_000)) == []
+    (line,) = reported(member("a:1", disk_free=200_000_000, snapshot_bytes=80_000_000))
     assert line == "a:1 has 200 MB left on its disk, and ends when that is full: make room where /data is"
 
 
 def test_one_leaderless_replica_is_not_reported_as_lost_majority() -> None:
     """It has just started, or is cut off: nobody should be woken for the whole group."""
-    (line,) = told(member("a:1", role="leader"), member("b:1"), member("c:1", leader=None))
+    (line,) = reported(member("a:1", role="leader"), member("b:1"), member("c:1", leader=None))
     assert line.startswith("c:1 does not hear the leader, a:1: ")
     other = member("c:1", member=False, role="leader", cluster="g2")
-    line, _ = told(member("a:1", leader=None), other)
+    line, _ = reported(member("a:1", leader=None), other)
     assert line == "a:1 hears no leader: without a majority of the members nothing is decided"
 
 
 def test_error_common_to_all_replicas_is_reported_once() -> None:
-    """With the file of whoever asks, say."""
+    """For example, an error in the operator's own secret file."""
     asked = [{"address": f"{name}:1", "error": f"10.0.0.{name}:1: the grant 7 has ended"} for name in "123"]
-    assert told(*asked) == ["1:1, 2:1 and 3:1 did not answer: the grant 7 has ended"]
+    assert reported(*asked) == ["1:1, 2:1 and 3:1 did not answer: the grant 7 has ended"]
 
 
 def test_silent_member_is_reported_once() -> None:
-    """By why that member does not answer, if it does not; else it is the way between two that is cut."""
+    """It is reported as unreachable if it does not answer us either, and otherwise as a cut link."""
     missing = member("a:1", silent=[(3, "c:1")])
-    (line,) = told(missing, member("b:1"), {"address": "c:1", "error": "timed out", "member": True})
+    (line,) = reported(missing, member("b:1"), {"address": "c:1", "error": "timed out", "member": True})
     assert line.startswith("c:1 did not answer")
-    (line,) = told(missing, member("b:1"), member("c:1"))
+    (line,) = reported(missing, member("b:1"), member("c:1"))
     assert line.startswith("a:1 does not hear replica 3 at c:1: ")
 
 
 def test_lost_disk_is_inferred_from_other_replicas() -> None:
-    """It is of a former version, or cut off from the others. The first one was started alone, and is alone again."""
-    (line,) = told(member("a:1"), member("b:1"), member("c:1", role="joining", leader=None, cluster=""))
+    """The replica itself does not report it, since it is older or cut off. It may have formed a group of one again."""
+    (line,) = reported(member("a:1"), member("b:1"), member("c:1", role="joining", leader=None, cluster=""))
     assert line.startswith("c:1 has lost its disk: ")
-    (line,) = told(member("a:1", cluster="g2", servers=["a:1"]), member("b:1"), member("c:1"))
+    (line,) = reported(member("a:1", cluster="g2", servers=["a:1"]), member("b:1"), member("c:1"))
     assert line.startswith("a:1 is of the group g2, and the group g1 has its replica ")
 
 
 def test_non_member_at_members_address_is_reported() -> None:
-    """All three answer, and two of them vote."""
+    """All three answer, but only two of them vote."""
     others = [member(address, epoch=1, ids=[1, 2, 3]) for address in ("a:1", "b:1")]
-    (line,) = told(*others, member("c:1", epoch=1, ids=[1, 2, 3], role="newcomer", replica=4))
+    (line,) = reported(*others, member("c:1", epoch=1, ids=[1, 2, 3], role="newcomer", replica=4))
     assert line.startswith("c:1 is no member yet: ")
     others = [member(address, epoch=2, ids=[1, 2, 4]) for address in ("a:1", "b:1")]
-    assert told(*others, member("c:1", epoch=1, ids=[1, 2, 3], role="newcomer", replica=4)) == [], "it will hear so"
+    assert reported(*others, member("c:1", epoch=1, ids=[1, 2, 3], role="newcomer", replica=4)) == [], "it will hear so"
 
 
 def test_broken_object_is_reported() -> None:
-    (line,) = told(member("a:1", broken=1), member("b:1", broken=1))
+    (line,) = reported(member("a:1", broken=1), member("b:1", broken=1))
     assert line.startswith("1 object is broken, by an error of ours: `dthreading locks` shows")
 
 
@@ -102,4 +102,4 @@ def test_upgrade_warning_counts_waiting_calls_and_is_no_problem() -> None:
     assert upgrade_warning(answers) == (
         "an upgrade is in progress: 3 calls of replicated classes wait until it is finished. Upgrade b:1 and c:1"
     )
-    assert told(*answers) == []
+    assert reported(*answers) == []

@@ -10,7 +10,6 @@ from tests.dthreading.commands.harness import ask, entry, party
 
 
 def test_locks_reports_truncated_listing() -> None:
-    """Nobody should take the thousand that fit an answer for all that there are."""
     with Cluster(1) as cluster, cluster.client() as client:
         client.open(60_000)
         client.call([client.attach("Event", f"event {number}") for number in range(1001)][-1], "is_set")

@@ -40,7 +40,7 @@ def test_status_reports_deleted_data_directory() -> None:
 
 
 def test_status_reports_mismatched_member_lists() -> None:
-    """They run, each is well, and they wait for ever."""
+    """Each replica is healthy by itself, but they would wait for each other for ever."""
     cluster = Cluster(3)
     try:
         one, two, three = cluster.nodes

@@ -46,8 +46,8 @@ def why(environment: dict[str, str], name: str) -> str:
     return done.stdout
 
 
-def told(environment: dict[str, str], name: str) -> str:
-    """The same, as soon as each program has said in time where it stands. It is given a second."""
+def why_with_stacks(environment: dict[str, str], name: str) -> str:
+    """Repeats `why` until every program has reported its stack within the second that it is given."""
     said = [SILENT]
 
     def all_have() -> bool:
@@ -59,13 +59,13 @@ def told(environment: dict[str, str], name: str) -> str:
 
 
 def test_why_follows_wait_chain_across_programs(group: Cluster, programs: Programs) -> None:
-    """Each has what the other waits for. They stand at lines of their own text, whichever replica they use."""
+    """Each holds what the other waits for. Their stacks are shown, whichever replica they are connected to."""
     (first, second, _), folder = group.servers.split(","), programs.folder
     mill = programs(HOLDER, "stock", "orders", script="mill", DTHREADING_SERVERS=first)
     mill.hears("holds")
     text = (folder / "mill.py").read_text().splitlines()
     stands, called = text.index("        told()  # stands here") + 1, text.index("work()") + 1
-    header, place = told(group.client_environment(), "stock").splitlines()
+    header, place = why_with_stacks(group.client_environment(), "stock").splitlines()
     assert header.startswith("Lock 'stock' of shop is held by mill.py ")
     assert header.endswith(" s")
     # `told` is a function of the program, too, and waits for a line.
@@ -76,7 +76,7 @@ def test_why_follows_wait_chain_across_programs(group: Cluster, programs: Progra
     store.tell()
     waits = f"  at {folder}/store.py:{stands + 1}, called from {folder}/store.py:{called}"
     group.until(lambda: group.leader().ask("locks", "stock")[0]["waiting"])
-    holder, _, waiter, place = told(group.client_environment(), "stock").splitlines()
+    holder, _, waiter, place = why_with_stacks(group.client_environment(), "stock").splitlines()
     assert "mill.py" in holder
     assert waiter.startswith("1. store.py ")
     assert " in Lock.acquire, for " in waiter
@@ -93,12 +93,12 @@ def test_why_follows_wait_chain_across_programs(group: Cluster, programs: Progra
 
 
 def test_why_shows_stack_in_embedded_group(tmp_path: Path) -> None:
-    """No secret is asked for there, and the programs are no older for that."""
+    """Its clients need no secret, which must not make them look like older clients."""
     with temporary_home() as home:
         nothing = unconfigured_environment(home, PYTHONPATH=str(ROOT))
         with Programs(nothing, tmp_path) as programs:
             programs(HOLDER, "stock", "orders", script="mill").hears("holds")
-            assert f", called from {tmp_path}/mill.py:" in told(nothing, "stock")
+            assert f", called from {tmp_path}/mill.py:" in why_with_stacks(nothing, "stock")
 
 
 def test_why_reports_stopped_holder(group: Cluster, programs: Programs) -> None:
@@ -131,7 +131,7 @@ def release(group: Cluster, *words: str) -> str:
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_forced_release_takes_only_the_named_lock(group: Cluster, programs: Programs, kind: str) -> None:
-    """Only that one, and by its fence: its holder's next word is refused, and everything else of his is his."""
+    """The holder's release raises LockLost, and it keeps its other locks."""
     name = f"taken {kind}"
     holder = programs(
         """
@@ -173,7 +173,7 @@ def test_forced_release_takes_only_the_named_lock(group: Cluster, programs: Prog
 
 
 def test_ending_session_releases_all_its_holds(group: Cluster, programs: Programs) -> None:
-    """Permits have no fence, so they are taken together with the session, which its program hears at once."""
+    """Permits have no fence, so they can only be taken together with the session."""
     holder = programs(
         """
         permits = threading.Semaphore(2, name="permits")

@@ -9,7 +9,7 @@ from tests.replicas.classes.harness import module_of
 
 
 def feed_with(expression, tmp_path, monkeypatch, size):
-    """The class as a process with that setting has it."""
+    """The class as it is defined in a process with that setting."""
     monkeypatch.setenv("FEED_SIZE", size)
     module = module_of(f"import os, random\nclass Feed:\n    SIZE = {expression}\n", tmp_path)
     module.__name__ = "feeds"

@@ -50,7 +50,7 @@ def test_new_leader_is_elected_after_leader_fault(group: Any) -> None:
 
 
 def test_original_address_finds_group_after_members_are_replaced(group: Any) -> None:
-    """The leader leaves in order, then another one is lost with its disk, and then each that is still there."""
+    """First the running leader is replaced, then a killed member, and then the last original one."""
     first = group.wait_until_ready()
     known, others = group.address, [replica for replica in group.replicas if replica is not first]
     learner = group.replace(first)
@@ -152,7 +152,7 @@ sys.exit(main())
 
 
 def test_leader_is_reported_only_after_applying_log(tmp_path: Path) -> None:
-    """After a restart it is elected one write earlier, and whoever asks it then is shown an older state."""
+    """After a restart it is elected one write before it applies its log, and would show an older state."""
     (tmp_path / "slow_disk.py").write_text(SLOW_DISK)
     with Cluster(1) as group, group.client() as raw:
         raw.open(600_000)

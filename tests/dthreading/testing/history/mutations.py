@@ -10,7 +10,7 @@ from dthreading.testing.history.recorded import Call, Outcome
 
 
 def swap_values(history: History, rng: Random) -> bool:
-    """Two calls of one operation have each other's answers."""
+    """Swaps the results of two calls of one operation."""
     returned = [call for call in history.calls if call.outcome is Outcome.RETURNED and call.value is not None]
     pairs = [
         (one, other)
@@ -26,7 +26,7 @@ def swap_values(history: History, rng: Random) -> bool:
 
 
 def change_value(history: History, rng: Random) -> bool:
-    """A stale read, an index or item that is another's, a grant that was none."""
+    """Changes a result, as by a stale read, a wrong index or item, or a false grant."""
     calls = [call for call in history.calls if call.outcome is Outcome.RETURNED and call.value is not None]
     if not calls:
         return False
@@ -36,7 +36,7 @@ def change_value(history: History, rng: Random) -> bool:
 
 
 def drop_call(history: History, rng: Random) -> bool:
-    """A call that took effect is not in the history: what it did comes from nowhere."""
+    """Removes a call that took effect."""
     calls = [call for call in history.calls if call.outcome is Outcome.RETURNED]
     if not calls:
         return False
@@ -45,7 +45,7 @@ def drop_call(history: History, rng: Random) -> bool:
 
 
 def duplicate_grant(history: History, rng: Random) -> bool:
-    """What one was given another is given, too, at the same time."""
+    """Gives a second caller the same grant at the same time."""
     grants = [
         call
         for call in history.calls
@@ -62,7 +62,7 @@ def duplicate_grant(history: History, rng: Random) -> bool:
 
 
 def come_too_late(history: History, rng: Random) -> bool:
-    """A call that overlapped another begins only when that one has come back."""
+    """Moves the start of a call behind the end of one that it overlapped."""
     settled = [call for call in history.calls if call.is_settled]
     pairs = [
         (late, early)

@@ -41,11 +41,11 @@ class Simulation:
         raise NotImplementedError
 
     def attempt(self, call: Call, *, late: bool) -> Any:
-        """Has it take effect: what it returns, an exception to raise, or BLOCKED. `late`: its time may be up."""
+        """Applies the call. Returns its result, an exception, or BLOCKED. `late`: it may time out."""
         raise NotImplementedError
 
     def run(self) -> History:
-        """All calls begun; those that have not come back by the end stay open."""
+        """Begins all calls. Those that have not returned by the end stay open."""
         begun: dict[str, Call] = {}
         done: dict[str, Any] = {}
         left = self.calls
@@ -81,7 +81,7 @@ def timed(rng: Random, forever: Any) -> tuple[Any, ...]:
 
 
 class Locks(Simulation):
-    """A Lock with fences; sometimes released by who does not hold it, or when nobody does."""
+    """A Lock with fences, which is sometimes released by another process, or while it is free."""
 
     def declare(self) -> None:
         self.history.declare("it", "Lock")

@@ -17,7 +17,7 @@ def is_fair(history):
 @pytest.mark.parametrize("told", [True, False])
 @pytest.mark.parametrize("fences", [(2, 3), (3, 2)])
 def test_fairness_check_orders_grants_by_fence(history_of, told, fences):
-    """Only of those who had been told that they wait is the order known."""
+    """The order of arrival is known only for callers that were told that they are parked."""
     history = history_of("Lock")
     history.call("C", "acquire", gives=1)
     earlier = history.begin("A", "acquire")

@@ -24,7 +24,7 @@ WAIT_S = 30
 
 
 def in_threads(*bodies):
-    """Runs them side by side; raises what any of them raised."""
+    """Runs the functions concurrently, and raises any exception of theirs."""
     errors = []
 
     def guarded(body):
@@ -53,7 +53,7 @@ def group(monkeypatch):
 
 @pytest.mark.parametrize("module", ["ours", "stdlib"])
 def test_concurrent_calls_are_recorded_and_linearizable(group, module):
-    """The same program over our primitives and over the standard library's: both are what the models describe."""
+    """One program runs on our primitives and on the standard library's, and the models accept both."""
     source = dthreading if module == "ours" else threading
     queues = dthreading.queue if module == "ours" else __import__("queue")
     history = History()
@@ -95,7 +95,7 @@ def test_concurrent_calls_are_recorded_and_linearizable(group, module):
 
 
 def test_recorded_grants_include_fences(group):
-    """So two grants that could not be told apart otherwise can."""
+    """Fences tell otherwise identical grants apart."""
     history = History()
     lock = history.watch(dthreading.Lock(name="orders"))
     for _ in range(2):
@@ -108,7 +108,7 @@ def test_recorded_grants_include_fences(group):
 
 
 def test_check_detects_lock_granted_twice(group, monkeypatch):
-    """The whole way: a replicated Lock that grants twice, real proxies, and the calls by name in the report."""
+    """End to end: a broken replicated Lock, real proxies, and a report that names the calls."""
     from replicas.objects.kinds.lock import Lock
 
     def take_anyhow(self, session, thread, count):
@@ -179,7 +179,6 @@ def test_session_loss_between_calls_is_recorded_from_new_session(group):
 
 @pytest.mark.parametrize("redelivers", [True, False])
 def test_session_loss_under_concurrency_causes_no_false_positive(group, redelivers):
-    """Whatever the threads were in the middle of: what they saw has an order, with the ends of the sessions in it."""
     history = History()
     lock = history.watch(dthreading.Lock(name="orders"))
     permits = history.watch(dthreading.Semaphore(2, name="permits"))
@@ -206,7 +205,6 @@ def test_session_loss_under_concurrency_causes_no_false_positive(group, redelive
 
 
 def test_check_reports_waiter_stuck_on_free_lock():
-    """A lock that is free, and somebody who still waits for it."""
     history = History()
     history.declare("orders", "Lock")
     first = history.invoke("A", "orders", "acquire", at=0.0)
@@ -222,7 +220,7 @@ def test_check_reports_waiter_stuck_on_free_lock():
 
 
 def test_check_reports_get_that_consumed_item_but_never_returned():
-    """The item is gone, so it was handed to the getter that has not come back."""
+    """The item is gone, so the open get must have taken it."""
     history = History()
     history.declare("tasks", "Queue")
     history.invoke("A", "tasks", "get")
@@ -234,7 +232,7 @@ def test_check_reports_get_that_consumed_item_but_never_returned():
 
 
 def test_histories_of_several_processes_merge_by_time():
-    """By their clock; at equal times both orders are thought of."""
+    """For equal times both orders are considered."""
     parts = []
     for process, (start, end) in {"A": (1.0, 2.0), "B": (2.0, 3.0)}.items():
         part = History(process)
@@ -279,7 +277,7 @@ def test_invalid_history_raises_value_error():
 
 
 def test_journal_keeps_results_of_killed_process(tmp_path):
-    """It has taken the lock, and another one gets it: only the end of the first one's session explains that."""
+    """Another process gets its lock, which only the end of its session explains."""
     program = f"""
 import os, signal
 import dthreading
@@ -318,7 +316,7 @@ with local.group():
 
 
 def test_late_result_in_stopped_process_does_not_prove_session_alive(group):
-    """The first one was granted the lock, and slept before it could read that; its lease ended meanwhile."""
+    """The process was stopped before it read its grant, and its lease expired meanwhile."""
     first, second = History("first"), History("second")
     for history in (first, second):
         history.declare("lock", "Lock")
@@ -362,7 +360,7 @@ def test_user_object_is_checked_against_its_class(group):
 
 
 def test_timeout_during_outage_is_not_recorded_as_object_result():
-    """Permits are free all the time, and the group stands still: a timed acquire says False, as promised."""
+    """Permits are free throughout, but the group is stalled, so a timed acquire returns False."""
     program = """
 import os
 import dthreading
@@ -391,7 +389,7 @@ with Group(1, memory=True) as group:
 
 
 def test_late_release_does_not_mark_current_session_lost(group):
-    """What is lost is what the former one had. The present one goes on with all that it holds."""
+    """Only the former session's hold is lost. The current session keeps all of its own."""
     history = History()
     early, late = history.watch(dthreading.Lock(name="early")), history.watch(dthreading.RLock(name="late"))
     early.acquire()
@@ -407,7 +405,7 @@ def test_late_release_does_not_mark_current_session_lost(group):
 
 
 def test_result_during_session_loss_is_not_recorded_as_object_result(group, monkeypatch):
-    """It cannot know whether the others at the barrier have gone on."""
+    """The caller cannot know whether the other parties have passed the barrier."""
     noting, heard = threading.Event(), threading.Event()
 
     class Late(dthreading.Barrier):

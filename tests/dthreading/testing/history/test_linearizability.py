@@ -25,14 +25,14 @@ SEEDS = int(os.environ.get("CHECKER_SEEDS") or 60)
 
 @pytest.mark.parametrize("simulation", SIMULATION_RUNS)
 def test_standard_library_histories_are_linearizable(simulation: type[Simulation]) -> None:
-    """Histories in which its own objects answered one call at a time: an order exists, and is found."""
+    """Its objects answered one call at a time, so an order exists."""
     for seed in range(SEEDS):
         simulation(seed, 3 + seed % 4, 40).run().check()
 
 
 @pytest.mark.parametrize("simulation", SIMULATION_RUNS)
 def test_search_agrees_with_brute_force(simulation: type[Simulation]) -> None:
-    """On small histories, right ones and spoilt ones; so what a mutation leaves unrefuted is still right."""
+    """On small histories, both valid and mutated. So a mutated history that the search accepts is valid."""
     refuted = right = 0
     for seed in range(4 * SEEDS):
         history = simulation(seed, 3, 7).run()
@@ -53,7 +53,7 @@ def test_search_agrees_with_brute_force(simulation: type[Simulation]) -> None:
 
 @pytest.mark.parametrize("mutation", MUTATIONS)
 def test_most_mutated_histories_are_rejected(mutation) -> None:
-    """The rest is still right, as the comparison with all orders shows on smaller ones."""
+    """The others are still valid, as the comparison with brute force shows for smaller ones."""
     spoilt = refuted = 0
     for simulation in SIMULATION_RUNS:
         for seed in range(SEEDS // 2):
@@ -68,7 +68,7 @@ def test_most_mutated_histories_are_rejected(mutation) -> None:
 
 @pytest.mark.parametrize("simulation", SIMULATION_RUNS)
 def test_reported_failing_prefix_is_minimal(simulation: type[Simulation]) -> None:
-    """Without its last call, the one that is named, an order exists; with it, none."""
+    """An order exists without the reported call, and none with it."""
     shown = 0
     for seed in range(SEEDS):
         history = simulation(seed, 3, 20).run()
@@ -87,7 +87,6 @@ def test_reported_failing_prefix_is_minimal(simulation: type[Simulation]) -> Non
 
 
 def test_reported_linearization_can_be_replayed() -> None:
-    """Whoever doubts the verdict can replay it."""
     history = Locks(5, 4, 60).run()
     calls, finding = history.judge("it")
     ends = [(call.called, call.returned) for call in finding.order]
@@ -99,7 +98,7 @@ def test_reported_linearization_can_be_replayed() -> None:
 
 
 def hammered(calls: int) -> History:
-    """Eight processes on one lock, each with its next acquire on its way as soon as it has released."""
+    """Eight processes on one lock, each of which acquires again as soon as it has released."""
     rng = Random(1)
     history = History()
     history.declare("it", "Lock")
@@ -114,7 +113,6 @@ def hammered(calls: int) -> History:
 
 @pytest.mark.parametrize("calls", [1000, 1001])
 def test_search_visits_about_one_configuration_per_call(calls: int) -> None:
-    """By the work done, not by a clock: about one configuration a call. (A thousand of them are ten milliseconds.)"""
     history = hammered(calls)
     _, finding = history.judge("it")
     assert finding.verdict is Verdict.LINEARIZABLE
@@ -127,7 +125,7 @@ def test_search_visits_about_one_configuration_per_call(calls: int) -> None:
 
 
 def test_search_handles_long_queue_of_overlapping_puts() -> None:
-    """The order of puts shows when the items come out, hundreds of calls later: it is guessed beforehand."""
+    """Only gets that come hundreds of calls later show the order of the puts, so the search must estimate it."""
     history = History()
     history.declare("it", "Queue", 0)
     rng = Random(2)
@@ -148,7 +146,6 @@ def test_search_handles_long_queue_of_overlapping_puts() -> None:
 
 
 def test_search_over_budget_raises_undecided() -> None:
-    """Undecided is an error of its own: nothing was found wrong, and nothing was shown right."""
     history = Queues(1, 3, 30).run()
     with pytest.raises(Undecided, match="it \\(30 calls\\)"):
         history.check(configurations_max=10)
@@ -164,9 +161,7 @@ def test_search_is_deterministic() -> None:
 
 
 def test_search_budget_counts_revisited_states() -> None:
-    """Twenty items may each have come back with a session or not, and most of that leads to the same: a search that
-    counted nothing but what is new went on for hours.
-    """
+    """Twenty items may return, and most choices lead to the same state. Counting only new states took hours."""
 
     class Roundabout(MODELS["Event"]):  # type: ignore[misc, name-defined]
         def ended(self, state: Any, session: str) -> Any:

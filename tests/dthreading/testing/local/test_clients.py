@@ -17,7 +17,7 @@ from tests.tracing import signalled_at
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock"])
 def test_interrupt_during_acquire_leaves_nothing_held(kind: str) -> None:
-    """Ctrl-C in a user's test, too: what was said and not waited for would be granted to nobody."""
+    """After Ctrl-C in a user's test, a call that was sent but not awaited must not keep the lock."""
     with local.group():
         lock = getattr(dthreading, kind)(name="struck")
         assert not lock.locked()

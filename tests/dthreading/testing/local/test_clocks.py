@@ -45,7 +45,7 @@ def test_advance_expires_lease_only_after_full_term(group: LocalGroup) -> None:
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
 def test_clients_in_one_thread_have_separate_holds(group: LocalGroup, kind: str) -> None:
-    """Also by one proxy, as where both have imported the same module."""
+    """Even through one proxy, as when both have imported the same module."""
     shared = getattr(dthreading, kind)(name="orders")
     other = group.client("another")
     shared.acquire()

@@ -27,7 +27,7 @@ def test_fence_is_none_for_client_that_does_not_hold_lock(kind: type) -> None:
 
 
 def test_client_can_release_what_another_client_acquired() -> None:
-    """It knows nothing of the other one's hold or permit, so it has lost none."""
+    """The releasing client has no record of the hold or permit, so it gets no LockLost."""
     with local.group() as group:
         lock, permits = dthreading.Lock(name="signal"), dthreading.BoundedSemaphore(1, name="permits")
         with group.client("taker") as taker:

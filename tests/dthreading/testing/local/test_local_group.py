@@ -25,7 +25,7 @@ def _quiet_names(monkeypatch: pytest.MonkeyPatch) -> None:
 def test_call_from_finalizer_in_group_thread_never_blocks(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """The collector runs it wherever it comes; nobody but that very thread could answer it."""
+    """The collector may run a finalizer in the only thread that could answer its call."""
     outcomes: list[Any] = []
     with local.group() as group:
         items, lock = dthreading.queue.SimpleQueue(name="items"), dthreading.Lock(name="lock")
@@ -63,7 +63,7 @@ def test_finalizers_and_proxy_collection_are_safe_at_any_time() -> None:
         def __del__(self) -> None:
             items.put("ended")
 
-    def storm() -> None:
+    def make_garbage() -> None:
         threshold = gc.get_threshold()
         gc.set_threshold(1)
         try:
@@ -77,10 +77,10 @@ def test_finalizers_and_proxy_collection_are_safe_at_any_time() -> None:
 
     with local.group() as group:
         items = dthreading.queue.SimpleQueue(name="items")
-        stormy = threading.Thread(target=storm, daemon=True)
-        stormy.start()
-        stormy.join(WAIT_S)
-        assert not stormy.is_alive(), "a call waits for a call that it has interrupted"
+        thread = threading.Thread(target=make_garbage, daemon=True)
+        thread.start()
+        thread.join(WAIT_S)
+        assert not thread.is_alive(), "a call waits for a call that it has interrupted"
         said = [items.get(timeout=WAIT_S) for _ in range(600)]
         assert said.count("made") == said.count("ended") == 300
         assert not group.faults

@@ -42,7 +42,7 @@ def test_machines_reach_each_other_and_exposed_ports(machines: Machines) -> None
 
 @pytest.mark.usefixtures("outside")
 def test_documented_example_fails_without_fences(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The example of the page, with the fences left out, and as many strikes as it takes."""
+    """The example of docs/testing.md without its fences, and with as many faults as it takes to fail."""
     monkeypatch.setenv("DTHREADING_KEEP_LOCKS", "0")  # holds of a kept lock have no fences for the story
     (example,) = re.findall(r"test_orders.py -->\n```python\n(.*?)^```$", PAGE, re.MULTILINE | re.DOTALL)
     example = example.replace("= lock.fence", "= None")

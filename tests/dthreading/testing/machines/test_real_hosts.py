@@ -49,7 +49,7 @@ def test_hosts_meet(worker_barrier, dthreading_group, tmp_path):
 
 @pytest.fixture
 def server(tmp_path: Path) -> Iterator[str]:
-    """What is typed after `ssh` to get to this host."""
+    """The arguments of `ssh` that reach this host."""
     require_sshd()
     (tmp_path / "home").mkdir()
     for name in ("host", "key"):

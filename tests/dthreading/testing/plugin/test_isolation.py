@@ -184,7 +184,7 @@ def test_tests_are_isolated_and_leaks_are_reported(pytester: pytest.Pytester) ->
 
 
 def test_own_lost_session_is_not_mistaken_for_child_process() -> None:
-    """Its session had ended, and the group did not know it yet."""
+    """The group may still list a session that this process has lost."""
     label = f"test_it.py {socket.gethostname()}"
     assert not isolation._is_descendant(f"{label}:{os.getpid()}")
     with subprocess.Popen(["cat"], stdin=subprocess.PIPE) as child:

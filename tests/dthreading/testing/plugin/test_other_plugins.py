@@ -43,7 +43,7 @@ def test_rerunfailures_retries_with_fresh_state(pytester: pytest.Pytester) -> No
 
 
 def test_rerunfailures_retries_on_all_machines(pytester: pytest.Pytester) -> None:
-    """Its halves speak by loopback, of which each machine has its own. Who was left waiting tries again, too."""
+    """That plugin uses loopback, and each machine has its own. A worker that was left waiting is rerun too."""
     require_machines()
     assert "2 rerun" in run(pytester, AGAIN, "--dthreading=1", "--machines=2", passed=2)
 
@@ -112,6 +112,6 @@ async def test_has_names_of_its_own(number, worker_barrier):
 
 
 def test_asyncio_and_randomly_keep_tests_isolated_and_workers_in_step(pytester: pytest.Pytester) -> None:
-    """A loop for the module is a fixture that outlives tests, and uses no group."""
+    """A module-scoped event loop is a fixture that outlives tests but does not use the group."""
     said = run(pytester, SHUFFLED, "--dthreading=1", "--dist=each", "--tx=2*popen", passed=8)
     assert "Using --randomly-seed" in said

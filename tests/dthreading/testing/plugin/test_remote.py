@@ -19,7 +19,7 @@ pytestmark = pytest.mark.usefixtures("outside")
 
 
 def test_workers_killing_leader_do_not_destroy_majority(pytester: pytest.Pytester) -> None:
-    """Each kills the leader that it finds; all that wait would wait for ever, without a word."""
+    """Each kills the leader that it finds. Without a majority all would hang, with no error."""
     killing = """
 def test_kills(dthreading_group, worker_barrier):
     worker_barrier.wait()  # a worker that comes when the other one has gone finds the group whole

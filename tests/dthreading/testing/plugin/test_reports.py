@@ -15,7 +15,7 @@ pytestmark = pytest.mark.usefixtures("outside")
 
 @pytest.mark.parametrize("fault", ["partition-leader", "replace-member"])
 def test_run_fails_when_requested_faults_are_unavailable(pytester: pytest.Pytester, fault: str) -> None:
-    """Whichever of them chance would choose first."""
+    """It fails even if an available fault would have been drawn first."""
     text = f"@pytest.mark.nemesis('pause', {fault!r})\ndef test_it(): pass"
     assert "no test has run" in run(pytester, text, "--dthreading=1", status=1, skipped=1)
 
@@ -28,7 +28,7 @@ real_hosts._send = lambda process, line: (process.wait(), say(process, line))
 
 
 def test_run_fails_when_ssh_host_is_unreachable(pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its ssh has ended before a word is said to it."""
+    """`ssh` exits before anything is written to it."""
     pytester.makeconftest(SLOW_TO_SPEAK)
     pytester.makefile("", ssh="#!/bin/sh\nexit 255").chmod(0o755)
     monkeypatch.setenv("PATH", str(pytester.path), prepend=":")

@@ -46,7 +46,7 @@ def test_starts_a_program_with_objects():
 
 
 def test_typical_user_tests_pass_without_setup_or_xdist(pytester: pytest.Pytester) -> None:
-    """Most never call `task_done`, no operator stands by to bring a test's classes, and few have pytest-xdist."""
+    """Most tests never call `task_done`, no operator adds their classes, and few projects have pytest-xdist."""
     run(pytester, USERS, "--dthreading=3", "-p", "no:xdist", passed=4)
 
 

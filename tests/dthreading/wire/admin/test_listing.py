@@ -8,7 +8,6 @@ from tests.dthreading.commands.harness import entry, party
 
 
 def test_by_urgency_sorts_awaited_then_held_then_idle() -> None:
-    """Then what is held: the rest may be thousands."""
     young, old = {"for_s": 1}, {"for_s": 60}
     idle, held, fresh, short, long = (
         {"kind": "Lock", "holders": holders, "waiters": waiters, "waiting": len(waiters)}

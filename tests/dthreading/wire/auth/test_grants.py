@@ -22,7 +22,7 @@ BEFORE, AFTER = (dt.datetime(year, 6, 1, tzinfo=dt.UTC).timestamp() for year in 
 
 
 def key(grant: Grant, secret: bytes = SECRET) -> Key:
-    """What a file with this grant's line holds."""
+    """The key that is read from a file with this grant."""
     line = f"{grant} {key_of(str(grant), secret).hex()}"
     return read_keys(line.encode(), "x").first
 
@@ -30,7 +30,7 @@ def key(grant: Grant, secret: bytes = SECRET) -> Key:
 def meet(
     known: Key, role: Role = Role.CLIENT, *, now_s: float = BEFORE, keys: Keys | None = None, binding: Binding = SHOWN
 ) -> Rejected | Acceptor:
-    """What becomes of a connector with that key: the acceptor, if it is let in."""
+    """Runs a handshake with that key. Returns the rejection, or the acceptor if it succeeds."""
     one = Connector(role, known, b"a" * 16)
     other = Acceptor(keys or Keys.of(SECRET), b"b" * 16, binding, now_s=now_s)
     challenge = other.step(one.hello(binding))
@@ -86,7 +86,7 @@ def test_grant_from_other_secret_is_rejected() -> None:
 
 
 def test_grant_holder_rejects_server_with_other_certificate() -> None:
-    """Whoever has the same grant could pose as a replica otherwise."""
+    """Otherwise anybody with the same grant could pose as a replica."""
     with pytest.raises(NotAuthenticated, match="another certificate"):
         meet(key(GRANT), binding=Binding.to_certificate(b"somebody's"))
 
@@ -109,6 +109,6 @@ def test_grant_text_round_trips() -> None:
      "group=g id=1 role=client until=tomorrow", "hello"],
 )  # fmt: skip
 def test_invalid_grant_text_raises_protocol_error(text: str) -> None:
-    """What a newer version says of it might be a limit, so an unknown word is no grant either."""
+    """An unknown field is an error too, since it may be a restriction that a newer version has added."""
     with pytest.raises(ProtocolError):
         Grant.parse(text)

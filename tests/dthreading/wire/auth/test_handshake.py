@@ -60,18 +60,18 @@ def test_unix_socket_needs_no_secret() -> None:
 
 
 def test_unix_socket_between_users_requires_secret() -> None:
-    """One that anybody may open. Whoever has a secret gets in where nothing is asked, too: with his own replica."""
+    """Anybody may open such a socket. A client with a secret may still use its own replica that has none."""
     one, other = connector(), acceptor(binding=UNIX)
     assert other.step(one.challenged(challenge_of(other, one, UNIX_OF_OTHER_USER))) is None
     assert other.key == Key.of(SECRET)
-    own, stranger = Acceptor(None, B, UNIX), connector(secret=None)
+    own, without_secret = Acceptor(None, B, UNIX), connector(secret=None)
     challenge = own.step((one := connector()).hello(UNIX))
     assert isinstance(challenge, Challenge)
     assert own.step(one.challenged(challenge)) is None
-    asked = acceptor(binding=UNIX).step(stranger.hello(UNIX_OF_OTHER_USER))
+    asked = acceptor(binding=UNIX).step(without_secret.hello(UNIX_OF_OTHER_USER))
     assert isinstance(asked, Challenge)
     with pytest.raises(NotAuthenticated):
-        stranger.challenged(asked)
+        without_secret.challenged(asked)
 
 
 def test_server_with_wrong_secret_gets_no_proof() -> None:
@@ -102,7 +102,7 @@ def test_client_without_secret_is_rejected(proof: bytes) -> None:
 
 
 def test_proof_is_bound_to_role_nonces_and_side() -> None:
-    """Neither a recorded proof, nor the acceptor's own reflected, nor a client's used for a replica, opens the door."""
+    """A replayed proof, the acceptor's own proof and a proof for another role are all rejected."""
     one, other = connector(), acceptor()
     proof = one.challenged(challenge_of(other, one))
     replayed = acceptor(nonce=b"c" * 16)
@@ -120,7 +120,7 @@ def test_proof_is_bound_to_role_nonces_and_side() -> None:
 
 
 def test_handshake_relayed_from_other_address_fails() -> None:
-    """The client dialed one that is down; whoever listens there now hands its words to one that lives, and back."""
+    """Another program listens at a dead replica's address, and forwards the handshake to a live one."""
     one, other = connector(), acceptor(binding=Binding.to_address(("127.0.0.1", 7451)))
     challenge = challenge_of(other, one)
     with pytest.raises(Relayed, match="passed on"):
@@ -131,7 +131,7 @@ def test_handshake_relayed_from_other_address_fails() -> None:
 
 
 def test_handshake_relayed_with_other_certificate_fails() -> None:
-    """He would read along."""
+    """The relay could read the traffic."""
     one, other = connector(), acceptor(binding=SEALED)
     challenge = challenge_of(other, one, Binding.to_certificate(b"the relay's"))
     with pytest.raises(Relayed, match="certificate of its own"):
@@ -139,7 +139,7 @@ def test_handshake_relayed_with_other_certificate_fails() -> None:
 
 
 def test_downgrade_to_old_handshake_fails() -> None:
-    """What a connector's nonce says of it is part of each proof, and a replica answers it accordingly."""
+    """The connector's nonce announces its handshake version, and each proof covers that nonce."""
     one, other = connector(), acceptor(binding=Binding.to_address(("127.0.0.1", 7451)))
     hello = one.hello(HERE)
     challenge = other.step(hello._replace(nonce=b"x" * 16))
@@ -190,7 +190,7 @@ def test_old_client_is_accepted_locally_unless_disabled() -> None:
 
 
 def test_old_client_reading_two_secrets_as_one_is_accepted() -> None:
-    """It reads the same file while the secret is changed."""
+    """During a rotation it reads the same file as newer clients."""
     other = acceptor(SECRET, OTHER)
     challenge = other.step(Hello("dthreading", 1, Role.CLIENT, A))
     assert isinstance(challenge, Challenge)

@@ -34,7 +34,7 @@ def test_world_readable_secret_is_refused(mode: int, tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("mode", [0o600, 0o400, 0o440, 0o640])
 def test_group_readable_secret_is_accepted(mode: int, tmp_path: Path) -> None:
-    """Containers get theirs so: another owner's file, which only his group may read."""
+    """Containers get their secrets as files of another owner that only the group may read."""
     path = tmp_path / "secret"
     made = make_keys(path)
     path.chmod(mode)

@@ -62,8 +62,8 @@ class _Transport:
         return {"peername": ("127.0.0.1", 1), "sockname": ("127.0.0.1", 7450)}.get(name)
 
 
-class _House:
-    """A daemon without its loop: what connections need of it, and the log lines it would have written."""
+class _Daemon:
+    """A daemon without its event loop: what connections need of it, and the lines that it would have logged."""
 
     def __init__(self) -> None:
         self.group = Group(1)
@@ -82,7 +82,7 @@ class _House:
         assert now_s == self.clock_s
         self.lines.append(line)
 
-    # Host, as daemon/server.py does it.
+    # The handler, as daemon/server.py does it.
     def now_s(self) -> float:
         return self.clock_s
 
@@ -111,8 +111,8 @@ class _House:
 
         connection.on_frame = introduced
 
-    def turn(self) -> None:
-        """What the replica has to say leaves."""
+    def send_output(self) -> None:
+        """Sends the replica's pending output."""
         self.group.take(1)
         for connection, messages in self.group.received.items():
             for message in messages:
@@ -123,22 +123,22 @@ class _House:
         self.group.disconnected.clear()
 
 
-class _Guest:
+class _Remote:
     """The other end of one connection."""
 
-    def __init__(self, house: _House, rng: random.Random, role: wire.Role) -> None:
-        self.house = house
+    def __init__(self, daemon: _Daemon, rng: random.Random, role: wire.Role) -> None:
+        self.daemon = daemon
         self.rng = rng
         self.connector = Connector(role, Key.of(SECRET), rng.randbytes(16))
         self.role = role
         self.transport = _Transport()
-        self.transport.set_protocol(house.clients.accept())
+        self.transport.set_protocol(daemon.clients.accept())
         self.decoder = FrameDecoder()
         self.frames = 0
         self.transport.protocol.connection_made(self.transport)
 
     def send(self, data: bytes) -> None:
-        """The bytes arrive, cut anywhere; nothing arrives at a connection that the house has closed."""
+        """Delivers the bytes in random chunks, until the daemon closes the connection."""
         while data and not self.transport.closed:
             size = min(len(data), self.rng.choice((1, 3, 4, 5, 40, READ_BYTES)) if len(data) < 5000 else READ_BYTES)
             self.transport.protocol.get_buffer(-1)[:size] = data[:size]
@@ -150,8 +150,8 @@ class _Guest:
         self.send(frame(body or b"\0"))
 
     async def hear(self) -> list[Any]:
-        self.house.turn()
-        await asyncio.sleep(0)  # what was put to this turn's write is written
+        self.daemon.send_output()
+        await asyncio.sleep(0)  # runs the flush that was scheduled
         said = [codec.decode(body) for body in self.decoder.feed(bytes(self.transport.written))]
         self.transport.written.clear()
         return said
@@ -175,8 +175,8 @@ class _Guest:
                 body = introductions.encode(words.message(rng, Introduction))
                 self.say(body if rng.random() < 0.7 else words.body(rng, peers._checks.table))
             case 3 if self.role is wire.Role.ADMIN:
-                question = rng.choice(("status", "locks", "sessions", "delete", "members", "", "x"))
-                self.say(codec.encode(wire.Query(words.integer(rng), question, words.plain(rng, 1) and ("a", "b"))))
+                name = rng.choice(("status", "locks", "sessions", "delete", "members", "", "x"))
+                self.say(codec.encode(wire.Query(words.integer(rng), name, words.plain(rng, 1) and ("a", "b"))))
             case _:
                 self.say(words.body(rng, dict(codec.TAGS)))
 
@@ -184,47 +184,47 @@ class _Guest:
         self.transport.protocol.connection_lost(None)
 
 
-async def _story(rng: random.Random) -> int:
-    house = _House()
-    honest = _Guest(house, rng, wire.Role.CLIENT)
+async def _run_case(rng: random.Random) -> int:
+    daemon = _Daemon()
+    honest = _Remote(daemon, rng, wire.Role.CLIENT)
     await honest.shake_hands()
     await honest.hear()
     honest.say(codec.encode(wire.Open(b"honest", 10_000, "n", "l")))
     opened = next(message for message in await honest.hear() if isinstance(message, wire.Opened))
-    guests: list[_Guest] = []
+    remotes: list[_Remote] = []
     frames = 0
     for _ in range(STEPS):
-        if len(guests) < 2 * CONNECTIONS_MAX and rng.random() < 0.4:
-            guests.append(_Guest(house, rng, rng.choice(list(wire.Role))))
-        if guests:
-            await rng.choice(guests).misbehave()
-            house.turn()
+        if len(remotes) < 2 * CONNECTIONS_MAX and rng.random() < 0.4:
+            remotes.append(_Remote(daemon, rng, rng.choice(list(wire.Role))))
+        if remotes:
+            await rng.choice(remotes).misbehave()
+            daemon.send_output()
         if rng.random() < 0.05:
-            house.clock_s += rng.choice((0.1, HANDSHAKE_S))
-            house.clients.sweep()
-        for guest in [guest for guest in guests if guest.transport.closed or rng.random() < 0.01]:
-            frames += guest.frames
-            guest.leave()
-            guests.remove(guest)
-        assert len(house.clients._unauthenticated) <= CONNECTIONS_MAX
+            daemon.clock_s += rng.choice((0.1, HANDSHAKE_S))
+            daemon.clients.sweep()
+        for remote in [remote for remote in remotes if remote.transport.closed or rng.random() < 0.01]:
+            frames += remote.frames
+            remote.leave()
+            remotes.remove(remote)
+        assert len(daemon.clients._unauthenticated) <= CONNECTIONS_MAX
     honest.say(codec.encode(wire.Keepalive(opened.session, 1)))
     heard = await honest.hear()
-    house.group.pass_ms(100)
+    daemon.group.pass_ms(100)
     heard += await honest.hear()
     assert not honest.transport.closed
     assert wire.Alive(opened.session, 1) in heard, "the honest client is not served any more"
-    for guest in (*guests, honest):
-        guest.leave()
-    assert not house.clients._all
-    assert not house.clients._unauthenticated
-    assert len(house.clients) == 0
-    assert house.replica.clients.connections == ()
-    return frames + sum(guest.frames for guest in guests)
+    for remote in (*remotes, honest):
+        remote.leave()
+    assert not daemon.clients._all
+    assert not daemon.clients._unauthenticated
+    assert len(daemon.clients) == 0
+    assert daemon.replica.clients.connections == ()
+    return frames + sum(remote.frames for remote in remotes)
 
 
 def doors(rng: random.Random) -> int:
-    """Bytes of every sort on a crowd of connections."""
-    return asyncio.run(_story(rng))
+    """Arbitrary bytes on many connections."""
+    return asyncio.run(_run_case(rng))
 
 
 DOORS: Final = {"doors": doors}

@@ -21,7 +21,7 @@ from replicas.daemon.settings.address import Address
 from replicas.objects import KINDS, OPERATION_NAMES
 from replicas.objects.base import Replicated
 from tests.dthreading.wire.fuzzing import generators as words
-from tests.dthreading.wire.fuzzing.stateful_targets import FROM_CLIENT, QUERIES, _Checked, _Crowd
+from tests.dthreading.wire.fuzzing.stateful_targets import FROM_CLIENT, QUERIES, _Checked, _Scenario
 
 STEPS: Final = 60
 LARGE_BYTES: Final = 5_000_000
@@ -49,7 +49,7 @@ ADDRESSES: Final = (
 
 
 class _Framed(_Checked):
-    """What replicas say to each other fits a frame as well."""
+    """Checks that messages between replicas fit a frame, too."""
 
     def append(self, flight: tuple[int, int, Any]) -> None:
         from replicas.replica.peer_messages import codec as peers
@@ -62,26 +62,26 @@ class _Framed(_Checked):
 
 
 def integer(rng: random.Random) -> int:
-    """At an edge, of either sign."""
+    """An edge value of either sign."""
     if rng.random() < 0.003:
         return rng.choice(TOO_LARGE)
     return rng.choice(INTS) * rng.choice((1, 1, -1)) if rng.random() < 0.5 else rng.randrange(-2, 4)
 
 
 def length(rng: random.Random) -> int:
-    """At a limit, or beyond."""
+    """A length at or beyond a limit."""
     return rng.choice((0, 1, 2, limits.OP_BYTES_MAX + 1, 300, limits.NAME_BYTES_MAX, limits.NAME_BYTES_MAX + 1))
 
 
 def text(rng: random.Random) -> str:
-    """Of characters that are longer in UTF-8, or where they are shown; sometimes far beyond all limits."""
+    """Characters that are longer in UTF-8 or when escaped; sometimes far more than any limit allows."""
     if rng.random() < 0.08:
         return rng.choice(("\0", "\ud7ff", "\u202e")) * LARGE_BYTES
     return rng.choice(("a", "9", "\0", "\n", "\u00b2", "\ud7ff", "\U0001f40d", "\u202e")) * length(rng)
 
 
 def value(rng: random.Random, kind: type | None) -> Any:
-    """Of that type; None: of any, nested."""
+    """A value of that type; for None, a nested value of any type."""
     match kind:
         case _ if kind is int:
             return integer(rng)
@@ -97,7 +97,7 @@ def value(rng: random.Random, kind: type | None) -> Any:
 
 
 def priority(rng: random.Random, depth: int) -> Any:
-    """What may or may not be compared with another one."""
+    """A priority that may or may not be comparable with others."""
     if depth and rng.random() < 0.8:
         return tuple(priority(rng, depth - 1) for _ in range(rng.choice((0, 1, 1, 2))))
     if rng.random() < 0.1:
@@ -106,7 +106,7 @@ def priority(rng: random.Random, depth: int) -> Any:
 
 
 def arguments_of_kind(rng: random.Random, kind: str) -> tuple[Any, ...]:
-    """What an object of that kind may be made with."""
+    """Arguments for making an object of that kind."""
     if rng.random() < 0.1:
         return tuple(value(rng, rng.choice((int, str, bytes, bool, None))) for _ in range(rng.randrange(4)))
     match kind:
@@ -121,7 +121,7 @@ def arguments_of_kind(rng: random.Random, kind: str) -> tuple[Any, ...]:
 
 
 def arguments_of_operation(rng: random.Random, target: object, operation: str) -> tuple[Any, ...]:
-    """What that operation takes, by its types."""
+    """Arguments of the types that the operation takes."""
     known = target.operations.get(operation) if isinstance(target, Replicated) else None
     if known is None:
         return tuple(value(rng, rng.choice((int, str, bytes, bool))) for _ in range(rng.choice((0, 1, 3, 17))))
@@ -132,8 +132,8 @@ def arguments_of_operation(rng: random.Random, target: object, operation: str) -
 # --- who says them ------------------------------------------------------------------------------------------------
 
 
-class _Absurd(_Crowd):
-    """A group, an honest client, and connections that say what is absurd."""
+class _ExtremeScenario(_Scenario):
+    """A group, an honest client, and connections that send extreme values."""
 
     damaged = 0.0
 
@@ -187,11 +187,11 @@ class _Absurd(_Crowd):
         return message._replace(session=known.id) if hasattr(message, "session") else message
 
     def ask(self) -> None:
-        """An operator's query. What it may not do is to take a member out: the honest client's replica is one."""
+        """Sends an operator's query, but none that removes a member: the honest client is connected to one."""
         rng = self.rng
         self.operators += 1
         connection, home = -self.operators, rng.choice(list(self.group.replicas))
-        question = rng.choice((*QUERIES, *QUERIES[4:], *["members." + text(rng)] * 3))
+        name = rng.choice((*QUERIES, *QUERIES[4:], *["members." + text(rng)] * 3))
         target = rng.choice((text(rng), "0", "-1", "1" * 5000, "\u00b2", "\uff11", " 1"))
         address = rng.choice((*ADDRESSES, text(rng), text(rng) + ":1"))
         incarnation = rng.choice((b"i" * 16, rng.randbytes(16), b"i" * length(rng)))
@@ -202,8 +202,8 @@ class _Absurd(_Crowd):
             "members.remove": (target,),
             "members.transfer": (target, integer(rng)),
             "delete": (text(rng), text(rng)),
-        }.get(question, (value(rng, rng.choice((int, str, bytes, None))),) * rng.randrange(3))
-        query = wire.Query(integer(rng), question, given)
+        }.get(name, (value(rng, rng.choice((int, str, bytes, None))),) * rng.randrange(3))
+        query = wire.Query(integer(rng), name, given)
         self.frames += 1
         try:
             body = codec.encode(query)
@@ -226,16 +226,16 @@ class _Absurd(_Crowd):
 
 
 def absurd(rng: random.Random) -> int:
-    """Absurd words of clients and operators."""
-    crowd = _Absurd(rng)
+    """Messages of clients and operators with extreme values."""
+    scenario = _ExtremeScenario(rng)
     for step in range(STEPS):
-        crowd.garbage()
+        scenario.garbage()
         if step % 20 == 19:
-            crowd.group.pass_ms(rng.choice((20, 600)))
-            crowd.listen()
-            crowd.is_served()
-    crowd.check()
-    return crowd.frames
+            scenario.group.pass_ms(rng.choice((20, 600)))
+            scenario.listen()
+            scenario.is_served()
+    scenario.check()
+    return scenario.frames
 
 
 STATEFUL: Final = {"absurd": absurd}

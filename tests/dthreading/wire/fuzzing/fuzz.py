@@ -44,7 +44,7 @@ Targets = dict[str, Callable[[random.Random], int]]
 
 
 def load() -> Targets:
-    """All targets by name. Imported late, so that a coverage-guided fuzzer can look into what they import."""
+    """All targets by name. They are imported late, so that a coverage-guided fuzzer can instrument their imports."""
     found: Targets = {}
     for name in MODULES:
         module = importlib.import_module(f"tests.dthreading.wire.fuzzing.{name}")
@@ -55,7 +55,7 @@ def load() -> Targets:
 
 
 def run(targets: Targets, frames: int, seed: int, say: Callable[[str], None] = print) -> int:
-    """Tries at least so many frames; the number of cases that failed."""
+    """Tries at least that many frames, and returns the number of cases that failed."""
     total = sum(SHARES[name] for name in targets)
     failed = tried = 0
     say(f"{'target':<13}{'cases':>9}{'frames':>10}{'failed':>8}{'us a frame':>12}")
@@ -84,7 +84,7 @@ def run(targets: Targets, frames: int, seed: int, say: Callable[[str], None] = p
 
 
 def again(targets: Targets, case: str) -> int:
-    """One case, with whatever it raises."""
+    """Replays one case, and lets its exception propagate."""
     name, number = case.split(":")
     try:
         frames = targets[name](random.Random(f"{name}-{int(number)}"))
@@ -96,7 +96,7 @@ def again(targets: Targets, case: str) -> int:
 
 
 class Steered(random.Random):
-    """Chance that is read from bytes; when they are used up, from a generator that they seed."""
+    """A random generator that draws from the given bytes, and then from a generator that they seed."""
 
     def __new__(cls, data: bytes) -> Self:  # the base class would take it for a seed
         return super().__new__(cls)

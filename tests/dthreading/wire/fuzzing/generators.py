@@ -61,7 +61,7 @@ def integer(rng: random.Random) -> int:
 
 
 def plain(rng: random.Random, depth: int = 3) -> Any:
-    """What an argument may be, and now and then what it may not."""
+    """A valid argument, and now and then an invalid one."""
     match rng.randrange(9 if depth else 6):
         case 0:
             return None
@@ -89,7 +89,7 @@ def text(rng: random.Random) -> str:
 
 
 def deep(rng: random.Random) -> Any:
-    """Something in many containers."""
+    """A deeply nested value."""
     value: Any = plain(rng, 1)
     for _ in range(rng.choice((1, limits.NESTING_MAX - 1, limits.NESTING_MAX, limits.NESTING_MAX + 1, 100))):
         value = {"k": value} if rng.random() < 0.2 else (value,)
@@ -97,7 +97,7 @@ def deep(rng: random.Random) -> Any:
 
 
 def fitting(rng: random.Random, hint: Any) -> Any:
-    """A value as the annotation asks for it."""
+    """A value that matches the annotation."""
     if hint is int:
         return integer(rng)
     if hint is str:
@@ -124,7 +124,7 @@ def message(rng: random.Random, cls: Any) -> Any:
 
 
 def misfit(rng: random.Random, fields: tuple[Any, ...]) -> tuple[Any, ...]:
-    """Fields of which one or a few are not what belongs there, or there are too many or too few."""
+    """Fields of which a few have the wrong type, or of which there are too many or too few."""
     changed = list(fields)
     for _ in range(rng.randrange(1, 3)):
         match rng.randrange(6):
@@ -146,7 +146,7 @@ def misfit(rng: random.Random, fields: tuple[Any, ...]) -> tuple[Any, ...]:
 
 
 def damaged(rng: random.Random, body: bytes) -> bytes:
-    """The bytes with a few changed, cut, doubled, or another head of msgpack put among them."""
+    """The bytes with a few changed, removed or repeated, or with a msgpack header inserted."""
     data = bytearray(body)
     for _ in range(rng.randrange(1, 5)):
         place = rng.randrange(len(data) + 1)
@@ -167,7 +167,7 @@ def damaged(rng: random.Random, body: bytes) -> bytes:
 
 
 def hostile(rng: random.Random) -> bytes:
-    """Bytes that are made to cost: heads upon heads, long claims with little behind them, keys that come twice."""
+    """Bytes that are costly to decode: nested headers, large claimed lengths, and repeated keys."""
     match rng.randrange(5):
         case 0:
             return rng.randbytes(rng.choice((1, 3, 10, 100, 1000)))
@@ -185,7 +185,7 @@ def hostile(rng: random.Random) -> bytes:
 
 
 def body(rng: random.Random, table: dict[int, Any]) -> bytes:
-    """One frame's body for the codec of the table: in order, nearly so, or nothing of the kind."""
+    """One frame's body for the codec of the table: valid, slightly wrong, or random."""
     dice = rng.random()
     if dice < 0.1:
         return hostile(rng)
@@ -200,7 +200,7 @@ def body(rng: random.Random, table: dict[int, Any]) -> bytes:
 
 
 def sight(value: Any) -> Any:
-    """What can be compared: exact types at every depth, and NaN equal to itself. A list arrives as a tuple."""
+    """A comparable form with exact types at every depth, in which NaN equals itself and a list is a tuple."""
     if isinstance(value, list):
         return tuple, tuple(map(sight, value))
     if isinstance(value, tuple):

@@ -37,7 +37,7 @@ HONEST: Final = 1
 
 
 class _Checked(deque[tuple[int, int, Any]]):
-    """What replicas say to each other passes as bytes: whatever clients do, no replica says what another refuses."""
+    """Encodes and decodes messages between replicas: whatever clients do, no replica may send what another refuses."""
 
     def append(self, flight: tuple[int, int, Any]) -> None:
         source, target, message = flight
@@ -49,8 +49,8 @@ class _Checked(deque[tuple[int, int, Any]]):
 # --- clients who say anything -------------------------------------------------------------------------------------
 
 
-class _Crowd:
-    """A group, one honest client, and a few connections that say anything."""
+class _Scenario:
+    """A group, one honest client, and a few connections that send arbitrary messages."""
 
     damaged = 0.1
     """How much of it."""
@@ -129,7 +129,7 @@ class _Crowd:
                 said.clear()
 
     def message(self, connection: int) -> Any:
-        """Something that a client may say, about what is nearly there."""
+        """A client's message about objects and calls that exist, or almost do."""
         rng = self.rng
         cls = rng.choice(FROM_CLIENT)
         message = words.message(rng, cls)
@@ -172,7 +172,7 @@ class _Crowd:
 
 
 def arguments(rng: random.Random) -> tuple[Any, ...]:
-    """What operations and kinds take, more or less."""
+    """Roughly the arguments that operations and kinds take."""
     one = (True, False, 1, 2, 3, 0, -1, b"item", None, "", (1, "a"), 1.5, 2**200)
     return tuple(
         words.plain(rng, 2) if rng.random() < 0.1 else rng.choice(one)
@@ -182,17 +182,17 @@ def arguments(rng: random.Random) -> tuple[Any, ...]:
 
 def clients(rng: random.Random) -> int:
     """Garbage on several connections to a group, and an honest client who must not notice."""
-    crowd = _Crowd(rng, rng.choice((1, 3, 3)))
+    scenario = _Scenario(rng, rng.choice((1, 3, 3)))
     for step in range(FRAMES_PER_CASE):
-        crowd.garbage()
+        scenario.garbage()
         if step % 25 == 24:
-            crowd.group.pass_ms(rng.choice((20, 100, 600)))
-            crowd.listen()
-            crowd.is_served()
-        if rng.random() < 0.03 and crowd.connections:
-            crowd.gone(rng.choice(list(crowd.connections)))
-    crowd.check()
-    return crowd.frames
+            scenario.group.pass_ms(rng.choice((20, 100, 600)))
+            scenario.listen()
+            scenario.is_served()
+        if rng.random() < 0.03 and scenario.connections:
+            scenario.gone(rng.choice(list(scenario.connections)))
+    scenario.check()
+    return scenario.frames
 
 
 # --- operators who ask anything -----------------------------------------------------------------------------------
@@ -204,9 +204,7 @@ QUERIES: Final = (
 
 
 def operators(rng: random.Random) -> int:
-    """Questions that people's programs may ask, with any arguments: an answer, or ProtocolError. What they change is
-    theirs to change, so nobody else is looked after here; but all replicas still agree.
-    """
+    """Operators' queries with any arguments give an answer or ProtocolError, and all replicas still agree."""
     group = Group(3)
     group.queue = _Checked()
     group.cut |= {(number, other) for number in group.replicas for other in range(4, 100)}  # learners never come
@@ -246,11 +244,9 @@ def operators(rng: random.Random) -> int:
 
 
 def replicas(rng: random.Random) -> int:
-    """Words of replicas to each other that no member said. A member is believed, so what contradicts the receiver's
-    state may meet an assert, and that ends this case; nothing else may escape.
-    """
+    """Forged messages of replicas raise nothing, except that one contradicting the state may fail an assert."""
     group = Group(3)
-    group.cut |= {(number, 4) for number in group.replicas}  # a stranger to this group: nothing goes back to it
+    group.cut |= {(number, 4) for number in group.replicas}  # it is no member, and gets no answers
     leader = group.leader()
     session = group.open(leader, HONEST)
     group.attach(leader, HONEST, session)
@@ -277,7 +273,7 @@ def replicas(rng: random.Random) -> int:
 
 
 def near(rng: random.Random, replica: Any, message: Any, source: int) -> Any:
-    """The message with ballots and slots that are nearly the receiver's, and pages whose parts fit together."""
+    """The message with ballots and slots close to the receiver's, and with consistent pages."""
     about = replica.paxos.chosen
     changes: dict[str, Any] = {}
     for field in type(message)._fields:
@@ -336,7 +332,7 @@ MANNERS: Final = (ACQUIRE, RELEASE, GET, PUT, READ, WAIT_EVENT)
 
 
 def servers(rng: random.Random) -> int:
-    """A session whose server is confused: only ProtocolError escapes, and all calls are served by a better one."""
+    """A session with a faulty server raises only ProtocolError, and a correct server then answers all its calls."""
     session = ClientSession(namespace="n", label="l", ttl_ms=10_000)
     targets = [Target("n", name, "Lock", (), 0) for name in "abc"]
     calls: list[PendingCall] = []
@@ -374,7 +370,7 @@ def servers(rng: random.Random) -> int:
 
 
 def touch(rng: random.Random, session: ClientSession, call: PendingCall) -> None:
-    """What a caller may do with its call."""
+    """Does one of the things that a caller may do with its call."""
     if call.completed:
         if call.call_slot is not None and not call.finished and not call.abandoned and call.call_slot.call is call:
             session.finish(call)
@@ -383,7 +379,7 @@ def touch(rng: random.Random, session: ClientSession, call: PendingCall) -> None
 
 
 def confused(rng: random.Random, session: ClientSession, nonce: bytes) -> Any:
-    """A server's word that is about this session, or nearly."""
+    """A server's message about this session, possibly with wrong numbers."""
     message = words.message(rng, rng.choice(TO_CLIENT))
     changes: dict[str, Any] = {}
     if hasattr(message, "session") and rng.random() < 0.8 and not isinstance(message, wire.Ended):
@@ -398,7 +394,7 @@ def confused(rng: random.Random, session: ClientSession, nonce: bytes) -> Any:
 
 
 def serve(session: ClientSession, now: float, nonce: bytes) -> None:
-    """A server that does as it should, until nothing waits."""
+    """Acts as a correct server until no call is pending."""
     session.disconnected()
     session.connected(deque(), b"last" * 4, now)
     if session.id:
@@ -415,9 +411,7 @@ def serve(session: ClientSession, now: float, nonce: bytes) -> None:
 
 
 def formation(rng: random.Random) -> int:
-    """Statuses that nobody took: one that names us otherwise never forms a group with us, and what is written is read
-    back by our next life.
-    """
+    """Forged statuses: no group forms with a replica that misnames us, and what is written survives a restart."""
     addresses = ("a", "b", "c")[: rng.choice((1, 2, 3))]
     own = rng.randrange(1, len(addresses) + 1)
 

@@ -38,7 +38,7 @@ BIG_INT: Final = 1
 
 
 def reference(body: bytes, table: dict[int, Any]) -> Any:
-    """The message in the body as the plain checks see it, by msgpack's slowest and most cautious path; or None."""
+    """The message according to the reference checks and msgpack's slowest, most cautious path; or None."""
     unpacker = msgpack.Unpacker(
         use_list=False,
         ext_hook=extension,
@@ -64,13 +64,13 @@ def extension(code: int, data: bytes) -> int:
 
 
 def decode(rng: random.Random, name: str) -> int:
-    """A body to one of the decoders."""
+    """Gives a body to one of the decoders."""
     judge(words.body(rng, CODECS[name][1]), name)
     return 1
 
 
 def judge(body: bytes, name: str) -> None:
-    """What comes out is what the plain checks say, and comes back from its own bytes."""
+    """Checks that the decoder agrees with the reference, and that the message round-trips."""
     decoder, table = CODECS[name]
     try:
         message = decoder.decode(body)
@@ -102,9 +102,7 @@ def introductions(rng: random.Random) -> int:
 
 
 def streams(rng: random.Random) -> int:
-    """Frames one behind the other, cut anywhere, one of them perhaps of a bad length: the same bodies come out, and no
-    more is kept than one frame and one read.
-    """
+    """Frames in random chunks, perhaps with one bad length, decode alike and buffer at most one frame and one read."""
     most = rng.choice((1, 5, 64, 4096))
     bodies = [rng.randbytes(rng.randrange(1, most + 1)) for _ in range(rng.randrange(8))]
     whole = b"".join(len(body).to_bytes(4, "big") + body for body in bodies)
@@ -140,7 +138,7 @@ BINDINGS: Final = (
 
 
 def acceptors(rng: random.Random) -> int:
-    """Whatever a connector says, in any order: nobody gets in without the secret, and nothing else escapes."""
+    """No sequence of a connector's messages is accepted without the secret, or raises another error."""
     acceptor = Acceptor(Keys.of(b"s" * 32), rng.randbytes(16), rng.choice(BINDINGS))
     table = {tag: cls for tag, cls in codec.TAGS.items() if tag < 10}
     count = rng.randrange(1, 6)
@@ -157,7 +155,7 @@ def acceptors(rng: random.Random) -> int:
 
 
 def greeting(rng: random.Random) -> Any:
-    """A handshake's frame that is right but for one thing, or altogether."""
+    """A handshake frame with one wrong field, or none."""
     hello = messages.Hello(messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, rng.randrange(3), b"n" * 16)
     match rng.randrange(5):
         case 0:
@@ -186,7 +184,7 @@ def connectors(rng: random.Random) -> int:
     except NotAuthenticated:
         assert not connector.satisfied
         return 1
-    raise AssertionError("it believed a stranger")
+    raise AssertionError("it trusted an unauthenticated peer")
 
 
 def items(rng: random.Random) -> int:
@@ -208,7 +206,7 @@ def items(rng: random.Random) -> int:
 
 
 def priorities(rng: random.Random) -> int:
-    """What `priority_of` lets pass, a replica takes."""
+    """A replica accepts every priority that `priority_of` returns."""
     item = words.plain(rng, depth=4) if rng.random() < 0.8 else words.deep(rng)
     try:
         priority = values.priority_of(item)
@@ -224,7 +222,7 @@ def priorities(rng: random.Random) -> int:
 
 
 def modules(rng: random.Random) -> int:
-    """Any globals and any name: a name or None, a module or None."""
+    """Any globals give a name or None, and any name gives a module or None."""
     named = {
         key: rng.choice((words.plain(rng), words.text(rng), "__main__", "__mp_main__", "/a/b/__main__.py", "<stdin>"))
         for key in ("__name__", "__spec__", "__file__")
@@ -237,9 +235,7 @@ def modules(rng: random.Random) -> int:
 
 
 def entries(rng: random.Random) -> int:
-    """Bytes to the decoders of what consensus itself reads. They assert, since only what the border between replicas
-    has looked at may come to them; so nothing but what that border catches may escape.
-    """
+    """Bytes for the decoders of consensus entries. They may raise only what the check of peers' messages catches."""
     from replicas.paxos.values import Configuration
     from replicas.replica.peer_checks import _entry
 

@@ -32,7 +32,7 @@ EXAMPLES = settings(derandomize=True, database=None, deadline=None, suppress_hea
 
 
 def test_all_targets_pass_under_memory_limit() -> None:
-    """Ten times what the process needs would be half of what one hostile frame once took."""
+    """The limit is ten times what the process needs, and half of what one hostile frame once took."""
     command = [sys.executable, "-m", "tests.dthreading.wire.fuzzing.fuzz", "--frames", str(FRAMES)]
     done = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False, timeout=110 + FRAMES // 500)
     assert done.returncode == 0, done.stdout + done.stderr
@@ -41,7 +41,7 @@ def test_all_targets_pass_under_memory_limit() -> None:
 
 @pytest.mark.parametrize("name", list(stateless_targets.STATELESS))
 def test_stateless_targets_pass_under_hypothesis(name: str) -> None:
-    """It draws each choice by itself, edges first, and would show the smallest case."""
+    """Hypothesis draws each choice, prefers edge values, and shrinks a failing case."""
     target = stateless_targets.STATELESS[name]
 
     @settings(EXAMPLES, max_examples=40)
@@ -59,7 +59,7 @@ def test_decoder_agrees_with_reference_on_raw_bytes(body: bytes, name: str) -> N
 
 
 def test_same_seed_generates_same_case() -> None:
-    """Twice the same, or nobody could look at what was found."""
+    """Otherwise a failure could not be reproduced."""
     tables = dict(codec.TAGS)
     bodies = [stateless_targets.words.body(random.Random(f"client-{number}"), tables) for number in range(200)]
     assert bodies == [stateless_targets.words.body(random.Random(f"client-{number}"), tables) for number in range(200)]
@@ -67,7 +67,7 @@ def test_same_seed_generates_same_case() -> None:
 
 
 def test_steered_rng_draws_from_given_bytes() -> None:
-    """What a coverage-guided fuzzer changes is what is drawn."""
+    """So a coverage-guided fuzzer controls the choices."""
     assert fuzz.Steered(b"\1\2\3").getrandbits(16) == 0x0102
     assert fuzz.Steered(b"\0\0").random() == 0.0
     assert fuzz.Steered(b"").random() == fuzz.Steered(b"").random(), "used up, and still the same each time"
@@ -78,7 +78,7 @@ def test_steered_rng_draws_from_given_bytes() -> None:
 
 
 def found(target: str, cases: int = 1000) -> Exception:
-    """What the first case raises that finds something."""
+    """The exception of the first case that fails."""
     for number in range(cases):
         try:
             fuzz.load()[target](random.Random(f"{target}-{number}"))
@@ -91,7 +91,7 @@ def test_fuzzer_finds_and_replays_decoder_mutant(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def refuse(*_: object) -> None:
-        raise KeyError("planted")
+        raise KeyError("injected")
 
     monkeypatch.setattr(codec._codec._checks, "__missing__", refuse, raising=False)
     monkeypatch.setattr(type(codec._codec._checks), "__missing__", refuse)
@@ -100,7 +100,7 @@ def test_fuzzer_finds_and_replays_decoder_mutant(
     assert fuzz.run({"client": fuzz.load()["client"]}, 50, 0, said.append) > 0
     line = next(line for line in said if "again:" in line)
     assert fuzz.again(fuzz.load(), line.split()[-1]) == 1
-    assert "planted" in capsys.readouterr().err
+    assert "injected" in capsys.readouterr().err
 
 
 def test_fuzzer_finds_missing_schema_check(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -109,7 +109,7 @@ def test_fuzzer_finds_missing_schema_check(monkeypatch: pytest.MonkeyPatch) -> N
 
 
 def test_fuzzer_finds_missing_peer_validator(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Without the look at what has to fit together, an IndexError gets into consensus."""
+    """Without the check that a message's fields are consistent, consensus raises IndexError."""
     monkeypatch.setattr(peers.codec._checks, "validators", {})
     peers.codec._checks.clear()
     assert isinstance(found("replicas"), IndexError)
@@ -117,7 +117,7 @@ def test_fuzzer_finds_missing_peer_validator(monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_fuzzer_finds_session_hijacking_mutant(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where a connection is believed before its Resume was judged, the honest client is not served for long."""
+    """If a connection is trusted before its Resume is verified, the honest client soon loses its service."""
     from replicas.replica.core import Replica
 
     genuine = Replica.on_client_message
@@ -132,7 +132,7 @@ def test_fuzzer_finds_session_hijacking_mutant(monkeypatch: pytest.MonkeyPatch) 
 
 
 def test_fuzzer_finds_diverging_replica(monkeypatch: pytest.MonkeyPatch) -> None:
-    """One that skips what it cannot decode, where the others could."""
+    """The mutant skips a command that only the other replicas can decode."""
     from replicas.machine.core import Machine
 
     genuine = Machine._command
@@ -157,15 +157,15 @@ def test_fuzzer_finds_diverging_replica(monkeypatch: pytest.MonkeyPatch) -> None
 
 
 def test_fuzzer_finds_missing_value_checks(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each of these has ended a replica: more digits than Python reads, no address in the log, an error of 20 MB."""
-    with monkeypatch.context() as planted:
-        planted.setattr("replicas.replica.members.member_requests.DIGITS_MAX", 10**9)
+    """Each of these once crashed a replica: too many digits, an invalid address in the log, an error of 20 MB."""
+    with monkeypatch.context() as mutant:
+        mutant.setattr("replicas.replica.members.member_requests.DIGITS_MAX", 10**9)
         assert isinstance(found("absurd"), ValueError)
-    with monkeypatch.context() as planted:
-        planted.setattr(extreme_targets, "validate_address", lambda query: "")
+    with monkeypatch.context() as mutant:
+        mutant.setattr(extreme_targets, "validate_address", lambda query: "")
         assert isinstance(found("absurd"), BadOptions)
-    with monkeypatch.context() as planted:
-        planted.setattr("replicas.machine.prechecks._longest", lambda *words: 0)
+    with monkeypatch.context() as mutant:
+        mutant.setattr("replicas.machine.prechecks._longest", lambda *words: 0)
         assert isinstance(found("absurd"), AssertionError)
 
 
@@ -177,5 +177,5 @@ def test_fuzzer_finds_missing_reply_check(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def test_value_error_is_not_a_protocol_error() -> None:
-    """The one error is no accident of a base class: msgpack's own are ValueErrors, too."""
+    """msgpack's errors are ValueErrors, as ProtocolError is, and the fuzzer must tell them apart."""
     assert not issubclass(ValueError, ProtocolError)

@@ -51,17 +51,17 @@ def test_largest_command_fits_in_peer_frames() -> None:
 
 
 def test_client_frame_limit_is_command_bytes_max(monkeypatch: pytest.MonkeyPatch) -> None:
-    """On its prefix, by the connection; another replica may send a whole frame."""
+    """The connection checks the length prefix. Another replica may send a frame of full size."""
     expected = {}
     for role in wire.Role:
-        stranger = _accepted(role, monkeypatch)
-        expected[role] = stranger._decoder.body_bytes_max
+        accepted = _accepted(role, monkeypatch)
+        expected[role] = accepted._decoder.body_bytes_max
     assert expected[wire.Role.CLIENT] == expected[wire.Role.ADMIN] == limits.COMMAND_BYTES_MAX
     assert expected[wire.Role.REPLICA] == limits.FRAME_BYTES_MAX
 
 
 def _accepted(role: wire.Role, monkeypatch: pytest.MonkeyPatch) -> Any:
-    """An accepted connection whose handshake is done; what it says goes nowhere."""
+    """An accepted connection whose handshake is done. Its output is discarded."""
     from dthreading.wire.auth.handshake import UNIX, Connector
     from replicas.daemon.sockets.credentials import Credentials
 
@@ -117,7 +117,7 @@ def test_call_with_huge_handle_does_not_break_replicas() -> None:
 
 
 def test_messages_after_resume_with_wrong_nonce_are_ignored() -> None:
-    """What follows a Resume at once is not heard before that was judged: its nonce may be wrong."""
+    """Messages that follow a Resume wait until its nonce is verified."""
     group = Group()
     leader = group.leader()
     session = group.open(leader, 7)
@@ -133,7 +133,7 @@ def test_messages_after_resume_with_wrong_nonce_are_ignored() -> None:
 
 
 def test_forwarded_batches_stay_within_decoder_limits() -> None:
-    """More small commands at once than an array may have: the leader cut the link, and again after each new one."""
+    """More commands than fit in one array made the leader cut the link, and again after each reconnection."""
     hosting = ClientTable()
     forwarding = Forwarding(hosting, 0, 0)
     bodies = [codec.encode(wire.Detach(5, handle)) for handle in range(limits.ELEMENTS_MAX + 5)]
@@ -206,7 +206,7 @@ WELL_FORMED = [
 
 @pytest.mark.parametrize("message", MALFORMED.values(), ids=MALFORMED.keys())
 def test_malformed_peer_message_raises_protocol_error(message: Any) -> None:
-    """A replica that knows the secret is believed; but what cannot be true of any state is no message."""
+    """An authenticated replica is trusted, but a message that is impossible in any state is refused."""
     with pytest.raises(ProtocolError):
         peers.decode(peers.encode(message))
 
@@ -220,7 +220,7 @@ def test_well_formed_peer_message_round_trips(message: Any) -> None:
 
 
 def opened(arguments: tuple[Any, ...] = ()) -> tuple[ClientSession, PendingCall, deque[bytes]]:
-    """A session with one call on its way, numbered 1 on call slot 0."""
+    """A session with one pending call, numbered 1 on call slot 0."""
     session = ClientSession(namespace="n", label="", ttl_ms=10_000)
     outbox: deque[bytes] = deque()
     session.connected(outbox, b"n" * 16, 0.0)
@@ -243,7 +243,7 @@ def opened(arguments: tuple[Any, ...] = ()) -> tuple[ClientSession, PendingCall,
     ids=repr,
 )
 def test_invalid_reply_raises_protocol_error(reply: wire.Reply) -> None:
-    """It settles nothing: the connection ends, and the call is sent again on another."""
+    """The call stays pending: the connection ends, and the call is sent again on another."""
     session, call, _ = opened()
     with pytest.raises(ProtocolError):
         session.step(reply, 0.1)
@@ -263,7 +263,7 @@ def test_invalid_lease_raises_protocol_error(ttl_ms: int) -> None:
 
 @pytest.mark.parametrize("number", [0, -5])
 def test_invalid_session_id_raises_protocol_error(number: int) -> None:
-    """0 is what a session has for an id before it is opened."""
+    """The id 0 means that a session is not open yet."""
     session = ClientSession(namespace="n", label="", ttl_ms=10_000)
     session.connected(deque(), b"n" * 16, 0.0)
     with pytest.raises(ProtocolError):
@@ -280,7 +280,7 @@ def test_invalid_session_id_raises_protocol_error(number: int) -> None:
 )
 @pytest.mark.parametrize("connected", [True, False])
 def test_unencodable_target_fails_only_its_call(argument: Any, error: type[Exception], connected: bool) -> None:
-    """It was found out only after a reconnect, by the thread that serves all others, which ended of it."""
+    """The error was raised only after a reconnection, in the service thread, which it killed."""
     session, _, outbox = opened()
     if not connected:
         session.disconnected()
@@ -306,7 +306,7 @@ def test_oversized_call_raises_limit_exceeded(argument: Any) -> None:
 
 
 def test_deeply_nested_item_raises_protocol_error() -> None:
-    """Each level is unpacked inside the one around it, in C, and the stack was at its end before Python noticed."""
+    """Levels are unpacked recursively in C, which overflowed the stack before Python noticed."""
     body = msgpack.packb([])
     for _ in range(3000):
         body = msgpack.packb(msgpack.ExtType(2, body))
@@ -347,9 +347,7 @@ def test_item_at_nesting_limit_round_trips() -> None:
 
 @pytest.mark.parametrize("copied", [b"1", b"2"])
 def test_group_does_not_form_from_cloned_directories(copied: bytes) -> None:
-    """An image with a formatted directory in it, started twice: such a group ran until its first restart, and never
-    again, since a directory no longer knew which of the members it is.
-    """
+    """Two replicas from one disk image formed a group that could not restart: neither knew which member it was."""
     forming = Formation(
         addresses=("a", "b", "c"), replica=1, incarnation=b"1", formation=None, cluster="c", settings=b"", now_ms=0
     )
@@ -367,26 +365,26 @@ def test_group_does_not_form_from_cloned_directories(copied: bytes) -> None:
 
 
 def test_disconnected_operator_is_removed_from_client_table() -> None:
-    """Each one that deleted something stayed in the replica's tables for ever."""
+    """Each operator that had deleted something stayed in the table for ever."""
     import asyncio
     import random
 
-    from tests.dthreading.wire.fuzzing.connection_targets import _Guest, _House
+    from tests.dthreading.wire.fuzzing.connection_targets import _Daemon, _Remote
 
     async def story() -> tuple[int, ...]:
-        house = _House()
-        operator = _Guest(house, random.Random(1), wire.Role.ADMIN)
+        daemon = _Daemon()
+        operator = _Remote(daemon, random.Random(1), wire.Role.ADMIN)
         await operator.shake_hands()
         operator.say(codec.encode(wire.Query(1, "delete", ("n", "x"))))
         assert wire.Answer(1, False) in await operator.hear()
         operator.leave()
-        return house.replica.clients.connections
+        return daemon.replica.clients.connections
 
     assert asyncio.run(story()) == ()
 
 
 def test_oversized_introduction_is_refused() -> None:
-    """The refusal named its group, and became longer than a frame may be, which ended the replica that refused."""
+    """The refusal quoted the group's name, exceeded the frame limit, and crashed the refusing replica."""
     endless = "x" * (limits.FRAME_BYTES_MAX - 100)
     for introduction in (
         Introduction(endless, 1, b"i" * 16, 2, "a:1"),
@@ -401,7 +399,7 @@ def test_oversized_introduction_is_refused() -> None:
 
 
 def test_log_line_about_bad_peer_is_truncated() -> None:
-    """What it sent is named in it, and must not fill the disk."""
+    """The line quotes what the peer sent, which must not fill the disk."""
     lines: list[str] = []
 
     class Quiet:
@@ -414,6 +412,6 @@ def test_log_line_about_bad_peer_is_truncated() -> None:
         peer_name = "somebody"
 
     quiet: Any = Quiet()
-    clients.Clients(quiet, quiet, None, quiet, 10).complain(quiet, "no question " + "x" * 1_000_000)
-    assert lines[0].startswith("ended the connection from somebody: no question xxx")
+    clients.Clients(quiet, quiet, None, quiet, 10).complain(quiet, "no query " + "x" * 1_000_000)
+    assert lines[0].startswith("ended the connection from somebody: no query xxx")
     assert len(lines[0]) < 2_000

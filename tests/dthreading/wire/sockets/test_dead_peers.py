@@ -15,7 +15,7 @@ pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="other systems d
 
 
 class Known:
-    """A socket as far as the kernel tells of it."""
+    """A fake socket with the state that the kernel would report."""
 
     def __init__(self, **fields: int) -> None:
         names = ("retransmits", "probes", "received_ms", "acknowledged_ms", "round_trip_us")
@@ -39,12 +39,12 @@ class Known:
     ],
 )
 def test_is_silent_only_for_dead_peers(what: dict[str, int], silent: bool) -> None:
-    """Nobody is taken for dead who is only far away, stopped, or idle."""
+    """A peer that is only distant, stopped or idle does not count as dead."""
     assert dead_peers.is_silent(Known(**what)) is silent  # type: ignore[arg-type]
 
 
 def test_tcp_info_fields_are_read_correctly() -> None:
-    """A number from another field of that structure would be a time of day, or nothing."""
+    """A wrong offset in the structure would give an implausible number."""
     with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as tcp:
         retransmits, probes, received_ms, acknowledged_ms, round_trip_us = dead_peers._INFO.unpack(
             tcp.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, dead_peers._INFO.size)

@@ -122,7 +122,7 @@ def test_lock_is_freed_by_session_loss(history_of, lost):
 
 
 def test_lock_is_not_regranted_before_session_loss(history_of):
-    """Whoever still believes in its lease must be right."""
+    """A client whose lease is valid by its own clock must still hold the lock."""
     history = history_of("Lock")
     history.call("A", "acquire", gives=1)
     history.call("B", "acquire", gives=2)
@@ -236,7 +236,7 @@ def test_condition_notifies_waiters_in_fifo_order(history_of, first):
 
 
 def test_condition_notify_skips_timed_out_waiter(history_of):
-    """A gives up while C holds the lock; what C notifies then is B's, and nobody else's."""
+    """A times out while C holds the lock, so C's notification must go to B."""
     history = condition(history_of, "RLock")
     waits = {}
     for process, timeout in (("A", 0.1), ("B", None)):

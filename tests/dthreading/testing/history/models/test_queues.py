@@ -110,9 +110,7 @@ def test_lost_call_need_not_acknowledge_previous_item(history_of):
 @pytest.mark.parametrize("redelivers", [True, False])
 @pytest.mark.parametrize("done", [True, False])
 def test_unfinished_tasks_return_if_queue_redelivers(history_of, redelivers, done):
-    """And elsewhere, as long as the group need not have heard that the item had arrived: a thread that says
-    `task_done()` has all that it got before.
-    """
+    """Without `redeliver` only unacknowledged items return. `task_done()` acknowledges the thread's earlier items."""
     history = history_of("Queue", 0, redelivers)
     history.fill(1, 2, 3)
     history.call("A", "get", gives=1)
@@ -127,7 +125,7 @@ def test_unfinished_tasks_return_if_queue_redelivers(history_of, redelivers, don
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"])
 @pytest.mark.parametrize("back", [(), (1,), (2,), (1, 3), (2, 3), (1, 2, 3), (3, 1), (1, 1)])
 def test_any_unacknowledged_item_may_return_in_order(history_of, kind, back):
-    """Call slots are shared by all threads of a session, so it need not be a thread's last."""
+    """All threads of a session share its call slots, so the item need not be a thread's last one."""
     history = history_of(kind)
     history.fill(*((3, 2, 1) if kind == "LifoQueue" else (1, 2, 3)))
     for item, thread in ((1, "one"), (2, "other"), (3, "one")):
@@ -160,7 +158,7 @@ def test_redelivered_items_precede_untaken_items(history_of):
 
 @pytest.mark.parametrize("size", [2, 3, 4])
 def test_session_loss_after_many_gets_is_checked_quickly(history_of, size):
-    """Of sixty items that may come back it makes no difference which, until one is seen again: only how many."""
+    """Sixty items may return. Until one is seen again, the search must track only how many have."""
     history = history_of("SimpleQueue")
     history.fill(*range(62))
     for item in range(60):
@@ -175,7 +173,7 @@ def test_session_loss_after_many_gets_is_checked_quickly(history_of, size):
 
 @pytest.mark.parametrize("size", [1, 2, 3])
 def test_abandoned_get_returns_item_without_session_loss(history_of, size):
-    """Seen in the size of the queue: it had the item, and has it no more, sooner or later."""
+    """The size of the queue shows that the item was taken, and that it is given back at some later moment."""
     history = history_of("Queue")
     history.fill(1, 2)
     taking = history.begin("A", "get")
@@ -222,7 +220,7 @@ def test_join_raises_tasks_lost_only_after_session_loss(history_of):
 
 @pytest.mark.parametrize("first", ["a", "b"])
 def test_priority_queue_redelivered_item_keeps_position(history_of, first):
-    """Also behind its like that was there before it and had been taken, too."""
+    """It also stays behind an earlier item of equal priority that was redelivered too."""
     history = history_of("PriorityQueue", 0, True)
     history.fill((1, ["a"]), (1, ["b"]))
     history.call("A", "get", gives=(1, ["a"]))

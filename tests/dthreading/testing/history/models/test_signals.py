@@ -41,7 +41,7 @@ def test_semaphore_permits_return_on_session_loss_unless_used_as_counter(history
 
 @pytest.mark.parametrize("unused", [True, False])
 def test_unused_semaphore_stops_acting_as_counter(history_of, unused):
-    """It is back at its beginning and dropped, and the next one to come makes it anew."""
+    """An unused semaphore in its initial state is dropped, and the next caller makes a new one."""
     history = history_of("BoundedSemaphore", 1)
     history.call("A", "acquire", gives=True)
     history.call("B", "release")
