@@ -147,7 +147,7 @@ class _ExtremeScenario(_Scenario):
             self.ask()
             return
         super().garbage()
-        self.group.settle()
+        self.group.deliver_all()
         self.listen()
 
     def message(self, connection: int) -> Any:
@@ -213,7 +213,7 @@ class _ExtremeScenario(_Scenario):
                 self.group.replicas[home].on_client_message(connection, heard, body)
         except (ProtocolError, TypeError):  # the daemon says ProtocolError for a query with too many arguments
             pass
-        self.group.settle()
+        self.group.deliver_all()
         self.group.replicas[home].client_gone(connection)
 
     def check(self) -> None:
