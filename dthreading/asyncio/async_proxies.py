@@ -20,6 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading._client.calls import event_loops, runtime
 from dthreading._client.kinds import KINDS
+from dthreading._client.primitives.answers import BarrierState
 from dthreading._client.primitives.arguments import as_permits
 from dthreading._client.primitives.read_write_lock import without_last
 from dthreading._client.primitives.signals import CHANGE_IN_ORDER
@@ -236,7 +237,8 @@ class Condition(AsyncWithBlock):
         async_call = event_loops.AsyncCall(request, functools.partial(self._proxy_abandoned, hold))
         grants.forget(hold)
         try:
-            grants.note(hold._replace(fence=(await async_call.answer()).value[1]))
+            _, fence = (await async_call.answer()).value
+            grants.note(hold._replace(fence=fence))
         except asyncio.CancelledError:
             with contextlib.suppress(Exception):  # the hold is lost, which its release will report
                 if (answer := await async_call.outcome()) is not None:
@@ -339,7 +341,8 @@ class Barrier(Shared):
         meet = self._proxy_request("meet", calls.WAIT_BARRIER, ticket.token)
         wait = self._proxy_request("wait", calls.WAIT_BARRIER, False, ticket.token)
         answer = await ask_with_fallback(meet, wait, unheard=lambda _: None)
-        return int(answer.value[0])
+        index, _ = answer.value
+        return int(index)
 
     async def reset(self) -> None:
         await event_loops.say(self._proxy_request("reset", CHANGE_IN_ORDER), self)
@@ -353,11 +356,11 @@ class Barrier(Shared):
 
     @property
     def n_waiting(self) -> int:
-        return int(self._proxy_read("state")[1])
+        return BarrierState(*self._proxy_read("state")).waiting
 
     @property
     def broken(self) -> bool:
-        return bool(self._proxy_read("state")[2])
+        return BarrierState(*self._proxy_read("state")).broken
 
 
 # --- how an object gets these methods -------------------------------------------------------------------------------

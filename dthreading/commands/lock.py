@@ -199,4 +199,6 @@ class _Hold:
             except DThreadingError:  # the lease decides
                 continue
             else:
-                self._is_taken_away |= self.fence is not None and (holder is None or holder[2] != self.fence)
+                if self.fence is not None:
+                    _, _, fence, _ = holder or (0, 0, None, 0)
+                    self._is_taken_away |= fence != self.fence

@@ -58,7 +58,7 @@ class Caller:
         try:
             return await self._call(method, arguments)
         except TypeError:
-            if feature := owner._shared_new_feature(method, arguments[1]):
+            if feature := owner._shared_new_feature(method, arguments):
                 await _in_thread(owner._shared_check_version, method, feature)
             raise
 

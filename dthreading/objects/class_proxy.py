@@ -140,7 +140,7 @@ class Shared(Proxy):
                 raise TimeoutError(f"{type(self).__name__}.{method.name}() has waited for {seconds:g} s in vain")
             return self._shared_result(answer)
         except TypeError:
-            if feature := self._shared_new_feature(method, arguments[1]):
+            if feature := self._shared_new_feature(method, arguments):
                 self._shared_check_version(method, feature)
             raise
 
@@ -150,18 +150,20 @@ class Shared(Proxy):
             error = AttributeError if method.name.startswith(ATTRIBUTE) else TypeError
             raise error(f"{feature} needs machine version {REVISED_SINCE}: upgrade all replicas of the group") from None
 
-    def _shared_new_feature(self, method: Method, arguments: bytes) -> str:
+    def _shared_new_feature(self, method: Method, arguments: tuple[Any, ...]) -> str:
         """What the call uses that a group of version 0.2.0 lacks; "" if there is nothing."""
         known = self._shared_known
         if method.name.startswith(ATTRIBUTE):
             return f"access to the attribute {method.name.strip('.=')!r}"
-        if any(tag in arguments for tag in _NEW_TAGS):
+        _, encoded, *_ = arguments
+        if any(tag in encoded for tag in _NEW_TAGS):
             return f"an argument of {method.name}()"
         if known.cls.__module__ != READY:
             return ""
         if known.cls.__name__ == "Claim" or method.name in {"resize", "failed", "take_failed"}:
             return f"{known.cls.__name__}.{method.name}()"
-        given, named = known.data.loads(self._proxy_target.arguments[1])
+        _, made_of, *_ = self._proxy_target.arguments
+        given, named = known.data.loads(made_of)
         bound = signature_of(known.cls).bind(*given, **named)
         return "max_deliveries" if "max_deliveries" in bound.arguments else ""
 
@@ -237,12 +239,13 @@ class Shared(Proxy):
             self._shared_reattach(former)
             why = f"{registration.other_constants(known, namespace)}{mismatch}"
             raise ClassMismatch(f"{why}: another program has brought it since; start this one again") from None
-        described = (*former.arguments[:3], known.digest)
+        *others, digest = former.arguments
+        described = (*others, known.digest)
         try:
             registration.define(known, namespace, mismatch)
         except ClassMismatch:
-            if not former.known and former.arguments[3] != known.released_digest:
-                self._shared_reattach(former, (*former.arguments[:3], known.released_digest))
+            if not former.known and digest != known.released_digest:
+                self._shared_reattach(former, (*others, known.released_digest))
                 return False
             if not former.known:  # the attachment was refused; a later call may succeed with a new one
                 self._shared_reattach(former, described)
@@ -254,12 +257,13 @@ class Shared(Proxy):
         """Raises, unless the object is unnamed. An unnamed rate limiter takes over with its limit; any other object
         warns, and turns to the one that has this process's arguments.
         """
-        suffix = f"({blake2b(repr(former.arguments[:2]).encode(), digest_size=4).hexdigest()})"
+        class_name, made_of, version, digest = former.arguments
+        suffix = f"({blake2b(repr((class_name, made_of)).encode(), digest_size=4).hexdigest()})"
         if not self._proxy_named.attribute or former.name.endswith(suffix):
             self._shared_reattach(former)  # a later call tries again: the limit of a rate limiter may change
             raise mismatch
-        if former.arguments[0] == RATE_LIMITER and former.arguments[3] != TAKES_OVER:
-            self._shared_reattach(former, (*former.arguments[:3], TAKES_OVER))
+        if class_name == RATE_LIMITER and digest != TAKES_OVER:
+            self._shared_reattach(former, (class_name, made_of, version, TAKES_OVER))
             return
         why = f"{mismatch}, so this process shares its own only with those that make it alike"
         warnings.warn(why, PrivateNameWarning, stacklevel=5)

@@ -271,16 +271,17 @@ def _compares_by_identity(member: Enum) -> bool:
 
 def _name_of_global(sentinel: object) -> tuple[str, str]:
     """The module and name under which every process finds `sentinel`: where it is made, not where it is imported."""
-    known = _known_globals.get(id(sentinel))
-    if known is not None and known[0] is sentinel and _lookup(known[1], known[2]) is sentinel:
-        return known[1:]
+    known, defined_in, name = _known_globals.get(id(sentinel), (None, "", ""))
+    if known is sentinel and _lookup(defined_in, name) is sentinel:
+        return defined_in, name
     with loading():
         from dthreading._system.modules.dotted_names import dotted_name  # noqa: PLC0415 - few have sentinels
 
     found = dotted_name(sentinel)
     if found is None:
         raise TypeError(_BARE_OBJECT)
-    defined_in, name = module_name(found[0]) or "", found[1]
+    names, name = found
+    defined_in = module_name(names) or ""
     _known_globals[id(sentinel)] = (sentinel, defined_in, name)
     return defined_in, name
 

@@ -71,16 +71,19 @@ class _Replay:
         if tag in {Tag.CLASS, Tag.RESET}:
             self._save()
             if tag == Tag.CLASS:
-                self._class = about[0], about[1]
+                version, program = about
+                self._class = version, program
             else:
                 self._stored = self._stored._replace(image=b"", tables={}, rows=())
         elif tag == Tag.WAITING:
-            self._waiting[about[0]] = about[1], about[2]
+            key, method, arguments = about
+            self._waiting[key] = method, arguments
         elif tag == Tag.GONE and self._instance is None:
-            self._waiting.pop(about[0], None)
+            (key,) = about
+            self._waiting.pop(key, None)
         else:
             if tag == Tag.TIME:
-                self._clock.told(about[0])
+                self._clock.told(*about)
             if (instance := self._instantiate()) is not None:
                 self._run(instance, tag, about)
 
@@ -92,7 +95,9 @@ class _Replay:
             handlers: dict[int, Any] = {Tag.CALL: instance.call, Tag.GONE: instance.gone, Tag.LEFT: instance.left}
             handlers[tag](*about)
         while True:
-            self._steps |= {one[1]: one for one in instance.steps if one[1] in self._still_waiting}
+            self._steps |= {
+                key: (step, key, value) for step, key, value in instance.steps if key in self._still_waiting
+            }
             instance.steps = []
             instance.begin()
             if instance.is_served:
@@ -161,7 +166,8 @@ def restored(rows: Any, loaded: Loaded) -> Any:
                 return getattr(value_of(owner), name)
             case "c", name:
                 return _TYPES.get(name) or loaded.things[name]
-        return loaded.data.loads(value[1])
+        _, data = value
+        return loaded.data.loads(data)
 
     # Containers that hash their contents are filled last, and in reverse, since an object comes after what refers to
     # it.

@@ -124,7 +124,8 @@ class Tracker:
         for key in (*self.touched, *self.gone):
             row = rows.get(key)
             if row is not None:
-                base.__setitem__(table, key, loads(row.piece)[1] if row.piece else None)
+                _, value = loads(row.piece) if row.piece else (key, None)
+                base.__setitem__(table, key, value)
             elif key in table:
                 base.__delitem__(table, key)
         for _, key, value in residents:

@@ -6,7 +6,7 @@ from __future__ import annotations
 import contextlib
 import sys
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Container
 from typing import Any, Final
 
 from dthreading.wire.classes.instance_parts import state_of
@@ -40,6 +40,12 @@ class _Run:
         self.pending: deque[tuple[Any, ...]] = deque()
         self.pending += [(Tag.CALL, key, *payload, False) for key, payload in stored.waiting if len(payload) == 3]
 
+    def drop_calls(self, keys: Container[Key]) -> None:
+        """Removes the pending calls that have one of these keys."""
+        self.pending = deque(
+            [(tag, key, *rest) for tag, key, *rest in self.pending if tag != Tag.CALL or key not in keys]
+        )
+
 
 class Worker:
     """Runs the objects that a leader has given to one worker process.
@@ -69,7 +75,7 @@ class Worker:
             self._busy.pop(number, None)
         elif (run := self._runs.get(number)) is not None:
             if tag == Tag.GONE:  # at once: to run that call would be in vain
-                run.pending = deque([one for one in run.pending if one[:2] != (Tag.CALL, *about)])
+                run.drop_calls(about)
                 if run.instance is not None:
                     run.instance.gone(*about)
                     return
@@ -117,7 +123,8 @@ class Worker:
             elif tag == Tag.LEFT:
                 instance.left(*about)
             elif tag == Tag.RING:
-                if about[0]:
+                (are_timers_due,) = about
+                if are_timers_due:
                     instance.run_timers()
                 instance.is_served = not instance.waiting
         change = b""
@@ -177,7 +184,7 @@ class Worker:
             if len(payload) == 2 and key not in gone:
                 instance.waits(key, *payload)
         known = {key for _, key, _ in past.steps}
-        run.pending = deque([one for one in run.pending if one[0] != Tag.CALL or one[1] not in known])
+        run.drop_calls(known)
         run.written_by = stored.version, loaded.digest
         return is_resized or past.stored is not stored or not stored.image or run.written_by != stored.written_by
 

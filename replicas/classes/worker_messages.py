@@ -17,7 +17,7 @@ from dthreading.wire.codec import pack_state
 
 __all__ = [
     "AT", "BOARD", "LEFT", "MAKING", "READ_BYTES", "Change", "Done", "Failed", "Key", "Step", "Stored", "Tag",
-    "frame", "frames", "pack", "unpack",
+    "frame", "frames", "leaver_of", "pack", "unpack",
 ]  # fmt: skip
 
 Key: TypeAlias = tuple[int, int, int]
@@ -142,6 +142,12 @@ class Failed(NamedTuple):
 
 pack: Final = pack_state
 """Any of these as bytes."""
+
+
+def leaver_of(key: Key) -> int | None:
+    """The session that has ended, if this is the key of a `@left` method."""
+    session, call_slot, number = key
+    return number if (session, call_slot) == LEFT else None
 
 
 def unpack(data: bytes | bytearray) -> Any:

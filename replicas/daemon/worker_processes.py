@@ -58,12 +58,13 @@ class Workers:
     def tell(self, messages: list[tuple[int, tuple[Any, ...] | None]]) -> None:
         """Carries out the `Executor`'s requests: to start a worker, send it a message, or kill it."""
         for number, message in messages:
-            if message is not None and message[0] is None:
-                self._start(number, message[1])
-            elif message is not None and number in self._processes:
-                self._processes[number].unsent += frame(message)
-            elif number in self._processes:
-                self._processes.pop(number).kill()
+            match message:
+                case None, environment:
+                    self._start(number, environment)
+                case None if number in self._processes:
+                    self._processes.pop(number).kill()
+                case _ if number in self._processes:
+                    self._processes[number].unsent += frame(message)
         for process in self._processes.values() if messages else ():
             process.send()
 
@@ -94,10 +95,10 @@ class Workers:
 
 def _pipe(reader: contextlib.ExitStack, writer: contextlib.ExitStack) -> tuple[int, int]:
     """A pipe, each end of which is closed by its exit stack."""
-    ends = os.pipe()
-    reader.callback(os.close, ends[0])
-    writer.callback(os.close, ends[1])
-    return ends
+    read_end, write_end = os.pipe()
+    reader.callback(os.close, read_end)
+    writer.callback(os.close, write_end)
+    return read_end, write_end
 
 
 class _Process:

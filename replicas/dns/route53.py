@@ -159,7 +159,7 @@ def _ours(existing: dict[Key, Entry], wanted: dict[Key, Entry], domain: str) -> 
         named = {f"replica-{member[1]}.{domain}" for value in texts if (member := REPLICA.fullmatch(value))}
         # A member with a full name of its own has none here.
         used = {value.split()[-1] for value in _values(existing.get(service))} | {name for name, _ in wanted}
-        keys |= {key for key in wanted if key[1] == "SRV"}
+        keys |= {(name, kind) for name, kind in wanted if kind == "SRV"}
         keys |= {service, *((name, kind) for name in (domain, *named & used) for kind in ("A", "AAAA"))}
     ours = {}
     names = {name for name, _ in wanted}

@@ -55,12 +55,13 @@ class Route53Sync:
             pause_s = CHECK_S
             wanted = self._wanted
             if wanted is not None:
+                zone, view = wanted
                 try:
                     client = client or await asyncio.to_thread(route53.connect)
-                    count = await asyncio.to_thread(route53.sync, client, self._hosted, *wanted)
+                    count = await asyncio.to_thread(route53.sync, client, self._hosted, zone, view)
                     backoff_s = INTERVAL_MIN_S
                     if count:
-                        log.info("Route 53 has the members of epoch %d now", wanted[1].epoch)
+                        log.info("Route 53 has the members of epoch %d now", view.epoch)
                 except Exception as error:  # noqa: BLE001 - any error is logged and retried
                     client = None  # it looks for credentials only once, and they may have appeared since
                     pause_s = backoff_s = min(2 * backoff_s, BACKOFF_MAX_S)

@@ -551,9 +551,12 @@ class Paxos:
     def _lags(self, candidacy: Candidacy) -> bool:
         """Whether a voter's floor is above ours. If so, fetches the difference."""
         behind = candidacy.behind()
-        if behind is None or behind[1] <= self._log.chosen:
+        if behind is None:
             return False
-        self._fetch(*behind)
+        voter, floor = behind
+        if floor <= self._log.chosen:
+            return False
+        self._fetch(voter, floor)
         return True
 
     def _become_leader(self, candidacy: Candidacy) -> None:

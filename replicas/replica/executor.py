@@ -14,7 +14,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.wire.limits import COMMAND_BYTES_MAX
-from replicas.classes.worker_messages import AT, LEFT, MAKING, Done, Failed, Key, Step, Tag
+from replicas.classes.worker_messages import AT, MAKING, Done, Failed, Key, Step, Tag, leaver_of
 from replicas.machine.log_commands import codec
 from replicas.objects.base import Refused
 from replicas.objects.kinds.user_object import Ran, UserObject, is_at_guard, key_of
@@ -76,7 +76,7 @@ class _Run:
         self.calls: dict[Key, _Call] = {}
         self.in_flight: dict[tuple[int, ...], list[tuple[Key, Any]]] = {}
         """Unapplied entries by name, each with the results of reads in its state."""
-        self.poison: dict[Key, tuple[Any, ...]] = {}
+        self.poison: dict[Key, tuple[str, str]] = {}
         """Calls that have killed a worker, and why: the leader refuses them itself."""
         self.due_ms = known.due_ms
         self.asks_ms: int | None = None
@@ -189,9 +189,11 @@ class Executor:
                 self._send(run, word, about)
             elif key_of(about) not in run.calls:
                 self._ask(run, key_of(about), about.payload)
-        if effects.ran is not None and (number := effects.ran[0].object) in self._runs:
-            runs[number] = self._runs[number]
-            self._on_ran(runs[number], *effects.ran)
+        if effects.ran is not None:
+            ran, counts = effects.ran
+            if ran.object in self._runs:
+                run = runs[ran.object] = self._runs[ran.object]
+                self._on_ran(run, ran, counts)
         for run in runs.values():
             if run.worker is None:
                 self._schedule(run)
@@ -250,9 +252,9 @@ class Executor:
 
     def slow(self) -> Iterator[tuple[UserObject, str, float]]:
         """For queries: the objects with a slow call, its method, and its seconds so far."""
-        for run in [run for worker in self._workers.values() for run in worker.runs.values() if run.slow is not None]:
-            assert run.slow is not None
-            yield run.known, _title(run, run.slow[0]), (self.now_ms - run.slow[1]) / 1000
+        slow = [(run, *run.slow) for worker in self._workers.values() for run in worker.runs.values() if run.slow]
+        for run, key, since_ms in slow:
+            yield run.known, _title(run, key), (self.now_ms - since_ms) / 1000
 
     # --- towards the worker
 
@@ -268,8 +270,8 @@ class Executor:
             run.used_ms = self.now_ms
             if run.due_ms is not None and self._is_due(run):
                 self._wake(run)
-            waits = len(arguments) == 2 or arguments[2]
-            self._send(run, Tag.CALL, key, arguments[0], arguments[1], waits, is_read)
+            method, encoded, waits = (*arguments, True) if len(arguments) == 2 else arguments
+            self._send(run, Tag.CALL, key, method, encoded, waits, is_read)
 
     def _send(self, run: _Run, word: int, *about: Any) -> None:
         """To its worker, if it has one. The next worker gets all that matters when it loads the object."""
@@ -390,9 +392,9 @@ class Executor:
         steps: list[tuple[int, Key, Any]] = []
         error = known.last_error
         for key, why in poison.items():
-            if key in {MAKING, AT} or (key[:2] == LEFT and key[2] in known.missed):
+            if key in {MAKING, AT} or leaver_of(key) in known.missed:
                 steps.append((Step.UNCALLED, key, None))
-                error = why[1]
+                _, error = why
             elif key in run.calls or known.waiting.find(*key) is not None:
                 steps.append((Step.REFUSED, key, why))
                 run.poison[key] = why  # until it is answered: this entry may not count
@@ -444,7 +446,8 @@ class Executor:
 
 def _title(run: _Run, key: Key) -> str:
     """What runs under that key, for people."""
-    cls, waiter = str(run.known.arguments[0]).rpartition(".")[2], run.known.waiting.find(*key)
+    cls, waiter = run.known.short_class_name, run.known.waiting.find(*key)
     if key in run.calls or waiter is not None:
-        return f"{cls}.{(run.calls[key].arguments if waiter is None else waiter.payload)[0]}()"
+        method, *_ = run.calls[key].arguments if waiter is None else waiter.payload
+        return f"{cls}.{method}()"
     return f"{cls}()" if key == MAKING else f"a method of {cls} with @{'at' if key == AT else 'left'}"

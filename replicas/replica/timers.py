@@ -28,9 +28,13 @@ class Timers:
         if len(self._heap) > 2 * len(self._due) + 64:
             self._heap = [(due, number) for number, due in self._due.items()]
             heapify(self._heap)
-        while self._heap and self._due.get(self._heap[0][1]) != self._heap[0][0]:
+        self.next_ms = None
+        while self._heap:
+            first_ms, first = self._heap[0]
+            if self._due.get(first) == first_ms:
+                self.next_ms = first_ms
+                return
             heappop(self._heap)
-        self.next_ms = self._heap[0][0] if self._heap else None
 
     def take(self, now_ms: int) -> list[int]:
         """Removes and returns the objects that are due, earliest first."""

@@ -40,7 +40,8 @@ def answer(probe: Probe, session: ClientSession) -> Waits:
     waits = [wait for thread in dict.fromkeys(asked) for wait in _waits(thread, session, innermost, timed)][:PROBED_MAX]
     waiting = {wait.thread for wait in waits}
     # Read again: a thread may have released its permits just before it began to wait.
-    still = [taker for taker in _takers(probe, session) if taker[1] in waiting] if waits else []
+    takers_now = _takers(probe, session) if waits else ()
+    still = [(number, thread, count) for number, thread, count in takers_now if thread in waiting]
     return Waits(session.id, tuple(waits), tuple(still[:PROBED_MAX]))
 
 

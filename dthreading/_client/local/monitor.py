@@ -70,7 +70,8 @@ class Sleeper:
         self.gone = True
         begun, self.call = self.call, None
         if begun is not None:
-            begun[0].leave(begun[1])
+            client, call = begun
+            client.leave(call)
 
 
 class Moved(Exception):

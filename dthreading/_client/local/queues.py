@@ -195,7 +195,8 @@ class InOrder(queue.Queue[Any]):
         return self.length
 
     def _put(self, item: tuple[Any, Any]) -> None:
-        self._insert((item[0], next(self.serials), item[1]))
+        priority, value = item
+        self._insert((priority, next(self.serials), value))
 
     def _insert(self, entry: _Entry) -> None:
         index = max(0, bisect(self.runs, entry, key=operator.itemgetter(0)) - 1)
@@ -357,7 +358,8 @@ class MonitoredQueue(SharedOnDemand):
         return state
 
     def _qsize(self) -> int:
-        return self._proxy_status()[0]
+        size, _, _, _ = self._proxy_status()
+        return size
 
     def _proxy_peek(self, operation: str) -> Any:
         if SharedOnDemand._local_is_elsewhere(self):  # the class may have changed just now
@@ -366,7 +368,8 @@ class MonitoredQueue(SharedOnDemand):
 
     @property
     def maxsize(self) -> int:
-        return self._proxy_status()[1]
+        _, maxsize, _, _ = self._proxy_status()
+        return maxsize
 
     @maxsize.setter
     def maxsize(self, value: float) -> None:

@@ -172,28 +172,28 @@ def _of_last_code(read: Callable[[CodeType], Iterator[T]]) -> Callable[[CodeType
     last: list[tuple[Any, list[T]]] = [(None, [])]
 
     def remembered(code: CodeType) -> list[T]:
-        known = last[0]
-        if known[0] is not code:
-            known = last[0] = code, list(read(code))
-        return known[1]
+        last_code, result = last[0]
+        if last_code is not code:
+            _, result = last[0] = code, list(read(code))
+        return result
 
     return remembered
 
 
-_positions: Final = _of_last_code(lambda code: iter(code.co_positions()))
+_starts: Final = _of_last_code(lambda code: ((line, column) for line, _, column, _ in code.co_positions()))
 
 
 def called_name(code: CodeType, call: int) -> str | None:
     """The name under which the callable of the call at offset `call` was looked up, where it is a plain name."""
-    positions = _positions(code)
+    starts = _starts(code)
     unit = call // 2
-    start = (positions[unit][0], positions[unit][2]) if 0 <= unit < len(positions) else (None, None)
-    if start[1] is None:
+    line, column = starts[unit] if 0 <= unit < len(starts) else (None, None)
+    if column is None:
         return None  # compiled without columns: -X no_debug_ranges
     # The callable is the last thing loaded at the line and column where the call's source text begins.
     for earlier in range(unit - 1, -1, -1):
         operation = operation_at(code, 2 * earlier)
-        if (positions[earlier][0], positions[earlier][2]) == start and operation.startswith(("LOAD", "CALL")):
+        if starts[earlier] == (line, column) and operation.startswith(("LOAD", "CALL")):
             return _loaded_name(code, 2 * earlier) if operation in {"LOAD_NAME", "LOAD_GLOBAL"} else None
     return None
 

@@ -121,7 +121,10 @@ def _of_object(frame: FrameType) -> Lookalike | None:
                 dotted = f".{attribute or 'lock'}{dotted}"
         elif calls and store is not None and is_own(frame.f_globals):
             named = ("", store.target) if store.is_global else automatic_names.automatic_name(frame, call)
-            return None if named is None else Lookalike(frame.f_globals, named[1] + dotted, is_table=False)
+            if named is None:
+                return None
+            _, place = named
+            return Lookalike(frame.f_globals, place + dotted, is_table=False)
         elif not _is_returned(frame):
             return None
         if frame.f_back is None:

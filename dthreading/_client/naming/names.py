@@ -165,7 +165,8 @@ def name_for(instance: object, kind: str) -> Name:
     text = "" if named is None else ".".join(named)
     if named is not None and text not in _taken and len(text.encode("utf-8", "replace")) <= NAME_BYTES_MAX:
         _taken.add(text)
-        return Name(text, Lifetime.AUTOMATIC, None, place, named[1])
+        _, attribute = named
+        return Name(text, Lifetime.AUTOMATIC, None, place, attribute)
     warning = automatic_names.warn_of_private(
         frame, kind, lambda: _advice_for_table(frame, kind), repeated=named is not None
     )

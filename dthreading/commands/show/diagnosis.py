@@ -48,10 +48,11 @@ def problems(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: 
     texts = []
     for answer, own in found:
         for problem in own:
+            _, other_address = problem.about
             if problem.kind is Kind.NO_LEADER and (leader := leaders.get(answer["cluster"])):
                 why = "it has just started, or is cut off, which its log says then"
                 texts.append(f"{answer['address']} does not hear the leader, {leader}: {why}")
-            elif problem.about[1] not in absent:
+            elif other_address not in absent:
                 texts.append(problem.text)
     yield from dict.fromkeys(texts)
     how = (
@@ -66,7 +67,7 @@ def zone_warning(answers: list[dict[str, Any]]) -> str:
     """A warning if the loss of one zone would take a majority of the members; else ""."""
     members = [answer for answer in answers if answer.get("member") and "database" not in answer]
     zones = Counter(zone for member in members if (zone := member.get("zone")))
-    zone, count = max(zones.items(), key=lambda each: each[1], default=("", 0))
+    zone, count = zones.most_common(1)[0] if zones else ("", 0)
     if len(members) < 2 or 2 * count <= len(members):
         return ""
     return (

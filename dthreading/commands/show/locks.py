@@ -53,6 +53,7 @@ def _say_what_is_missing(part: str, there: int) -> None:
 
 
 def _print_objects(objects: Iterable[dict[str, Any]], columns: Sequence[str]) -> None:
+    _, _, place_column, *_ = columns
     rows: list[tuple[str, ...]] = []
     for entry in by_urgency(objects):
         holders = [who(holder) for holder in entry["holders"]]
@@ -60,7 +61,7 @@ def _print_objects(objects: Iterable[dict[str, Any]], columns: Sequence[str]) ->
             (
                 entry["kind"],
                 entry["name"],
-                entry[columns[2]],
+                entry[place_column],
                 "broken: " + entry["fault"] if entry["fault"] else state_of(entry) or "-",
                 holders[0] if holders else "-",
                 str(entry["waiting"] or "-"),

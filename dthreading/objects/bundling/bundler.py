@@ -346,10 +346,11 @@ class _Bundler:
         elif isinstance(value, NewType):  # which gives back what it is given
             self._assign(where, name, value, ast.parse("lambda value: value", mode="eval").body)
         elif (origin := _origin_of(value, use, where)) is not None:
-            self._imports(origin[0])
+            module, imported = origin
+            self._imports(module)
             if is_record(value):
                 self.classes[f"{value.__module__}.{value.__qualname__}"] = value
-            self._add(where, name, value, ast.ImportFrom(origin[0], [ast.alias(origin[1], name)], 0))
+            self._add(where, name, value, ast.ImportFrom(module, [ast.alias(imported, name)], 0))
         elif type(value) is object or _has_source(value):
             if type(value) is object:
                 self._take_sentinel(value, use, where)

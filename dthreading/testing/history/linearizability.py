@@ -174,7 +174,8 @@ class _Search:
         stack = [self.successors(start)]
         if self._is_final(start, settled=settled):
             return Finding(Verdict.LINEARIZABLE, 1)
-        deepest, states, tries = 0, [start[2]], 0
+        _, _, initial_state = start
+        deepest, states, tries = 0, [initial_state], 0
         while stack:
             step = next(stack[-1], None)
             tries += 1

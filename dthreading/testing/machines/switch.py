@@ -198,7 +198,8 @@ class Switch:
         at += link.delay_s
         if not (link.overtake and self._rng.random() < link.overtake):
             at = self._last_at[pair] = max(at + self._rng.random() * link.jitter_s, self._last_at.get(pair, 0.0))
-        heapq.heappush(self._delayed, (at, next(self._sequence), self._devices[pair[1]], packet))
+        _, receiver = pair
+        heapq.heappush(self._delayed, (at, next(self._sequence), self._devices[receiver], packet))
 
     def _is_forgotten(self, packet: bytes) -> bool:
         """Registers the packet's connection, and returns whether that is forgotten."""

@@ -215,11 +215,11 @@ class Isolation:
         settings = config.current()
         for session in {left.session for left in self._last_leftovers - own}:
             ask_each(settings, settings.servers, "end", (session, "the end of a test"), CLEAN_UP_S)
-        known = {thing for thing, (_, target) in self._lines.items() if target.kind in HELD}
+        known = {thing: target for thing, (_, target) in self._lines.items() if target.kind in HELD}
         held = {left for left in own if left.what == "holds" and left.thing in known}
         for left in held:
             with contextlib.suppress(DThreadingError, RuntimeError):  # a thread of the test was faster
-                _release(client, self._lines[left.thing][1])
+                _release(client, known[left.thing])
         self._reported -= held
         if own - held and all(left in own for left in self._reported if left.session == client.session):
             self._end_session()  # the only way to end a wait or return an item
@@ -265,7 +265,7 @@ class Isolation:
                     does = f"has an item of {thing} without task_done()"
                 else:
                     continue
-                line = self._lines[thing][0] if is_own and thing in self._lines else ""
+                line, _ = self._lines[thing] if is_own and thing in self._lines else ("", None)
                 if is_own and what == "holds":
                     line = self._granted.get(thing, line)
                 yield leftover, f"{who} still {does}" + (f", since {line}" if line else "")

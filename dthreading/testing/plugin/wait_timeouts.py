@@ -77,5 +77,7 @@ class Waits:
 
     def _wake(self, *_: object) -> None:
         outcome, self._outcome = self._outcome, None
-        if outcome is not None and outcome[0] is self.present:
-            raise outcome[1]
+        if outcome is not None:
+            wait, error = outcome
+            if wait is self.present:
+                raise error

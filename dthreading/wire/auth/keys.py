@@ -132,9 +132,10 @@ def read_keys(text: bytes, path: str) -> Keys:
     numbered = [(number, line) for number, line in enumerate(lines, 1) if line and not line.startswith("#")]
     revoked = frozenset(line.split()[1] for _, line in numbered if _revokes(line))
     numbered = [(number, line) for number, line in numbered if not _revokes(line)]
-    if numbered and len(numbered[0][1]) < 2 * SECRET_BYTES:
+    first_number, first_line = numbered[0] if numbered else (0, "")
+    if first_line and len(first_line) < 2 * SECRET_BYTES:
         # One secret that was broken into several lines, as some tools write hexadecimal.
-        numbered = [(numbered[0][0], "".join(line for _, line in numbered))]
+        numbered = [(first_number, "".join(line for _, line in numbered))]
     keys = tuple(_key(line, f"the secret file {path} (line {number})") for number, line in numbered)
     if not keys:
         raise NotAuthenticated(f"the secret file {path} is empty: it should hold {SECRET_BYTES} bytes in hexadecimal")

@@ -69,7 +69,10 @@ def is_silent(connected: socket.socket) -> bool:
 
 def quiet_ms(connected: socket.socket) -> int:
     """How long ago the other end of a TCP connection last sent data; 0 where the system does not tell."""
-    return _tcp_info(connected)[2] if IS_LINUX else 0
+    if not IS_LINUX:
+        return 0
+    _, _, received_ms, _, _ = _tcp_info(connected)
+    return received_ms
 
 
 def _tcp_info(connected: socket.socket) -> tuple[int, ...]:

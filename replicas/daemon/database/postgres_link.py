@@ -253,10 +253,11 @@ class PostgresLink:
         if not (result.ntuples and result.get_value(0, 0) == bytes(4)):
             raise psycopg.OperationalError("the table dthreading_group is empty")
         kinds: tuple[list[tuple[list[int], bytes]], ...] = [], [], []
+        groups, servers, batches = kinds
         for row in range(result.ntuples):
             kind, numbers, data = (bytes(result.get_value(row, column) or b"") for column in range(3))
             kinds[kind[-1]].append(([*map(int, numbers[1:-1].split(b","))], data))
-        (term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy), words = kinds[0][0]
+        (term, leader, doubt, synchronous, waits, snapshot, last, chain, beat, busy), words = groups[0]
         group, system, timeline, table = words.decode().split("\n")
         if not self._location.system.endswith(f"/{table}"):  # a dump was restored in one transaction
             raise psycopg.OperationalError("its tables were replaced")
@@ -271,9 +272,9 @@ class PostgresLink:
             here=self._location,
             synchronous=bool(synchronous),
             waits=bool(waits),
-            servers=tuple((Member(server, address.decode(), b""), knows) for (server, knows), address in kinds[1]),
+            servers=tuple((Member(server, address.decode(), b""), knows) for (server, knows), address in servers),
             snapshot=snapshot,
             last=last,
             chain=chain,
-            batches=tuple(Batch(first, end, linked, entries) for (first, end, linked), entries in kinds[2]),
+            batches=tuple(Batch(first, end, linked, entries) for (first, end, linked), entries in batches),
         )

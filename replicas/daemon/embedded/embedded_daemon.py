@@ -197,4 +197,4 @@ class EmbeddedDaemon(Daemon):
             if namespace in namespaces
             for known in namespaces[namespace].automatic.values()
         ]
-        return [queue for queue in queues if queue[2]]
+        return [(kind, name, size) for kind, name, size in queues if size]

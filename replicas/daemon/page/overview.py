@@ -76,7 +76,6 @@ class Overview:
     """Makes the documents, and caches them for a round."""
 
     def __init__(self, daemon: Daemon, health: HealthCheck) -> None:
-        self._daemon = daemon
         self._health = health
         self._loop = loop = daemon.loop
         self._own = str(daemon.options.address)
@@ -263,7 +262,8 @@ def _problems(statuses: dict[str, Any], now_s: float) -> list[str]:
     for status in statuses.values():
         for problem in problems_of(status, now_s):
             if problem.kind is not Kind.DEADLOCK:
-                texts.setdefault(problem.about[0] or problem.text, problem.text)
+                other_replica, _ = problem.about
+                texts.setdefault(other_replica or problem.text, problem.text)
     return list(texts.values())
 
 

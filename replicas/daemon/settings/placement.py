@@ -255,6 +255,6 @@ def _address_of(descriptor: int) -> Address:
     if family == socket.AF_UNIX and name and isinstance(name, str):
         return Address.parse(f"unix:{name}")
     if family in {socket.AF_INET, socket.AF_INET6}:
-        return Address(name[0], name[1])
+        return Address(*name[:2])
     what = f"the abstract socket @{os.fsdecode(name[1:])}" if isinstance(name, bytes) and name else "no such socket"
     raise BadOptions(f"--listen-fd {descriptor} takes a TCP socket, or a Unix socket with a path, and this is {what}")

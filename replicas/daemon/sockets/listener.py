@@ -104,9 +104,10 @@ def known_address(options: Options, listening: socket.socket) -> Address:
     address, bound = options.address, listening.getsockname()
     if address.path:
         return address
+    host, port, *_ = bound
     if address == options.listen and address.is_local:
-        return Address(*bound[:2])  # clients are told the numeric address of `localhost`
-    return address._replace(port=address.port or bound[1])
+        return Address(host, port)  # clients are told the numeric address of `localhost`
+    return address._replace(port=address.port or port)
 
 
 def inode(path: str) -> tuple[int, int] | None:

@@ -142,7 +142,7 @@ def _disk_problems(folder: Path) -> Iterator[str]:
     if any(path.name != "lost+found" for path in folder.glob("*")) and not any(folder.glob(BUNDLES)):
         yield f"{folder} holds other files: name an empty `folder`"
     rows = [line.replace("\\040", "\0").split() for line in Path("/proc/self/mounts").read_text().splitlines()]
-    mounts = {Path(row[1].replace("\0", " ")): {row[2], *row[3].split(",")} for row in rows}
+    mounts = {Path(point.replace("\0", " ")): {kind, *options.split(",")} for _, point, kind, options, *_ in rows}
     mount: set[str] = next((mounts[path] for path in (existing, *existing.parents) if path in mounts), set())
     if not_durable := mount & NOT_DURABLE:
         yield f"{existing} does not keep what was synced ({min(not_durable)}): name a `folder` on a disk"
@@ -179,5 +179,6 @@ def _route_problem(place: tuple[str, int]) -> str:
     except ConnectionRefusedError:  # reachable, though nothing listens there yet
         pass
     except OSError as error:
-        return f"it does not reach {place[0]}:{place[1]} ({error.strerror or error}): look at address and firewall"
+        host, port = place
+        return f"it does not reach {host}:{port} ({error.strerror or error}): look at address and firewall"
     return ""

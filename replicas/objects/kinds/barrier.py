@@ -197,8 +197,10 @@ class Barrier(Replicated):
 
     def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         # An index cannot be taken back. But a runner that has gone will never report its action.
-        if self.runner == session and answer[1]:
-            self._end_action(ok=False)
+        if self.runner == session:
+            _, runs_action = answer
+            if runs_action:
+                self._end_action(ok=False)
 
     def session_ended(self, session: int) -> None:
         if self.runner == session:

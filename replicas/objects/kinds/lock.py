@@ -125,7 +125,8 @@ class Ownable(Keepable):
             self._grant(waiter)
 
     def _grant(self, waiter: Waiter) -> None:
-        fence = self._take(waiter.session, waiter.thread, waiter.payload[0])
+        count, *_ = waiter.payload
+        fence = self._take(waiter.session, waiter.thread, count)
         if not self.count:
             self.kept = waiter.thread
             waiter.answer(fence)
@@ -141,11 +142,14 @@ class Ownable(Keepable):
     # --- hooks of `Replicated`
 
     def would_park(self, session: int, arguments: tuple[Any, ...]) -> bool:
-        if self.kept or not self.count or len(arguments) != 2 or arguments[0] is not True:
+        if self.kept or not self.count or len(arguments) != 2:
+            return False
+        blocking, thread = arguments
+        if blocking is not True:
             return False
         if self.fence == self._foreseen:
             return bool(self.waiting)
-        return (session, arguments[1]) != (self.owner, self.thread)
+        return (session, thread) != (self.owner, self.thread)
 
     def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
         if self.owner == session and self.fence == answer:

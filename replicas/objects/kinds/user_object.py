@@ -16,7 +16,7 @@ from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
-from replicas.classes.worker_messages import LEFT, Change, Key, Step, Stored, Tag, unpack
+from replicas.classes.worker_messages import Change, Key, Step, Stored, Tag, leaver_of, unpack
 from replicas.objects.base import PARKED, Caller, Refused, Replicated, Services, operation
 from replicas.objects.class_catalogue import Definition, other_constants
 from replicas.objects.machine_limits import CLASSES_SINCE, WORKERS_SINCE
@@ -94,6 +94,11 @@ def is_at_guard(waiter: Waiter) -> bool:
     return len(waiter.payload) == 2
 
 
+def _method_of(waiter: Waiter) -> Any:
+    method, *_ = waiter.payload
+    return method
+
+
 class UserObject(Replicated):
     """Its arguments are the name of the class and the encoded constructor arguments."""
 
@@ -105,8 +110,8 @@ class UserObject(Replicated):
     def __init__(self, machine: Services, *arguments: Any) -> None:
         if tuple(map(type, arguments)) not in {(str, bytes), (str, bytes, int, str)}:
             raise Refused("type", "an object of a user's class is made of the name of that and its arguments")
-        super().__init__(machine, *arguments[:2])
-        self._wanted = arguments[2:]
+        self.class_name, self._made_of, *self._wanted = arguments
+        super().__init__(machine, self.class_name, self._made_of)
         self.state: tuple[int, ...] = ()
         """The id of the current state."""
         self.image = b""
@@ -136,10 +141,11 @@ class UserObject(Replicated):
     # --- which clients may use it
 
     def admit(self, arguments: tuple[Any, ...]) -> bool:
-        if len(arguments) == 4 and arguments[0] == self.arguments[0]:  # else it is for another class
-            self._check_class(*arguments[2:])
-            if arguments[1] != self.arguments[1] and self._is_resizable:
-                return self._admit_rate(arguments[1], at_once=arguments[3] == TAKES_OVER)
+        match arguments:
+            case self.class_name, made_of, version, digest:  # else it is for another class
+                self._check_class(version, digest)
+                if made_of != self._made_of and self._is_resizable:
+                    return self._admit_rate(made_of, at_once=digest == TAKES_OVER)
         return arguments[:2] == self.arguments
 
     def differs_in_limit(self, arguments: tuple[Any, ...]) -> bool:
@@ -148,7 +154,7 @@ class UserObject(Replicated):
 
     @property
     def _is_resizable(self) -> bool:
-        return self.arguments[0] == RATE_LIMITER and self.machine.limits.machine_version >= REVISED_SINCE
+        return self.class_name == RATE_LIMITER and self.machine.limits.machine_version >= REVISED_SINCE
 
     def _admit_rate(self, made_of: bytes, *, at_once: bool) -> bool:
         """Whether a program may use the limiter with those arguments. A new limit takes effect if no other program is
@@ -157,12 +163,12 @@ class UserObject(Replicated):
         rate = rate_in_arguments(made_of)
         if rate is None:
             return False
-        if rate in self.rates or rate == rate_in_arguments(self.arguments[1]):
+        if rate in self.rates or rate == rate_in_arguments(self._made_of):
             return True
         if self.attached and not at_once:
             return False
         self.machine.touch(self)
-        self.arguments, self.rates = (RATE_LIMITER, made_of), (rate,)
+        self.arguments, self._made_of, self.rates = (RATE_LIMITER, made_of), made_of, (rate,)
         self.superseded()
         return True
 
@@ -173,19 +179,24 @@ class UserObject(Replicated):
     @property
     def class_key(self) -> tuple[str, str]:
         """Namespace and name of its class."""
-        return self.namespace, self.arguments[0]
+        return self.namespace, self.class_name
+
+    @property
+    def short_class_name(self) -> str:
+        """The name of its class without the module."""
+        return str(self.class_name.rpartition(".")[2])
 
     @property
     def definition(self) -> Definition:
         """Its class. Raises Refused if the group has none of that name."""
         found = self.machine.classes.find(*self.class_key, ready=not self._is_legacy)
         if found is None:
-            raise Refused("class_mismatch", f"the group does not know the class {self.arguments[0]}")
+            raise Refused("class_mismatch", f"the group does not know the class {self.class_name}")
         return found
 
     def _check_class(self, version: int, digest: str) -> None:
         """Raises Refused unless the client has the same version and code as the group."""
-        name, definition = self.arguments[0], self.definition
+        name, definition = self.class_name, self.definition
         if definition.version > version:
             raise outdated(name, definition.version, version)
         if definition.version < version:
@@ -257,7 +268,7 @@ class UserObject(Replicated):
         tables = {number: {**entries} for number, entries in self.tables.items()}
         state = self.written_by, self.image, tables, self.rows, [*self.journal], waiting
         rate = tuple(self.rates[-1]) if self.rates else ()
-        return Stored(self.name, definition.data, definition.version, self.arguments[1], *state, rate)
+        return Stored(self.name, definition.data, definition.version, self._made_of, *state, rate)
 
     def fits(self, ran: Ran) -> bool:
         """Whether that entry takes effect."""
@@ -265,7 +276,7 @@ class UserObject(Replicated):
             return False
         for step, key, _ in ran.steps:
             if step == Step.UNCALLED:
-                if key[:2] == LEFT and key[2] not in self.missed:
+                if (leaver := leaver_of(key)) is not None and leaver not in self.missed:
                     return False
             elif step != Step.WAITS and self.waiting.find(*key) is None:
                 return False
@@ -283,8 +294,8 @@ class UserObject(Replicated):
         self.due_ms, self.last_error = ran.due_ms, ran.last_error
         for step, key, value in ran.steps:
             if step == Step.UNCALLED:
-                if key[:2] == LEFT:
-                    self.missed.remove(key[2])
+                if (leaver := leaver_of(key)) is not None:
+                    self.missed.remove(leaver)
             elif (waiter := self.waiting.find(*key)) is not None:
                 if ran.listens and waiter.operation.takes:
                     self._listen_to(waiter.session)
@@ -324,7 +335,7 @@ class UserObject(Replicated):
         if step == Step.REFUSED:
             waiter.refuse(Refused(*value))
             return
-        if waiter.payload[0] == "resize" and self._is_resizable and (rate := rate_in_answer(value)):
+        if _method_of(waiter) == "resize" and self._is_resizable and (rate := rate_in_answer(value)):
             self.rates = (*[one for one in self.rates if one != rate], rate)[-ACCEPTED_MAX:]
         waiter.answer(value)
 
@@ -392,12 +403,12 @@ class UserObject(Replicated):
         return self.is_fresh
 
     def summary(self) -> dict[str, Any]:
-        name = self.arguments[0]
-        shown = {"kind": name.rpartition(".")[2], "class": name, "version": self.written_by[0]}
+        version, _ = self.written_by
+        shown = {"kind": self.short_class_name, "class": self.class_name, "version": version}
         return {**shown, "trouble": self.last_error} if self.last_error else shown
 
     def title(self, waiter: Waiter) -> str:
-        return f"{self.arguments[0].rpartition('.')[2]}.{waiter.payload[0]}"
+        return f"{self.short_class_name}.{_method_of(waiter)}"
 
     # --- snapshots
 
@@ -425,10 +436,10 @@ class UserObject(Replicated):
                 self.tables.setdefault(number, {}).update(zip(flat[::2], flat[1::2], strict=True))
             case _Row.PART, part:
                 self._parts.append(part)
-            case _Row.EVENT, *event:
-                self.journal.append(tuple(event))
-                if event[0] == Tag.CLASS:
-                    self._journal_program = event[2]
+            case _Row.EVENT, tag, *about:
+                self.journal.append((tag, *about))
+                if tag == Tag.CLASS:
+                    _, self._journal_program = about
             case _:
                 self.rows.append(row)
 

@@ -122,7 +122,11 @@ class DeadlockDetector:
 
     def _look(self, machine: Machine) -> Iterator[None]:
         graph = Graph(machine)
-        self._heard = {session: one for session, one in self._heard.items() if one[1] + FRESH_MS > self._now_ms}
+        self._heard = {
+            session: (waits, at_ms)
+            for session, (waits, at_ms) in self._heard.items()
+            if at_ms + FRESH_MS > self._now_ms
+        }
         for blocked, _ in tuple(self._heard.values()):
             yield from graph.add(*blocked)
         found = []
@@ -154,11 +158,13 @@ class DeadlockDetector:
         for waiter in waiters:
             blockers = blockers_of(waiter)
             for session, thread in blockers.threads:
-                asked.setdefault(session, ({}, []))[0][thread] = None
+                threads, _ = asked.setdefault(session, ({}, []))
+                threads[thread] = None
             if blockers.takers and waiter.queue is not None and waiter.queue not in lines:
                 lines[waiter.queue] = None
                 for session in blockers.takers:
-                    asked.setdefault(session, ({}, []))[1].append(waiter.queue.owner)
+                    _, objects = asked.setdefault(session, ({}, []))
+                    objects.append(waiter.queue.owner)
             yield
         for session, (threads, objects) in asked.items():
             known, connection = machine.sessions.get(session), self._clients.connection(session)

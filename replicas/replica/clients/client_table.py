@@ -147,8 +147,10 @@ class ClientTable:
         """
         pending = self.pending
         known = pending.get(body)
-        if known is not None and known[0] is not None and known[0] in self._links:
-            self._links[known[0]].pending -= 1
+        if known is not None:
+            former, _ = known
+            if former is not None and former in self._links:
+                self._links[former].pending -= 1
         pending[body] = connection, call
         if connection is not None:
             self._links[connection].pending += 1

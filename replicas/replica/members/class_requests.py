@@ -14,6 +14,7 @@ from dthreading.wire.classes.program import PROGRAM_BYTES_MAX, Origin, Program
 from dthreading.wire.limits import NAME_BYTES_MAX
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
+from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.machine_limits import WORKERS_SINCE
 from replicas.replica.members.member_requests import Answer, done, refuse, unknown_query, wait
 from replicas.replica.members.version_upgrade import VersionUpgrade
@@ -93,9 +94,7 @@ class ClassRequests:
 
     def _list(self) -> list[dict[str, Any]]:
         objects = Counter(
-            (known.namespace, known.arguments[0])
-            for known in self._machine.registry.objects.values()
-            if known.kind == "Object"
+            known.class_key for known in self._machine.registry.objects.values() if isinstance(known, UserObject)
         )
         return [
             {"name": name, "version": known.version, "namespace": namespace, "objects": objects[namespace, name]}

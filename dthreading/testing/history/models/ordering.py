@@ -25,13 +25,16 @@ WINDOW_MAX = 64
 class _PutAndGet(NamedTuple):
     put: Call
     get: Call | None
+    get_called: float = math.inf
+    """This and `get_end` are infinitely late if no get is known."""
+    get_end: float = math.inf
 
-    @property
-    def got(self) -> tuple[float, float]:
-        """The interval of the get; infinitely late if no get is known."""
-        if self.get is None:
-            return math.inf, math.inf
-        return self.get.called, self.get.end
+
+class _End(NamedTuple):
+    """When the put or the get of an item has ended."""
+
+    at: float
+    item: int
 
 
 def order_of_items(calls: Sequence[Call], items: dict[int, Any], got: dict[int, Any]) -> tuple[list[Call], list[Call]]:
@@ -44,7 +47,8 @@ def order_of_items(calls: Sequence[Call], items: dict[int, Any], got: dict[int, 
     passages = []
     for call in sorted(puts, key=lambda put: put.called):
         waiting = takers[items[call.number]]
-        passages.append(_PutAndGet(call, waiting.popleft() if waiting else None))
+        get = waiting.popleft() if waiting else None
+        passages.append(_PutAndGet(call, None) if get is None else _PutAndGet(call, get, get.called, get.end))
     order = _sort(passages)
     return [pair.put for pair in order], [pair.get for pair in order if pair.get is not None]
 
@@ -52,21 +56,21 @@ def order_of_items(calls: Sequence[Call], items: dict[int, Any], got: dict[int, 
 def _sort(passages: list[_PutAndGet]) -> list[_PutAndGet]:
     """Repeatedly picks an item that no remaining one certainly precedes, at either its put or its get."""
     remaining = dict(enumerate(passages))
-    first_put = [(pair.put.end, index) for index, pair in remaining.items()]
-    first_got = [(pair.got[1], index) for index, pair in remaining.items()]
+    first_put = [_End(pair.put.end, index) for index, pair in remaining.items()]
+    first_got = [_End(pair.get_end, index) for index, pair in remaining.items()]
     heapq.heapify(first_put)
     heapq.heapify(first_got)
     order = []
     while remaining:
-        while first_put[0][1] not in remaining:
+        while first_put[0].item not in remaining:
             heapq.heappop(first_put)
-        while first_got[0][1] not in remaining:
+        while first_got[0].item not in remaining:
             heapq.heappop(first_got)
         chosen = best = None
         for looked, (index, pair) in enumerate(remaining.items()):
-            if looked == WINDOW_MAX or pair.put.called > first_put[0][0]:
+            if looked == WINDOW_MAX or pair.put.called > first_put[0].at:
                 break
-            if pair.got[0] <= first_got[0][0] and (best is None or pair.got[1] < best):
-                chosen, best = index, pair.got[1]
+            if pair.get_called <= first_got[0].at and (best is None or pair.get_end < best):
+                chosen, best = index, pair.get_end
         order.append(remaining.pop(next(iter(remaining)) if chosen is None else chosen))
     return order

@@ -410,7 +410,7 @@ class PriorityQueue(Queue):
         key = priority(item)
         # It goes behind equal entries; if it returns, it goes in front of later ones.
         others = (*state.items, *state.tail, *[taken.entry for taken in state.taken])
-        sequence = 1 + max([entry[1] for entry in others if entry[0] == key], default=0)
+        sequence = 1 + max([number for other, number, _ in others if other == key], default=0)
         return _insert(state, (key, sequence, freeze(item)))
 
     def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
@@ -425,7 +425,8 @@ class PriorityQueue(Queue):
         return state
 
     def _item(self, entry: Any) -> Any:
-        return entry[2]
+        _, _, item = entry
+        return item
 
     def _with_item(self, entry: Any, item: Any) -> Any:
         return (*entry[:2], item)
