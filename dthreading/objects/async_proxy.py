@@ -20,8 +20,8 @@ from dthreading._client.process.coroutines import coroutine_function, require_lo
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.session.calls import READ, Request
-from dthreading.errors import DThreadingError, ObjectMismatch, OutcomeUnknown
-from dthreading.objects.class_proxy import Method, Shared, lacks_class
+from dthreading.errors import ClassMismatch, DThreadingError, ObjectMismatch, OutcomeUnknown, is_too_old
+from dthreading.objects.class_proxy import CLASSES_SINCE, Method, Shared
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine
@@ -79,12 +79,18 @@ class Caller:
 
     async def _ask_with_class(self, method: Method, arguments: tuple[Any, ...]) -> Any:
         """Makes the call, and registers the class first if the group lacks it."""
+        owner = self._owner
+        pin = owner._proxy_pin
         try:
             return await self._ask(method, arguments)
-        except (TypeError, ObjectMismatch) as mismatch:
-            if not isinstance(mismatch, ObjectMismatch) and not lacks_class(mismatch):
+        except (ClassMismatch, ObjectMismatch):
+            pass
+        except TypeError as error:
+            if not (
+                is_too_old(error, CLASSES_SINCE) and await _in_thread(owner._shared_lacks_class, pin.target, error)
+            ):
                 raise
-        await _in_thread(self._owner._proxy_exist, READ, None)
+        await _in_thread(owner._proxy_exist, READ, None)
         return await self._ask(method, arguments)
 
     async def _ask(self, method: Method, arguments: tuple[Any, ...]) -> Any:
@@ -112,11 +118,11 @@ class Caller:
             async_call.leave()
 
 
-async def _in_thread(function: Callable[..., None], *arguments: Any) -> None:
+async def _in_thread(function: Callable[..., Any], *arguments: Any) -> Any:
     thread = ThreadPoolExecutor(1)  # all of the loop's own may be waiting for this very call
     done = thread.submit(function, *arguments)
     thread.shutdown(wait=False)
-    await asyncio.wrap_future(done)
+    return await asyncio.wrap_future(done)
 
 
 class _Leaving(NamedTuple):

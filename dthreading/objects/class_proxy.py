@@ -47,14 +47,9 @@ from dthreading.wire.messages import Lifetime
 if TYPE_CHECKING:
     from dthreading._client.session.calls import CallPolicy
 
-__all__ = ["Method", "Shared", "lacks_class", "shared_class"]
+__all__ = ["CLASSES_SINCE", "Method", "Shared", "shared_class"]
 
-_NO_CLASSES: Final = "'Object' is no kind of object"
-"""The error of a group at machine version 1. Only this text tells it from the other TypeErrors of releases up to 0.2.0,
-since none of those has a version.
-"""
-
-_CLASSES_SINCE: Final = 2
+CLASSES_SINCE: Final = 2
 """The machine version that added classes."""
 
 NO_ARGUMENTS: Final = Data({}).dumps([])
@@ -168,7 +163,7 @@ class Shared(Proxy):
         return "max_deliveries" if "max_deliveries" in bound.arguments else ""
 
     def _shared_is_group_old(self) -> bool:
-        """Whether the group is below `REVISED_SINCE`. The question makes an embedded group upgrade, if it can."""
+        """Whether the group is below `REVISED_SINCE`. Asking makes an embedded group upgrade, if it can."""
         try:
             self._proxy_call("machine_version", (), READ)
         except (TypeError, ObjectMismatch) as error:
@@ -226,9 +221,24 @@ class Shared(Proxy):
             except ObjectMismatch as mismatch:
                 self._shared_on_other_arguments(pin.target, mismatch)
             except TypeError as mismatch:
-                if not lacks_class(mismatch):
+                if not self._shared_lacks_class(pin.target, mismatch):
                     raise
                 has_defined = self._shared_on_other_class(pin.target, mismatch, has_defined=has_defined)
+
+    def _shared_lacks_class(self, target: Target, error: TypeError) -> bool:
+        """Whether the group has refused a call because it does not have this process's class.
+
+        Releases up to 0.2.0 do not send their machine version. So such a group is probed with an operation that every
+        version from `CLASSES_SINCE` on has.
+        """
+        if isinstance(error, ClassMismatch):
+            return True
+        if is_too_old(error, CLASSES_SINCE):
+            try:
+                runtime.client().call(target, *self._proxy_probe, READ)
+            except TypeError:
+                return True
+        return False
 
     def _shared_on_other_class(self, former: Target, mismatch: TypeError, *, has_defined: bool) -> bool:
         """Prepares another attempt after the group has refused the class, or raises. Returns whether it has registered
@@ -306,11 +316,6 @@ class Shared(Proxy):
     def __repr__(self) -> str:
         cls = type(self)
         return f"<{cls.__module__}.{cls.__qualname__} {self._proxy_place()}>"
-
-
-def lacks_class(error: Exception) -> bool:
-    """Whether the group has refused a call because it does not have this process's class."""
-    return isinstance(error, ClassMismatch) or (is_too_old(error, _CLASSES_SINCE) and _NO_CLASSES in str(error))
 
 
 def _substitute(parameter: inspect.Parameter, value: Any) -> Any:
