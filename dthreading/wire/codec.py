@@ -223,7 +223,7 @@ class Codec(Generic[M]):
             ProtocolError: for whatever is wrong with the bytes.
 
         """
-        if len(body) <= SHORT_BYTES:  # `_unpack` inlined: the call would add a tenth to the cost
+        if len(body) <= SHORT_BYTES:  # `_unpack` inlined, for benchmarks/cost/cpu_per_call.py
             try:
                 fields = unpackb(
                     body,

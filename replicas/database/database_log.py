@@ -57,14 +57,14 @@ BATCH_BYTES: Final = 1024 * 1024
 """A batch is closed at this size: each of its commands waits for all of it."""
 
 BATCH_ENTRIES: Final = 4096
-"""The most entries in a batch, which is applied in one turn."""
+"""The most entries in a batch, which is applied in one iteration."""
 
 AWAITED_ELECTIONS: Final = 10
 """How many election timeouts the last leader is awaited if the log may have lost its end."""
 
 
 class DatabaseLog:
-    """One replica's part. The daemon drives it like `Paxos`, and after each turn handles `request` and
+    """One replica's part. The daemon drives it like `Paxos`, and after each iteration handles `request` and
     `snapshot_task`.
 
     Args:

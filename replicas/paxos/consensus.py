@@ -59,7 +59,7 @@ class Output:
     """
 
     def __init__(self) -> None:
-        # Written out: one is made on each turn, and default factories would cost it three times as much.
+        # Written out for benchmarks/cost/cpu_per_call.py: default factories cost three times as much.
         self.persist = []
         self.batch = 0
         self.send_now = []

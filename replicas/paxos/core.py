@@ -630,7 +630,7 @@ class Paxos:
     def _set_configuration(self, configuration: Configuration) -> None:
         self.configuration = configuration
         self.idle_until_ms = 0
-        # Cached: it is read for each message and each turn.
+        # Cached: it is read for each message and each iteration.
         self._is_member = self.replica in configuration.ids
 
     def _changes_epoch(self, entry: Entry) -> bool:

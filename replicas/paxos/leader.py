@@ -72,7 +72,7 @@ class Leadership:
         self._beat_due = False
         self.sure_until_ms = 0
         self.due = False
-        """Whether `flush` may have something to send. In most turns it has nothing."""
+        """Whether `flush` may have something to send. In most iterations it has nothing."""
         self._window: deque[int] = deque()  # sizes of the last proposals, up to `last`
         self._window_bytes = 0
 

@@ -43,7 +43,7 @@ WEIGHT_PER_ENTRY: Final = 128
 """Likewise, the number of entries that make the next audit due sooner grows by one for each so much."""
 
 SLICE_BYTES: Final = 64 * 1024
-"""How much of the images is digested in one turn of the loop: well under a millisecond."""
+"""How much of the images is digested in one iteration of the loop: well under a millisecond."""
 
 OPEN_MAX: Final = 4
 """The most audits that wait for their digests. Further ones, as when a restart replays its log, are skipped."""

@@ -57,7 +57,7 @@ class KeepSnapshotPart(NamedTuple):
 
 
 SnapshotWork: TypeAlias = BeginSnapshot | SnapshotChunk | FinishSnapshot | ServeSnapshot | KeepSnapshotPart
-"""To be done in order, beside everything else: no turn of the loop waits for it."""
+"""To be done in order, beside everything else: no iteration of the loop waits for it."""
 
 
 @dataclass(slots=True, init=False)
@@ -112,7 +112,7 @@ class ReplicaOutput:
 
     @property
     def is_plain(self) -> bool:
-        """Whether there is nothing but messages and records, as in nearly every turn."""
+        """Whether there is nothing but messages and records, as in nearly every iteration."""
         if self.to_workers or self.disconnect or self.snapshot or self.processes or self.notices or self.faults:
             return False
         return self.links is None and not self.outcome

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """When a replica takes a snapshot of its own state, and how it fetches a peer's when it is too far behind. No I/O.
 
-A snapshot is written a slice a turn while commands go on. One that is fetched comes part by part, each asked for when
-the last has come; if a part is lost or the peer has a newer one by now, it begins again.
+A snapshot is written a slice per iteration while commands go on. One that is fetched comes part by part, each asked for
+when the last has come; if a part is lost or the peer has a newer one by now, it begins again.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ again. An entry weighs its bytes and this, for the memory that it takes and the 
 """
 
 SLICE_BYTES: Final = 64 * 1024
-"""How much of a snapshot is serialized in one turn of the loop: well under a millisecond."""
+"""How much of a snapshot is serialized in one iteration of the loop: well under a millisecond."""
 
 PART_RETRY_MS: Final = 1000
 """A part that has not come by then is taken for lost."""
@@ -56,7 +56,7 @@ class SnapshotTaker:
         self.slot = slot
         """Of the newest durable snapshot."""
         self.busy = False
-        """Whether one is being written or is due, so that another turn is wanted soon."""
+        """Whether one is being written or is due, so that another iteration is wanted soon."""
         self._writing: _SnapshotInProgress | None = None
         self._entries = 0
         self._bytes = 0
@@ -86,7 +86,7 @@ class SnapshotTaker:
         self._entries = self._bytes = 0
 
     def work(self, machine: Machine, paxos: Consensus) -> list[SnapshotWork]:
-        """The slice of this turn, if one is due. `machine` has applied all that `paxos` has handed out."""
+        """The slice of this iteration, if one is due. `machine` has applied all that `paxos` has handed out."""
         if self._writing is not None:
             return self._slice(self._writing)
         if not self.busy:

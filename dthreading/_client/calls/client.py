@@ -94,7 +94,7 @@ class Client(BaseClient):
         self._clock = _clock_for(settings)
         self._service = Service(settings, _label(), self._clock, threaded=threaded)
         self._inner: Client | None = None
-        """For calls made inside a turn of the service thread: see `_inner_client`."""
+        """For calls made inside an iteration of the service thread: see `_inner_client`."""
         self._burst = 0
         self._burst_until = 0.0
 
@@ -216,7 +216,7 @@ class Client(BaseClient):
         return client
 
     def run_once(self) -> None:
-        """Takes one turn for an inner client, to keep its session alive."""
+        """Runs one iteration for an inner client, to keep its session alive."""
         if not self._service.turning:
             self._service.run_once(0.0)
         if self._inner is not None:

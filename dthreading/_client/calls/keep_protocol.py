@@ -31,7 +31,7 @@ TRUST_S: Final = 0.001
 """How long one check of the lease is trusted."""
 
 KEPT_MAX: Final = 100
-"""The most locks that are kept at one time: the service thread checks each of them in every turn."""
+"""The most locks that are kept at one time: the service thread checks each of them in every iteration."""
 
 
 class KeepProtocol:

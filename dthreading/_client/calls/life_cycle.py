@@ -51,6 +51,7 @@ _ERROR: Final = int(Status.ERROR)
 _get_ident: Final = _thread.get_ident
 _allocate_lock: Final = _thread.allocate_lock
 _answer: Final = functools.partial(tuple.__new__, Answer)
+"""Skips the Python-level constructor, for benchmarks/cost/cpu_per_call.py."""
 
 
 class SessionService(Protocol):
@@ -249,7 +250,7 @@ class BaseClient:
             return _TIMED_OUT
         if failures[0] is AGAIN:
             return None
-        raise failures.pop()  # type: ignore[misc]  # a variable would form a reference cycle with the traceback
+        raise failures.pop()  # type: ignore[misc]  # a variable would form a reference cycle: see test_client.py
 
     def _cancel(self, call: PendingCall, kept: Callable[[Answer], object] | None, *, waits: bool) -> None:
         """Undoes a call whose caller gets an exception. With `waits` it is withdrawn instead, and `kept` gets its final

@@ -5,7 +5,7 @@ Other threads reach it through containers with atomic operations, and a wake-up.
 caller by releasing that caller's lock. It sleeps until the next deadline: an idle client wakes only for keepalives, and
 once a second to check on a replica on another machine. The decisions are in `session`, `dialer` and `reader`.
 
-At interpreter shutdown no thread can be started, or all but one are frozen. Callers then take the turns themselves
+At interpreter shutdown no thread can be started, or all but one are frozen. Callers then run the iterations themselves
 (`serve`), as they do for calls that are made inside the service thread (see `Client._inner_client`).
 """
 
@@ -46,7 +46,7 @@ if TYPE_CHECKING:
 __all__ = ["Service"]
 
 INNER_ITERATIONS_PER_LEASE: Final = 8
-"""How often per lease to take a turn of an inner client: three times for each of its keepalives."""
+"""How often per lease to run an iteration of an inner client: three times for each of its keepalives."""
 
 STOP_S: Final = 2.0
 """How long to wait for the service thread to exit. It never blocks, so this is for an overloaded machine."""
@@ -109,7 +109,7 @@ class Service:
         self._errors = ServiceErrors(self.dialer, clock)
         self._news: list[PendingCall] = []
         self.periodic_tasks: list[Callable[[float], float | None]] = []
-        """Called with the time in each turn. Each returns when it is next due, or None when it is done."""
+        """Called with the time in each iteration. Each returns when it is next due, or None when it is done."""
         self.periodic_tasks_at = NEVER
         self.closers: set[Callable[[], None]] = set()
         """Each gives a kept lock back."""
@@ -117,7 +117,7 @@ class Service:
         """The locks of threads that wait for a session to open."""
         # Which thread serves:
         self.stopped = False
-        """There are no more turns."""
+        """There are no more iterations."""
         self.threaded = threaded
         self.ident = 0
         """The thread that serves; 0: none yet, or none any more, since the system reuses idents."""
@@ -126,7 +126,7 @@ class Service:
         self.turning = False
         """Whether that thread is inside `run_once`, which is not reentrant."""
         self.run_inner: Callable[[], None] | None = None
-        """Called once a turn if an inner client shares this thread: see `Client._inner_client`."""
+        """Called once per iteration if an inner client shares this thread: see `Client._inner_client`."""
         self.ended = _thread.allocate_lock()
         """Released when the thread exits."""
         self.ended.acquire()
@@ -171,7 +171,7 @@ class Service:
         self._request(lambda _: (call.session or self._living_session()).fail(call, error), None)
 
     def detach(self, target: Target, pin: Callable[[], object] | None = None) -> None:
-        """Notes an unused target for a later turn. For finalizers, so it wakes nobody."""
+        """Notes an unused target for a later iteration. For finalizers, so it wakes nobody."""
         session = self.session
         if session is not None and target in session.handles:
             self._unused.append((target, pin))
@@ -250,7 +250,7 @@ class Service:
             self._served_until = monotonic() + min(self._settings.lease, LAST_CALLS_S)
 
     def serve(self, call: PendingCall, most_s: float) -> None:
-        """Takes one turn in the caller's thread, of `most_s` seconds at most (-1: no limit).
+        """Runs one iteration in the caller's thread, of `most_s` seconds at most (-1: no limit).
 
         Raises:
             GroupUnreachable: the interpreter is shutting down, and its time for calls is used up.
@@ -303,7 +303,7 @@ class Service:
             self.stalls.expected_at = NEVER  # its pause is no stall
             self.wake_callers()
 
-    # --- one turn ---
+    # --- one iteration ---
 
     def run_once(self, most_s: float = NEVER) -> None:
         """Does all that is due, then sleeps until input or the next deadline, `most_s` at most, and handles input."""
@@ -314,7 +314,7 @@ class Service:
             self.turning = False
 
     def _now(self) -> float:
-        """Reads the clock in a turn, and notices if the thread has stalled since the last reading."""
+        """Reads the clock in an iteration, and notices if the thread has stalled since the last reading."""
         now, stalls = self._clock(), self.stalls
         if now - stalls.expected_at >= STALL_S and self.threaded:
             self.dialer.postpone(stalls.stalled(now))
@@ -349,7 +349,7 @@ class Service:
         self._poll(poll, session, self._due(session, now, most_s))
 
     def do_due_work(self, now: float) -> ClientSession | None:
-        """Does all work of a turn except polling. Returns the session that it worked on."""
+        """Does all work of an iteration except polling. Returns the session that it worked on."""
         self._run_requests(now)
         session = self.session
         known = len(self._news)
@@ -379,7 +379,7 @@ class Service:
 
     def _poll(self, poll: select.poll, session: ClientSession | None, due: float) -> None:
         """Sleeps until input comes or `due`, and handles the input. Repeats while only replies come, since those change
-        nothing that the rest of a turn depends on.
+        nothing that the rest of an iteration depends on.
         """
         link, stalls = self.dialer.current, self.stalls
         self._now()
@@ -463,8 +463,8 @@ class Service:
             action(argument)
         self._in_request = False
         session = self.session
-        # Detach only along with other messages or a keepalive, not in every turn: a newly forked child needs time to
-        # attach the objects that its parent drops.
+        # Detach only along with other messages or a keepalive, not in every iteration: a newly forked child needs time
+        # to attach the objects that its parent drops.
         if self._unused and (had_requests or session is None or now >= session.next_at(now)):
             for target in self._unused.take():
                 if session is not None and not session.over:

@@ -26,7 +26,7 @@ __all__ = ["ServiceErrors"]
 
 PAUSE_S_MIN: Final = 0.05
 PAUSE_S_MAX: Final = 0.5
-"""The pause after a failed turn doubles from the one to the other, which bounds how late the client recovers."""
+"""The pause after a failed iteration doubles from the one to the other, which bounds how late the client recovers."""
 
 RECOVERED_S: Final = 10.0
 """After this long without an error, the pause is reset and errors are logged again."""
@@ -52,7 +52,7 @@ class ServiceErrors:
         self._never.acquire()
 
     def recover(self, error: BaseException, session: ClientSession | None) -> None:
-        """Handles an error that has ended a turn. Returns when the next turn is due, and never raises."""
+        """Handles an error that has ended an iteration. Returns when the next iteration is due, and never raises."""
         now = self._clock()
         if now - self._last_at > RECOVERED_S:
             self._pause_s = PAUSE_S_MIN

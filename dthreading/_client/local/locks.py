@@ -10,7 +10,7 @@ If the lock is free, the counterpart need not even exist in the group: its first
 counterpart is acquired for the holder before the closing completes.
 """
 
-# ruff: noqa: B007, PLR1704, SLF001 - `for taken in ...` acquires and assigns atomically; the underscore is for users
+# ruff: noqa: B007, PLR1704, SLF001 - `for taken in ...` is atomic (test_locks.py); the underscore is for users
 
 from __future__ import annotations
 

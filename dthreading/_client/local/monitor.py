@@ -8,7 +8,7 @@ A thread that waits for an event or at a barrier must not miss a brief `set` or 
 move begins that thread's call in the group, before anybody else can reach the object there.
 """
 
-# ruff: noqa: B007, SLF001 - `for taken in ...: break` acquires and assigns atomically; the underscore is for users
+# ruff: noqa: B007, SLF001 - `for taken in ...: break` is atomic (see `interpreter`); the underscore is for users
 
 from __future__ import annotations
 

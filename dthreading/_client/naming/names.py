@@ -89,7 +89,7 @@ class Name(NamedTuple):
 
 _NAMED: Final = Lifetime.NAMED  # a member of an Enum is slow to look up
 _new_tuple: Final = tuple.__new__
-"""Makes a named tuple without the cost of its Python constructor."""
+"""Makes a named tuple without its Python constructor, for benchmarks/latency/private_objects.py."""
 
 
 def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = False) -> Name:

@@ -169,7 +169,8 @@ class Kept(KeepProtocol):
             line.insert(0, waiter)
         else:
             line.append(waiter)
-        if (waiter in line[:1] or waiter in self._holders()) and not self.is_closed:  # the first test is only faster
+        # The first test is only a shortcut, for benchmarks/latency/kept_locks.py.
+        if (waiter in line[:1] or waiter in self._holders()) and not self.is_closed:
             return True
         return None
 
@@ -235,7 +236,7 @@ class Kept(KeepProtocol):
         """Wakes all holders, since a thread that leaves cannot know how many others have just left."""
         for _, wake, _ in self._line[: self._places]:
             if wake.locked():  # otherwise its thread is awake, and checks the line before it sleeps
-                try:  # noqa: SIM105 - `suppress` would add a tenth to the cost of an acquire and release
+                try:  # noqa: SIM105 - `suppress` would add a tenth in benchmarks/latency/kept_locks.py
                     wake.release()
                 except RuntimeError:
                     pass

@@ -70,7 +70,7 @@ def note_grant(record: Any, skip: int = 0) -> bool:
     while (caller := frame.f_back) is not None and _is_wrapper(frame, caller):
         frame = caller
     place = id(frame), frame.f_code, frame.f_lasti
-    _own.places[record] = tuple.__new__(_Place, place)  # twice as fast as `_Place`, which counts for a kept lock
+    _own.places[record] = tuple.__new__(_Place, place)  # for benchmarks/latency/kept_locks.py
     return True
 
 

@@ -70,7 +70,7 @@ class Waker:
         self._lose(pipe)
 
     def begin(self) -> None:
-        """Starts a turn: any `wake` from here on causes another one.
+        """Starts an iteration: any `wake` from here on causes another one.
 
         Raises:
             GroupUnreachable: the process has no descriptor left for the pipe.

@@ -4,9 +4,9 @@
 The client counts from when the last acknowledged keepalive was *sent*, and the leader from when it arrived. A margin
 covers clocks of different rates. So the client knows of a loss before the group gives anything away.
 
-A process that was suspended past the end of its lease could not renew it, and the group may have spared its session.
-Such a lease is briefly *in doubt*: it is not relied on, but an acknowledged keepalive still renews it. The same
-goes for a process whose serving thread is starved, and reads each acknowledgement late.
+A process that was suspended past the end of its lease could not renew it, and the group may have given its session a
+grace period. Such a lease is briefly *in doubt*: it is not relied on, but an acknowledged keepalive still renews it.
+The same goes for a process whose serving thread is starved, and reads each acknowledgement late.
 """
 
 from __future__ import annotations

@@ -26,7 +26,7 @@ ADVICE: Final = {
 """Advice for the system's error messages."""
 
 OF_MEMBERS: Final = frozenset({Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT})
-"""Worries that do not apply to a replica that is no member."""
+"""Problems that do not apply to a replica that is no member."""
 
 
 def problems(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: float) -> Iterator[str]:
@@ -101,7 +101,7 @@ def ids_of(answers: list[dict[str, Any]]) -> dict[str, int]:
 
 
 def _of_replacements(answers: list[dict[str, Any]]) -> Iterator[str]:
-    """Newcomers that answer at the address of the member whose place they are to take."""
+    """Learners that answer at the address of the member whose place they are to take."""
     ids = ids_of(answers)
     for answer in answers:
         address = answer["address"]

@@ -139,7 +139,7 @@ def _why_leaderless(status: dict[str, Any]) -> str:
 
 
 def _of_machine(status: dict[str, Any], now_s: float) -> Iterator[Problem]:
-    """Worries about the replica's certificate and disk."""
+    """Problems with the replica's certificate and disk."""
     address = status["address"]
     if (ends_s := status.get("certificate_ends")) is not None and ends_s < now_s + ENDS_SOON_S:
         when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(ends_s))

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Vouchers: the placeholders of large items in a queue. No other item has their first byte (see `values`)."""
+"""Item references: the placeholders of large items in a queue. No other item has their first byte (see `values`)."""
 
 from typing import Final
 

@@ -136,7 +136,7 @@ standby outlives its client.
 
 READ_BATCHES: Final = 512
 READ_BYTES: Final = 1024 * 1024
-"""A read ends with the batch that reaches either limit, since all of it is applied in one turn."""
+"""A read ends with the batch that reaches either limit, since all of it is applied in one iteration."""
 
 STATEMENTS: Final = {
     "append": f"{_INSERT} {_IN_TERM} AND {_BEHIND} FOR SHARE",

@@ -86,7 +86,7 @@ class LogWriter:
         return not self._writing and not self._next.records and not self._next.messages
 
     def add(self, batch: int, records: list[Any], messages: list[tuple[int, PeerMessage]]) -> None:
-        """Records of this turn (batch 0: none), and the messages that may leave when they are durable."""
+        """Records of this iteration (batch 0: none), and the messages that may leave when they are durable."""
         if records:
             assert batch > self._next.number
             self._next.number = batch

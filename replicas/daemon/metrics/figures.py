@@ -71,7 +71,7 @@ class FigureReader:
         self._has_caught_up = False
 
     async def read(self) -> Figures:
-        """All figures, as of a moment ago. Long work is done in parts, with turns of the replica in between."""
+        """All figures, as of a moment ago. Long work is done in parts, with iterations of the replica in between."""
         async with self._lock:
             if self._daemon.now_s() >= self._fresh_until_s:
                 self._figures = await self._read()

@@ -2,7 +2,7 @@
 """The daemon's event loop: asyncio's, with a selector that serves our sockets itself.
 
 asyncio's overhead per event would be most of a replica's time: a handle and a context for every callback, a walk
-through the timers, and a second `epoll_wait` before the turn that follows a read. So connections are served inside
+through the timers, and a second `epoll_wait` before the iteration that follows a read. So connections are served inside
 `select`: every ready socket is read at once, then the callbacks of `soon` run, and then comes the next wait. Timers,
 signals, threads and coroutines remain asyncio's. uvloop is not offered: it would be a second shell to test.
 """

@@ -18,7 +18,7 @@ class DomainOptions(NamedTuple):
 
     domain: str
     listen: Address | None
-    """Where questions are answered; None: nowhere."""
+    """Where DNS queries are answered; None: nowhere."""
     route53: str
     """The hosted zone of Amazon's that has the records, by name or id; "": none."""
 

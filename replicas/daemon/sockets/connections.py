@@ -1,5 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The base of all connections: splits input into frames, and joins a turn's frames into one write. Knows no messages.
+"""The base of all connections: splits input into frames, and joins an iteration's frames into one write. Knows no
+messages.
 
 Every connection reads into one buffer that all share, since each read is consumed before the next begins; so ten
 thousand idle connections cost no read buffers, and a read never asks the allocator for a quarter of a megabyte.
@@ -33,7 +34,8 @@ shared_buffer: Final = memoryview(bytearray(READ_BYTES))
 class Outgoing:
     """The connections that have frames to send; `flush` writes each of them once.
 
-    A turn of the daemon sets `held` and flushes explicitly. Outside of turns, a flush is scheduled automatically.
+    An iteration of the daemon sets `held` and flushes explicitly. Outside of iterations, a flush is scheduled
+    automatically.
     """
 
     __slots__ = ("_soon", "_waiting", "held")
@@ -81,7 +83,7 @@ class Connection(asyncio.BufferedProtocol):
     # --- for the owner
 
     def send(self, body: bytes) -> None:
-        """Adds a frame to this turn's write."""
+        """Adds a frame to this iteration's write."""
         self.send_framed(frame(body))
 
     def send_framed(self, framed: bytes) -> None:
@@ -102,7 +104,7 @@ class Connection(asyncio.BufferedProtocol):
             self._transport.write(framed)
 
     def flush(self) -> None:
-        """Hand this turn's frames to the transport in one piece."""
+        """Hand this iteration's frames to the transport in one piece."""
         frames = self._frames
         if not frames or self.closed:
             return

@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 __all__ = ["Listener", "bind", "inode", "known_address", "listen", "raise_descriptor_limit", "spare_descriptors"]
 
 BACKLOG: Final = 1024
-"""Connections that the kernel holds for us between two turns of the loop."""
+"""Connections that the kernel holds for us between two iterations of the loop."""
 
 NOT_HERE: Final = frozenset({errno.EADDRNOTAVAIL, errno.EAFNOSUPPORT})
 """Errors after which the name's next address is tried: `localhost` may resolve to ::1 on a machine without IPv6."""

@@ -155,7 +155,7 @@ class Peers:
                 continue
             if message is not encoded:
                 encoded, framed = message, frame(codec.encode(message))
-            if type(message) is Accept:  # it holds all that this turn proposes, so nothing would join it
+            if type(message) is Accept:  # it holds all that this iteration proposes, so nothing would join it
                 link.send_now(framed)
             else:
                 link.send_framed(framed)

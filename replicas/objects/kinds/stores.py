@@ -43,7 +43,7 @@ RUN_ENTRIES_MAX: Final = 512
 """The most entries in a run. The row itself costs as much as some twenty entries in it."""
 
 RUN_BYTES_MAX: Final = 128 * 1024
-"""The most bytes of items, and of priorities, in a run of several entries: a row is written within one turn of the
+"""The most bytes of items, and of priorities, in a run of several entries: a row is written within one iteration of the
 replica's loop, and must stay within what `unpack_state` accepts.
 """
 

@@ -35,7 +35,7 @@ FRESH_MS: Final = 3000
 """How long a client's answer stays valid, and findings after the leader is lost: longer than an election."""
 
 SLICE: Final = 2000
-"""Steps of a scan in one turn: a few milliseconds."""
+"""Steps of a scan in one iteration: a few milliseconds."""
 
 LISTED_MAX: Final = 20
 """So many deadlocks are shown, and so many threads of each."""

@@ -46,7 +46,7 @@ class EarlyReleases:
         self.held.append(held)
 
     def flush(self) -> None:
-        """Lets them be proposed in the next turn."""
+        """Lets them be proposed in the next iteration."""
         self.held.clear()
 
     def due_ms(self, queued: int, machine: Machine, now_ms: int) -> int:

@@ -92,7 +92,7 @@ class Forwarding:
             self.begin(now_ms)
 
     def take(self) -> list[Forward]:
-        """The commands of this turn in as few messages as their size allows, in the order they came."""
+        """The commands of this iteration in as few messages as their size allows, in the order they came."""
         bodies, self.unsent = self.unsent, []
         forwards: list[Forward] = []
         start = size = 0

@@ -30,7 +30,7 @@ LOOK_MS: Final = 200
 """How often a session in its grace period is checked again, for calls that were in flight when its lease ran out."""
 
 IN_GRACE_PERIOD_MAX: Final = 100
-"""The most sessions spared at a time, and the most objects of each: checking them all must not make a long turn."""
+"""The most sessions in their grace period, and the most objects of each: checking them all must not take long."""
 
 
 class GracePeriod:
@@ -53,7 +53,7 @@ class GracePeriod:
         before = self.in_grace_period.pop(session.id, None)
         since_ms = now_ms if before is None else before[0]
         if before is None and not (is_here and is_marked(session.nonce)):
-            return False  # clients of version 0.1.0 never ask whether they were spared
+            return False  # clients of version 0.1.0 never ask whether they had a grace period
         if max(len(self.in_grace_period), len(session.holdings) + len(session.waits)) >= IN_GRACE_PERIOD_MAX:
             return False
         objects = [*session.holdings.values()]

@@ -56,7 +56,7 @@ class LeaderTasks:
     Args:
         machine: the state in which this replica's LEADS was just applied; a leader never replaces it.
         ballot: the one in force.
-        namespace_term_ms: how long after its last session a namespace's automatic objects are put back.
+        namespace_term_ms: how long after its last session a namespace's automatic objects are reset.
         now_ms: when it begins.
         last_heard: what this replica knows of the time before.
 

@@ -140,7 +140,7 @@ class Membership:
             return refuse(str(error))
 
     def _decide(self, query_name: str, arguments: tuple[Any, ...], now_ms: int) -> Answer | None:
-        """None unless this replica leads. A query can make it hand over a turn before `stop_leading` is called."""
+        """None unless this replica leads. A query can make it hand over one iteration before `stop_leading`."""
         if self._requests is None or not self._paxos.ready:
             return None
         if query_name.startswith(class_requests.PREFIX):

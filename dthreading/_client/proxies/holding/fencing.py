@@ -132,11 +132,12 @@ def note(record: Holdable, thread: int, session: int) -> None:
 
 
 def note_kept(line: Line, thread: int) -> bool:
-    """Notes that the calling thread holds a kept object. True: its further turns there need not be noted."""
+    """Notes that the calling thread holds a kept object. True: its further holds there need not be noted."""
     if (line, thread) not in _own.lines:
         _own.lines[line, thread] = None
         _held_in_lines(thread)  # drops the closed ones
-    # The frames to skip are this one, `_acquire_kept` and `acquire`. Looking at them would cost as much as the pair.
+    # The frames to skip are this one, `_acquire_kept` and `acquire`. Looking at them would double the cost
+    # of a pair in benchmarks/latency/kept_locks.py.
     return not (_own.is_pool_thread and pool_jobs.note_grant(line.record, skip=3))
 
 
