@@ -18,7 +18,7 @@ from dthreading._client.process.coroutines import coroutine_function
 from dthreading._client.process.thread_ids import Ticket
 from dthreading._client.session import calls
 from dthreading.asyncio._shared import Shared, as_asyncio
-from dthreading.asyncio.task_holds import Grant, Grants, new_ticket, task_token
+from dthreading.asyncio.task_holds import Grant, Grants, new_ticket, running_task, task_token
 from dthreading.errors import DThreadingError, from_wire, is_too_old
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.values import encode_item
@@ -92,13 +92,8 @@ class _Items(Ticket):
     __slots__ = ("count",)
 
     def __init__(self) -> None:
-        super().__init__(_running_task())
+        super().__init__(running_task())
         self.count = 1
-
-
-def _running_task() -> asyncio.Task[Any] | None:
-    loop = event_loops.running_loop()
-    return None if loop is None else asyncio.current_task(loop)
 
 
 def _count(grant: Grant) -> int:
@@ -164,7 +159,7 @@ class Queue(Shared):
     def _proxy_begin_get(self) -> tuple[int, _Items]:
         """The calling task's token and a new ticket. Another task may run the get itself, as under `wait_for`."""
         token, target = task_token(), self._shared_target
-        if queue_warnings.redelivers(target) and (task := _running_task()) is not None:
+        if queue_warnings.redelivers(target) and (task := running_task()) is not None:
             if task not in _takings:
                 _takings[task] = {}
                 task.add_done_callback(_warn_of_items_left)
@@ -219,7 +214,7 @@ class Queue(Shared):
             if count := min(n, _count(grant)):
                 n -= count
                 said = self._proxy_finish(grant, count)
-        if not record.session_of(token) and (task := _running_task()) is not None:
+        if not record.session_of(token) and (task := running_task()) is not None:
             _takings.get(task, {}).pop(record, None)
         return said
 
@@ -280,5 +275,5 @@ async def _offer(caller: Calls, item: bytes, priority: Any) -> None:
 
 def _is_being_cancelled() -> bool:
     """Whether the running task has been cancelled, and has not taken that back."""
-    task = _running_task()
+    task = running_task()
     return task is not None and task.cancelling() > 0

@@ -33,6 +33,7 @@ __all__ = [
     "note_released",
     "release_lost",
     "releaser",
+    "running_task",
     "task_token",
 ]
 
@@ -50,19 +51,20 @@ SWEEP_FROM: Final = 16
 _tasks: Final[weakref.WeakKeyDictionary["asyncio.Task[Any]", Ticket]] = weakref.WeakKeyDictionary()
 
 
-def _running_task() -> "asyncio.Task[Any] | None":
+def running_task() -> "asyncio.Task[Any] | None":
+    """The current task; None outside of one."""
     loop = running_loop()
     return None if loop is None else asyncio.current_task(loop)
 
 
 def new_ticket() -> Ticket:
     """A new token for one call of the running task."""
-    return Ticket(_running_task())
+    return Ticket(running_task())
 
 
 def task_token() -> int:
     """The token of the running task; outside a task, that of the thread."""
-    task = _running_task()
+    task = running_task()
     if task is None:
         return thread_token()
     return (_tasks.get(task) or _tasks.setdefault(task, Ticket(task))).token
