@@ -44,7 +44,7 @@ def other(group):
 
 
 @pytest.fixture
-def _hasty():
+def _frequent_thread_switches():
     """Makes the interpreter switch threads often."""
     before = sys.getswitchinterval()
     sys.setswitchinterval(1e-5)

@@ -327,7 +327,7 @@ def test_notify_interrupted_at_any_line_allows_next_notify(condition, late_group
     assert step > 5
 
 
-@pytest.mark.usefixtures("late_group", "_hasty")
+@pytest.mark.usefixtures("late_group", "_frequent_thread_switches")
 @pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
 def test_bounded_buffer_delivers_each_item_once_across_migration(kind, background):
     """The textbook's: two conditions over a lock, `notify` alone, and nobody looks again by himself."""

@@ -183,7 +183,7 @@ def everywhere(chance, pauses=(0, 0, 1e-5, 1e-4)):
     return trace
 
 
-@pytest.mark.usefixtures("late_group", "_hasty")
+@pytest.mark.usefixtures("late_group", "_frequent_thread_switches")
 @pytest.mark.parametrize("held", [False, True])
 def test_mutual_exclusion_during_migration(kind, held, background):
     """Threads use the lock, one of them shares it and goes on with the copy, at any moment and from any line."""

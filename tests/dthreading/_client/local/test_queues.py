@@ -125,7 +125,7 @@ def test_queue_containing_itself_migrates(late_group):
     assert line.get() == "by the item"
 
 
-@pytest.mark.usefixtures("late_group", "_hasty")
+@pytest.mark.usefixtures("late_group", "_frequent_thread_switches")
 @pytest.mark.parametrize("maxsize", [0, 2])
 def test_queue_delivers_each_item_once_across_migration(maxsize, background):
     """Threads put and get, and one of them shares the queue and goes on with a copy."""

@@ -36,7 +36,7 @@ def test_failed_semaphore_release_does_not_mask_body_error(caplog):
     assert is_local(semaphore)
 
 
-@pytest.mark.usefixtures("late_group", "_hasty")
+@pytest.mark.usefixtures("late_group", "_frequent_thread_switches")
 @pytest.mark.parametrize("kind", [dthreading.Semaphore, dthreading.BoundedSemaphore])
 def test_semaphore_in_use_migrates_with_permits(kind, background):
     for _ in range(25):
@@ -58,7 +58,7 @@ def test_semaphore_in_use_migrates_with_permits(kind, background):
         assert permits._value == 2
 
 
-@pytest.mark.usefixtures("late_group", "_hasty")
+@pytest.mark.usefixtures("late_group", "_frequent_thread_switches")
 def test_event_and_barrier_waiters_survive_migration(background):
     """A flag that was up for a moment has let them go, whatever came then."""
     for turn in range(25):

@@ -194,7 +194,7 @@ def test_migration_keeps_holders_and_waiters(thread, until_in_line, sides):
     assert not counterpart.acquire(blocking=False)
 
 
-@pytest.mark.usefixtures("_hasty")
+@pytest.mark.usefixtures("_frequent_thread_switches")
 def test_writer_is_exclusive_during_migration(background):
     def use(lock, inside, side):
         for _ in range(20):

@@ -50,7 +50,7 @@ def test_exit_is_retargetable_and_runs_no_python_frame():
     assert leave(1, 2) == 2
 
 
-@pytest.mark.usefixtures("_hasty")
+@pytest.mark.usefixtures("_frequent_thread_switches")
 def test_retargeted_exit_never_calls_old_target_after_wait(background):
     leave, stop = Exit(), []
     leave.__call__ = id
@@ -140,7 +140,7 @@ def test_forwarded_exit_runs_before_interrupt(interrupt):
     assert not guarded.lock.locked()
 
 
-@pytest.mark.usefixtures("_hasty")
+@pytest.mark.usefixtures("_frequent_thread_switches")
 def test_decide_gives_all_threads_same_value(background):
     values = [Decisions() for _ in range(5000)]
     threads = [background(lambda own: [value.decide("whose", own) for value in values], number) for number in range(3)]
@@ -148,7 +148,7 @@ def test_decide_gives_all_threads_same_value(background):
     assert others == [first, first]
 
 
-@pytest.mark.usefixtures("_hasty")
+@pytest.mark.usefixtures("_frequent_thread_switches")
 def test_concurrent_deque_extend_adds_each_item_once(background):
     pairs = [(collections.deque(), iter(list(range(20)))) for _ in range(5000)]
     for thread in [background(lambda: [into.extend(items) for into, items in pairs]) for _ in range(3)]:
