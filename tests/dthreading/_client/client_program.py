@@ -36,7 +36,7 @@ def say(*words):
 
 
 class Program(subprocess.Popen[str]):
-    """A child process with the prelude and some lines of its own."""
+    """A child process that runs the prelude and then the given lines."""
 
     def __init__(self, fake: Fake, secret: Path, lines: str, tmp_path: Path, *options: str) -> None:
         script = tmp_path / "program.py"
@@ -56,7 +56,7 @@ class Program(subprocess.Popen[str]):
             text=True,
         )
 
-    def hears(self) -> str:
+    def read_line(self) -> str:
         assert self.stdout is not None
         return self.stdout.readline().strip()
 

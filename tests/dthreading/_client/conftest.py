@@ -16,7 +16,7 @@ from dthreading._client.calls.client import Client
 from dthreading._client.settings.config import Settings
 from tests.dthreading._client.client_program import Program
 
-# The folder is no package (the tests are imported by path), so its helper is loaded by path as well.
+# The folder is not a package (tests are imported by path), so this helper is loaded by path as well.
 _spec = importlib.util.spec_from_file_location("client_fake", Path(__file__).with_name("fake_replica.py"))
 assert _spec is not None
 assert _spec.loader is not None
@@ -25,12 +25,12 @@ sys.modules["client_fake"] = fake_module
 _spec.loader.exec_module(fake_module)
 
 
-SETTLED_S = 5.0
+RETURN_S = 5.0
 
 
-def call_slots_of_nobody(client: Client) -> list[int]:
-    """Call slots that no call waits on and no undo, and that cannot be borrowed all the same: each is one call fewer,
-    for ever, and at LANES_PER_SESSION_MAX nobody of the process may call any more.
+def leaked_call_slots(client: Client) -> list[int]:
+    """The call slots that are not free although they have no call and no undo. Each leak brings the process closer to
+    LANES_PER_SESSION_MAX, at which all calls fail.
     """
     session = client._service.session
     if session is None or session.over:
@@ -56,7 +56,7 @@ def fake() -> Iterator[Any]:
 
 @pytest.fixture
 def call_slots_lost() -> int:
-    """How many call slots a test may cost. (A tracer strikes also between lines where no signal is looked at.)"""
+    """How many call slots a test may leak: a tracer also interrupts between lines where no signal is handled."""
     return 0
 
 
@@ -70,13 +70,13 @@ def make_client(secret_file: Path, call_slots_lost: int) -> Iterator[Callable[..
         return made[-1]
 
     yield make
-    until = time.monotonic() + SETTLED_S
-    while sum(len(call_slots_of_nobody(client)) for client in made) > call_slots_lost and time.monotonic() < until:
-        time.sleep(0.001)  # a caller may be between its answer and its last line
-    lost = [call_slots_of_nobody(client) for client in made]
+    until = time.monotonic() + RETURN_S
+    while sum(len(leaked_call_slots(client)) for client in made) > call_slots_lost and time.monotonic() < until:
+        time.sleep(0.001)  # a caller may have its answer and not have returned yet
+    lost = [leaked_call_slots(client) for client in made]
     for client in made:
         client.close()
-    assert sum(map(len, lost)) <= call_slots_lost, f"nobody has these call slots, and nobody will: {lost}"
+    assert sum(map(len, lost)) <= call_slots_lost, f"these call slots have leaked: {lost}"
 
 
 @pytest.fixture

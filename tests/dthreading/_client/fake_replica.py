@@ -62,7 +62,7 @@ class Session:
 
 @dataclass
 class Thing:
-    """A lock and a queue in one."""
+    """An object that serves as both a lock and a queue."""
 
     holder: tuple[int, int, int] | None = None
     waiting: deque[tuple[int, int, int]] = field(default_factory=deque)
@@ -71,15 +71,15 @@ class Thing:
 
 
 class State:
-    """Shared by all fakes of one group, as the log makes it for replicas."""
+    """The state that all fakes of one group share, as replicas share their log."""
 
     def __init__(self) -> None:
         self.sessions: dict[int, Session] = {}
         self.things: dict[str, Thing] = {}
         self.heard: list[Any] = []
-        """All that clients said, in order, over all fakes."""
+        """All messages that clients have sent to any of the fakes, in order."""
         self.applied: list[Call] = []
-        """Calls that were done, each once."""
+        """The calls that were applied, each once."""
         self.cluster = "fake"
         self.next_session = 100
 
@@ -87,7 +87,7 @@ class State:
         return self.things.setdefault(name, Thing())
 
     def end(self, session: int) -> list[Reply]:
-        """The session is over; what it held passes on."""
+        """Ends the session, and passes on its locks."""
         self.sessions.pop(session, None)
         replies = []
         for thing in self.things.values():
@@ -114,12 +114,12 @@ class Fake:
     def __init__(self, state: State | None = None, path: str | None = None) -> None:
         self.state = state or State()
         self.silent = False
-        """Reads and applies, and says nothing."""
+        """Reads and applies, but sends nothing."""
         self.deaf = False
         """Does not even read."""
         self.mute_keepalives = False
         self.on_call: Callable[[Call], bool] | None = None
-        """Asked before a call is applied: True swallows it."""
+        """Called before a call is applied. If it returns True, the call is dropped."""
         self.leader = ""
         self.members: tuple[str, ...] = ()
         self.connections = 0
@@ -160,11 +160,11 @@ class Fake:
         self.order(lambda: [self._gone(peer) for peer in list(self._peers.values())])
 
     def say(self, message: Any) -> None:
-        """To every client."""
+        """Sends a message to every client."""
         self.order(lambda: [peer.say(message) for peer in self._peers.values()])
 
     def do(self, action: Callable[[], list[Any]]) -> None:
-        """Changes the state as another client would, and answers whom that concerns."""
+        """Changes the state as another client would, and sends the resulting replies."""
         self.order(lambda: self._spread(action()))
 
     def stop(self) -> None:
@@ -214,7 +214,7 @@ class Fake:
             if peer.acceptor is not None:
                 try:
                     answer = peer.acceptor.step(message)
-                except ProtocolError:  # the client has not believed us
+                except ProtocolError:  # the client has rejected our proof
                     self._gone(peer)
                     return
                 peer.say(answer if answer is not None else Welcome(self.state.cluster, 1, self.leader, self.members))

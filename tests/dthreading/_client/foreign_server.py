@@ -7,7 +7,7 @@ import contextlib
 import socket
 import threading
 
-__all__ = ["SORTS", "Stranger"]
+__all__ = ["SORTS", "ForeignServer"]
 
 SORTS = {
     "a web server": lambda heard: b"HTTP/1.1 400 Bad Request\r\nConnection: close\r\n\r\n",
@@ -18,8 +18,8 @@ SORTS = {
 }
 
 
-class Stranger:
-    """Answers each connection with what its sort says, and disconnects; "silent" never says a word."""
+class ForeignServer:
+    """Answers each connection as its kind of server would, and disconnects. The kind "silent" never answers."""
 
     def __init__(self, sort: str) -> None:
         self.listener = socket.create_server(("127.0.0.1", 0))

@@ -10,7 +10,7 @@ import dthreading.asyncio
 from dthreading.testing import local
 
 WAIT_S = 60
-"""For what must happen. Nothing is judged by how long it took."""
+"""The timeout for things that must happen. No assertion depends on how long they take."""
 
 
 @pytest.hookimpl(tryfirst=True)
@@ -26,7 +26,7 @@ def pytest_pyfunc_call(pyfuncitem):
 
 @pytest.fixture(autouse=True)
 def group(monkeypatch):
-    """Its objects must not have broken by the end."""
+    """An in-process group. None of its objects may be broken at the end."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     with local.group() as running:
         yield running
@@ -35,12 +35,12 @@ def group(monkeypatch):
 
 @pytest.fixture
 def granted(group):
-    """`await granted(call)`: its task, once the group has answered it and before the task has heard so."""
+    """`await granted(call)` returns the call's task once the group has answered, and before the task has resumed."""
 
     async def begin(call, then=lambda: None):
         task = asyncio.ensure_future(call)
         await asyncio.sleep(0)
-        assert not task.done(), "it is to wait until `then` has happened"
+        assert not task.done(), "the call must wait until `then` has run"
         then()
         group.catch_up()
         return task

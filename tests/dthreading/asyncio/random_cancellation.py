@@ -22,7 +22,7 @@ Work = Coroutine[Any, Any, Any]
 
 
 async def upgraded() -> None:
-    """Until a group that was formed a moment ago has gone on to the machine version for which all this is promised."""
+    """Waits until a newly formed group has upgraded to the machine version that these guarantees need."""
     meet = asyncio.Barrier(1, name="upgraded")._proxy_request("meet", WAIT_BARRIER, 0)
     while True:
         with contextlib.suppress(TypeError):
@@ -51,7 +51,9 @@ class Rounds:
         self._name = prefix
 
     async def one(self) -> None:
-        """Any round. One that a session has not outlasted says nothing: the loss has given things back by itself."""
+        """Runs a random round. One during which the session was lost proves nothing, since the loss itself gives things
+        back.
+        """
         play = self._rng.choice((self.lock, self.semaphore, self.items, self.puts, self.notify, self.party, self.flag))
         self.seen["rounds"] += 1
         self._name = f"{self._prefix} {self.seen['rounds']}"
@@ -67,10 +69,10 @@ class Rounds:
         else:
             self.seen[play.__name__] += 1
 
-    # --- what they are made of
+    # --- building blocks
 
     async def pause(self, trips: float = 3.0) -> None:
-        """For no time at all, for some turns of the loop, for some calls' time, or with the loop blocked."""
+        """Pauses not at all, for some iterations of the loop, for the time of some calls, or with the loop blocked."""
         way = self._rng.random()
         if way < 0.25:
             for _ in range(self._rng.randrange(3)):
@@ -80,22 +82,22 @@ class Rounds:
             if way < 0.5:
                 self._stall(2 * self._trip_s)
 
-    async def struck(self, works: Iterable[Work], share: float = 1.0) -> None:
-        """Runs them, and cancels that share of them, some twice. Returns when all have ended."""
+    async def run_and_cancel(self, works: Iterable[Work], share: float = 1.0) -> None:
+        """Runs the coroutines, and cancels that share of them, some twice. Returns when all have ended."""
 
-        async def strike(task: asyncio.Task[Any]) -> None:
+        async def cancel_later(task: asyncio.Task[Any]) -> None:
             for _ in range(self._rng.choice((1, 1, 2))):
                 await self.pause(6.0)
                 self.seen["cancelled"] += task.cancel()
 
         tasks = [asyncio.create_task(work) for work in works]
-        strikes = [strike(task) for task in tasks if self._rng.random() < share]
-        for outcome in await asyncio.gather(*tasks, *strikes, return_exceptions=True):
+        cancellers = [cancel_later(task) for task in tasks if self._rng.random() < share]
+        for outcome in await asyncio.gather(*tasks, *cancellers, return_exceptions=True):
             if isinstance(outcome, Exception):
                 raise outcome
 
     async def crowd(self, guard: Any, room: int) -> None:
-        """Tasks go in and out, or do not get that far."""
+        """Tasks enter and leave the block, unless they are cancelled first."""
         inside: list[None] = []
 
         async def visit() -> None:
@@ -108,18 +110,18 @@ class Rounds:
                     finally:
                         inside.pop()
 
-        await self.struck([visit() for _ in range(5)])
+        await self.run_and_cancel([visit() for _ in range(5)])
 
     # --- the rounds
 
     async def lock(self) -> None:
-        """Nothing is held. (A Condition's own lock is of another kind.)"""
+        """No hold is left behind. A Condition's own lock is tested too, since it is of another kind."""
         lock = self._rng.choice((asyncio.Lock, asyncio.Condition))(name=self._name)
         await self.crowd(lock, 1)
         assert not lock.locked(), "a lock is held for a task that has ended"
 
     async def semaphore(self) -> None:
-        """No permit is gone, and none has come."""
+        """No permit is lost or added."""
         permits = asyncio.Semaphore(2, name=self._name)
         await self.crowd(permits, 2)
         assert permits._proxy_read("value") == 2, "permits were lost, or made"
@@ -129,7 +131,7 @@ class Rounds:
         return kind(self._rng.choice((0, 1, 3)), name=self._name, redeliver=self._rng.random() < 0.5)
 
     def drained(self, queue: Any) -> list[int]:
-        """All that is left. Then no task is unfinished."""
+        """Returns all remaining items, and checks that no task is unfinished."""
         left = []
         with contextlib.suppress(asyncio.QueueEmpty):
             while True:
@@ -150,7 +152,7 @@ class Rounds:
         async def consume() -> None:
             while True:
                 got.append(await queue.get())
-                ahead = asyncio.ensure_future(queue.get())  # under way while the task of the former is done
+                ahead = asyncio.ensure_future(queue.get())  # in flight while the previous item's task is marked as done
                 try:
                     await self.pause(1.0)
                 finally:
@@ -161,21 +163,21 @@ class Rounds:
                     gets.append(ahead)
 
         gets: list[asyncio.Future[int]] = []
-        await self.struck([produce(0), produce(10), consume(), consume(), consume()])
+        await self.run_and_cancel([produce(0), produce(10), consume(), consume(), consume()])
         await asyncio.gather(*gets, return_exceptions=True)
         got += self.drained(queue)
         assert len(got) == len(set(got)), f"an item came twice: {got}"
         assert set(put) <= set(got), f"an item is lost: {put}, {got}"
 
     async def puts(self) -> None:
-        """Where nobody gets, a put that was cancelled has not happened."""
+        """Without getters, a cancelled put has no effect."""
         queue, put = self.queue(), []
 
         async def produce(item: int) -> None:
             await queue.put(item)
             put.append(item)
 
-        await self.struck([produce(item) for item in range(5)])
+        await self.run_and_cancel([produce(item) for item in range(5)])
         assert sorted(self.drained(queue)) == sorted(put), "a put that was cancelled has happened"
 
     async def notify(self) -> None:
@@ -212,7 +214,7 @@ class Rounds:
 
         first, second = await begin(), await begin()
         try:
-            await asyncio.gather(self.struck([_awaiting(first)]), tell())
+            await asyncio.gather(self.run_and_cancel([_awaiting(first)]), tell())
             await asyncio.gather(first, return_exceptions=True)
             assert woken or condition._proxy_read("waiters") == 0, (
                 "a notification was spent on a waiter that was cancelled"
@@ -227,9 +229,9 @@ class Rounds:
         assert not condition.locked(), "the lock of a condition is held for a task that has ended"
 
     async def party(self) -> None:
-        """Those that are cancelled leave, and the others wait on."""
+        """Cancelled parties leave the barrier, and the others keep waiting."""
         barrier = asyncio.Barrier(4, name=self._name)
-        leaving = asyncio.create_task(self.struck([barrier.wait(), barrier.wait()]))
+        leaving = asyncio.create_task(self.run_and_cancel([barrier.wait(), barrier.wait()]))
         await self.pause(0.5)
         staying = [asyncio.create_task(barrier.wait())]
         try:
@@ -244,13 +246,13 @@ class Rounds:
             await asyncio.gather(*staying, return_exceptions=True)
 
     async def flag(self) -> None:
-        """What returns at once happens, and in its order, whatever becomes of who awaits it."""
+        """Calls that return at once take effect in order, even if the task that awaits them is cancelled."""
         event, is_up = asyncio.Event(name=self._name), False
         for _ in range(4):
             is_up = not is_up if self._rng.random() < 0.8 else is_up
-            said = event.set() if is_up else event.clear()
+            call = event.set() if is_up else event.clear()
             if self._rng.random() < 0.3:
-                await self.struck([_awaiting(said)])
+                await self.run_and_cancel([_awaiting(call)])
             elif self._rng.random() < 0.5:
                 await self.pause(1.0)
         assert event.is_set() == is_up, "a call has overtaken another"

@@ -62,16 +62,16 @@ async def test_cancelled_acquire_passes_grant_to_next_waiter(granted):
 
 
 async def test_cancel_during_exit_is_deferred_to_next_await(group, monkeypatch):
-    """As with asyncio's lock, whose end is no await. The task is cancelled at its next one; a timeout that is over by
-    then cancels nothing.
+    """The exit of asyncio's own lock never suspends. So the task is cancelled at its next await, and a timeout that has
+    ended by then cancels nothing.
     """
     lock, got = asyncio.Lock(name="lock"), []
     submit, held_back = group.submit, []
 
-    async def work(strike):
+    async def work(cancel):
         async with lock:
             monkeypatch.setattr(group, "submit", held_back.append)
-            strike()
+            cancel()
         monkeypatch.setattr(group, "submit", submit)
         submit(held_back.pop())
         got.append("item")
@@ -90,14 +90,16 @@ async def test_cancel_during_exit_is_deferred_to_next_await(group, monkeypatch):
 
 
 @pytest.fixture
-def struck(group, monkeypatch):
-    """`await struck(strike)`: a block of two locks, whose end is not answered before `strike` is called."""
+def exit_with(group, monkeypatch):
+    """Returns a coroutine function that runs a block of two locks, and calls its argument before the releases are
+    answered.
+    """
 
-    async def block(strike):
+    async def block(cancel):
         submit, held_back = group.submit, []
         async with asyncio.Lock(name="outer"), asyncio.Lock(name="inner"):
             monkeypatch.setattr(group, "submit", held_back.append)
-            asyncio.get_running_loop().call_soon(strike)
+            asyncio.get_running_loop().call_soon(cancel)
         monkeypatch.setattr(group, "submit", submit)
         for call in held_back:
             submit(call)
@@ -107,12 +109,12 @@ def struck(group, monkeypatch):
 
 
 @pytest.mark.parametrize("between", [0, 2])
-async def test_deferred_cancel_propagates_to_awaiting_task(struck, between):
-    """`cancel()` is only handed down to the task that is awaited, and would be lost with it."""
+async def test_deferred_cancel_propagates_to_awaiting_task(exit_with, between):
+    """`cancel()` is passed down to the awaited task, and would be lost if that task returned first."""
     got = []
 
     async def through(tasks):
-        return await asyncio.create_task(through(tasks - 1) if tasks else struck(lambda: first.cancel("enough")))
+        return await asyncio.create_task(through(tasks - 1) if tasks else exit_with(lambda: first.cancel("enough")))
 
     async def work():
         got.append(await through(between))
@@ -124,12 +126,12 @@ async def test_deferred_cancel_propagates_to_awaiting_task(struck, between):
     assert (got, first.cancelling()) == (["item"], 1)
 
 
-async def test_deferred_cancel_skips_awaiting_task_in_cleanup(struck):
+async def test_deferred_cancel_skips_awaiting_task_in_cleanup(exit_with):
     async def tidy_up():
         asyncio.current_task().cancel()
         with pytest.raises(asyncio.CancelledError):
             await asyncio.sleep(0)
-        task = asyncio.create_task(struck(lambda: task.cancel()))  # noqa: PLW0108 - it has no name yet
+        task = asyncio.create_task(exit_with(lambda: task.cancel()))  # noqa: PLW0108 - it has no name yet
         return await asyncio.sleep(0, await task)
 
     assert await asyncio.create_task(tidy_up()) == "item"
@@ -167,7 +169,7 @@ async def test_release_and_task_done_after_session_loss_raise(group):
 
 
 async def test_session_has_holder_while_task_holds_lock(group):
-    """Its loss is worth a warning then."""
+    """Losing the session is then logged as a warning."""
     async with asyncio.Lock(name="lock"):
         assert any(holds(group.own.session) for holds in session_events.holders)
     assert not any(holds(group.own.session) for holds in session_events.holders)
@@ -201,7 +203,7 @@ def test_call_without_event_loop_blocks_and_raises():
 
 
 def test_closed_loop_keeps_no_grant_or_notification(group):
-    """Neither a grant that had come for it, nor one that comes later, nor a notification."""
+    """This covers a grant that has arrived, one that arrives later, and a notification."""
     early, late = dthreading.Lock(name="early"), dthreading.Lock(name="late")
     condition, theirs = asyncio.Condition(name="told"), dthreading.Condition(name="told")
 

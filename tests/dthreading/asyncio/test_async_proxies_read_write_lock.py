@@ -35,7 +35,7 @@ async def test_reentrancy_is_per_task():
     async with lock.writer, lock.writer, lock.reader:
         assert lock.reader.fence == lock.writer.fence
         assert not dthreading.ReadWriteLock(name="prices").reader.acquire(blocking=False)
-    assert await asyncio.wait_for(lock.reader.acquire(), 60), "it is the task's that has called"
+    assert await asyncio.wait_for(lock.reader.acquire(), 60), "the hold belongs to the task that called `acquire`"
     with pytest.raises(RuntimeError, match="release the reader first"):
         await lock.writer.acquire()
     await lock.reader.release()

@@ -46,7 +46,7 @@ class Jobs:
 
 
 async def test_methods_and_properties_are_awaitable():
-    """The first call brings the class."""
+    """The first call registers the class."""
     jobs = awaited(named("jobs", Jobs))
     assert await asyncio.gather(jobs.take(), jobs.put("first")) == ["first", None]
     await awaited(named("jobs", Jobs).put)(job="second")
@@ -57,7 +57,7 @@ async def test_methods_and_properties_are_awaitable():
 
 
 async def test_calls_keep_order_during_class_registration():
-    """For which no thread of the loop's executor has to be free."""
+    """Registration must not need a free thread of the loop's executor."""
     jobs, puts, over = awaited(named("jobs", Jobs)), [], threading.Event()
     loop = asyncio.get_running_loop()
     loop.set_default_executor(ThreadPoolExecutor(1))
@@ -124,7 +124,7 @@ async def test_cancel_after_completion_is_deferred_to_next_await(granted):
 
     task = await granted(work(), lambda: blocking.put("job"))
     while blocking.state != (0, 0):
-        pass  # until the job is taken, of which the loop hears nothing meanwhile
+        pass  # blocks the loop until the job is taken
     task.cancel("enough")
     with pytest.raises(asyncio.CancelledError, match="enough"):
         await task

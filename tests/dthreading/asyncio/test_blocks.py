@@ -50,7 +50,7 @@ async def lose_and_wait(group):
     await plain.Future()
 
 
-async def turns():
+async def run_loop():
     for _ in range(5):
         await plain.sleep(0)
 
@@ -62,7 +62,7 @@ async def test_lost_hold_cancels_block_and_raises_lock_lost(group, lock, form):
             await lose_and_wait(group)
     assert plain.current_task().cancelling() == 0
     async with lock:
-        await turns()
+        await run_loop()
 
 
 async def test_nested_lost_blocks_are_all_left(group):
@@ -94,17 +94,17 @@ async def test_loss_does_not_cancel_task_after_its_block(group, lock):
     with pytest.raises(LockLost):
         async with lock:
             group.lose(group.own)
-    await turns()
+    await run_loop()
 
 
 async def test_hold_lost_before_block_begins_cancels_it(group):
-    class Unlucky(asyncio.Lock):
+    class FailingLock(asyncio.Lock):
         async def acquire(self):
             await super().acquire()
             group.lose(group.own)
 
     with pytest.raises(LockLost):
-        async with Unlucky(name="guard"):
+        async with FailingLock(name="guard"):
             await plain.Future()
 
 
@@ -114,7 +114,7 @@ async def test_own_on_lost_leaves_block_running(group, monkeypatch):
     with pytest.raises(LockLost):
         async with asyncio.Lock(name="guard"):
             group.lose(group.own)
-            await turns()
+            await run_loop()
             finished = True
     assert finished
 
@@ -128,7 +128,7 @@ async def test_suspended_generator_is_cancelled_only_once_resumed(group):
     generator = stream()
     await anext(generator)
     group.lose(group.own)
-    await turns()
+    await run_loop()
     with pytest.raises(LockLost):
         await anext(generator)
 

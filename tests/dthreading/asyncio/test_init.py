@@ -7,7 +7,7 @@ from dthreading import asyncio
 
 
 def test_other_names_come_from_stdlib_asyncio(monkeypatch):
-    """Also what a tool has put there since."""
+    """This includes names that a tool patches later."""
     ours = {name for name in plain.__all__ if getattr(asyncio, name) is not getattr(plain, name)}
     assert ours == asyncio._OURS - {"ReadWriteLock"}
     assert all(issubclass(getattr(asyncio, name), getattr(plain, name)) for name in ours)

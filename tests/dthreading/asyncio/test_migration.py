@@ -45,7 +45,7 @@ async def test_queue_migrates_with_items_and_unfinished_tasks(kind, order):
 
 
 async def test_getters_and_putters_survive_migration():
-    """One of each was woken, and has not run yet."""
+    """One getter and one putter were woken, and have not run yet."""
     empty, full = asyncio.Queue(), asyncio.Queue(1)
     full.put_nowait(0)
     got, put = await waiting(empty.get(), empty.get()), await waiting(full.put(1), full.put(2))
@@ -89,7 +89,7 @@ async def test_event_barrier_and_condition_waiters_survive_migration():
             await condition.wait_for(lambda: told)
 
     waiters = await waiting(event.wait(), barrier.wait(), wait())
-    copied(lock)  # and the condition with it
+    copied(lock)  # this shares the condition too
     other_event, other_barrier, other_condition = copied((event, barrier, condition))
     other_event.set()
     await other_barrier.wait()
@@ -100,7 +100,7 @@ async def test_event_barrier_and_condition_waiters_survive_migration():
 
 
 async def test_migration_from_executor_thread():
-    """While the loop goes on, or while it waits for that thread."""
+    """The loop either keeps running, or waits for that thread."""
     queue, event, others = asyncio.Queue(), asyncio.Event(), []
     got = await waiting(queue.get())
     await (await asyncio.to_thread(copied, queue)).put("item")

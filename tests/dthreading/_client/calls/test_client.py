@@ -72,11 +72,11 @@ def test_call_returns_value_and_session(fake: Fake, client: Client) -> None:
 def test_call_raises_replicas_error(client: Client) -> None:
     with pytest.raises(RuntimeError, match="release unlocked lock"):
         client.call(target(), "release", (None,), RELEASE)
-    assert client.call(target(), "acquire", (True, 1), ACQUIRE).value == 1, "and costs nothing"
+    assert client.call(target(), "acquire", (True, 1), ACQUIRE).value == 1, "the next call works"
 
 
 def test_raised_error_creates_no_reference_cycle(client: Client) -> None:
-    """As in the standard library: whoever polls a queue leaves no frame behind with each `Empty`, nor what is in it."""
+    """As in the standard library, polling a queue must not leave a frame and its variables behind with each `Empty`."""
     seen: list[weakref.ref[set[int]]] = []
 
     def ask() -> None:
@@ -94,7 +94,7 @@ def test_raised_error_creates_no_reference_cycle(client: Client) -> None:
 
 
 def test_call_on_deleted_object_leaks_no_call_slot(fake: Fake, client: Client) -> None:
-    """However it is told: a program may ask for it again and again."""
+    """A program may repeat such a call any number of times."""
     lock = target()
     client.call(lock, "echo", (), READ)
     fake.order(fake.state.sessions[client.session].handles.clear)
@@ -115,8 +115,8 @@ def test_many_threads_share_one_connection(fake: Fake, client: Client) -> None:
     jobs = target("jobs")
 
     def work(number: int) -> None:
-        for turn in range(50):
-            assert client.call(jobs, "echo", (number, turn), READ).value == (number, turn)
+        for repeat in range(50):
+            assert client.call(jobs, "echo", (number, repeat), READ).value == (number, repeat)
 
     threads = [threading.Thread(target=work, args=(number,)) for number in range(8)]
     for thread in threads:
@@ -138,7 +138,7 @@ def test_blocked_acquire_returns_after_release(fake: Fake, client: Client) -> No
 
 
 def test_large_items_are_sent_intact_when_socket_buffer_is_full(client: Client) -> None:
-    """What the socket does not take goes on as it drains, and no other frame comes in between."""
+    """The rest of a frame is written as the socket drains, and no other frame is written in between."""
     jobs = target("jobs")
     item = bytes(range(256)) * 16384
     puts = [Caller(client, jobs, "put", (item,), PUT) for _ in range(4)]
@@ -158,8 +158,8 @@ def test_new_client_starts_no_thread_or_connection(make_client: MakeClient, fake
 def test_interrupt_during_startup_leaves_one_service_thread(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The interrupt comes after the thread runs and before its start has returned: the next call must neither wait for
-    a thread that never was nor have two of them at work.
+    """The interrupt comes after the thread has started and before `start` returns. The next call must neither hang nor
+    start a second thread.
     """
     real = threading.Thread.start
 
@@ -190,7 +190,7 @@ def test_timed_acquire_withdraws_and_returns_false(fake: Fake, client: Client) -
 
 
 def test_timeout_does_not_count_the_round_trip(fake: Fake, client: Client) -> None:
-    """A free lock is granted over any network: the timer starts when the call is heard to be parked."""
+    """A free lock is granted however slow the network is: the timer starts when the call is reported as parked."""
     lock = target()
     client.call(lock, "echo", (), READ)
     release = threading.Event()
@@ -205,7 +205,7 @@ def test_timeout_does_not_count_the_round_trip(fake: Fake, client: Client) -> No
 
 
 def test_grant_that_crosses_withdrawal_is_kept(fake: Fake, client: Client) -> None:
-    """The outcome decides, not the clock: a grant that crossed the withdrawal is kept."""
+    """The group's final answer decides the result, not the client's clock."""
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     real = fake._withdraw
@@ -231,7 +231,7 @@ def test_unanswered_timed_acquire_is_undone_after_patience(fake: Fake, make_clie
 
 
 def test_abandoned_acquire_does_not_leak_the_lock(fake: Fake, make_client: MakeClient) -> None:
-    """With no patience at all the call is withdrawn and abandoned in one breath; the grant must not be left behind."""
+    """With zero patience the call is withdrawn and abandoned at once, and its grant must still be undone."""
     client = make_client(fake, patience=0.0)
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
@@ -242,7 +242,7 @@ def test_abandoned_acquire_does_not_leak_the_lock(fake: Fake, make_client: MakeC
 
 
 def test_unsent_timed_acquire_is_dropped_after_timeout(make_client: MakeClient) -> None:
-    """Or it would be granted once the group is back, and its caller has long gone on without the lock."""
+    """Otherwise it would be granted when the group is back, long after its caller has gone on without the lock."""
     client = make_client("127.0.0.1:1")
     assert client.call(target(), "acquire", (True, 1), ACQUIRE, 0.01).value is False
     session = client._service.session
@@ -251,7 +251,7 @@ def test_unsent_timed_acquire_is_dropped_after_timeout(make_client: MakeClient) 
 
 
 def test_sent_put_waits_for_outcome_past_its_timeout(fake: Fake, make_client: MakeClient) -> None:
-    """Nobody may say "Full" of an item that may be in the queue."""
+    """Raising Full would be wrong, since the item may be in the queue."""
     client = make_client(fake, patience=0.01)
     jobs = target("jobs")
     client.call(jobs, "echo", (), READ)
@@ -267,7 +267,7 @@ def test_sent_put_waits_for_outcome_past_its_timeout(fake: Fake, make_client: Ma
     assert swallowed.wait(10)
     until(lambda: said(fake, Withdraw))
     fake.cut()
-    assert put.result().value is None, "said again, and done"
+    assert put.result().value is None, "the put was resent and applied"
     assert [*fake.state.things["jobs"].items] == [1]
     assert not any(withdraw.undo for withdraw in said(fake, Withdraw))
 
@@ -281,18 +281,18 @@ def test_timed_calls_time_out_when_group_is_unreachable(make_client: MakeClient)
     assert client.call(target(), "acquire", (True, 1), ACQUIRE, 0.01) == Answer(False, 0)
 
 
-# --- nobody answers ---
+# --- unreachable group ---
 
 
 def test_nonblocking_call_raises_unreachable_after_one_lease(make_client: MakeClient) -> None:
     client = make_client("127.0.0.1:1", lease=0.5)
     with pytest.raises(GroupUnreachable, match="one lease") as caught:
         client.call(target(), "locked", (), READ)
-    assert "127.0.0.1:1" in str(caught.value), "it says what is wrong"
+    assert "127.0.0.1:1" in str(caught.value), "the error names the server"
 
 
 def test_unanswered_nonblocking_acquire_is_undone(fake: Fake, make_client: MakeClient) -> None:
-    """It was sent, nobody answered; should it arrive after all, it must not take the lock."""
+    """If the call reaches the group late, it must not take the lock."""
     client = make_client(fake, lease=0.5)
     lock = target()
     client.call(lock, "echo", (), READ)
@@ -313,7 +313,7 @@ def test_unanswered_nonblocking_acquire_is_undone(fake: Fake, make_client: MakeC
 
 @pytest.mark.parametrize(("operation", "policy"), [("release", RELEASE), ("put", PUT_SIMPLE), ("task_done", CHANGE)])
 def test_releasing_calls_are_never_abandoned(fake: Fake, make_client: MakeClient, operation: str, policy: Any) -> None:
-    """Nobody else can do it while this process lives, and the end of a `with` is not tried again."""
+    """No other process can release while this one lives, and the end of a `with` block is not retried."""
     client = make_client(fake, lease=0.5)
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
@@ -325,7 +325,8 @@ def test_releasing_calls_are_never_abandoned(fake: Fake, make_client: MakeClient
 
     fake.on_call = swallow
     caller = Caller(client, lock, operation, (1,), policy)
-    until(lambda: swallowed and time.monotonic() > swallowed[0] + 0.7)  # longer than a lease, which it keeps
+    # Longer than a lease, while the session stays alive.
+    until(lambda: swallowed and time.monotonic() > swallowed[0] + 0.7)
     fake.on_call = None
     fake.cut()
     caller.result()
@@ -340,14 +341,14 @@ def test_wrong_secret_raises_not_authenticated(fake: Fake, secret_file: Any, mak
 
 
 def test_different_group_at_same_address_is_refused(fake: Fake, client: Client, caplog: Any) -> None:
-    """A server that was formatted anew knows nothing of what we hold. It is told once: the embedded group, which may
-    have been removed, is dialed fifty times a second.
+    """A reformatted server knows nothing of our holds. The error is logged once, since the embedded group is dialed
+    fifty times a second.
     """
     client.call(target(), "echo", (), READ)
     fake.state.cluster = "another"
     dialer = client._service.dialer
 
-    def told() -> int:
+    def times_logged() -> int:
         return ["belongs to the group" in record.getMessage() for record in list(caplog.records)].count(True)
 
     with caplog.at_level(logging.WARNING, "dthreading"):
@@ -356,8 +357,8 @@ def test_different_group_at_same_address_is_refused(fake: Fake, client: Client, 
         for _ in range(2):
             refused = dialer.last_error
             until(lambda refused=refused: dialer.last_error is not refused)  # type: ignore[misc]
-        until(told)  # by another thread
-    assert told() == 1
+        until(times_logged)  # by another thread
+    assert times_logged() == 1
 
 
 # --- reconnecting ---
@@ -373,11 +374,11 @@ def test_blocked_acquire_survives_reconnect(fake: Fake, client: Client) -> None:
     assert client.call(lock, "release", (1,), RELEASE).value is None
     assert waiter.result().value == 2
     acquires = [call for call in fake.state.applied if call.operation == "acquire"]
-    assert len(acquires) == 2, "sent again, done once"
+    assert len(acquires) == 2, "the call was resent, and applied once"
 
 
 def test_lost_reply_is_delivered_after_reconnect(fake: Fake, client: Client) -> None:
-    """A wake-up that is sent just once would be lost with a reconnect at that moment."""
+    """A reply that is sent only once would be lost if the connection broke at that moment."""
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)
     waiter = Caller(client, lock, "acquire", (True, 2), ACQUIRE)
@@ -405,14 +406,14 @@ def test_client_uses_any_server_and_prefers_leader(make_client: MakeClient) -> N
 
 
 def test_session_opens_directly_on_leader_named_by_follower(make_client: MakeClient) -> None:
-    """It would be opened and moved at once: that was a third of what the first call costs."""
+    """Opening the session on the follower and then moving it would add a third to the cost of the first call."""
     state = State()
     one, other = Fake(state), Fake(state)
     try:
         one.leader = other.leader = other.address
         client = make_client(one, other)
         assert client.call(target(), "acquire", (True, 1), ACQUIRE).value == 1
-        assert not any(isinstance(word, Resume) for word in state.heard)
+        assert not any(isinstance(message, Resume) for message in state.heard)
     finally:
         client.close()
         one.stop()
@@ -494,21 +495,21 @@ def test_session_loss_ends_pending_calls_by_retry_policy(fake: Fake, client: Cli
         for caller in callers:
             assert type(caller.result()) is error
     answer = waiting.result()
-    assert answer.session == client.session != held, "asked again in a new session"
+    assert answer.session == client.session != held, "the call was retried in a new session"
     assert reading.result().value == (5,)
     assert not client.holds_are_valid(held)
     assert client.holds_are_valid(client.session)
 
 
 def test_client_detects_session_loss_by_its_own_clock(fake: Fake, make_client: MakeClient, caplog: Any) -> None:
-    """Nobody tells it: the keepalives are not acknowledged, and it must know before the group gives the lock away."""
+    """Its keepalives go unanswered, and it must notice the loss before the group gives the lock away."""
     lost: queue.SimpleQueue[config.Lost] = queue.SimpleQueue()
     fake.mute_keepalives = True
     with caplog.at_level(logging.WARNING, "dthreading"):
         client = make_client(fake, lease=0.5, on_lost=lost.put)
         answer = client.call(target(), "acquire", (True, 1), ACQUIRE)
         assert lost.get(timeout=20).session == answer.session
-        until(lambda: len(caplog.records) == 2)  # which come from another thread
+        until(lambda: len(caplog.records) == 2)  # another thread logs them
     assert not client.holds_are_valid(answer.session)
     levels = [(record.levelname, "'orders'" in record.getMessage()) for record in caplog.records]
     assert levels == [("WARNING", True), ("ERROR", True)], "jeopardy, then loss, each naming what is in use"
@@ -520,7 +521,7 @@ def test_call_after_session_loss_opens_new_session(fake: Fake, client: Client) -
     former = client.call(lock, "acquire", (True, 1), ACQUIRE)
     lose(fake, client)
     until(lambda: client.state is SessionState.LOST)
-    assert len(said(fake, Open)) == 1, "not before it is needed"
+    assert len(said(fake, Open)) == 1, "no session is opened before it is needed"
     again = client.call(lock, "acquire", (True, 1), ACQUIRE)
     assert again.session != former.session
     assert [message.session for message in said(fake, Attach)] == [former.session, again.session]
@@ -529,21 +530,21 @@ def test_call_after_session_loss_opens_new_session(fake: Fake, client: Client) -
 def test_call_racing_with_session_loss_opens_new_session(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The service thread had not looked after the connection yet, which was the former session's: nobody said Open
-    there, and the call waited for ever.
+    """The connection still belongs to the former session. The call must not wait for ever because no Open was sent on
+    it.
     """
     first = client.call(target(), "echo", (), READ)
-    service, turn = client._service, client._service._run_once
+    service, run_once = client._service, client._service._run_once
     entered, lost, asked = threading.Event(), threading.Event(), threading.Event()
 
-    def turn_and_wait(most_s: float) -> None:
+    def run_once_and_wait(most_s: float) -> None:
         entered.set()
-        turn(most_s)
+        run_once(most_s)
         if client.state is SessionState.LOST and not lost.is_set():
             lost.set()
             assert asked.wait(20)
 
-    monkeypatch.setattr(service, "_run_once", turn_and_wait)
+    monkeypatch.setattr(service, "_run_once", run_once_and_wait)
     service.wake()
     assert entered.wait(20)
     fake.say(Ended(first.session))
@@ -633,7 +634,7 @@ def test_leaked_write_lock_does_not_block_other_threads(
 
 
 class Cycle:
-    """Only the collector ends it, wherever it runs: in the midst of any call, in the service thread as well."""
+    """Garbage that only the collector frees, in any thread and during any call, including the service thread."""
 
     ended: Callable[[], None]
 
@@ -719,7 +720,7 @@ def test_lock_taken_on_service_thread_gets_keepalives(
     until(lambda: held)
     beats = lambda: [one.beat for one in said(fake, Keepalive) if one.session == held[0].session]  # noqa: E731
     until(lambda: len(beats()) >= 6)
-    assert client.holds_are_valid(held[0].session), "two leases later"
+    assert client.holds_are_valid(held[0].session), "the session is still valid two leases later"
 
 
 # --- detaching ---
@@ -775,7 +776,7 @@ def test_say_goodbye_ties_session_to_connection(fake: Fake, client: Client) -> N
     client.call(target(), "acquire", (True, 1), ACQUIRE)
     client.say_goodbye()
     until(lambda: all(session.close_at_end for session in fake.state.sessions.values()))
-    assert client.call(target(), "echo", (1,), READ).value == (1,), "until then all goes on"
+    assert client.call(target(), "echo", (1,), READ).value == (1,), "calls work until the connection ends"
 
 
 def test_idle_client_sends_only_keepalives(fake: Fake, make_client: MakeClient) -> None:
@@ -790,16 +791,18 @@ def test_idle_client_sends_only_keepalives(fake: Fake, make_client: MakeClient) 
 
 
 @pytest.mark.parametrize(
-    ("policy", "told"),
+    ("policy", "expected"),
     [(RELEASE, LockLost), (CHANGE, OutcomeUnknown), (PUT_NOWAIT, OutcomeUnknown), (END_ACTION, BrokenBarrierError)],
 )
-def test_caller_paused_past_lease_sees_session_loss(make_client: MakeClient, policy: CallPolicy, told: type) -> None:
-    """The caller may look at the clock before the service thread does: its time is up, and so is the session's."""
+def test_caller_paused_past_lease_sees_session_loss(
+    make_client: MakeClient, policy: CallPolicy, expected: type
+) -> None:
+    """The caller may see that both its deadline and its lease have passed before the service thread does."""
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "operation", (), policy)
     call.session, call.sent = (
         SimpleNamespace(why_over="", holds=lambda _: False, runs=lambda _: False, in_doubt=lambda _: False),
         True,
     )  # type: ignore[assignment]
-    with pytest.raises(told):
+    with pytest.raises(expected):
         client._outcome(call, Deadline(-1.0, 0.0, client._clock()))

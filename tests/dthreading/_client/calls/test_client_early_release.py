@@ -46,7 +46,7 @@ def test_early_release_keeps_call_slot_until_committed(fake: Fake, client: Clien
 
 
 def test_early_releases_are_resent_in_order_to_next_leader(fake: Fake, client: Client) -> None:
-    """Whichever call slots they have: a notify behind its release would be refused."""
+    """The order must not depend on their call slots: a notify that follows its release would be refused."""
     first = early(fake, client, "first")
     notify = early(fake, client, "notify")
     fake.say(Reply(first.call_slot, first.number, Status.OK, None))
@@ -65,31 +65,31 @@ def test_early_releases_are_resent_in_order_to_next_leader(fake: Fake, client: C
 def test_late_refusal_calls_on_lost_and_is_logged(
     fake: Fake, make_client: Callable[..., Client], caplog: pytest.LogCaptureFixture
 ) -> None:
-    told: SimpleQueue[Lost] = SimpleQueue()
-    client = make_client(fake, on_lost=told.put)
+    losses: SimpleQueue[Lost] = SimpleQueue()
+    client = make_client(fake, on_lost=losses.put)
     release = early(fake, client)
     fake.say(Reply(release.call_slot, release.number, Status.ERROR, ("lock_lost", "an operator took it", ())))
-    lost = told.get(timeout=20)
+    lost = losses.get(timeout=20)
     assert lost.session == client.session
     assert "release of Lock 'orders' was refused after it had returned: an operator took it" in lost.why
     until(lambda: "an operator took it" in caplog.text)
     assert client.call(ORDERS, "echo", (1,), READ).session == lost.session, "the session goes on"
 
 
-@pytest.mark.parametrize(("end", "word"), [(Client.close, Close), (Client.say_goodbye, CloseAtEnd)])
+@pytest.mark.parametrize(("end", "last_message"), [(Client.close, Close), (Client.say_goodbye, CloseAtEnd)])
 def test_exit_waits_until_early_release_is_committed(
-    fake: Fake, client: Client, end: Callable[[Client], None], word: type
+    fake: Fake, client: Client, end: Callable[[Client], None], last_message: type
 ) -> None:
-    """Nobody else would say it again to the next leader."""
+    """After the exit, nothing would resend it to the next leader."""
     release = early(fake, client, "notify")
     ending = threading.Thread(target=end, args=(client,))
     ending.start()
     fake.cut()
     until(lambda: said(fake, Call).count(release) == 2)
-    assert not said(fake, word)
+    assert not said(fake, last_message)
     fake.say(Reply(release.call_slot, release.number, Status.OK, None))
     ending.join()
-    until(lambda: said(fake, word))
+    until(lambda: said(fake, last_message))
 
 
 def test_release_after_goodbye_waits_for_commit(fake: Fake, client: Client) -> None:

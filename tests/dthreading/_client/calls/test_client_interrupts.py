@@ -39,11 +39,11 @@ FILES = {
 }
 
 UNBROKEN = "free.append(call_slot)"
-"""Between it and the line before it no signal is looked at, only a tracer comes in."""
+"""No signal is handled between this line and the one before it. Only a tracer can interrupt there."""
 
 
 LINES_WITH_A_CALL_SLOT_IN_HAND = 8
-"""From the one that borrows it to the one that publishes it: there, too."""
+"""The same holds from the line that borrows a call slot to the line that publishes it."""
 
 
 @pytest.fixture
@@ -89,7 +89,7 @@ def test_acquire_interrupted_at_any_line_does_not_leak_lock(
         client.call(lock, "release", (fence,), RELEASE)
         if first:
             client.close()
-    assert step > 30, "the interrupts hit nothing"
+    assert step > 30, "too few lines were interrupted"
     assert answers[0].value
 
 
@@ -97,7 +97,7 @@ def test_acquire_interrupted_at_any_line_does_not_leak_lock(
 def test_condition_wait_interrupted_at_any_line_tracks_lock(
     fake: Fake, make_client: Callable[..., Client], first: bool
 ) -> None:
-    """Whatever line it hits: either the wait was never asked, or its outcome was waited for and handed over."""
+    """Either the wait was never sent, or its final answer was awaited and passed to the caller."""
     client, lock = make_client(fake), target()
     if not first:
         client.call(lock, "echo", (), TRY_ACQUIRE)

@@ -37,7 +37,7 @@ class Each(threading.Thread):
 
 
 def mix_call_slots(client: Client, fake: Fake) -> None:
-    """The next calls have call slots in another order than they are begun in."""
+    """Shuffles the free call slots, so that their order differs from that of the next calls."""
     fake.on_call = lambda _: True
     callers = [Caller(client, target(), "echo", (), READ) for _ in range(6)]
     until(lambda: len(said(fake, Call)) >= 6)
@@ -60,7 +60,7 @@ def test_call_each_pipelines_calls_in_order(fake: Fake, client: Client, monkeypa
 
 
 def test_call_each_keeps_order_after_reconnect(fake: Fake, client: Client) -> None:
-    """Whatever their call slots: items of a queue that moves must not change places."""
+    """The order must not depend on their call slots, or a queue that moves to the group would reorder its items."""
     mix_call_slots(client, fake)
     fake.on_call = lambda _: True
     each = Each(client, 6)
@@ -95,7 +95,7 @@ def test_call_each_raises_first_failure(fake: Fake, client: Client) -> None:
 
 
 def test_begun_call_can_be_ended_by_another_thread(fake: Fake, client: Client) -> None:
-    """For the time that it has left; and what it has got by then is noted before anything can come between."""
+    """It waits only for the remaining time, and its answer is recorded before an interrupt can come."""
     client.call(target(), "acquire", (False, 1), ACQUIRE)
     first, second = (client.begin(target(), "acquire", (True, thread), ACQUIRE) for thread in (2, 3))
     assert client.is_parked(first)
@@ -120,7 +120,7 @@ def test_begun_call_times_out_when_group_is_silent(fake: Fake, make_client: Call
 
 
 def test_call_each_interrupted_at_any_line_leaks_no_call_slot(fake: Fake, client: Client) -> None:
-    """Each call slot is free again: the fixture looks."""
+    """The `make_client` fixture checks that each call slot is free again."""
     client.call(target(), "echo", (), READ)
     step, place = 0, "somewhere"
     while place:

@@ -32,33 +32,33 @@ warnings.simplefilter("ignore", DeprecationWarning)
 seconds, seed, threads = float(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
 faulthandler.dump_traceback_later(seconds + 40, exit=True)
 end = time.monotonic() + seconds
-luck = random.Random(seed)
+rng = random.Random(seed)
 counts = {}
 
-class Struck(Exception): pass
+class Interrupted(Exception): pass
 
 def target(name): return Target("test", name, "Lock", (), Lifetime.NAMED)
 mine, jobs = target("mine"), target("jobs")
 
 def count(what): counts[what] = counts.get(what, 0) + 1
 
-def one(luck, number, lock):
+def one(rng, number, lock):
     client = runtime.client()
-    kind = luck.random()
+    kind = rng.random()
     if kind < 0.6:
         assert client.call(jobs, "echo", (number,), READ).value == (number,), "another call's answer"
         count("echo")
     elif kind < 0.8:
-        pair(client, lock, luck.choice((0.001, 0.01, 5, 5)))
+        pair(client, lock, rng.choice((0.001, 0.01, 5, 5)))
     elif kind < 0.9:
-        answer = client.call(jobs, "wait", (), WAIT_EVENT, luck.uniform(0, 0.08))
+        answer = client.call(jobs, "wait", (), WAIT_EVENT, rng.uniform(0, 0.08))
         count("timed out")
     else:
-        client.call(jobs, "echo", (b"x" * luck.randrange(60_000), number), READ)
+        client.call(jobs, "echo", (b"x" * rng.randrange(60_000), number), READ)
         count("large")
 
 def pair(client, lock, timeout):
-    # A strike ends the acquire, or comes between the two calls, or ends the release: there is one at most.
+    # An interrupt ends the acquire, or comes between the two calls, or ends the release: there is one at most.
     answer = None
     try:
         answer = client.call(lock, "acquire", (True, 1), ACQUIRE, timeout)
@@ -66,7 +66,7 @@ def pair(client, lock, timeout):
         if answer is not None and answer.value is not False:
             try:
                 client.call(lock, "release", (answer.value,), RELEASE)
-            except Struck:
+            except Interrupted:
                 try:
                     client.call(lock, "release", (answer.value,), RELEASE)
                 except RuntimeError:
@@ -74,37 +74,37 @@ def pair(client, lock, timeout):
                 raise
             count("pair")
 
-def goes_on(number, turn):
+def tell_then_call(number, iteration):
     client = runtime.client()
-    if client.tell(jobs, "first", (number, turn), CHANGE, client.session):
+    if client.tell(jobs, "first", (number, iteration), CHANGE, client.session):
         count("gone on")
-        client.call(jobs, "then", (number, turn), READ)
+        client.call(jobs, "then", (number, iteration), READ)
 
 def work(number):
-    luck = random.Random(seed * 1000 + number)
+    rng = random.Random(seed * 1000 + number)
     lock = target(f"lock {number}")
-    for turn in itertools.count():
+    for iteration in itertools.count():
         if time.monotonic() >= end:
             break
-        one(luck, luck.random(), lock)
-        goes_on(number, turn)
-        if luck.random() < 0.05:
-            time.sleep(luck.uniform(0, 0.15))
+        one(rng, rng.random(), lock)
+        tell_then_call(number, iteration)
+        if rng.random() < 0.05:
+            time.sleep(rng.uniform(0, 0.15))
 
 def handle(*_):
-    kind = luck.random()
+    kind = rng.random()
     if kind < 0.3:
         count("raised")
-        raise Struck
+        raise Interrupted
     if kind < 0.7:
-        number = luck.random()
+        number = rng.random()
         assert runtime.client().call(jobs, "echo", (number,), READ).value == (number,)
         count("nested")
 
 class Cycle:
     def __init__(self): self.me = self
     def __del__(self, call=runtime.client, read=READ):
-        number = luck.random()
+        number = rng.random()
         assert call().call(jobs, "echo", (number,), read).value == (number,)
         count("finalized")
 
@@ -114,11 +114,11 @@ signal.signal(signal.SIGALRM, handle)
 lock = target("main")
 while time.monotonic() < end:
     try:
-        signal.setitimer(signal.ITIMER_REAL, luck.uniform(0.0001, 0.01))
-        one(luck, luck.random(), lock)
-        if luck.random() < 0.01: Cycle()
+        signal.setitimer(signal.ITIMER_REAL, rng.uniform(0.0001, 0.01))
+        one(rng, rng.random(), lock)
+        if rng.random() < 0.01: Cycle()
         signal.setitimer(signal.ITIMER_REAL, 0)
-        if luck.random() < 0.01:
+        if rng.random() < 0.01:
             child = os.fork()
             if child == 0:
                 signal.alarm(30)
@@ -126,7 +126,7 @@ while time.monotonic() < end:
                 os._exit(0 if runtime.client().call(jobs, "echo", (7,), READ).value == (7,) else 1)
             assert os.waitpid(child, 0)[1] == 0, "a child failed"
             count("forked")
-    except Struck:
+    except Interrupted:
         signal.setitimer(signal.ITIMER_REAL, 0)
 signal.signal(signal.SIGALRM, signal.SIG_IGN)
 for worker in workers:
@@ -174,6 +174,6 @@ def test_calls_survive_signals_disconnects_and_forks(
     assert output.startswith("calm"), f"seed {seed}\n{output}\n{errors[:4000]}"
     assert "AssertionError" not in errors, f"seed {seed}\n{errors[:4000]}"
     done = {(call.operation, call.arguments): place for place, call in enumerate(fake.state.applied)}
-    for (operation, turn), place in done.items():
-        assert operation != "then" or done["first", turn] < place, f"seed {seed}: {turn} was overtaken"
+    for (operation, iteration), place in done.items():
+        assert operation != "then" or done["first", iteration] < place, f"seed {seed}: {iteration} was overtaken"
     assert ("gone on" in output) == (threads > 0)

@@ -30,7 +30,7 @@ UNSENT = 0x894B
 def test_tell_returns_before_the_reply(fake: Fake, client: Client) -> None:
     jobs = target("jobs")
     client.call(jobs, "echo", (), READ)
-    fake.on_call = lambda call: call.operation == "done"  # and nobody ever answers
+    fake.on_call = lambda call: call.operation == "done"  # the call is never answered
     assert client.tell(jobs, "done", (1,), CHANGE, client.session)
     assert client.call(jobs, "echo", (2,), READ).value == (2,)
     assert [call.arguments for call in said(fake, Call)[1:]] == [(1,), (2,)]
@@ -42,17 +42,17 @@ def test_tell_returns_false_when_it_cannot_send_at_once(
     jobs = target("jobs")
     assert not client.tell(jobs, "done", (), CHANGE, 1), "there is no session"
     client.call(jobs, "echo", (), READ)
-    assert not client.tell(jobs, "done", (), CHANGE, client.session + 1), "it is of another session"
-    assert not client.tell(target("others"), "done", (), CHANGE, client.session), "nobody is attached to it"
+    assert not client.tell(jobs, "done", (), CHANGE, client.session + 1), "the session is not the current one"
+    assert not client.tell(target("others"), "done", (), CHANGE, client.session), "the object is not attached"
     monkeypatch.setattr("dthreading._client.calls.client.AHEAD_MAX", 0)
-    assert not client.tell(jobs, "done", (), CHANGE, client.session), "too many are on their way"
+    assert not client.tell(jobs, "done", (), CHANGE, client.session), "too many calls are in flight"
     client.close()
     assert not client.tell(jobs, "done", (), CHANGE, client.session)
     assert len(said(fake, Call)) == 1
 
 
 def test_tell_is_resent_before_later_calls_on_reconnect(fake: Fake, client: Client) -> None:
-    """It may have a later call slot than what its thread asks for next."""
+    """Its call slot may have a higher index than that of its thread's next call."""
     jobs = target("jobs")
     client.call(jobs, "echo", (), READ)
     fake.on_call = lambda _: True
@@ -94,7 +94,9 @@ def test_forked_child_does_not_resend_parents_tell(fake: Fake, run: Any) -> None
 
 
 def test_tell_is_delayed_only_when_callers_read_the_socket() -> None:
-    """So both are in one batch of the log. Where the service thread reads, nobody would look whether a call follows."""
+    """The delay puts it in one batch of the log with the next call. When the service thread reads, no caller would
+    flush it.
+    """
     link: Any = SimpleNamespace(role=SimpleNamespace(ours=True))
     assert _tell_flags(link) == NO_SIGNAL
     link.role.ours = False
@@ -114,7 +116,7 @@ def test_tell_is_not_delayed_while_another_answer_is_expected(
     client.leave(unanswered)
 
 
-@pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux lets a word wait")
+@pytest.mark.skipif(not sys.platform.startswith("linux"), reason="only Linux can delay a frame")
 def test_delayed_frames_are_sent_when_no_call_follows(fake: Fake, client: Client) -> None:
     client.call(target("jobs"), "echo", (), READ)
     link = client._service.dialer.link

@@ -15,14 +15,14 @@ from dthreading.errors import GroupUnreachable
 def test_call_failing_at_exit_is_reported_once(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """The service thread may still have it in hand then, so its finalizer would come too late."""
+    """The service thread may still refer to the call, so its finalizer would run too late."""
     in_hand = [event_loops.SentCall(Request("Event 'left'", "set", (), CHANGE), None)]
     client = SimpleNamespace(settings=SimpleNamespace(lease=600))
     monkeypatch.setattr(event_loops, "runtime", SimpleNamespace(client=lambda: client))
     monkeypatch.setattr(event_loops, "_unanswered", set(in_hand))
     monkeypatch.setattr(event_loops, "sleep", lambda _: in_hand[0].over(GroupUnreachable("away")))
     event_loops._wait_for_answers()
-    told = ["set of Event 'left' failed, and nobody waits for it: away"]
-    assert caplog.messages == told
+    expected = ["set of Event 'left' failed, and nobody waits for it: away"]
+    assert caplog.messages == expected
     in_hand[0].__del__()
-    assert caplog.messages == told
+    assert caplog.messages == expected

@@ -46,11 +46,11 @@ class Keeper(KeepProtocol):
         return self.step(self.script.now)
 
     def answer(self, value):
-        self.script.hear(Reply(0, 1, Status.OK, value))
+        self.script.receive(Reply(0, 1, Status.OK, value))
         self.release()
 
     def sent_operations(self):
-        return [message.operation for message in self.script.said() if isinstance(message, Call)]
+        return [message.operation for message in self.script.sent() if isinstance(message, Call)]
 
 
 @pytest.fixture
@@ -108,7 +108,7 @@ def test_refused_request_gives_nothing_back(keeper):
 def test_unanswered_request_is_undone(keeper):
     keeper.advance()
     assert keeper.advance(IDLE_S) is None
-    last = keeper.script.said()[-1]
+    last = keeper.script.sent()[-1]
     assert (type(last), last.undo, keeper.ended_idle) == (Withdraw, True, False)
 
 
@@ -122,4 +122,4 @@ def test_request_uses_oldest_attachment_of_the_name(keeper):
     oldest = target()
     keeper.script.call(oldest)
     keeper.advance()
-    assert keeper.script.said()[-1].handle == keeper.script.session.handles[oldest]
+    assert keeper.script.sent()[-1].handle == keeper.script.session.handles[oldest]

@@ -106,7 +106,7 @@ MakeClient = Callable[..., Client]
 
 
 @pytest.mark.parametrize(
-    ("policy", "sent", "told", "told_in_time"),
+    ("policy", "sent", "error_when_late", "error_in_time"),
     [
         (ACQUIRE, True, type(None), None),
         (TRY_ACQUIRE, True, GroupUnreachable, None),
@@ -127,19 +127,19 @@ MakeClient = Callable[..., Client]
     ],
 )
 def test_error_of_call_in_ended_session_depends_on_whether_sent(
-    make_client: MakeClient, policy: CallPolicy, sent: bool, told: type, told_in_time: type | None
+    make_client: MakeClient, policy: CallPolicy, sent: bool, error_when_late: type, error_in_time: type | None
 ) -> None:
-    """Only what may have happened is of unknown outcome; what never left is asked again, as long as there is time."""
+    """Only a call that was sent can have an unknown outcome. An unsent one is retried while there is time."""
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "operation", (), policy)
     call.session, call.lost, call.sent = SimpleNamespace(why_over="it ended"), True, sent  # type: ignore[assignment]
-    for timeout, expected in ((-1.0, told), (1000.0, told_in_time)):
+    for timeout, expected in ((-1.0, error_when_late), (1000.0, error_in_time)):
         failure = client._lost(call, Deadline(timeout, 0.0, client._clock()))
         assert failure is AGAIN if expected is None else type(failure) is expected
 
 
 def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: MakeClient) -> None:
-    """The process was stopped when it had the answer, and its session ended: somebody else may have the item by now."""
+    """The process was paused after the answer came, and its session ended, so another consumer may have the item."""
     client = make_client("127.0.0.1:1")
     call = PendingCall(target(), "get", (True, 1), GET)
     call.record(int(Status.OK), b"item", 1000.0)
@@ -149,7 +149,7 @@ def test_get_is_retried_if_session_ended_before_item_was_taken(make_client: Make
 
 
 def test_process_pause_does_not_count_as_group_silence(make_client: MakeClient) -> None:
-    """Nor does one that only reads hear so after a long sleep: it is asked again, and has its time for that."""
+    """After a long pause a read is retried with a new deadline, instead of raising GroupUnreachable."""
     client = make_client("127.0.0.1:1", lease=10.0)
     read = PendingCall(target(), "locked", (), READ)
     read.session, read.lost, read.sent = SimpleNamespace(why_over="it ended"), True, True  # type: ignore[assignment]
@@ -159,4 +159,4 @@ def test_process_pause_does_not_count_as_group_silence(make_client: MakeClient) 
     waited = Deadline(10.0, 0.0, client._clock() - 11.0)
     assert type(client._lost(read, waited)) is GroupUnreachable
     acquire = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
-    assert Deadline(10.0, 0.0, 1000.0).left(acquire, 1100.0) == -90.0, "a time limit of the user's is one"
+    assert Deadline(10.0, 0.0, 1000.0).left(acquire, 1100.0) == -90.0, "a user's timeout is not extended"

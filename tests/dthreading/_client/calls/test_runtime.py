@@ -32,10 +32,10 @@ def test_ctrl_c_ends_acquire_without_leaking_lock(fake: Fake, run: Any) -> None:
             say("interrupted")
         say(call(lock, "acquire", (True, 1), ACQUIRE).value)
     """)
-    assert program.hears() == "waiting"
+    assert program.read_line() == "waiting"
     until(lambda: fake.state.things["orders"].waiting)
     program.send_signal(signal.SIGINT)
-    assert program.hears() == "interrupted"
+    assert program.read_line() == "interrupted"
     until(lambda: any(isinstance(one, Withdraw) and one.undo for one in list(fake.state.heard)))
     until(lambda: len(fake.state.things["orders"].waiting) == 1)
     fake.do(lambda: fake.state.hand_over(fake.state.things["orders"]))
@@ -48,7 +48,7 @@ def test_ctrl_c_works_while_no_server_answers(fake: Fake, run: Any) -> None:
         say("waiting")
         call(target(), "acquire", (True, 1), ACQUIRE)
     """)
-    assert program.hears() == "waiting"
+    assert program.read_line() == "waiting"
     until(lambda: fake.connections)
     program.send_signal(signal.SIGINT)
     program.ends(-signal.SIGINT, complains="KeyboardInterrupt")
@@ -66,42 +66,42 @@ def test_ctrl_c_in_condition_wait_raises_after_reacquire(fake: Fake, run: Any) -
         except KeyboardInterrupt:
             say("interrupted", kept)
     """)
-    assert program.hears() == "waiting"
+    assert program.read_line() == "waiting"
     until(lambda: any(getattr(one, "operation", "") == "wait" for one in list(fake.state.heard)))
     program.send_signal(signal.SIGINT)
     until(lambda: any(isinstance(one, Withdraw) and not one.undo for one in list(fake.state.heard)))
-    assert program.hears() == f"interrupted [Answer(value=False, session={sessions(fake)[0]})]"
+    assert program.read_line() == f"interrupted [Answer(value=False, session={sessions(fake)[0]})]"
     program.ends()
 
 
 def test_repeated_interrupts_never_leak_lock(fake: Fake, run: Any) -> None:
-    """A storm of signals whose handler raises: whatever step they strike, nothing is held that nobody knows of."""
+    """A signal handler raises many times, at random places. No lock stays held without its holder knowing."""
     program = run("""
         import random
         class Interrupt(Exception): pass
-        def strike(*_): raise Interrupt
+        def raise_interrupt(*_): raise Interrupt
         lock = target()
         client = runtime.client()
         client.call(lock, "echo", (), READ)
-        signal.signal(signal.SIGALRM, strike)
-        struck = held = 0
-        luck = random.Random(7)
+        signal.signal(signal.SIGALRM, raise_interrupt)
+        interrupts = held = 0
+        rng = random.Random(7)
         for _ in range(400):
             answer = None
             try:
-                signal.setitimer(signal.ITIMER_REAL, luck.uniform(0.00005, 0.0006))
+                signal.setitimer(signal.ITIMER_REAL, rng.uniform(0.00005, 0.0006))
                 answer = client.call(lock, "acquire", (False, 1), TRY_ACQUIRE)  # a plain call: signals wait for its end
                 signal.setitimer(signal.ITIMER_REAL, 0)
             except Interrupt:
                 signal.setitimer(signal.ITIMER_REAL, 0)
-                struck += 1
+                interrupts += 1
             if answer is not None and answer.value is not False:
                 held += 1
                 call(lock, "release", (answer.value,), RELEASE)
         signal.signal(signal.SIGALRM, signal.SIG_IGN)
         signal.setitimer(signal.ITIMER_REAL, 0)
         answer = call(lock, "acquire", (True, 1), ACQUIRE, 10)
-        say("free" if answer.value else "held by a ghost", struck > 0, held > 0)
+        say("free" if answer.value else "leaked", interrupts > 0, held > 0)
     """)
     program.ends(says="free True True")
 
@@ -132,15 +132,15 @@ def test_forked_child_has_own_session_and_no_locks(fake: Fake, run: Any) -> None
         "-W",
         "ignore::DeprecationWarning",
     )
-    assert program.hears() == "child"
-    assert program.hears() == "parent"
+    assert program.read_line() == "child"
+    assert program.read_line() == "parent"
     program.ends()
     assert len([one for one in fake.state.heard if isinstance(one, Open)]) == 2
 
 
 def test_interrupt_in_fork_hook_leaves_connection_to_parent(fake: Fake, run: Any) -> None:
-    """Ctrl-C goes to the child as well, and the interpreter drops what a hook of a fork raises. With its parent's
-    client the child would make calls in its parent's session.
+    """Ctrl-C reaches the child too, and the interpreter discards errors of fork hooks. The child must still not use its
+    parent's client and session.
     """
     program = run(
         """
@@ -148,10 +148,10 @@ def test_interrupt_in_fork_hook_leaves_connection_to_parent(fake: Fake, run: Any
         call(lock, "echo", (1,), READ)
         parents = runtime.client().session
         renumber = runtime.renumber
-        def strike():
+        def raise_interrupt():
             runtime.renumber = renumber
             raise KeyboardInterrupt
-        runtime.renumber = strike
+        runtime.renumber = raise_interrupt
         sys.unraisablehook = lambda ignored: say(ignored.exc_type.__name__)
         child = os.fork()
         if child == 0:
@@ -164,7 +164,7 @@ def test_interrupt_in_fork_hook_leaves_connection_to_parent(fake: Fake, run: Any
         "-W",
         "ignore::DeprecationWarning",
     )
-    assert program.hears() == "KeyboardInterrupt"
+    assert program.read_line() == "KeyboardInterrupt"
     program.ends(says="parent")
 
 
@@ -197,7 +197,7 @@ def test_fork_during_concurrent_calls_does_not_deadlock(fake: Fake, run: Any) ->
 
 
 def test_replica_disconnect_does_not_raise_sigpipe(fake: Fake, run: Any) -> None:
-    """A command-line tool ends by SIGPIPE when its reader is gone. The group's connection is no such pipe."""
+    """Command-line tools leave SIGPIPE at its default, and a closed connection to the group must not kill them."""
     program = run("""
         import socket
         signal.signal(signal.SIGPIPE, signal.SIG_DFL)
@@ -216,7 +216,7 @@ def test_replica_disconnect_does_not_raise_sigpipe(fake: Fake, run: Any) -> None
 
 
 def test_first_call_recovers_from_descriptor_exhaustion(fake: Fake, run: Any) -> None:
-    """A thread that ended there would never answer anybody: all later calls would wait for ever."""
+    """If the service thread died of that error, all later calls would wait for ever."""
     program = run("""
         import resource
         resource.setrlimit(resource.RLIMIT_NOFILE, (64, 64))
@@ -238,7 +238,7 @@ def test_first_call_recovers_from_descriptor_exhaustion(fake: Fake, run: Any) ->
             os.close(descriptor)
         caller.join(20)
     """)
-    assert "Too many open files" in program.hears()
+    assert "Too many open files" in program.read_line()
     program.ends(says="1", complains="the client's thread cannot begin: Too many open files")
 
 
@@ -278,7 +278,7 @@ def test_exit_does_not_wait_for_silent_group(fake: Fake, run: Any) -> None:
         sys.stdin.read() if False else None
         time.sleep(0.1)
     """)
-    assert program.hears() == "ready"
+    assert program.read_line() == "ready"
     fake.silent = True
     program.ends()
 
@@ -348,12 +348,12 @@ def test_spawned_child_inherits_configuration(fake: Fake, secret_file: Path, run
 # --- loss ---
 
 
-@pytest.mark.parametrize(("word", "status"), [("interrupt", 3), ("exit", 70)])
-def test_on_lost_action_stops_the_program(fake: Fake, run: Any, word: str, status: int) -> None:
+@pytest.mark.parametrize(("action", "status"), [("interrupt", 3), ("exit", 70)])
+def test_on_lost_action_stops_the_program(fake: Fake, run: Any, action: str, status: int) -> None:
     fake.mute_keepalives = True
     program = run(f"""
         from dthreading import config
-        config.configure(lease=0.5, on_lost={word!r})
+        config.configure(lease=0.5, on_lost={action!r})
         call(target(), "acquire", (True, 1), ACQUIRE)
         say("held")
         try:
@@ -361,7 +361,7 @@ def test_on_lost_action_stops_the_program(fake: Fake, run: Any, word: str, statu
         except KeyboardInterrupt:
             sys.exit(3)
     """)
-    assert program.hears() == "held"
+    assert program.read_line() == "held"
     program.ends(status, complains="is lost")
 
 
@@ -369,7 +369,7 @@ def test_on_lost_action_stops_the_program(fake: Fake, run: Any, word: str, statu
 
 
 def test_call_from_foreign_thread_creates_no_dummy_thread(fake: Fake, run: Any) -> None:
-    """Threads that the stdlib does not know of (of C libraries, say) must not be entered in its list by a call."""
+    """A call must not register threads that `threading` does not know, such as those of C libraries."""
     program = run("""
         import _thread
         lock = target()

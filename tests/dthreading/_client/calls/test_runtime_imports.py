@@ -7,7 +7,7 @@ from typing import Any
 
 
 def test_no_imports_after_service_thread_starts(run: Any) -> None:
-    """A fork in the middle of that would leave the child an import that nobody ends."""
+    """A fork during such an import would leave the child with an import that never finishes."""
     program = run("""
         loaded = set(sys.modules)
         call(target(), "acquire", (True, 1), ACQUIRE)
@@ -32,7 +32,7 @@ SAYS = """
 
 
 def test_warning_text_is_same_without_logging_imported(run: Any) -> None:
-    """Most short programs have not, and it takes as long as a tenth of all that they do with us."""
+    """Most short programs do not import `logging`, which would add a tenth to their running time."""
     shown = []
     for loads in ("", "import logging"):
         program = run(SAYS.format(loads=loads))
@@ -44,7 +44,7 @@ def test_warning_text_is_same_without_logging_imported(run: Any) -> None:
 
 
 def test_fork_waits_for_lazy_import(run: Any) -> None:
-    """`ssl`, say, by the service thread: the child had an import that nobody ended, and waited for ever for its own."""
+    """If the service thread is importing `ssl` during a fork, the child's own import of it would wait for ever."""
     program = run(
         """
         from dthreading._system.modules.lazy_import import loading
@@ -80,7 +80,7 @@ def test_fork_waits_for_lazy_import(run: Any) -> None:
 
 
 def test_fork_hook_waiting_for_lazy_import_does_not_deadlock(run: Any) -> None:
-    """That hook was registered before ours, so it runs when the fork has taken its turn."""
+    """That hook was registered before ours, so it runs after our hook has taken the import lock."""
     program = run(
         """
         def hook():

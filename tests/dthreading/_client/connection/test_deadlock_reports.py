@@ -43,7 +43,7 @@ def test_answer_lists_only_waiting_threads(script, block):
 
 
 def test_answer_omits_call_that_was_just_answered(script, block):
-    script.hear(Reply(*slot_and_number(block()), Status.OK, 1))
+    script.receive(Reply(*slot_and_number(block()), Status.OK, 1))
     assert deadlock_reports.answer(Probe((thread_token(),), ()), script.session).waits == ()
 
 
@@ -84,7 +84,7 @@ def test_report_fails_only_the_chosen_call(script):
 def test_report_of_resolved_deadlock_is_ignored(script, caplog):
     granted, waiting = script.call(target("a")), script.call(target("b"))
     both = slot_and_number(granted), slot_and_number(waiting)
-    script.hear(Reply(*both[0], Status.OK, 1))
+    script.receive(Reply(*both[0], Status.OK, 1))
     deadlock_reports.report(Deadlocked(7, both, both[1:], "a waits for b"), script.session)
     assert not waiting.completed
     assert not logged_by(deadlock_reports, caplog)

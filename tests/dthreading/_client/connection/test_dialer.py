@@ -18,7 +18,7 @@ def dialer_of(settings: Settings) -> Dialer:
 
 
 def test_session_resumed_in_jeopardy_gets_time_for_keepalive(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its whole attempt may have gone by until it was taken up: dropped at once, it would never be safe again."""
+    """Resuming may use up the whole attempt. If the link were dropped then, the session would stay in jeopardy."""
     dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test", lease=6.0))
     monkeypatch.setattr(dialer, "_dial", lambda *_: None)
     session: Any = SimpleNamespace(id=1, ready=True, over=False, state=SessionState.JEOPARDY, disconnected=lambda: None)
@@ -40,8 +40,8 @@ def test_session_resumed_in_jeopardy_gets_time_for_keepalive(monkeypatch: pytest
 
 
 def test_dial_timeout_adapts_to_round_trip_time(secret_file: Path) -> None:
-    """A short lease allows little time for a try, and a session is taken up after six round trips. Once that is known,
-    the next connection comes about at the first try.
+    """A short lease allows little time for an attempt, and resuming takes six round trips. Once the dialer knows the
+    round trip time, its first attempt succeeds.
     """
     settings = Settings(servers=("192.0.2.1:7450",), namespace="test", lease=2.0, secret=secret_file)
     session: Any = SimpleNamespace(
@@ -72,7 +72,7 @@ def test_dial_timeout_adapts_to_round_trip_time(secret_file: Path) -> None:
 
 
 def test_dropped_link_is_closed_once_its_writer_returns(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Also while all is well with the next one: it is a descriptor less for the program."""
+    """This also happens while the next link is healthy, since the dropped one uses a descriptor."""
     dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test"))
     monkeypatch.setattr(dialer._route, "should_move", lambda *_: False)
     session: Any = SimpleNamespace(over=False, state=SessionState.CONNECTED)

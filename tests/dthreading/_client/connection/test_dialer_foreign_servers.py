@@ -15,17 +15,17 @@ from dthreading._client.session.calls import ACQUIRE, READ
 from dthreading.errors import GroupUnreachable, NotAuthenticated, ProtocolError, WrongGroup
 from dthreading.wire.messages import Close, Resume
 from tests.call_helpers import Caller, said, target, until
-from tests.dthreading._client.foreign_server import SORTS, Stranger
+from tests.dthreading._client.foreign_server import SORTS, ForeignServer
 
 MakeClient = Callable[..., Client]
 
 
 @pytest.fixture
-def stranger() -> Iterator[Callable[[str], Stranger]]:
-    made: list[Stranger] = []
+def foreign() -> Iterator[Callable[[str], ForeignServer]]:
+    made: list[ForeignServer] = []
 
-    def make(sort: str) -> Stranger:
-        made.append(Stranger(sort))
+    def make(sort: str) -> ForeignServer:
+        made.append(ForeignServer(sort))
         return made[-1]
 
     yield make
@@ -35,9 +35,9 @@ def stranger() -> Iterator[Callable[[str], Stranger]]:
 
 @pytest.mark.parametrize("sort", [*SORTS, "one that speaks first", "silent"])
 def test_client_skips_foreign_server(
-    fake: Fake, make_client: MakeClient, stranger: Any, sort: str, caplog: pytest.LogCaptureFixture
+    fake: Fake, make_client: MakeClient, foreign: Any, sort: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    other = stranger(sort)
+    other = foreign(sort)
     client = make_client(other, fake)
     with caplog.at_level(logging.WARNING, "dthreading"):
         assert client.call(target(), "acquire", (True, 1), ACQUIRE).value == 1
@@ -45,17 +45,17 @@ def test_client_skips_foreign_server(
     assert len(caplog.records) <= 1
 
 
-def test_only_foreign_servers_raises_protocol_error(make_client: MakeClient, stranger: Any) -> None:
-    """No amount of waiting would repair that."""
+def test_only_foreign_servers_raises_protocol_error(make_client: MakeClient, foreign: Any) -> None:
+    """Waiting would not help."""
     with pytest.raises(ProtocolError, match="is no replica of ours"):
-        make_client(stranger("a web server"), stranger("an echo")).call(target(), "acquire", (True, 1), ACQUIRE)
+        make_client(foreign("a web server"), foreign("an echo")).call(target(), "acquire", (True, 1), ACQUIRE)
 
 
 def test_call_waits_for_down_replica_despite_foreign_server(
-    fake: Fake, make_client: MakeClient, stranger: Any, nobody: str, caplog: pytest.LogCaptureFixture
+    fake: Fake, make_client: MakeClient, foreign: Any, nobody: str, caplog: pytest.LogCaptureFixture
 ) -> None:
-    """And the other program is named in the log once, however often it is met."""
-    other = stranger("a web server")
+    """The foreign server is logged once, however often it is dialed."""
+    other = foreign("a web server")
     client = make_client(other, nobody, lease=1.0)
     with caplog.at_level(logging.WARNING, "dthreading"):
         waiter = Caller(client, target(), "acquire", (True, 1), ACQUIRE)
@@ -88,7 +88,7 @@ def second() -> Iterator[Fake]:
 
 
 def goes_away(fake: Fake, client: Client) -> None:
-    """It answers nobody any more, and the client has noticed for a whole lease."""
+    """Makes the replica stop answering, until the client has noticed that for a whole lease."""
     session = client._service.session
     assert session is not None
     fake.deaf = True
@@ -136,11 +136,11 @@ def test_call_raises_wrong_group_if_all_addresses_are_another_group(fake: Fake, 
         client.call(target(), "acquire", (True, 1), ACQUIRE)
 
 
-# --- a group that was made of ours is no stranger ---
+# --- a group that was restored from ours ---
 
 
 def test_restored_group_gets_new_session_and_old_holds_are_invalid(fake: Fake, make_client: MakeClient) -> None:
-    """It may still know the session, but not all that was said in it; and it may give its id once more."""
+    """The restored group may know the session but not all of its calls, and may assign its id again."""
     client = make_client(fake, lease=600.0)
     former = client.call(target(), "acquire", (True, 1), ACQUIRE).session
     fake.state.cluster, fake.state.next_session = "fake.restored", fake.state.next_session - 1
@@ -153,7 +153,7 @@ def test_restored_group_gets_new_session_and_old_holds_are_invalid(fake: Fake, m
 
 
 def test_client_prefers_live_group_to_restored_copy(fake: Fake, second: Fake, make_client: MakeClient) -> None:
-    """It listens where a member did, and the client knows of the other members only because it was told."""
+    """The copy listens at a former member's address, and the client knows the other members only from the group."""
     second.state.cluster, second.members = "fake", (second.address, fake.address)
     fake.leader, fake.members = fake.address, second.members
     client = make_client(second, lease=600.0)

@@ -23,25 +23,25 @@ SECRET = b"s" * 32
 WELCOME = wire.Welcome("group", 1, "", ())
 
 
-class Stranger:
-    """Accepts one connection and says what it is told to."""
+class UntrustedServer:
+    """Accepts one connection, and sends the messages that the test gives it."""
 
     def __init__(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as server:
             address = server.getsockname()
             self.binding = Binding.to_address(address)
-            self.link = Link(Endpoint("stranger", socket.AF_INET, address), Key.of(SECRET))
+            self.link = Link(Endpoint("peer", socket.AF_INET, address), Key.of(SECRET))
             self.socket, _ = server.accept()
         self.link.writable()
         self.decoder = FrameDecoder()
 
-    def hear(self) -> object:
+    def receive(self) -> object:
         bodies: list[bytes] = []
         while not bodies:
             bodies = self.decoder.feed(self.socket.recv(65536))
         return decode(bodies[0])
 
-    def say(self, *messages: object) -> None:
+    def send(self, *messages: object) -> None:
         self.socket.sendall(b"".join(frame(encode(message)) for message in messages))  # type: ignore[arg-type]
 
     def read(self) -> list[wire.Message]:
@@ -50,57 +50,57 @@ class Stranger:
 
 
 @pytest.fixture
-def stranger() -> Iterator[Stranger]:
-    stranger = Stranger()
-    yield stranger
-    stranger.socket.close()
-    stranger.link.close()
+def peer() -> Iterator[UntrustedServer]:
+    peer = UntrustedServer()
+    yield peer
+    peer.socket.close()
+    peer.link.close()
 
 
-def test_welcome_without_challenge_is_refused(stranger: Stranger) -> None:
-    """Whoever is welcomed without a proof would be told everything, and could hand out pickled items."""
-    stranger.hear()
-    stranger.say(WELCOME)
+def test_welcome_without_challenge_is_refused(peer: UntrustedServer) -> None:
+    """A server that has not proved the secret would see all calls, and could hand out pickled items."""
+    peer.receive()
+    peer.send(WELCOME)
     with pytest.raises(ProtocolError, match="Welcome"):
-        stranger.read()
-    assert stranger.link.welcome is None
+        peer.read()
+    assert peer.link.welcome is None
 
 
-def test_welcome_after_failed_challenge_is_refused(stranger: Stranger) -> None:
-    stranger.hear()
-    stranger.say(wire.Challenge(1, b"n" * 16, b"p" * 32), WELCOME)
+def test_welcome_after_failed_challenge_is_refused(peer: UntrustedServer) -> None:
+    peer.receive()
+    peer.send(wire.Challenge(1, b"n" * 16, b"p" * 32), WELCOME)
     with pytest.raises(NotAuthenticated):
-        stranger.read()
-    stranger.say(WELCOME)
+        peer.read()
+    peer.send(WELCOME)
     with pytest.raises(ProtocolError):
-        stranger.read()
-    assert stranger.link.welcome is None
+        peer.read()
+    assert peer.link.welcome is None
 
 
-def test_welcome_after_valid_challenge_is_accepted(stranger: Stranger) -> None:
-    acceptor = Acceptor(Keys.of(SECRET), os.urandom(16), stranger.binding)
-    challenge = acceptor.step(stranger.hear())
-    stranger.say(challenge)
-    assert stranger.read() == []
-    assert acceptor.step(stranger.hear()) is None
-    stranger.say(WELCOME)
-    assert stranger.read() == []
-    assert stranger.link.welcome == WELCOME
+def test_welcome_after_valid_challenge_is_accepted(peer: UntrustedServer) -> None:
+    acceptor = Acceptor(Keys.of(SECRET), os.urandom(16), peer.binding)
+    challenge = acceptor.step(peer.receive())
+    peer.send(challenge)
+    assert peer.read() == []
+    assert acceptor.step(peer.receive()) is None
+    peer.send(WELCOME)
+    assert peer.read() == []
+    assert peer.link.welcome == WELCOME
 
 
-def test_second_challenge_raises_protocol_error(stranger: Stranger) -> None:
-    challenge = Acceptor(Keys.of(SECRET), os.urandom(16), stranger.binding).step(stranger.hear())
-    stranger.say(challenge, challenge)
+def test_second_challenge_raises_protocol_error(peer: UntrustedServer) -> None:
+    challenge = Acceptor(Keys.of(SECRET), os.urandom(16), peer.binding).step(peer.receive())
+    peer.send(challenge, challenge)
     with pytest.raises(ProtocolError, match="Challenge"):
-        stranger.read()
+        peer.read()
 
 
 @pytest.mark.parametrize(
     "code", ["runtime", "value", "type", "empty", "full", "broken", "protocol", "nothing", "tasks_lost"]
 )
-def test_any_rejection_code_raises_dthreading_error(stranger: Stranger, code: str) -> None:
-    """An error of the standard library's ended the thread that serves all calls."""
-    stranger.hear()
-    stranger.say(wire.Rejected(code, "because"))
+def test_any_rejection_code_raises_dthreading_error(peer: UntrustedServer, code: str) -> None:
+    """An exception of the standard library would end the service thread."""
+    peer.receive()
+    peer.send(wire.Rejected(code, "because"))
     with pytest.raises(DThreadingError, match="because"):
-        stranger.read()
+        peer.read()

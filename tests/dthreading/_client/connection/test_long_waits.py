@@ -23,33 +23,33 @@ MakeClient = Callable[..., Client]
 
 @pytest.fixture(autouse=True)
 def _soon(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nobody waits two seconds for this."""
+    """Shortens the time after which a wait counts as long."""
     monkeypatch.setattr(long_waits, "LONG_S", 0.1)
     monkeypatch.setattr(session_events, "LONG_S", 0.1)
 
 
 @pytest.fixture
-def said(caplog: pytest.LogCaptureFixture) -> Iterator[Callable[[int], list[str]]]:
-    """What was said so far at a level."""
+def logged(caplog: pytest.LogCaptureFixture) -> Iterator[Callable[[int], list[str]]]:
+    """Returns the messages logged so far at a level."""
     with caplog.at_level(logging.INFO, "dthreading"):
         yield lambda level: [record.getMessage() for record in list(caplog.records) if record.levelno == level]
 
 
-def test_wait_for_unreachable_group_logs_one_warning(make_client: MakeClient, said: Any, nobody: str) -> None:
+def test_wait_for_unreachable_group_logs_one_warning(make_client: MakeClient, logged: Any, nobody: str) -> None:
     client = make_client(nobody)
     waiting = [Caller(client, target(), "acquire", (True, number), ACQUIRE) for number in range(20)]
-    until(lambda: said(logging.WARNING))
-    (line,) = said(logging.WARNING)
+    until(lambda: logged(logging.WARNING))
+    (line,) = logged(logging.WARNING)
     assert line.startswith("no replica has answered for ")
     assert f"{nobody} failed: Connection refused" in line
     client.close()
     for one in waiting:
         one.result()
-    assert len(said(logging.WARNING)) == 1, "however many wait"
+    assert len(logged(logging.WARNING)) == 1, "there is one warning for all waiters"
 
 
-def test_group_outage_is_logged_only_by_waiting_client(make_client: MakeClient, said: Any) -> None:
-    """A client that nobody waits with says nothing: it may never be used again."""
+def test_group_outage_is_logged_only_by_waiting_client(make_client: MakeClient, logged: Any) -> None:
+    """An idle client logs nothing, since it may never be used again."""
     fake = Fake()
     busy, idle = make_client(fake), make_client(fake)
     for client in (busy, idle):
@@ -58,9 +58,9 @@ def test_group_outage_is_logged_only_by_waiting_client(make_client: MakeClient, 
     waiting = Caller(busy, target(), "acquire", (True, 2), ACQUIRE)
     until(lambda: fake.state.lock("orders").waiting)
     fake.stop()
-    until(lambda: said(logging.WARNING))
-    assert len(said(logging.WARNING)) == 1
-    assert f"{fake.address} failed: Connection refused" in said(logging.WARNING)[0]
+    until(lambda: logged(logging.WARNING))
+    assert len(logged(logging.WARNING)) == 1
+    assert f"{fake.address} failed: Connection refused" in logged(logging.WARNING)[0]
     assert waiting.is_alive()
 
 
@@ -87,15 +87,15 @@ def group() -> Iterator[Group]:
             client.close()
 
 
-def test_long_lock_wait_logs_holder_once(group: Group, said: Any) -> None:
-    """As `dthreading locks` would; once for all who wait for the same, and anew for those who wait later."""
+def test_long_lock_wait_logs_holder_once(group: Group, logged: Any) -> None:
+    """It shows what `dthreading locks` would: once for all current waiters of a lock, and again for later ones."""
     holder, waiter = group.client(), group.client()
     lock = target()
     fence = holder.call(lock, "acquire", (True, 1), ACQUIRE).value
     waiting = [Caller(waiter, lock, "acquire", (True, number), ACQUIRE) for number in range(1, 5)]
-    until(lambda: said(logging.INFO))
+    until(lambda: logged(logging.INFO))
     until(lambda: all(call.is_long for call in waiter._service.session.pending))
-    (line,) = said(logging.INFO)
+    (line,) = logged(logging.INFO)
     assert line.startswith("Lock 'orders', which a thread here has waited for for more than ")
     assert f" is held by '{holder._service._label}' (session {holder.session})" in line
     for _ in waiting:
@@ -104,18 +104,18 @@ def test_long_lock_wait_logs_holder_once(group: Group, said: Any) -> None:
         fence = None
     for one in waiting:
         one.result()
-    assert not said(logging.WARNING)
+    assert not logged(logging.WARNING)
 
 
-def test_self_deadlock_is_logged(group: Group, said: Any) -> None:
-    """The oldest mistake with a Lock. Another thread of the process is another matter."""
+def test_self_deadlock_is_logged(group: Group, logged: Any) -> None:
+    """Waiting for one's own Lock is reported differently from waiting for another thread of the process."""
     client = group.client()
     lock, other = target(), target("other")
     for one in (lock, other):
         client.call(one, "acquire", (True, 1), ACQUIRE)
     waiting = Caller(client, lock, "acquire", (True, 1), ACQUIRE), Caller(client, other, "acquire", (True, 2), ACQUIRE)
-    until(lambda: len(said(logging.INFO)) == 2)
-    lines = sorted(said(logging.INFO))
+    until(lambda: len(logged(logging.INFO)) == 2)
+    lines = sorted(logged(logging.INFO))
     assert "'orders'" in lines[0]
     assert "is held by that very thread, which waits for itself" in lines[0]
     assert lines[1].endswith("is held by this process")
@@ -125,23 +125,23 @@ def test_self_deadlock_is_logged(group: Group, said: Any) -> None:
         caller.result()
 
 
-def test_long_wait_log_lines_are_capped(group: Group, said: Any) -> None:
+def test_long_wait_log_lines_are_capped(group: Group, logged: Any) -> None:
     client = group.client()
     locks = [target(f"lock {number}") for number in range(3 * long_waits.LOGGED_MAX)]
     for lock in locks:
         client.call(lock, "acquire", (True, 1), ACQUIRE)
     waiting = [Caller(client, lock, "acquire", (True, 2), ACQUIRE) for lock in locks]
-    until(lambda: len(said(logging.INFO)) == long_waits.LOGGED_MAX)
+    until(lambda: len(logged(logging.INFO)) == long_waits.LOGGED_MAX)
     until(lambda: all(call.is_long for call in client._service.session.pending))
     for lock in locks:
         client.call(lock, "release", (None,), RELEASE)
     for caller in waiting:
         caller.result()
-    assert len(said(logging.INFO)) == long_waits.LOGGED_MAX
+    assert len(logged(logging.INFO)) == long_waits.LOGGED_MAX
 
 
 def test_log_handler_waiting_for_lock_does_not_recurse(group: Group) -> None:
-    """It would be called with what it waits for, wait for that again, and so on."""
+    """The handler's own wait must not be logged to the same handler."""
     client = group.client()
     lock = target()
     client.call(lock, "acquire", (True, 1), ACQUIRE)

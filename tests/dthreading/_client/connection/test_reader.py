@@ -55,7 +55,7 @@ LONG_S = 60.0
 
 @pytest.fixture(autouse=True)
 def nothing_by_time(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Whoever has the role keeps it until something happens, and nobody is thought stuck."""
+    """Disables the timeouts: a reader keeps its role until something happens, and no thread counts as stuck."""
     for name in ("LINGER_S", "READ_S", "STUCK_S"):
         monkeypatch.setattr(reader, name, LONG_S)
     monkeypatch.setattr(reader, "CROWD_S", 0.0)
@@ -75,7 +75,7 @@ def role_of(client: Client) -> ReadRole:
 
 
 def leave_to_callers(client: Client, lock: Target) -> ReadRole:
-    """Makes calls until the service thread lingers."""
+    """Makes calls until the service thread leaves reading to the callers."""
 
     def lingers() -> bool:
         client.call(lock, "echo", (), READ)
@@ -87,7 +87,7 @@ def leave_to_callers(client: Client, lock: Target) -> ReadRole:
 
 
 def parked_reader(fake: Fake, client: Client, name: str) -> Caller:
-    """A caller that has the role and waits for a lock that another has."""
+    """Returns a caller that has the read role, and waits for a lock that another client holds."""
     lock = target(name)
     fake.state.lock(name).holder = (1, 1, 1)
     role = leave_to_callers(client, lock)
@@ -117,7 +117,7 @@ def test_single_caller_reads_without_waking_service_thread(client: Client, monke
 
 
 def test_caller_already_answered_does_not_read_socket(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The answer came just before the caller took the role: it is there, and so is a wake-up that nobody needs."""
+    """The answer came just before the caller took the read role, and left a wake-up that is not needed."""
     lock = target()
     role = leave_to_callers(client, lock)
     real = reader.read_own
@@ -154,13 +154,13 @@ def test_long_wait_hands_reading_to_service_thread(fake: Fake, client: Client, m
 
 
 def test_keepalives_continue_while_caller_reads(fake: Fake, make_client: MakeClient) -> None:
-    """Keepalives above all: the lease goes on while a caller sits at the socket for two leases."""
+    """The lease stays valid while a caller reads the socket for the length of two leases."""
     client = make_client(fake, lease=0.5)
     caller = parked_reader(fake, client, "orders")
     heard = len([one for one in fake.state.heard if type(one).__name__ == "Keepalive"])
     until(lambda: len([one for one in fake.state.heard if type(one).__name__ == "Keepalive"]) > heard + 6)
     assert client.state is State.CONNECTED
-    assert role_of(client).reader is not None, "and it still has the role"
+    assert role_of(client).reader is not None, "the caller still has the read role"
     grant(fake, "orders")
     assert caller.result().value == 1
 
@@ -234,7 +234,7 @@ def test_reading_is_handed_over_when_other_callers_wait(fake: Fake, client: Clie
 
 
 def test_service_thread_keeps_reading_under_concurrent_calls(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """To hand it over costs a wake-up; so it is not tried again soon."""
+    """Handing over the read role costs a wake-up, so it is not tried again soon."""
     monkeypatch.setattr(reader, "CROWD_S", LONG_S)
     monkeypatch.setattr(reader, "CROWD_S_MAX", LONG_S)
     lock = target()
@@ -249,7 +249,7 @@ def test_service_thread_keeps_reading_under_concurrent_calls(client: Client, mon
 
 
 def test_leaked_reader_role_does_not_block_other_threads(client: Client, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Two Ctrl-C, the second one where the first is handled."""
+    """The role leaks if a second Ctrl-C interrupts the handling of the first."""
     lock = target()
     role = leave_to_callers(client, lock)
     link = client._service.dialer.link
@@ -274,7 +274,7 @@ def on_signal() -> Iterator[Callable[[Callable[[], Any]], None]]:
 
 
 def poke(condition: Callable[[], Any]) -> threading.Thread:
-    """A signal for the main thread, once `condition` holds."""
+    """Sends a signal to the main thread once `condition` holds."""
 
     def run() -> None:
         until(condition)
@@ -300,19 +300,19 @@ def test_signal_handler_can_call_while_its_thread_reads(fake: Fake, client: Clie
     role = leave_to_callers(client, lock)
     connections = fake.connections
     poker = poke(lambda: fake.state.things["orders"].waiting and role.reader is not None)
-    # With its own time it comes back to look; what wakes it at once is at its lock.
+    # The outer call is woken through its lock, and would otherwise return only at its timeout.
     reader.READ_S = 0.5
     assert client.call(lock, "acquire", (True, 1), ACQUIRE).value == 1
     poker.join()
     assert inside == [(1,), (2,)]
-    assert fake.connections == connections, "and nobody is in the middle of anything"
+    assert fake.connections == connections, "no read or write was cut short"
 
 
 def test_signal_handler_call_during_other_threads_write_completes(
     fake: Fake, client: Client, on_signal: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The writer takes its words along. The outer call has the role of reading and cannot use it, so it loses it there,
-    too; nobody waits until the writer is thought stuck.
+    """The writing thread sends the handler's call too. The outer call cannot use its read role, and gives it up at once
+    instead of after the timeout for a stuck writer.
     """
     monkeypatch.setattr(dthreading._client.calls.client, "STUCK_S", 1.0)
     stuck: list[int] = []
@@ -336,7 +336,7 @@ def test_signal_handler_call_during_other_threads_write_completes(
 
     on_signal(handle)
     jobs = target("jobs")
-    client.call(jobs, "echo", (0,), READ)  # attached, so that the next call on it writes by itself
+    client.call(jobs, "echo", (0,), READ)  # attaches it, so that the next caller writes its own frame
     role = leave_to_callers(client, lock)
     link = client._service.dialer.link
     assert link is not None
@@ -353,7 +353,7 @@ def test_signal_handler_call_during_other_threads_write_completes(
 def test_nested_call_during_reply_handling_uses_new_connection(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A finalizer that the collector runs there, say: what the outer call has taken nobody else can see."""
+    """A finalizer may call while the outer call has read frames that no other thread can see."""
     lock = target()
     leave_to_callers(client, lock)
     connections = fake.connections
@@ -397,16 +397,16 @@ def test_ctrl_c_during_read_keeps_connection(fake: Fake, client: Client, on_sign
 def test_signal_handler_error_during_decoding_propagates(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The decoder takes any error for a fault of the bytes; `signal.alarm` with a TimeoutError is none."""
+    """A TimeoutError from a handler of `signal.alarm` must not be mistaken for invalid bytes."""
     lock = target()
     leave_to_callers(client, lock)
-    strikes = [TimeoutError("alarm")]
+    alarms = [TimeoutError("alarm")]
     real = codec.unpackb
 
     def unpackb(*arguments: Any, **more: Any) -> Any:
         value = real(*arguments, **more)
-        if strikes and threading.current_thread() is threading.main_thread():
-            raise strikes.pop()
+        if alarms and threading.current_thread() is threading.main_thread():
+            raise alarms.pop()
         return value
 
     monkeypatch.setattr(codec, "unpackb", unpackb)
@@ -416,7 +416,7 @@ def test_signal_handler_error_during_decoding_propagates(
 
 
 class Pair:
-    """Two calls of one client whose answers come in one piece, in either order, as soon as both were asked."""
+    """Two calls of one client whose answers arrive in one read, in either order, as soon as both were sent."""
 
     def __init__(self, fake: Fake, order: tuple[str, str]) -> None:
         self.asked: dict[str, Call] = {}
@@ -437,7 +437,7 @@ class Pair:
         return True
 
     def go_on(self) -> None:
-        """The first caller has ended somehow: the other one is answered, whatever was asked."""
+        """Checks that the second caller gets its answer, however the first one has ended."""
         self.alone = True
         self.first_is_asked.set()
         if len(self.asked) < 2:
@@ -456,9 +456,9 @@ class Pair:
 def test_reader_interrupted_at_any_line_loses_no_other_reply(
     fake: Fake, make_client: MakeClient, order: tuple[str, str]
 ) -> None:
-    """The first caller has the role and reads the answers to both; it is struck at each line that it runs."""
+    """The first caller reads the answers to both calls, and is interrupted at each line in turn."""
     client, lock = make_client(fake, lease=LONG_S), target()
-    in_acquisitions, step = 0, 1
+    hits_in_reader, step = 0, 1
     for _ in range(400):
         fake.on_call = None
         leave_to_callers(client, lock)
@@ -480,15 +480,15 @@ def test_reader_interrupted_at_any_line_loses_no_other_reply(
         assert answer in {"second", ()}, place
         other.join()
         if place:
-            in_acquisitions += "reader.py" in place
+            hits_in_reader += "reader.py" in place
             step += 1
-        elif in_acquisitions > 20:
-            break  # else the service thread was awake from the step before, and read
-    assert in_acquisitions > 20, "the interrupts hit nothing of a turn"
+        elif hits_in_reader > 20:
+            break  # otherwise the service thread was still awake, and read the answer
+    assert hits_in_reader > 20, "too few interrupts hit the reading code"
 
 
 def test_nested_call_at_any_line_of_reading_is_answered(fake: Fake, make_client: MakeClient) -> None:
-    """As a signal handler or a finalizer may make it; the outer one is answered, too."""
+    """A signal handler or finalizer may make such a call. The outer call is answered too."""
     client, lock = make_client(fake, lease=LONG_S), target()
     reader.READ_S = 0.5
     file = dthreading._client.connection.reader.__file__
@@ -501,12 +501,12 @@ def test_nested_call_at_any_line_of_reading_is_answered(fake: Fake, make_client:
             assert inside == [(2,)], place
             step += 1
         elif step > 20:
-            break  # else the service thread was awake from the step before, and read
+            break  # otherwise the service thread was still awake, and read the answer
     assert step > 20
 
 
 def called_at(step: int, inner: Callable[[], Any], file: str, client: Client, lock: Target) -> str:
-    """An echo by this thread, with `inner` called at the `step`th line of `file` that it runs."""
+    """Makes an echo call, and calls `inner` at the `step`th line of `file` that it runs."""
     place = ""
 
     def act(at: str) -> None:
@@ -522,7 +522,7 @@ def called_at(step: int, inner: Callable[[], Any], file: str, client: Client, lo
 
 @pytest.mark.parametrize("waiting", [0, 1, 2])
 def test_stuck_reader_breaks_its_connection(monkeypatch: pytest.MonkeyPatch, waiting: int) -> None:
-    """Whoever waits for its answers, too, would wait for ever; one that takes its acquisitions is left alone."""
+    """Otherwise the other callers would wait for ever. A reader that makes progress is left alone."""
     monkeypatch.setattr(reader, "LINGER_S", 0.05)
     monkeypatch.setattr(reader, "STUCK_S", 1.0)
     policy, session = reader.Reader(), SimpleNamespace(in_flight=lambda: waiting)

@@ -56,7 +56,9 @@ def test_service_thread_runs_if_its_start_was_interrupted(monkeypatch: pytest.Mo
 def test_call_slot_of_interrupted_call_is_not_reused_before_undo(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """Interrupted between the answer and the return: a new call there would acknowledge a grant that nobody has."""
+    """The caller is interrupted after the answer. A new call on its call slot would acknowledge a grant that no caller
+    has.
+    """
     lock = target()
     client.call(lock, "echo", (), READ)
     session, service = client._service.session, client._service
@@ -83,16 +85,16 @@ def test_call_slot_of_interrupted_call_is_not_reused_before_undo(
 
 
 def test_call_withdrawn_before_session_exists_completes() -> None:
-    """Ctrl-C before a wait was even asked: its caller waits for the outcome, and nobody else would give one."""
+    """Ctrl-C comes before the wait was sent. Its caller waits for a final answer, which no replica would give."""
     service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic, threaded=False)
     call = PendingCall(target(), "wait", (1, None), WAIT_CONDITION, wake=threading.Lock())
     service._withdraw(call)
     assert call.completed
-    assert call.abandoned, "whoever asks it later must not begin it"
+    assert call.abandoned, "it must not be sent later"
 
 
 def test_pending_calls_fail_in_forked_child() -> None:
-    """The fork was made in a handler inside its wait: it sleeps at its lock, which nobody else would open."""
+    """A signal handler has forked during the wait. No other thread would wake the caller in the child."""
     service = Service(Settings(servers=("127.0.0.1:1",), namespace="test"), "a test", time.monotonic, threaded=False)
     asleep, awake = (PendingCall(target(), "acquire", (True, 1), ACQUIRE, wake=threading.Lock()) for _ in range(2))
     asleep.wake.acquire()
@@ -106,7 +108,7 @@ def test_pending_calls_fail_in_forked_child() -> None:
 
 
 def test_acknowledgement_is_flushed_before_get_returns(fake: Fake, client: Client) -> None:
-    """He may end the process with his next step, and another thread is just writing to the connection."""
+    """The caller may exit right afterwards, while another thread is writing to the connection."""
     client.call(target(), "echo", (), READ)
     link: Any = client._service.dialer.link
 

@@ -32,13 +32,13 @@ def holding(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def lose(fake: Fake, client: Client) -> None:
-    """The group has not heard of the client for a whole lease; it hears of that when it comes back."""
+    """Ends the session in the group, as after a lease of silence. The client learns of it when it reconnects."""
     fake.do(lambda: fake.state.end(client.session))
     fake.cut()
 
 
 class Broken(logging.Handler):
-    """Raises."""
+    """A log handler that raises."""
 
     def __init__(self, error: BaseException) -> None:
         super().__init__()
@@ -75,7 +75,7 @@ def test_failing_log_handler_does_not_stop_service_thread(fake: Fake, client: Cl
 
 
 def test_call_that_discovers_session_loss_is_still_submitted(fake: Fake, client: Client, broken: Broken) -> None:
-    """The first call after a loss may be the first to look at the lost session; its handler fails under it."""
+    """The first call after a loss may be the one that logs it, and the log handler raises during that call."""
     service = client._service
     lost = service.session = ClientSession(namespace="test", label="", ttl_ms=1000)
     lost.close()
@@ -90,9 +90,9 @@ def test_call_that_discovers_session_loss_is_still_submitted(fake: Fake, client:
 def test_on_lost_is_retried_when_thread_start_fails(
     fake: Fake, make_client: MakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A program at its limit of threads is told that its locks are gone as soon as there is room for it."""
-    told: queue.SimpleQueue[Lost] = queue.SimpleQueue()
-    client = make_client(fake, on_lost=told.put)
+    """A program at its thread limit learns of the loss as soon as a thread can be started."""
+    reports: queue.SimpleQueue[Lost] = queue.SimpleQueue()
+    client = make_client(fake, on_lost=reports.put)
     lock = target()
     client.call(lock, "echo", (), READ)
     number = client.session
@@ -109,13 +109,13 @@ def test_on_lost_is_retried_when_thread_start_fails(
         lose(fake, client)
         assert refused.acquire(timeout=20)
     client.call(lock, "echo", (), READ)
-    assert told.get(timeout=20).session == number
-    assert told.empty()
+    assert reports.get(timeout=20).session == number
+    assert reports.empty()
 
 
 def test_log_handler_that_calls_group_does_not_deadlock(fake: Fake, client: Client) -> None:
-    """As one does that puts records into a queue of ours, and is told of a loss while another thread of the program
-    waits inside of it. Whoever brings the answers must not queue up behind that.
+    """A handler puts records into a shared queue, and another thread waits inside it when a loss is logged. The service
+    thread must not wait for that handler's lock.
     """
     lock = target()
     client.call(lock, "echo", (), READ)
@@ -123,17 +123,17 @@ def test_log_handler_that_calls_group_does_not_deadlock(fake: Fake, client: Clie
     class Waiting(logging.Handler):
         def emit(self, record: logging.LogRecord) -> None:
             client.call(lock, "echo", (record.getMessage(),), READ)
-            told.put(record.getMessage())
+            reports.put(record.getMessage())
 
-    told: queue.SimpleQueue[str] = queue.SimpleQueue()
+    reports: queue.SimpleQueue[str] = queue.SimpleQueue()
     logger, handler = logging.getLogger("dthreading"), Waiting()
     logger.addHandler(handler)
     try:
-        with handler.lock or threading.RLock():  # the other thread is this one
+        with handler.lock or threading.RLock():  # this thread plays the one that waits in the handler
             lose(fake, client)
             until(lambda: client._service.session is not None and client._service.session.over)
             assert call_in_a_thread(client, lock, "acquire", (True, 1), ACQUIRE).value == 1
-            assert told.empty()
-        assert "is lost" in told.get(timeout=20)
+            assert reports.empty()
+        assert "is lost" in reports.get(timeout=20)
     finally:
         logger.removeHandler(handler)

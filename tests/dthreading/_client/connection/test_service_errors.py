@@ -47,7 +47,7 @@ def test_call_works_or_raises_when_stdlib_is_patched(run: Any, effect: str) -> N
 
 
 def test_mocked_open_does_not_affect_client(run: Any) -> None:
-    """`mock_open` answers whoever asks the builtin, also for /proc."""
+    """`mock_open` replaces the builtin for all files, including those in /proc."""
     program = run(f"""{SETTINGS}
         from dthreading._system import processes
         with mock.patch("builtins.open", mock.mock_open(read_data="made up")):
@@ -88,7 +88,7 @@ def test_unexpected_service_error_is_logged_once_and_survived(run: Any) -> None:
 
 
 def test_frozen_clocks_do_not_end_the_lease(run: Any) -> None:
-    """They go through the names of every module, and replace what is the very function."""
+    """Libraries that freeze time search every module for the clock functions, and replace them."""
     program = run(f"""{SETTINGS}
         real = {{id(one): one for one in (time.monotonic, time.sleep, time.clock_gettime, os.fstat, os.read, os.write)}}
         for name, module in list(sys.modules.items()):
@@ -101,7 +101,7 @@ def test_frozen_clocks_do_not_end_the_lease(run: Any) -> None:
 
 
 def test_client_falls_back_to_select_without_poll(run: Any) -> None:
-    """eventlet takes it away, and everything with it that would keep other greenlets from running."""
+    """eventlet removes `select.poll`, since it would block other greenlets."""
     program = run("""
         import subprocess
         code = "import select; del select.poll; import dthreading; lock = dthreading.Lock(name='green'); " + (
@@ -158,7 +158,7 @@ NEIGHBOURS = """
     ],
 )
 def test_session_survives_closing_all_descriptors(fake: Fake, run: Any, closing: str) -> None:
-    """As daemons do. Its next files get the lowest numbers, and none of ours is written into them."""
+    """Daemons do this. Their next files reuse the numbers, and the client must not write to those."""
     program = run(f"""{NEIGHBOURS}
         fence = call(target(), "acquire", (True, 1), ACQUIRE).value
         {closing}
@@ -169,7 +169,7 @@ def test_session_survives_closing_all_descriptors(fake: Fake, run: Any, closing:
         check(files, pairs)
     """)
     program.ends()
-    assert fake.state.next_session == 101, "one session"
+    assert fake.state.next_session == 101, "only one session was opened"
 
 
 @pytest.mark.parametrize("cookie", ["link.SO_COOKIE", 9999], ids=["this kernel", "one without cookies"])

@@ -34,7 +34,7 @@ def lost_session(*targets):
     script = opened()
     for one in targets:
         script.call(one)
-    script.hear(Ended(script.session.id))
+    script.receive(Ended(script.session.id))
     return script.session
 
 

@@ -19,7 +19,7 @@ from tests.fake_name_server import name_server, records
 
 @pytest.fixture
 def etc(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
-    """The folder with `hosts` and `resolv.conf` of a system that knows its files, and asks nobody."""
+    """The folder with `hosts` and `resolv.conf` of a system whose own lookups use only these files."""
     real = socket.getaddrinfo
 
     def look_up(host: str, *arguments: Any, **more: Any) -> Any:
@@ -40,7 +40,7 @@ def etc(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def serve(monkeypatch: pytest.MonkeyPatch, etc: Path) -> Iterator[Callable[..., None]]:
-    """From now on these are the records of locks.example.org."""
+    """Returns a function that sets the records of locks.example.org."""
     answers = [records("locks.example.org")]
 
     def answer(packet: bytes) -> bytes | None:
@@ -53,7 +53,7 @@ def serve(monkeypatch: pytest.MonkeyPatch, etc: Path) -> Iterator[Callable[..., 
 
 @pytest.fixture
 def home(tmp_path_factory: pytest.TempPathFactory, monkeypatch: pytest.MonkeyPatch) -> Iterator[Path]:
-    """A state directory of its own; whatever replica was started in it is gone afterwards."""
+    """A temporary state directory. Replicas that were started in it are killed afterwards."""
     path = tmp_path_factory.mktemp("s")
     monkeypatch.setenv("XDG_STATE_HOME", str(path))
     for name in ("DTHREADING_SERVERS", "DTHREADING_NAMESPACE"):

@@ -21,15 +21,15 @@ from dthreading.wire.auth.keys import Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import Answer, MoveOn, Query, Welcome
-from tests.dthreading._client.foreign_server import Stranger
+from tests.dthreading._client.foreign_server import ForeignServer
 
 
 @pytest.fixture
 def stopping() -> Iterator[Any]:
-    """`stopping(*last words)`: the address of a replica that says these when it is asked, and ends."""
+    """`stopping(*messages)` returns the address of a replica that sends these in reply to a query, and disconnects."""
     threads = []
 
-    def serve(listener: socket.socket, words: tuple[Any, ...]) -> None:
+    def serve(listener: socket.socket, messages: tuple[Any, ...]) -> None:
         connection, _ = listener.accept()
         decoder, acceptor = (
             FrameDecoder(),
@@ -40,14 +40,14 @@ def stopping() -> Iterator[Any]:
                 for body in decoder.feed(connection.recv(65536)):
                     message = decode(body)
                     if isinstance(message, Query):
-                        connection.sendall(b"".join(frame(encode(word)) for word in words))
+                        connection.sendall(b"".join(frame(encode(message)) for message in messages))
                         return
                     reply = acceptor.step(message) or Welcome("fake", 1, "", ())
                     connection.sendall(frame(encode(reply)))
 
-    def start(*words: Any) -> str:
+    def start(*messages: Any) -> str:
         listener = socket.create_server(("127.0.0.1", 0))
-        threads.append(threading.Thread(target=serve, args=(listener, words)))
+        threads.append(threading.Thread(target=serve, args=(listener, messages)))
         threads[-1].start()
         return f"127.0.0.1:{listener.getsockname()[1]}"
 
@@ -57,7 +57,7 @@ def stopping() -> Iterator[Any]:
 
 
 def test_ask_server_accepts_answer_after_move_on(stopping: Any, secret_file: Path) -> None:
-    """It tells all its clients to move on, people too, and the answer may come after that."""
+    """A stopping replica sends MoveOn to operators too, and the answer may follow that."""
     server = stopping(MoveOn("stopping"), Answer(1, {"replica": 1}))
     assert admin_client.ask_server(Settings(servers=("one",), secret=secret_file), server, "status", ()) == {
         "replica": 1
@@ -65,7 +65,7 @@ def test_ask_server_accepts_answer_after_move_on(stopping: Any, secret_file: Pat
 
 
 def test_ask_server_raises_unreachable_if_replica_stops_unanswered(stopping: Any, secret_file: Path) -> None:
-    """Not one that speaks another protocol: the next one is asked then."""
+    """It is not a ProtocolError, so the next replica is asked."""
     with pytest.raises(GroupUnreachable, match="ended the connection"):
         admin_client.ask_server(
             Settings(servers=("one",), secret=secret_file), stopping(MoveOn("stopping")), "status", ()
@@ -73,8 +73,8 @@ def test_ask_server_raises_unreachable_if_replica_stops_unanswered(stopping: Any
 
 
 def test_query_skips_foreign_server(stopping: Any, secret_file: Path) -> None:
-    """As `dthreading.delete` and the commands ask."""
-    other = Stranger("a web server")
+    """`dthreading.delete` and the commands query in this way."""
+    other = ForeignServer("a web server")
     try:
         servers = other.address, stopping(Answer(1, "an answer"))
         assert (

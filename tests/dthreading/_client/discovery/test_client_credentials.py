@@ -77,7 +77,7 @@ def test_read_key_keeps_advice_about_permissions(secret_file):
 
 
 def test_secret_read_is_retried_after_descriptor_exhaustion(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
-    """What waits must not be refused for good because the process has too many files open for a moment."""
+    """Waiting calls must not fail for good because the process briefly has too many open files."""
     finder = Finder(Settings(servers=("127.0.0.1:7",), namespace="", secret=secret_file), lambda: 0.0, print)
 
     def read(_: Path) -> bytes:
@@ -92,7 +92,7 @@ def test_secret_read_is_retried_after_descriptor_exhaustion(monkeypatch: pytest.
 
 
 def test_missing_home_error_names_secret_file_variable(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A container may run under a number that no user has."""
+    """A container may run under a user id that has no passwd entry."""
 
     def nobody(_: int) -> None:
         raise KeyError

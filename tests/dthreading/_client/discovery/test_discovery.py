@@ -16,7 +16,7 @@ from dthreading.wire.auth.keys import Key
 
 
 def test_finder_resolves_in_background_on_each_attempt(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
-    """The caller keeps the lease alive: a name server that hangs must not stop it. And addresses move."""
+    """The calling thread keeps the lease alive, so a hanging name server must not block it. Addresses change too."""
     asked: list[str] = []
     woken = threading.Semaphore(0)
 
@@ -40,7 +40,7 @@ def test_finder_resolves_in_background_on_each_attempt(monkeypatch: pytest.Monke
 
 
 def test_finder_tries_all_addresses_of_a_name(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
-    """The first may be a machine that is down, and the name server gives it first each time."""
+    """The name server may always list first a machine that is down."""
     woken = threading.Semaphore(0)
     found = [Endpoint(f"192.0.2.{n}:7", socket.AF_INET, (f"192.0.2.{n}", 7)) for n in (1, 2, 3)]
     monkeypatch.setattr(resolve, "endpoints", lambda _: found)
@@ -71,7 +71,7 @@ def test_finder_reports_failed_lookup(monkeypatch: pytest.MonkeyPatch, secret_fi
 
 
 def test_hanging_lookup_does_not_delay_other_servers(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
-    """The system asks it for half a minute, and a lease is shorter. What is found in the end is used all the same."""
+    """The system's lookup may take half a minute, which is longer than a lease. Its late result is still used."""
     answered, woken = threading.Event(), threading.Semaphore(0)
     asked: list[str] = []
     found = Endpoint("192.0.2.1:7", socket.AF_INET, ("192.0.2.1", 7))
@@ -97,7 +97,7 @@ def test_hanging_lookup_does_not_delay_other_servers(monkeypatch: pytest.MonkeyP
     finder.failed(now)
     now = finder.dial_at()
     assert finder.next(now) is None
-    assert asked == ["slow.example.org:7"], "it is still being asked"
+    assert asked == ["slow.example.org:7"], "no second lookup is started"
     answered.set()
     assert woken.acquire(timeout=10)
     assert finder.dial_at() <= now
@@ -105,7 +105,7 @@ def test_hanging_lookup_does_not_delay_other_servers(monkeypatch: pytest.MonkeyP
 
 
 def test_lookup_is_retried_when_thread_start_fails(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
-    """A program at its limit of threads: a look-up that never began would be waited for until the process ends."""
+    """In a program at its thread limit, a lookup that never started must not be awaited for ever."""
     woken = threading.Semaphore(0)
     found = Endpoint("192.0.2.1:7", socket.AF_INET, ("192.0.2.1", 7))
     monkeypatch.setattr(resolve, "endpoints", lambda _: [found])
@@ -127,8 +127,8 @@ def test_lookup_is_retried_when_thread_start_fails(monkeypatch: pytest.MonkeyPat
     assert finder.next(1.0) == (found, Key.of(bytes(32)))
 
 
-class Clock:
-    """A finder for one group's name, whose look-ups end when the test looks."""
+class GroupLookups:
+    """A finder for one group's name, whose lookups the test answers and waits for."""
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
         self.asked = 0
@@ -146,18 +146,18 @@ class Clock:
         return [endpoint._replace(lives_s=30.0) for endpoint in known]
 
     def ended(self) -> None:
-        """The look-up that runs has ended."""
+        """Waits until the running lookup has ended."""
         assert self._woken.acquire(timeout=10)
 
     def dialed(self, now: float) -> str:
-        """Where to, if that is known."""
+        """The address to dial, or "" while it is being looked up."""
         found = self.finder.next(now)
         return "" if found is None else found[0].name
 
 
 def test_group_name_is_resolved_again_after_ttl(monkeypatch: pytest.MonkeyPatch, secret_file: Path) -> None:
-    """So a program knows where to go when no name server answers any more, because they went with the members."""
-    at = Clock(monkeypatch, secret_file)
+    """The program then knows the current members even if the name servers have gone with the old ones."""
+    at = GroupLookups(monkeypatch, secret_file)
     assert at.dialed(0.0) == ""
     at.ended()
     assert at.dialed(0.0) == "192.0.2.1:7"
@@ -176,8 +176,8 @@ def test_group_name_is_resolved_again_after_ttl(monkeypatch: pytest.MonkeyPatch,
 def test_finder_resolves_again_when_all_members_were_replaced(
     monkeypatch: pytest.MonkeyPatch, secret_file: Path
 ) -> None:
-    """He dials those whom he knew, and meanwhile the name is looked up, whatever time its records had."""
-    at = Clock(monkeypatch, secret_file)
+    """The known members are dialed while the name is looked up again, regardless of its TTL."""
+    at = GroupLookups(monkeypatch, secret_file)
     at.dialed(0.0)
     at.ended()
     at.dialed(0.0)

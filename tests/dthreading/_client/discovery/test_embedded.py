@@ -24,7 +24,7 @@ from tests.dthreading._client.discovery.embedded_programs import PROGRAM, ROOT, 
 
 
 def test_address_depends_only_on_state_directory(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Processes that differ in XDG_RUNTIME_DIR (a desktop, a cron job) must meet all the same."""
+    """Processes with different XDG_RUNTIME_DIR, such as a desktop program and a cron job, must find the same group."""
     monkeypatch.setenv("XDG_STATE_HOME", "/home/ada/.state")
     monkeypatch.setenv("XDG_RUNTIME_DIR", "/run/user/1000")
     before = embedded.server_name()
@@ -36,8 +36,8 @@ def test_address_depends_only_on_state_directory(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.skipif(os.getuid() != 0, reason="only root can give a process a /tmp of its own")
 def test_long_socket_path_works_with_private_tmp(home: Path) -> None:
-    """A service with `PrivateTmp=` and its user's other programs are in one home. A socket lies there however long the
-    path is, and nothing of the group below /tmp.
+    """A service with `PrivateTmp=` shares only the home folder with its user's other programs. So the socket is there
+    however long its path is, and not below /tmp.
     """
     with tempfile.TemporaryDirectory(dir="/var/tmp") as place:
         state = Path(place) / ("long" * 15) / ("longer" * 40)
@@ -45,7 +45,7 @@ def test_long_socket_path_works_with_private_tmp(home: Path) -> None:
         if subprocess.run([*private, "ls", sys.executable, ROOT], check=False, capture_output=True).returncode:
             pytest.skip("no mounts are allowed here, or what is tested lies below /tmp itself")
         environment = {**os.environ, "PYTHONPATH": str(ROOT), "XDG_STATE_HOME": str(state)}
-        words = [sys.executable, "-c", PROGRAM + "sys.stdin.read()"]  # it stays, and so does its group
+        words = [sys.executable, "-c", PROGRAM + "sys.stdin.read()"]  # keeps the program and its group running
         with subprocess.Popen(
             words, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True
         ) as first:
@@ -71,7 +71,7 @@ def test_long_socket_path_works_with_private_tmp(home: Path) -> None:
 
 
 def test_private_folder_creates_parents_with_mode_700(tmp_path: Path) -> None:
-    """Whoever may write to one of them can put his own in place of the last."""
+    """A user who can write to a parent could replace the folder."""
     former = os.umask(0)
     try:
         embedded.private_folder(f"{tmp_path}/.local/state/dthreading/machine")
@@ -84,7 +84,7 @@ def test_private_folder_creates_parents_with_mode_700(tmp_path: Path) -> None:
 def test_placeholder_machine_id_is_ignored(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path, text: str, taken: bool
 ) -> None:
-    """systemd's word for an image that was not booted yet: all machines made of it would be one."""
+    """systemd writes "uninitialized" in an image that was never booted, and all its copies would share that id."""
     (tmp_path / "machine-id").write_text(f"{text}\n")
     monkeypatch.setattr(embedded, "MACHINE_ID_FILES", [f"{tmp_path}/machine-id"])
     assert embedded.directory().endswith(f"/{text}") is taken
@@ -93,7 +93,7 @@ def test_placeholder_machine_id_is_ignored(
 def test_missing_home_directory_gives_helpful_error(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """As in containers that run under a number which no file names."""
+    """Containers may run under a user id that has no passwd entry."""
     for name in ("DTHREADING_SERVERS", "XDG_STATE_HOME"):
         monkeypatch.delenv(name, raising=False)
     monkeypatch.delenv("HOME", raising=False)
@@ -119,8 +119,8 @@ def test_private_folder_rejects_open_permissions(tmp_path: Path) -> None:
 
 
 def test_folder_permissions_are_checked_before_each_dial(home: Path) -> None:
-    """Whoever may put a socket there could answer in the group's place, with items that unpickling would obey. It is
-    looked at before each dial, since a listener that answers is never started.
+    """Another user's socket there could pose as the group and hand out pickled items. The check cannot be left to the
+    start of the group, which is skipped when a listener answers.
     """
     data = Path(embedded.directory())
     data.mkdir(parents=True)

@@ -37,7 +37,7 @@ def test_start_from_frozen_program_raises(home: Path, monkeypatch: pytest.Monkey
 def test_start_is_retried_if_its_shell_is_killed(
     home: Path, monkeypatch: pytest.MonkeyPatch, end: str, refused: bool
 ) -> None:
-    """Whoever killed it (for want of memory, say) has said nothing against another try; its own failure is told."""
+    """A shell that was killed, for lack of memory for example, is tried again. One that fails by itself is reported."""
     plainly = subprocess.run
 
     def run(_: list[str], **options: Any) -> subprocess.CompletedProcess[bytes]:
@@ -56,25 +56,25 @@ def test_start_is_retried_if_its_shell_is_killed(
 def test_concurrent_processes_start_one_group(home: Path) -> None:
     """The lock on the directory is the election: losers dial again until the winner listens."""
     programs = [program() for _ in range(4)]
-    said = []
+    outputs = []
     for one in programs:
         output, errors = one.communicate(timeout=60)
         assert one.returncode == 0, errors
-        said.append(output.split())
-    assert len({cluster for _, cluster in said}) == 1
-    assert len({fence for fence, _ in said}) == 4, "one lock, granted four times"
-    until(lambda: len(replicas_in(home)) == 1)  # those that found the lock taken are on their way out
+        outputs.append(output.split())
+    assert len({cluster for _, cluster in outputs}) == 1
+    assert len({fence for fence, _ in outputs}) == 4, "one lock, granted four times"
+    until(lambda: len(replicas_in(home)) == 1)  # the replicas that found the lock taken are still exiting
     [replica] = replicas_in(home)
     fields = Path(f"/proc/{replica}/stat").read_text().rpartition(")")[2].split()
     parent, group, session = int(fields[1]), int(fields[2]), int(fields[3])
-    assert parent != os.getpid(), "no child of anybody who waits for his children"
+    assert parent != os.getpid(), "a program that waits for all its children must not wait for it"
     assert session != os.getsid(0)
-    assert group != os.getpgrp(), "Ctrl-C in the terminal is not for it"
+    assert group != os.getpgrp(), "Ctrl-C in the terminal must not reach it"
 
 
 def test_group_does_not_inherit_signal_mask_or_supervisor(home: Path, tmp_path: Path) -> None:
-    """A program that takes its signals by `sigwait` blocks them in all its threads, and hence in what these start. Nor
-    does the group speak for it to its supervisor.
+    """A program that uses `sigwait` blocks signals in all its threads, and their children inherit that mask. The
+    replica must not notify the program's supervisor either.
     """
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as supervisor:
         supervisor.bind(str(tmp_path / "notify"))
@@ -152,7 +152,7 @@ def test_killed_group_restarts_with_its_state(home: Path) -> None:
 
 
 def test_unreachable_error_names_holder_of_directory_lock(home: Path) -> None:
-    """Its socket is not to be found: a home that is mounted on two machines which were made of one image, say."""
+    """The holder's socket is unreachable if, for example, two machines with the same id mount one home folder."""
     data = Path(embedded.directory(), "replica")
     embedded.private_folder(str(data.parent))
     embedded.private_folder(str(data))
@@ -165,13 +165,13 @@ def test_unreachable_error_names_holder_of_directory_lock(home: Path) -> None:
         session = ClientSession(namespace="", label="", ttl_ms=1000, news=[])
         session.submit(PendingCall(Target("", "x", "Lock", (), Lifetime.NAMED), "locked", (), READ))
 
-        def told() -> bool:
+        def names_holder() -> bool:
             dialer.tick(session, time.monotonic())
             return "in use by another process (pid 777)" in str(dialer.last_error)
 
-        until(told)
+        until(names_holder)
         dialer._finder.succeeded()
-        assert not dialer._finder.hint, "that was yesterday"
+        assert not dialer._finder.hint, "the hint ends once the group is found"
         dialer.close()
 
 

@@ -15,7 +15,7 @@ from dthreading.wire.messages import Welcome
     [("localhost:{}", "127.0.0.1:{}"), ("localhost:{}", "[::1]:{}"), ("127.0.0.1:{}", "localhost:{}")],
 )
 def test_local_aliases_of_members_need_no_group_check(configured: str, advertised: str) -> None:
-    """Nobody is asked, so no first call waits for an answer."""
+    """No server is queried, so the first call is not delayed."""
     settings = Settings(servers=tuple(configured.format(port) for port in (1, 2, 3)), namespace="")
     welcome = Welcome("group", 1, "", tuple(advertised.format(port) for port in (1, 2, 3)))
     one_group = GroupCheck(settings, lambda: None)

@@ -82,7 +82,7 @@ def test_search_list_respects_dots_and_skips_srv_targets(
 
 
 def test_system_name_servers_are_tried_in_order(etc: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Where the file names none, that of this machine is meant."""
+    """If resolv.conf names no server, the one on this machine is used."""
     (etc / "hosts").write_text("192.0.2.8 locks.example.org\n")
     with name_server(records("locks.example.org", "_dthreading._tcp 30 SRV 0 0 7 192.0.2.1.")) as address:
         monkeypatch.setattr(name_servers, "PORT", int(address.rpartition(":")[2]))

@@ -19,7 +19,7 @@ from tests.dthreading._client.discovery.lookups import names
 
 
 def forget(monkeypatch: pytest.MonkeyPatch, name: str) -> None:
-    """The system knows no address of that name."""
+    """Makes `getaddrinfo` fail for that name."""
     real = socket.getaddrinfo
 
     def look_up(host: str, *arguments: Any, **more: Any) -> Any:
@@ -39,11 +39,11 @@ def test_numeric_addresses_and_paths_need_no_lookup() -> None:
     assert not path.guarded
     assert resolve.numeric("replica.example.org:7") is None
     assert resolve.numeric("example.org") is None
-    assert resolve.numeric("localhost:7") is None, "the system says what it means"
+    assert resolve.numeric("localhost:7") is None, "localhost is left to the system's lookup"
 
 
 def test_localhost_is_resolved_by_getaddrinfo(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Many systems name ::1 first, and a replica listens on what its system says, too."""
+    """Many systems list ::1 first, and a replica listens on the address that its system gives."""
     real = socket.getaddrinfo
 
     def look_up(host: str, port: int, **more: Any) -> Any:
@@ -74,7 +74,7 @@ def test_host_name_resolves_to_all_its_addresses(monkeypatch: pytest.MonkeyPatch
 
 
 def test_name_without_srv_uses_addresses_and_default_port(serve: Callable[..., None]) -> None:
-    """Some zones take no others. The port is the usual one then."""
+    """Some DNS providers do not support SRV records."""
     serve("@ 60 A 192.0.2.1", "@ 60 A 192.0.2.2", "@ 60 AAAA 2001:db8::3")
     assert set(names()) == {"192.0.2.1:7450", "192.0.2.2:7450", "[2001:db8::3]:7450"}
 
@@ -86,7 +86,7 @@ def test_hosts_file_overrides_dns(serve: Callable[..., None], etc: Path) -> None
 
 
 def test_dual_stack_replica_is_one_server_with_two_endpoints(serve: Callable[..., None]) -> None:
-    """Commands ask it by its name, which is in its certificate."""
+    """Commands address it by its name, which its certificate contains."""
     serve("_dthreading._tcp 30 SRV 0 0 7 one", "one 60 A 192.0.2.1", "one 60 AAAA 2001:db8::1")
     (server,) = resolve.each(["locks.example.org"])
     found = [(endpoint.name, endpoint.host) for endpoint in resolve.endpoints(server)]
@@ -94,12 +94,12 @@ def test_dual_stack_replica_is_one_server_with_two_endpoints(serve: Callable[...
 
 
 @pytest.mark.parametrize(
-    ("server", "said"),
+    ("server", "message"),
     [("a..b", "empty or too long"), ("x" * 64 + ":7", "empty or too long"), ("locks.example.org", "no group is there")],
 )
-def test_name_without_address_raises_unreachable(server: str, said: str, serve: Callable[..., None]) -> None:
+def test_name_without_address_raises_unreachable(server: str, message: str, serve: Callable[..., None]) -> None:
     serve("_dthreading._tcp 30 SRV 0 0 0 .")
-    with pytest.raises(GroupUnreachable, match=said):
+    with pytest.raises(GroupUnreachable, match=message):
         names(server)
 
 
@@ -111,12 +111,12 @@ def test_missing_dnspython_error_names_the_extra(monkeypatch: pytest.MonkeyPatch
 
 
 def services(*servers: str) -> list[Service]:
-    """As name servers say it."""
+    """The SRV records for these "host:port" strings."""
     return [Service(host, int(port), 60.0) for host, _, port in (server.partition(":") for server in servers)]
 
 
 def test_srv_target_without_address_is_skipped(monkeypatch: pytest.MonkeyPatch, serve: object) -> None:
-    """A machine that was given up has still its SRV record, and no address any more."""
+    """A retired machine may still have its SRV record, but no address."""
     monkeypatch.setattr(NameServers, "services", lambda *_: services("gone:7", "127.0.0.2:7", "127.0.0.3:7"))
     assert [found.name for found in resolve.endpoints("a.example.org")] == ["127.0.0.2:7", "127.0.0.3:7"]
     monkeypatch.setattr(NameServers, "services", lambda *_: services("gone:7", "gone:8"))
@@ -125,7 +125,7 @@ def test_srv_target_without_address_is_skipped(monkeypatch: pytest.MonkeyPatch, 
 
 
 def test_each_expands_group_name_to_replicas(monkeypatch: pytest.MonkeyPatch, serve: object) -> None:
-    """`dthreading status` shows all of them, and a question to any goes on to the next when the first is down."""
+    """`dthreading status` shows all of them, and a query goes on to the next when the first is down."""
     monkeypatch.setattr(NameServers, "services", lambda *_: services("127.0.0.1:7", "127.0.0.2:7"))
     assert list(resolve.each(("a.example.org", "10.1.2.3:7"))) == ["127.0.0.1:7", "127.0.0.2:7", "10.1.2.3:7"]
 

@@ -47,11 +47,11 @@ def test_leader_is_preferred_even_if_not_configured() -> None:
     assert way.should_move("a:1", "a:1", 0.0)
     assert way.next(0.0) == "z:9"
     assert not way.should_move("z:9", "z:9", 0.0)
-    assert not way.should_move("localhost:9", "z:9", 0.0), "one server by two names"
+    assert not way.should_move("localhost:9", "z:9", 0.0), "both names mean one server"
 
 
 def test_unreachable_leader_is_avoided_temporarily() -> None:
-    """Every follower goes on naming it; without this a client would dial nobody else."""
+    """Every follower keeps naming it, so the client would otherwise dial no other server."""
     way = route()
     way.leads("b:1")
     assert way.next(0.0) == "b:1"
@@ -63,7 +63,7 @@ def test_unreachable_leader_is_avoided_temporarily() -> None:
 
 
 def test_failed_server_is_retried_after_the_others() -> None:
-    """A client of a leader that is cut off waits for nobody's answer twice."""
+    """A client of an isolated leader does not wait twice for the same silent server."""
     way = route()
     way.leads("b:1")
     for server in ("b:1", "a:1", "c:1"):
@@ -89,7 +89,7 @@ def test_announced_members_follow_configured_and_get_replaced() -> None:
 
 
 def test_new_dns_addresses_are_tried_before_old_members() -> None:
-    """Each of these may be a machine that is gone, and takes seconds to find out."""
+    """Each old member may be a machine that is gone, which takes seconds to find out."""
     way = Route(("locks.example.org",), lambda: 0.0)
     way.found(("a:1", "b:1"))
     way.told(("a:1", "b:1", "c:1"))
@@ -97,4 +97,4 @@ def test_new_dns_addresses_are_tried_before_old_members() -> None:
     way.found(("d:1", "e:1"))
     assert [way.next(0.0) for _ in range(6)] == ["d:1", "e:1", "a:1", "b:1", "c:1", "locks.example.org"]
     way.found(("e:1", "d:1"))
-    assert way.next(0.0) == "e:1", "in turn: nobody is new"
+    assert way.next(0.0) == "e:1", "without new addresses the rotation continues"

@@ -8,7 +8,7 @@ from dthreading._client.proxies import local
 
 @pytest.fixture
 def _no_other_local_objects():
-    """A fork would share what other tests have left."""
+    """Hides the local objects that other tests have left, which a fork would share."""
     others = set(local.local_objects)
     local.local_objects.clear()
     yield

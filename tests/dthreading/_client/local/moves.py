@@ -17,7 +17,7 @@ def is_local(thing):
 
 
 def now_and_then(frame, event, _):
-    """A tracer that lets others run between two lines of the move."""
+    """A tracer that sometimes lets other threads run between two lines of the move."""
     if frame.f_code.co_filename not in MOVING:
         return None
     if event == "line" and random.random() < 0.03:
@@ -26,7 +26,7 @@ def now_and_then(frame, event, _):
 
 
 def moved(thing):
-    """Another handle on it, which shares it."""
+    """Shares the object by copying it, and returns the copy."""
     sys.settrace(now_and_then)
     copied = copy.copy(thing)
     sys.settrace(None)

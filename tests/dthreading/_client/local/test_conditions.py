@@ -30,12 +30,12 @@ OVER = {
 
 @pytest.fixture(params=OVER.values(), ids=OVER)
 def condition(request):
-    """Over each sort of lock."""
+    """A private condition over each kind of lock."""
     return request.param()
 
 
 def until(true):
-    """Until that is so: the state is asked, not a clock."""
+    """Polls until the predicate holds."""
     for _ in range(WAIT_S * 10_000):
         if true():
             return
@@ -44,10 +44,10 @@ def until(true):
 
 
 class Waiting:
-    """Threads that wait for one condition, in order, and what each was told."""
+    """Threads that wait for one condition, in order, and the result of each wait."""
 
     def __init__(self, background, condition, count, timeout=None):
-        self.told = []
+        self.results = []
         self.threads = []
         self._condition = condition
         for number in range(count):
@@ -57,20 +57,20 @@ class Waiting:
     def _wait(self, number, timeout):
         with self._condition:
             notified = self._condition.wait(timeout)
-            self.told.append((number, notified))
+            self.results.append((number, notified))
 
     def end(self):
         for thread in self.threads:
             thread.result()
         assert not self._condition.locked()
-        return self.told
+        return self.results
 
 
 def test_private_condition_sends_no_requests(condition, late_group, background):
     waiting = Waiting(background, condition, 3)
     with condition:
         condition.notify()
-    until(lambda: waiting.told == [(0, True)])
+    until(lambda: waiting.results == [(0, True)])
     with condition:
         condition.notify_all()
     assert sorted(waiting.end()) == [(0, True), (1, True), (2, True)]
@@ -82,7 +82,7 @@ def test_private_condition_sends_no_requests(condition, late_group, background):
 
 
 def test_notify_skips_timed_out_waiter(condition, background):
-    """He waits for the lock by then, and would say that there was none."""
+    """That waiter is already reacquiring the lock, and would report a timeout although it used up the notification."""
     waiting = Waiting(background, condition, 2, WAIT_S)
     with condition:
         late = condition._local[0]
@@ -94,7 +94,7 @@ def test_notify_skips_timed_out_waiter(condition, background):
 
 
 def test_wait_times_out_after_slow_signal_handler(condition, background):
-    """As it does with `queue.SimpleQueue` before Python 3.13."""
+    """`queue.SimpleQueue` has this problem before Python 3.13."""
 
     def helper():
         until(lambda: condition._local)
@@ -112,7 +112,7 @@ def test_wait_times_out_after_slow_signal_handler(condition, background):
 
 @pytest.mark.parametrize("inside", ["nobody", "the sharer", "another"])
 def test_waiters_are_notified_after_migration(condition, inside, late_group, background):
-    """In order, through a copy; and each holds the lock then as deep as before."""
+    """They are notified in order through a copy, and each gets the lock back at its former depth."""
     waiting = Waiting(background, condition, 3)
     go, came = threading.Event(), threading.Event()
 
@@ -139,7 +139,7 @@ def test_waiters_are_notified_after_migration(condition, inside, late_group, bac
     assert copied._proxy_peek("waiters") == 3
     with copied:
         copied.notify()
-    until(lambda: waiting.told)
+    until(lambda: waiting.results)
     with copied:
         copied.notify_all()
     assert waiting.end() == [(0, True), (1, True), (2, True)]
@@ -171,7 +171,7 @@ def test_conditions_of_one_lock_migrate_together(late_group, background):
     with empty:
         empty.notify()
     assert for_empty.end() == [(0, True)]
-    assert not for_full.told
+    assert not for_full.results
     with full:
         full.notify()
     assert for_full.end() == [(0, True)]
@@ -179,7 +179,7 @@ def test_conditions_of_one_lock_migrate_together(late_group, background):
 
 
 def test_fork_shares_condition_only_with_waiters(late_group, background):
-    """Else parent and child agree on its name."""
+    """Without waiters, parent and child only agree on its name."""
     idle, busy = dthreading.Condition(), dthreading.Condition()
     waiting = Waiting(background, busy, 1)
     forking._before_fork()
@@ -196,8 +196,8 @@ def test_fork_shares_condition_only_with_waiters(late_group, background):
 
 
 def test_signal_handler_can_share_condition_during_wait(condition, late_group, background):
-    """The wait goes on in the group. Before it has begun, the handler is refused, and a signal that comes as the
-    thread falls asleep is handled when it wakes: so it is sent until it was of use.
+    """The wait continues in the group. The handler is refused before the wait has begun, and a signal that arrives as
+    the thread falls asleep is handled only when it wakes, so the signal is repeated until it has worked.
     """
     copies = []
 
@@ -230,7 +230,7 @@ def test_signal_handler_can_share_condition_during_wait(condition, late_group, b
 
 
 def test_sharing_from_signal_handler_during_notify_raises(condition, late_group):
-    """Whoever shared it would wait for itself."""
+    """Sharing would wait for the interrupted call of the same thread."""
     with condition._lock._local.mutex, pytest.raises(RuntimeError, match="in the middle of one of its own calls"):
         copy.copy(condition)
     assert is_local(condition)
@@ -238,7 +238,7 @@ def test_sharing_from_signal_handler_during_notify_raises(condition, late_group)
 
 
 def test_naming_lock_with_condition_waiters_raises(late_group, background):
-    """Others may have the one of that name, and he would wait for them before he waits here."""
+    """Another process may hold the lock of that name, and the waiter would have to wait for that first."""
     lock = dthreading.Lock()
     condition = dthreading.Condition(lock)
     waiting = Waiting(background, condition, 1)
@@ -253,7 +253,7 @@ def test_naming_lock_with_condition_waiters_raises(late_group, background):
 
 @pytest.mark.parametrize("held", [False, True])
 def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_group, background):
-    """Those who wait are notified, once each, wherever they wait by then."""
+    """Each waiter is notified once, whether it waits locally or in the group by then."""
     lock = type(condition._lock)
     step, place = 0, "somewhere"
     while place:
@@ -268,7 +268,7 @@ def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_g
         copied = copy.copy(moving)
         with moving:
             moving.notify()
-        until(lambda waiting=waiting: waiting.told)
+        until(lambda waiting=waiting: waiting.results)
         with copied:
             assert copied._proxy_peek("waiters") == 1, place
             copied.notify()
@@ -278,26 +278,26 @@ def test_migration_interrupted_at_any_line_keeps_waiters(condition, held, late_g
 
 @pytest.mark.parametrize("moves", [False, True])
 def test_wait_interrupted_at_any_line_keeps_lock_and_notification(condition, moves, late_group, background):
-    """The lock is held when it is raised, so that the end of `with` has something to release."""
+    """The lock is held when the interrupt is raised, so that the end of `with` can release it."""
     lock = type(condition._lock)
     step, place = 0, "somewhere"
     while place:
         step += 1
-        struck = dthreading.Condition(lock())
+        interrupted = dthreading.Condition(lock())
         outcome = []
 
-        def wait(struck=struck, outcome=outcome, step=step):
-            with struck:
-                outcome.append(signalled_at(step, lambda: outcome.append(struck.wait()), MOVING))
+        def wait(interrupted=interrupted, outcome=outcome, step=step):
+            with interrupted:
+                outcome.append(signalled_at(step, lambda: outcome.append(interrupted.wait()), MOVING))
 
         waiter = background(wait)
-        until(lambda struck=struck, outcome=outcome: struck._local or outcome)
-        waiting = Waiting(background, struck, 0)
+        until(lambda interrupted=interrupted, outcome=outcome: interrupted._local or outcome)
+        waiting = Waiting(background, interrupted, 0)
         if not outcome:
             waiting.threads.append(background(waiting._wait, 1, None))
             second = waiting.threads[0].ident
-            until(lambda line=struck._local, second=second: any(one.ident == second for one in line.copy()))
-        other = copy.copy(struck) if moves else struck
+            until(lambda line=interrupted._local, second=second: any(one.ident == second for one in line.copy()))
+        other = copy.copy(interrupted) if moves else interrupted
         with other:
             other.notify()
         waiter.result()
@@ -310,19 +310,19 @@ def test_wait_interrupted_at_any_line_keeps_lock_and_notification(condition, mov
 
 
 def test_notify_interrupted_at_any_line_allows_next_notify(condition, late_group, background):
-    """It has woken whom it was to wake, or nobody."""
+    """The interrupted call has woken either its waiter or none."""
     lock = type(condition._lock)
     step, place = 0, "somewhere"
     while place:
         step += 1
-        struck = dthreading.Condition(lock())
-        waiting = Waiting(background, struck, 3)
-        with struck:
-            place = signalled_at(step, lambda struck=struck: struck.notify(2), MOVING)
-            assert len(struck._local) in {1, 3}, place
-        copy.copy(struck)
-        with struck:
-            struck.notify_all()
+        interrupted = dthreading.Condition(lock())
+        waiting = Waiting(background, interrupted, 3)
+        with interrupted:
+            place = signalled_at(step, lambda interrupted=interrupted: interrupted.notify(2), MOVING)
+            assert len(interrupted._local) in {1, 3}, place
+        copy.copy(interrupted)
+        with interrupted:
+            interrupted.notify_all()
         assert sorted(waiting.end()) == [(0, True), (1, True), (2, True)], place
     assert step > 5
 
@@ -330,7 +330,9 @@ def test_notify_interrupted_at_any_line_allows_next_notify(condition, late_group
 @pytest.mark.usefixtures("late_group", "_frequent_thread_switches")
 @pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
 def test_bounded_buffer_delivers_each_item_once_across_migration(kind, background):
-    """The textbook's: two conditions over a lock, `notify` alone, and nobody looks again by himself."""
+    """The textbook's buffer has two conditions over one lock, plain `notify`, and no timeouts that would hide a lost
+    wake-up.
+    """
     each = 10
     for _ in range(40):
         lock, items, got = kind(), [], []

@@ -39,7 +39,7 @@ def test_object_that_cannot_be_shared_stays_local_with_a_warning(late_group, mon
 
 
 def test_fork_shares_all_objects_except_free_locks(late_group, monkeypatch):
-    """With what is in them. Free locks are made anew by whoever comes first. Linux also leaves queues to that."""
+    """Their state moves with them. A free lock is created by its first user. Linux shares queues on demand."""
     monkeypatch.setattr(on_demand, "IS_LINUX", False)
     free, held, line, permits = dthreading.Lock(), dthreading.Lock(), dthreading.queue.Queue(), dthreading.Semaphore(2)
     held.acquire()

@@ -31,7 +31,7 @@ def kind(request):
 
 
 def is_free(lock, background):
-    """Whether another thread could have it now."""
+    """Whether another thread could acquire it now."""
     if not background(lock.acquire, False).result():
         return False
     if not isinstance(lock, dthreading.RLock):
@@ -46,7 +46,7 @@ def test_private_lock_sends_no_requests(kind, late_group, background):
     assert background(lock.acquire, True, 0.001).result() is False
     assert lock.locked()
     lock.release()
-    with contextlib.ExitStack() as stack:  # asks the class for the ways in and out
+    with contextlib.ExitStack() as stack:  # looks up `__enter__` and `__exit__` on the class
         stack.enter_context(lock)
         assert lock.locked()
     assert not lock.locked()
@@ -65,7 +65,7 @@ def test_private_lock_sends_no_requests(kind, late_group, background):
 
 
 def test_reading_fence_shares_held_lock(kind, late_group):
-    """What comes after counts on from there; a free lock has none."""
+    """Later fences are greater, and a free lock has none."""
     lock = kind()
     with lock:
         first = lock.fence
@@ -78,7 +78,7 @@ def test_reading_fence_shares_held_lock(kind, late_group):
 
 
 def test_dropped_lock_is_freed_without_gc(kind):
-    """Nothing while local keeps it, and no collection is needed."""
+    """A local lock is in no reference cycle."""
     known = len(local.local_objects)
     lock = kind()
     with lock:
@@ -91,7 +91,7 @@ def test_dropped_lock_is_freed_without_gc(kind):
 
 
 def test_rlock_migrates_with_owner_and_depth(late_group, background):
-    """Shared by another thread than the one that is three levels deep in it."""
+    """One thread shares it while another holds it three levels deep."""
     lock = dthreading.RLock()
     deep, shared = threading.Event(), threading.Event()
 
@@ -117,7 +117,9 @@ def test_rlock_migrates_with_owner_and_depth(late_group, background):
 
 
 def test_rlock_released_during_migration_leaves_no_hold_record(late_group, background, monkeypatch):
-    """The group's was taken for him, and given back. No record of that may let him in when somebody else has it."""
+    """The shared lock was acquired for the holder and then released. A leftover record would let that thread in beside
+    another holder.
+    """
     lock, ask = dthreading.RLock(), dthreading.RLock._proxy_call
     entered, leaving, left, moved = (threading.Event() for _ in range(4))
 
@@ -147,7 +149,7 @@ def test_rlock_released_during_migration_leaves_no_hold_record(late_group, backg
 
 
 def test_local_waiter_wakes_on_release_by_other_process(late_group, background, monkeypatch):
-    """It is used as a signal: whoever is inside will never come to release it."""
+    """The lock is used as a signal, so its holder never releases it."""
     monkeypatch.setattr(local_locks, "POLL_S", 0.01)
     lock = dthreading.Lock()
     lock.acquire()
@@ -170,13 +172,13 @@ def test_migration_completes_under_constant_contention(kind, late_group, backgro
     assert is_free(copied, background)
 
 
-def everywhere(chance, pauses=(0, 0, 1e-5, 1e-4)):
-    """A tracer that lets others run between two lines of the move, now and then."""
+def everywhere(probability, pauses=(0, 0, 1e-5, 1e-4)):
+    """A tracer that sometimes lets other threads run between two lines of the move."""
 
     def trace(frame, event, _):
         if frame.f_code.co_filename not in MOVING:
             return None
-        if event == "line" and random.random() < chance:
+        if event == "line" and random.random() < probability:
             time.sleep(random.choice(pauses))
         return trace
 
@@ -186,16 +188,16 @@ def everywhere(chance, pauses=(0, 0, 1e-5, 1e-4)):
 @pytest.mark.usefixtures("late_group", "_frequent_thread_switches")
 @pytest.mark.parametrize("held", [False, True])
 def test_mutual_exclusion_during_migration(kind, held, background):
-    """Threads use the lock, one of them shares it and goes on with the copy, at any moment and from any line."""
+    """Threads use the lock, while one of them shares it at a random moment and continues with the copy."""
     for _ in range(60):
-        lock, inside, turns = kind(), [], []
+        lock, inside, entries = kind(), [], []
 
-        def critical(inside=inside, turns=turns):
+        def critical(inside=inside, entries=entries):
             inside.append(1)
-            assert len(inside) == 1, "two are inside"
+            assert len(inside) == 1, "two threads hold the lock"
             if random.random() < 0.3:
                 time.sleep(random.choice((0, 1e-5, 1e-4)))
-            turns.append(inside.pop())
+            entries.append(inside.pop())
 
         def user(lock=lock, critical=critical):
             sys.settrace(everywhere(0.02))
@@ -214,12 +216,12 @@ def test_mutual_exclusion_during_migration(kind, held, background):
 
         for thread in [background(user), background(user), background(sharer), background(user)]:
             thread.result()
-        assert len(turns) == 32
+        assert len(entries) == 32
         assert not lock.locked()
 
 
 def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, background, monkeypatch):
-    """It closes while he is at any line of the way out, which he has begun while local."""
+    """The lock moves while its holder is at any line of a release that began locally."""
     step, places = 0, ["somewhere"]
     while places:
         step, places = step + 1, []
@@ -256,7 +258,9 @@ def test_migration_at_any_line_of_exit_releases_shared_lock(kind, late_group, ba
 
 @pytest.mark.parametrize("held", ["free", "by this thread", "by another"])
 def test_migration_interrupted_at_any_line_keeps_lock_consistent(kind, held, late_group, background):
-    """Whether it has moved by then or not: who was inside still is, and can leave; then it is free, here and there."""
+    """Whether or not the lock has moved, its holder still holds it and can release it. Then it is free, locally and in
+    the group.
+    """
     step, place = 0, "somewhere"
     while place:
         step += 1
@@ -286,25 +290,25 @@ def test_migration_interrupted_at_any_line_keeps_lock_consistent(kind, held, lat
 
 
 def test_raising_signal_handler_never_leaves_lock_held(kind):
-    """While local, wherever they strike: the way in is one step, and so is the way out."""
+    """While the lock is local, entering and leaving are each atomic with respect to signals."""
 
-    class Strike(Exception):
+    class Interrupt(Exception):
         pass
 
-    def strike(*_):
-        raise Strike
+    def raise_interrupt(*_):
+        raise Interrupt
 
-    lock, strikes = kind(), 0
-    before = signal.signal(signal.SIGALRM, strike)
+    lock, interrupts = kind(), 0
+    before = signal.signal(signal.SIGALRM, raise_interrupt)
     try:
-        while strikes < 1500:
+        while interrupts < 1500:
             try:
                 signal.setitimer(signal.ITIMER_REAL, random.uniform(1e-5, 2e-4))
                 while True:
                     with lock:
                         pass
-            except Strike:
-                strikes += 1
+            except Interrupt:
+                interrupts += 1
                 assert not lock.locked()
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)

@@ -22,7 +22,7 @@ def kind(request):
 
 
 def check_free(lock, background, place):
-    """Another thread can have it, and it is released once."""
+    """Checks that another thread can acquire and release it, and that it is free afterwards."""
 
     def use():
         assert lock.acquire(blocking=False), place
@@ -33,7 +33,7 @@ def check_free(lock, background, place):
 
 
 def test_migration_at_any_line_of_acquire_keeps_mutual_exclusion(kind, late_group, background):
-    """It moves at any line of the way in, when it is used for the first time and later: by a signal handler, say."""
+    """A signal handler, for example, may move the lock at any line of its first or a later acquire."""
     for used in (False, True):
         step, places = 0, ["somewhere"]
         while places:
@@ -57,7 +57,7 @@ def test_migration_at_any_line_of_acquire_keeps_mutual_exclusion(kind, late_grou
 
 
 def test_release_at_any_line_of_migration_frees_lock(kind, late_group, background):
-    """At any line of the move: a signal handler, which comes in between, releases what its thread holds."""
+    """A signal handler interrupts the move, and releases the lock that its thread holds."""
     step, places = 0, ["somewhere"]
     while places:
         step, places = step + 1, []
@@ -78,19 +78,19 @@ def test_release_at_any_line_of_migration_frees_lock(kind, late_group, backgroun
 
 
 def test_unpicklable_queue_sends_no_items(late_group, monkeypatch):
-    """Neither what comes before the item that cannot be."""
-    line, said, submit = dthreading.queue.Queue(), [], late_group.submit
+    """The items before the unpicklable one are not sent either."""
+    line, commands, submit = dthreading.queue.Queue(), [], late_group.submit
     line.put("first")
     line.put(lambda: "second")
-    monkeypatch.setattr(late_group, "submit", lambda command, **how: said.append(command) or submit(command, **how))
+    monkeypatch.setattr(late_group, "submit", lambda command, **how: commands.append(command) or submit(command, **how))
     with pytest.raises(TypeError, match="a function cannot be put"):
         copy.copy(line)
-    assert said
-    assert not any(b"first" in command for command in said)
+    assert commands
+    assert not any(b"first" in command for command in commands)
 
 
 def test_named_and_redelivering_objects_start_shared(late_group):
-    """And a queue that is to give items out again when whoever took them has died."""
+    """A redelivering queue needs the group, which notices that a consumer has died."""
     module = types.ModuleType("shop.orders")
     exec("import dthreading\nopen_now = dthreading.Event()\nturn = dthreading.Lock()", vars(module))
     assert module.turn.name == "shop.orders.turn"

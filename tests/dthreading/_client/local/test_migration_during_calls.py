@@ -18,7 +18,7 @@ LOCAL_FILES = local_files()
 
 
 def having(thing, method, *arguments):
-    """It, after that."""
+    """Returns the object after these calls."""
     getattr(thing, method)(*arguments)
     return thing
 
@@ -50,7 +50,7 @@ CALLS = {f"{name}.{call}": (make, call) for name, (make, calls) in USES.items() 
 
 
 def use(thing, call):
-    """What the call gives, or the attribute."""
+    """The result of the method, or the value of the attribute."""
     name, *arguments = call.split(":")
     value = getattr(thing, name)
     if callable(value):
@@ -63,7 +63,7 @@ def state(thing):
 
 
 def waits_for_us(thread):
-    """Whether it cannot share the object before our call goes on: it stands where one waits for others."""
+    """Whether the other thread cannot share the object until our call continues."""
     frame = sys._current_frames().get(thread.ident)
     if frame is not None and frame.f_code.co_name in {"share", "close", "_local_close"}:
         return True

@@ -25,8 +25,8 @@ pytestmark = pytest.mark.usefixtures("_quiet_names", "_no_other_local_objects")
 
 LOCAL_FILES = local_files()
 LINES = LOCAL_FILES | {threading.__file__, queue.__file__}
-TURN_S = 0.005
-"""How long a thread stands still for another that may be waiting for it. Nothing is judged by that."""
+PAUSE_S = 0.005
+"""How long a thread pauses for another that may be waiting for it. No assertion depends on it."""
 
 
 def until(true):
@@ -107,7 +107,7 @@ def phases(*, acts):
         for phase in range(2):
             ended[own] = phase
             indices.append((phase, barrier.wait(WAIT_S)))
-            assert ended[1 - own] >= phase, "it went on alone"
+            assert ended[1 - own] >= phase, "a party passed the barrier alone"
 
     def has_counted():
         assert sorted(indices) == [(0, 0), (0, 1), (1, 0), (1, 1)]
@@ -178,7 +178,7 @@ def test_migration_with_thread_paused_at_any_line(scene, way, late_group, backgr
 
             def move(_, thing=thing, movers=movers):
                 movers.append(background(way, thing))
-                movers[0].join(TURN_S)
+                movers[0].join(PAUSE_S)
 
             def stop(part=parts[stopped], step=step, move=move):
                 with calling_at(step, move, LINES):
@@ -195,14 +195,14 @@ def test_migration_with_thread_paused_at_any_line(scene, way, late_group, backgr
 
 @pytest.mark.parametrize("scene", SCENES.values(), ids=SCENES)
 def test_calls_with_migration_paused_at_any_line(scene, late_group, background):
-    """One of them has begun before."""
+    """One of the calls has begun before the move."""
     for step in itertools.count(1):
         thing, (first, second), check = scene()
         threads = [background(first)]
 
         def use(_, threads=threads, second=second):
             threads.append(background(second))
-            threads[-1].join(TURN_S / 3)
+            threads[-1].join(PAUSE_S / 3)
 
         with calling_at(step, use, LOCAL_FILES):
             copy.copy(thing)
@@ -219,8 +219,8 @@ def test_calls_with_migration_paused_at_any_line(scene, late_group, background):
 @pytest.mark.deep
 @pytest.mark.parametrize("kind", [dthreading.Lock, dthreading.RLock])
 def test_lock_holder_and_migration_both_paused_at_any_line(kind, late_group, background):
-    """As they do without the GIL. The move has begun; the holder leaves and comes again up to one line, the move goes
-    on up to another, and then the holder first.
+    """Builds without the GIL allow this. During the move the holder releases and reacquires up to one line, the move
+    continues up to another, and then the holder resumes first.
     """
     for user_step in itertools.count(1):
         stood = []
@@ -250,7 +250,7 @@ def test_lock_holder_and_migration_both_paused_at_any_line(kind, late_group, bac
             def let_him(place, moved=moved, goes_on=goes_on, user=user):
                 moved.append(place)
                 goes_on.set()
-                user.join(TURN_S / 3)
+                user.join(PAUSE_S / 3)
 
             def make_counterpart(lock, make=type(lock)._local_counterpart, begun=begun, stands=stands):
                 begun.set()
@@ -272,7 +272,7 @@ def test_lock_holder_and_migration_both_paused_at_any_line(kind, late_group, bac
 
 
 def test_barrier_drain_waiter_does_not_pass_alone_after_migration(late_group, background, monkeypatch):
-    """It is shared after the last phase has drained, and before he has the barrier's lock again."""
+    """The barrier is shared after the last phase has drained, and before the waiter has reacquired its lock."""
     barrier, come_back = dthreading.Barrier(2), local_monitor.Monitor._reacquire
     room, drains, shared = barrier._local._cond, threading.Event(), threading.Event()
 
@@ -290,13 +290,13 @@ def test_barrier_drain_waiter_does_not_pass_alone_after_migration(late_group, ba
     copy.copy(barrier)
     shared.set()
     until(lambda: barrier.n_waiting == 1 or barrier._local._count)
-    assert not barrier._local._count, "he has begun the phase while local"
+    assert not barrier._local._count, "the waiter has entered the phase locally"
     assert (barrier.wait(), fast.result()) == (1, (1, 0))
 
 
 @pytest.mark.parametrize("way", WAYS.values(), ids=WAYS)
 def test_migrating_waiter_misses_no_set_or_reset(way, late_group, background, monkeypatch):
-    """Neither a flag that is up for a moment, nor a reset; and he counts as waiting."""
+    """The waiter sees even a brief set or a reset, and counts as waiting throughout."""
     event, barrier, done = dthreading.Event(), dthreading.Barrier(2), threading.Event()
     come_back = local_monitor.Monitor._reacquire
 
@@ -326,7 +326,7 @@ def test_barrier_action_can_share_objects_during_migration(way, late_group, back
     def action():
         acts.set()
         assert comes.wait(WAIT_S)
-        mover.join(TURN_S)
+        mover.join(PAUSE_S)
         copy.copy(dthreading.Lock())
 
     barrier = dthreading.Barrier(1, action)
@@ -339,7 +339,7 @@ def test_barrier_action_can_share_objects_during_migration(way, late_group, back
 
 
 def test_simple_queue_keeps_order_of_put_during_migration(late_group, background):
-    """The first item is being made bytes of when the second is put, and somebody comes for one."""
+    """While the first item is being serialized, a second is put and a getter arrives."""
     line, threads = dthreading.queue.SimpleQueue(), []
 
     class Slow:
@@ -347,7 +347,7 @@ def test_simple_queue_keeps_order_of_put_during_migration(late_group, background
             threads.append(background(line.put, "second"))
             until(lambda: line._local.items)
             threads.append(background(line.get))
-            threads[1].join(TURN_S)
+            threads[1].join(PAUSE_S)
             return str, ("first",)
 
     line.put(Slow())

@@ -29,7 +29,7 @@ MAKES = {
 
 @pytest.mark.parametrize("make", MAKES.values(), ids=MAKES)
 def test_migration_preserves_state(make, late_group):
-    """It reads the same before and after, and the same through its copy."""
+    """Its repr is the same before and after the move, and through a copy."""
 
     def reads(thing):
         return repr(thing).replace(hex(id(thing)), "")
@@ -45,7 +45,7 @@ def test_migration_preserves_state(make, late_group):
 
 
 def set_up(thing):
-    """Something happens to it."""
+    """Changes the object's state in whichever ways its kind allows."""
     for method, arguments in (("set", ()), ("acquire", ()), ("abort", ()), ("put", (1,)), ("put", (2,))):
         if hasattr(thing, method):
             getattr(thing, method)(*arguments)
@@ -66,7 +66,7 @@ FAILS = {
 
 @pytest.mark.parametrize("fails", FAILS.values(), ids=FAILS)
 def test_first_call_error_has_no_exception_context(fails, monkeypatch):
-    """That a warning came first, and how, is nothing that a traceback should tell."""
+    """The traceback should not show how the PrivateNameWarning was issued first."""
     monkeypatch.setenv("DTHREADING_NAMING", "warn")
     with pytest.warns(PrivateNameWarning), pytest.raises(WRONG) as caught:
         fails()
@@ -75,7 +75,7 @@ def test_first_call_error_has_no_exception_context(fails, monkeypatch):
 
 @pytest.mark.parametrize("make", MAKES.values(), ids=MAKES)
 def test_migration_interrupted_at_any_line_preserves_state(make, late_group, background):
-    """It is local or in the group then, and the same is in it."""
+    """The object is either local or shared afterwards, with the same state."""
     step, place = 0, "somewhere"
     while place:
         step += 1
@@ -89,7 +89,7 @@ def test_migration_interrupted_at_any_line_preserves_state(make, late_group, bac
 
 
 def test_new_object_reusing_id_is_not_treated_as_migrated(late_group):
-    """Python gives the memory of what is gone, and so its id, to the next object."""
+    """Python reuses the memory of a freed object, and so its id."""
     step, place = 0, "somewhere"
     while place:
         step += 1

@@ -24,7 +24,7 @@ ROWS = [(2, {}), (1, [3]), Fraction(1, 3), 0.5, (1, "b"), True, (1,), 0, -1, ((1
 
 
 def test_priority_queue_order_is_same_private_and_shared(late_group):
-    """Equal ones as they came. What of an item has no order does not count."""
+    """Equal items keep their order, and parts of an item that cannot be compared are ignored."""
     for key in (None, str, lambda item: 0):
         rows = ROWS if key else [row for row in ROWS if type(row) is not tuple]
         orders = []
@@ -42,7 +42,7 @@ def test_priority_queue_order_is_same_private_and_shared(late_group):
 
 
 def test_priority_queue_order_across_blocks(monkeypatch):
-    """In several blocks, and with what comes and goes in between."""
+    """The items span several blocks, and gets are mixed with puts."""
     monkeypatch.setattr(local_queues, "BLOCK_MAX", 8)
     line, expected = dthreading.queue.PriorityQueue(), []
     for serial in range(2000):
@@ -128,7 +128,7 @@ def test_queue_containing_itself_migrates(late_group):
 @pytest.mark.usefixtures("late_group", "_frequent_thread_switches")
 @pytest.mark.parametrize("maxsize", [0, 2])
 def test_queue_delivers_each_item_once_across_migration(maxsize, background):
-    """Threads put and get, and one of them shares the queue and goes on with a copy."""
+    """Threads put and get, while one of them shares the queue and continues with a copy."""
     each = 12
     for _ in range(25):
         line, got = dthreading.queue.Queue(maxsize), []

@@ -60,19 +60,19 @@ def test_semaphore_in_use_migrates_with_permits(kind, background):
 
 @pytest.mark.usefixtures("late_group", "_frequent_thread_switches")
 def test_event_and_barrier_waiters_survive_migration(background):
-    """A flag that was up for a moment has let them go, whatever came then."""
-    for turn in range(25):
+    """A flag that was set only briefly releases its waiters, even if it is cleared and moved right afterwards."""
+    for attempt in range(25):
         event, barrier = dthreading.Event(), dthreading.Barrier(3)
         waiting = [background(event.wait) for _ in range(3)]
         parties = [background(barrier.wait) for _ in range(2)]
         while len(event._local._cond._waiters) < 3:
             time.sleep(0)
         in_vain = background(event.wait, 0.005)
-        if turn % 2:
+        if attempt % 2:
             event.set()
             event.clear()
         copied = moved(event)
-        if not turn % 2:
+        if not attempt % 2:
             assert not in_vain.result()
             copied.set()
         assert all(thread.result() for thread in waiting)

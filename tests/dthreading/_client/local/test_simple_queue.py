@@ -35,7 +35,7 @@ def test_simple_queue_reentrant_put_at_any_line(operation, late_group):
         def come_in_between(place, places=places, line=line, expected=expected):
             places.append(place)
             file, _, number = place.rpartition(":")
-            # Between the last look at the line and its end no finalizer and no signal can come, only a tracer.
+            # No finalizer or signal handler can run between the last check of the queue and the class change.
             if "__class__ =" not in linecache.getline(file, int(number)):
                 line.put("nested")
                 expected.append("nested")
@@ -92,7 +92,7 @@ def test_simple_queue_delivers_each_item_once_across_migration(late_group, backg
 
 
 def test_simple_queue_interrupted_get_leaves_item_to_others(background):
-    """He may have been woken for it."""
+    """The interrupted getter may have been the one that was woken for the item."""
     step, place = 0, "somewhere"
     while place:
         step += 1

@@ -9,7 +9,7 @@ from dthreading.wire.messages import Lifetime
 
 
 class Thing:
-    """Named as a primitive is: in its constructor."""
+    """Gets its name in its constructor, as the primitives do."""
 
     def __init__(self, *, name=None):
         if name is not None:

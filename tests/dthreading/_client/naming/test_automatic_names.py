@@ -52,7 +52,7 @@ pytestmark = pytest.mark.usefixtures("_no_names_taken")
     ],
 )
 def test_module_global_gets_automatic_name(text, target, name):
-    """A module's text runs once in each process, so the place is the same everywhere, as in pickle."""
+    """A module runs once in each process, so its globals have the same names everywhere, as pickle assumes too."""
     thing = run_module(text)[target]
     assert (thing.name, thing.lifetime) == (name, Lifetime.AUTOMATIC)
 
@@ -82,7 +82,7 @@ def test_automatic_name_in_class_body():
 
 @pytest.mark.skipif(sys.version_info < (3, 12), reason="type parameters came with 3.12")
 def test_automatic_name_in_generic_class_body():
-    """The frame that holds a class's type parameters stands between, and runs once as well."""
+    """The frame for the class's type parameters lies in between, and also runs once."""
     assert run_module("class Box[T]:\n    lock = Thing()")["Box"].lock.name == "app.locks.Box.lock"
 
 
@@ -114,7 +114,7 @@ def test_automatic_name_in_generic_class_body():
     ],
 )
 def test_other_call_sites_make_private_objects(text):
-    """Each evaluation of these places makes a new object with `threading`, so it does with us."""
+    """With `threading`, each evaluation of these makes a new object, and so it must here."""
     assert is_private(run_module(text)["lock"])
 
 
@@ -136,7 +136,7 @@ def test_main_run_with_dash_m_is_named_after_module(tmp_path, monkeypatch):
 
 
 def test_main_folder_is_named_after_folder(tmp_path):
-    """`python folder` runs `folder/__main__.py`, whose own stem says nothing."""
+    """`python folder` runs `folder/__main__.py`, whose stem would not identify it."""
     folder = tmp_path / "till"
     folder.mkdir()
     (folder / "__main__.py").write_text(
@@ -156,7 +156,7 @@ def test_main_folder_is_named_after_folder(tmp_path):
 
 
 def test_private_name_warns_once_per_call_site(monkeypatch):
-    """With a group configured, `self.lock = Lock()` is worth a word, once, and the word says what to write."""
+    """With a configured group, `self.lock = Lock()` gets one warning that suggests a name."""
     monkeypatch.setattr(config, "is_configured", lambda: True)
     text = """
     class Worker:
@@ -183,7 +183,7 @@ def test_no_warning_when_unconfigured_or_disabled(monkeypatch, mode, configured)
 
 
 def test_strict_mode_raises_ambiguous_name(monkeypatch):
-    """Strict names the line and what to write; names given and places at module level are fine."""
+    """The error has the line and a suggested name. Explicit and automatic names are accepted."""
     monkeypatch.setenv("DTHREADING_NAMING", "strict")
     with pytest.raises(AmbiguousName, match=r"app\.locks\.py:2: .*Thing\(name="):
         run_module("def f():\n    lock = Thing()\nf()")
@@ -191,7 +191,9 @@ def test_strict_mode_raises_ambiguous_name(monkeypatch):
 
 
 def test_strict_mode_defers_check_inside_expression(monkeypatch):
-    """`Condition(Lock(), name="orders")` names its lock; who uses an object that nobody named hears of it then."""
+    """An enclosing call such as `Condition(Lock(), name="orders")` may still name it, so the error waits for its first
+    use.
+    """
     monkeypatch.setenv("DTHREADING_NAMING", "strict")
     lock = run_module("def f(): return [Thing()][0]\nlock = f()")["lock"]
     with pytest.raises(AmbiguousName):

@@ -27,27 +27,27 @@ LEAVES = ("made = Made()", "made = Made()", "fail()", "other = 1", "if flag():\n
 JUMPS = ("break", "continue")
 
 
-def program(chance, depth, *, in_loop):
-    """The text of some statements."""
+def program(rng, depth, *, in_loop):
+    """The source of some random statements."""
     lines = []
-    for _ in range(chance.randint(1, 3)):
-        if depth and chance.random() < 0.6:
-            block = chance.choice(BLOCKS)
+    for _ in range(rng.randint(1, 3)):
+        if depth and rng.random() < 0.6:
+            block = rng.choice(BLOCKS)
             loops = block.startswith(("for", "count"))
-            first = program(chance, depth - 1, in_loop=in_loop or loops)
-            second = program(chance, depth - 1, in_loop=in_loop)
-            if block.endswith("{}\n{}"):  # what follows the block stands outside of it
+            first = program(rng, depth - 1, in_loop=in_loop or loops)
+            second = program(rng, depth - 1, in_loop=in_loop)
+            if block.endswith("{}\n{}"):  # the statements after the block are outside it
                 lines.append(block.format(textwrap.indent(first, "    "), second))
             else:
                 lines.append(block.format(textwrap.indent(first, "    "), textwrap.indent(second, "    ")))
         else:
-            leaf = chance.choice(LEAVES)
-            lines.append(leaf.format(jump=chance.choice(JUMPS if in_loop else ("pass",))))
+            leaf = rng.choice(LEAVES)
+            lines.append(leaf.format(jump=rng.choice(JUMPS if in_loop else ("pass",))))
     return "\n".join(lines)
 
 
 def lines_in_loops(text):
-    """By the text alone: the lines of bodies of `for` and `while`."""
+    """The lines in the bodies of `for` and `while`, according to the source."""
     return {
         line
         for loop in ast.walk(ast.parse(text))
@@ -68,9 +68,9 @@ class Quiet:
 @pytest.mark.parametrize("seed", range(100))
 @pytest.mark.filterwarnings("ignore:.* in a 'finally' block:SyntaxWarning")
 def test_loop_detection_on_random_programs(seed):
-    """Never outside of every loop of the text; always, where it is seen to be made twice."""
-    chance = random.Random(seed)
-    text = program(chance, 3, in_loop=False)
+    """A call outside all loops is never reported as in a loop, and a call that runs twice always is."""
+    rng = random.Random(seed)
+    text = program(rng, 3, in_loop=False)
     looped, seen = lines_in_loops(text), {}
 
     class Made:
@@ -84,10 +84,10 @@ def test_loop_detection_on_random_programs(seed):
             assert is_looped or seen[place] == 1, f"line {frame.f_lineno} of\n{text}"
 
     def fail():
-        if chance.random() < 0.3:
+        if rng.random() < 0.3:
             raise ValueError
 
-    scope = {"Made": Made, "fail": fail, "flag": lambda: chance.random() < 0.5, "quiet": Quiet}
+    scope = {"Made": Made, "fail": fail, "flag": lambda: rng.random() < 0.5, "quiet": Quiet}
     with contextlib.suppress(ValueError):
         exec(compile(text, "program", "exec"), scope)
 

@@ -32,27 +32,27 @@ def test_call_site_bytecode_is_read_once(monkeypatch):
 
 
 def test_explicit_name_overrides_automatic_name():
-    """`name=` wins over any place."""
+    """`name=` takes precedence over the call site."""
     thing = run_module("thing = Thing(name='orders')")["thing"]
     assert (thing.name, thing.lifetime) == ("orders", Lifetime.NAMED)
 
 
 @pytest.mark.parametrize("bad", ["", "x" * (NAME_BYTES_MAX + 1), "\ud800"])
 def test_invalid_name_raises_value_error(bad):
-    """Refused where it is written, not by a replica later."""
+    """The constructor rejects it, rather than a replica at the first use."""
     with pytest.raises(ValueError):
         Thing(name=bad)
 
 
 def test_enum_member_name_uses_its_value():
-    """It equals that string, and so does the name that it gives. (`str()` of the first is "Name.ORDERS".)"""
+    """The name equals the member's value, although `str()` of the first member is "Mixed.ORDERS"."""
     mixed = enum.Enum("Mixed", {"ORDERS": "orders"}, type=str)
     for given in (mixed.ORDERS, enum.StrEnum("Plain", {"ORDERS": "orders"}).ORDERS):
         assert (Thing(name=given).name, type(Thing(name=given).name)) == ("orders", str)
 
 
 def test_non_string_name_raises_type_error():
-    """A number would be another name on the other side of a format."""
+    """It is not converted, since 7 and "7" would then be one name."""
     with pytest.raises(TypeError):
         Thing(name=7)
 
@@ -65,7 +65,7 @@ def test_reevaluated_call_site_makes_private_object():
 
 
 def test_private_names_are_unique_and_include_call_site():
-    """Unique without asking anybody; the place in front is for people."""
+    """They are unique without a call to the group. The call site is there for people."""
     made = run_module("def f(): return Thing()\nboth = f(), f()")["both"]
     assert made[0].name != made[1].name
     assert all(thing.name.startswith("app.locks:1~") for thing in made)
@@ -79,7 +79,7 @@ def test_unknown_naming_mode_raises(monkeypatch):
 
 
 def test_named_object_uses_callers_project(tmp_path):
-    """Whoever makes it, and however many constructors stand between: its project follows from there."""
+    """The project is that of the calling module, however many constructors lie in between."""
     text = """
         class Named(Lock):
             def __init__(self):
@@ -101,7 +101,7 @@ def test_named_object_uses_callers_project(tmp_path):
 
 @pytest.mark.parametrize("named", [{}, {"name": "orders"}])
 def test_object_created_without_python_frame(named):
-    """The interpreter itself calls what a new thread runs, and what is registered for its end."""
+    """The interpreter calls a new thread's function and exit handlers directly."""
     made = []
     kinds = [functools.partial(kind, **named) for kind in (dthreading.Lock, dthreading.Event)]
     _thread.start_new_thread(made.extend, (map(operator.call, kinds),))
@@ -111,7 +111,7 @@ def test_object_created_without_python_frame(named):
 
 
 def test_object_created_during_naming_import_is_private(monkeypatch):
-    """In the middle of an import nobody can wait for its end: the object is private, and nothing is said of it."""
+    """The constructor cannot wait for the import to finish, so the object is private and there is no warning."""
     begun = types.ModuleType("dthreading._client.naming.automatic_names")
     monkeypatch.setitem(sys.modules, begun.__name__, begun)
     monkeypatch.delattr("dthreading._client.naming.automatic_names", raising=False)

@@ -10,7 +10,7 @@ from dthreading import queue
 
 @pytest.fixture(params=["private", "shared", "redelivering"])
 def make_queue(request, late_group):
-    """Makes a queue of each sort."""
+    """Returns a function that makes a private, a shared or a redelivering queue."""
     options = {"private": {}, "shared": {"name": "jobs"}, "redelivering": {"name": "jobs", "redeliver": True}}
     return lambda kind="Queue", maxsize=0: getattr(queue, kind)(maxsize, **options[request.param])
 

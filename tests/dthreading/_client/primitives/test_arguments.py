@@ -71,7 +71,7 @@ def test_as_maxsize_rejects_non_number(size):
     ],
 )
 def test_positional_name_error_suggests_keyword(kind, instead):
-    """`Lock("orders")` is what everybody tries first. What it says is right: written so, the object has that name."""
+    """`Lock("orders")` is a common first attempt. The call that the error suggests must give the object that name."""
     with pytest.raises(TypeError) as refused:
         kind("orders")
     assert str(refused.value).startswith(f"{kind.__name__}('orders'): ")

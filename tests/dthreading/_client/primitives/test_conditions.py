@@ -20,7 +20,7 @@ OVER = pytest.mark.parametrize("over", [dthreading.Lock, dthreading.RLock])
 
 @OVER
 def test_wait_returns_with_new_fence(over, background, until_waiting):
-    """Whoever held the lock meanwhile had a smaller one than we have now; the old one must not be used."""
+    """Others may have held the lock meanwhile, so the old fence must not be used."""
     condition = dthreading.Condition(over())
     fences = []
 
@@ -40,7 +40,7 @@ def test_wait_returns_with_new_fence(over, background, until_waiting):
 
 
 def test_wait_restores_rlock_depth(background, until_waiting):
-    """However deep it was taken, waiting frees it wholly and takes it again as deep."""
+    """A wait releases all levels, and reacquires as many."""
     condition = dthreading.Condition()
 
     def wait():
@@ -57,7 +57,7 @@ def test_wait_restores_rlock_depth(background, until_waiting):
 
 
 def test_interrupted_wait_reacquires_lock(background, until_waiting, interruptible):
-    """So that the `with` around it has something to release, by its new fence; and no notify is lost to it."""
+    """The enclosing `with` can then release it by its new fence, and no notification is lost."""
     condition = dthreading.Condition()
 
     def interrupt():
@@ -77,9 +77,9 @@ def test_interrupted_wait_reacquires_lock(background, until_waiting, interruptib
 
 @OVER
 def test_wait_interrupted_at_any_line_leaves_lock_releasable(over):
-    """Also just before it is said, and just after the answer: else the group's lock would be held for ever."""
+    """Just before sending and just after the answer, an interrupt could leave the lock held for ever."""
     files = {conditions.__file__, holds.__file__, locks.__file__}
-    condition = dthreading.Condition(over(name="held"), name="struck")
+    condition = dthreading.Condition(over(name="held"), name="interrupted")
     step = place = 1
     while place:
         condition.acquire()
@@ -110,7 +110,9 @@ def test_wait_raises_lock_lost_on_session_loss(group, over, background, until_wa
 
 
 def test_wait_for_returns_predicate_value():
-    """As in the standard library: the value, not True; and the last one when time is up."""
+    """As in the standard library, it returns the predicate's value rather than True, and the last value after a
+    timeout.
+    """
     condition = dthreading.Condition()
     with condition:
         assert condition.wait_for(lambda: "yes") == "yes"
@@ -118,7 +120,7 @@ def test_wait_for_returns_predicate_value():
 
 
 def test_wait_for_zero_timeout_waits_once():
-    """As in the standard library: or whoever polls with no timeout at all would never let others have the lock."""
+    """As in the standard library. Otherwise a thread that polls with timeout 0 would never release the lock."""
     condition, asked = dthreading.Condition(), []
     with condition:
         assert condition.wait_for(lambda: asked.append("is it so?"), timeout=0) is None
@@ -128,7 +130,7 @@ def test_wait_for_zero_timeout_waits_once():
 
 
 def test_wait_for_timeout_starts_at_first_wait(monkeypatch):
-    """As in the standard library: a slow predicate takes nothing of it before that."""
+    """As in the standard library, a slow first call of the predicate does not count against the timeout."""
     clock, waits = [0.0], []
 
     class Recording(dthreading.Condition):
@@ -147,7 +149,7 @@ def test_wait_for_timeout_starts_at_first_wait(monkeypatch):
 @pytest.mark.parametrize("use", ["wait", "notify", "notify_all"])
 @OVER
 def test_wait_and_notify_without_lock_raise(over, use):
-    """The standard library's error, for its reason."""
+    """The errors are those of the standard library."""
     with pytest.raises(RuntimeError, match=f"cannot {use.partition('_')[0]} on un-acquired lock"):
         getattr(dthreading.Condition(over()), use)()
 
@@ -177,7 +179,7 @@ def test_notify_nonpositive_count_wakes_nobody(n, background, until_waiting):
 
 
 def test_notify_accepts_index_types_only(background, until_waiting):
-    """`notify(True)` wakes one, as in the standard library: what goes on the wire is an int, whatever was given."""
+    """`notify(True)` wakes one, as in the standard library. It is sent as an int."""
     condition, waiter = one_waits(background, until_waiting)
     with condition:
         with pytest.raises(TypeError, match="'float' object cannot be interpreted as an integer"):
@@ -188,7 +190,7 @@ def test_notify_accepts_index_types_only(background, until_waiting):
 
 @pytest.mark.parametrize("lock", [threading.Lock(), threading.RLock(), dthreading.Event(name="no lock"), 1])
 def test_foreign_lock_type_raises(lock):
-    """The servers know nothing of a lock of one process."""
+    """The replicas cannot release a lock that exists in only one process."""
     with pytest.raises(TypeError, match="distributed Condition"):
         dthreading.Condition(lock)
 
@@ -218,7 +220,7 @@ def test_default_lock_is_named_after_condition():
 
 
 def test_unnamed_lock_is_named_after_condition(monkeypatch):
-    """Else two processes would have one condition over two locks. Nobody complains that the lock had no name."""
+    """Otherwise two processes would have one condition over two locks. The unnamed lock causes no warning."""
     monkeypatch.setenv("DTHREADING_NAMING", "strict")
     condition = dthreading.Condition(dthreading.Lock(), name="ready")
     with condition:
@@ -226,7 +228,7 @@ def test_unnamed_lock_is_named_after_condition(monkeypatch):
 
 
 def test_used_lock_keeps_its_name(monkeypatch):
-    """It is too late to mean another object by it."""
+    """A lock that was used cannot become another object."""
     lock = dthreading.Lock()
     name = lock.name
     lock.locked()

@@ -43,7 +43,7 @@ def kept(now: list[float]) -> tuple[KeptLock, Holds]:
 
 
 def test_thread_detects_lease_expiry_without_service_thread() -> None:
-    """As when a stopped process goes on. Its hold is on record then, so that the release hears LockLost."""
+    """A paused process resumes. Its hold is then recorded, so that the release raises LockLost."""
     now = [0.0]
     local, holds = kept(now)
     waiter = Waiter(THREAD, _thread.allocate_lock(), 0)
@@ -54,7 +54,7 @@ def test_thread_detects_lease_expiry_without_service_thread() -> None:
 
 
 def test_leave_during_recall_reports_whether_group_has_hold() -> None:
-    """Also where the closer has seen him inside, and is stopped before he takes him out of the line."""
+    """The closing thread may have seen the holder, and be paused before it removes the holder's entry."""
     for step in itertools.count(1):
         local, holds = kept([0.0])
         waiter, left = Waiter(THREAD, _thread.allocate_lock(), 0), []

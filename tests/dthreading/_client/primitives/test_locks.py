@@ -29,7 +29,7 @@ BOTH = pytest.mark.parametrize("kind", ["Lock", "RLock"])
 
 
 def outcome(function, *arguments, **options):
-    """What it returned, or the class and the words of what it raised."""
+    """The function's result, or the class and message of its error."""
     try:
         return function(*arguments, **options)
     except Exception as error:
@@ -57,11 +57,11 @@ def outcome(function, *arguments, **options):
     ],
 )
 def test_acquire_validates_arguments_like_stdlib(kind, arguments, options):
-    """The running version's own lock is the judge: same error, same answer, and the same words."""
+    """Results, errors and messages are compared with those of the running interpreter's own lock."""
     ours = outcome(getattr(dthreading, kind)().acquire, *arguments, **options)
     theirs = outcome(getattr(threading, kind)().acquire, *arguments, **options)
     if isinstance(theirs, tuple) and theirs[0] is TypeError:
-        assert ours[0] is TypeError  # "acquire() takes" or "Lock.acquire() takes": whose name it says differs
+        assert ours[0] is TypeError  # the message begins with "acquire()" or "Lock.acquire()", depending on the version
     else:
         assert ours == theirs
 
@@ -98,7 +98,7 @@ def test_release_unlocked_raises_stdlib_message(lock):
 
 @BOTH
 def test_fence_is_set_only_while_held(kind):
-    """None where nothing is held; greater at each grant; one for all levels of an RLock."""
+    """It is None while the lock is free, grows with each grant, and is the same for all levels of an RLock."""
     lock = getattr(dthreading, kind)()
     assert lock.fence is None
     fences = []
@@ -114,7 +114,7 @@ def test_fence_is_set_only_while_held(kind):
 
 
 def test_late_release_does_not_free_other_threads_hold(lock, other, background):
-    """A sibling's grant must not fall to this thread's late release of a hold that another process ended."""
+    """Another process has released this thread's hold. Its own late release must not free a sibling's later hold."""
     lock.acquire()
     other.call(_target(lock), "release", (None,), RELEASE)  # a lock used as a signal
     background(lock.acquire).result()
@@ -124,7 +124,7 @@ def test_late_release_does_not_free_other_threads_hold(lock, other, background):
 
 
 def test_release_from_other_thread(lock, background):
-    """And the record of the thread that acquired it goes, so its own next release is of nothing."""
+    """The acquiring thread's record is removed too, so its own next release is an error."""
     lock.acquire()
     background(lock.release).result()
     assert lock.fence is None
@@ -140,7 +140,7 @@ def test_release_of_lock_acquired_by_other_process(lock, other):
 
 
 def test_proxies_with_same_name_share_hold_record(lock):
-    """The record is the process's: whoever releases names the hold, whichever proxy acquired it."""
+    """The record belongs to the process, so a release names the hold whichever proxy acquired it."""
     lock.acquire()
     second = dthreading.Lock(name="orders")
     second.locked()
@@ -150,7 +150,7 @@ def test_proxies_with_same_name_share_hold_record(lock):
 
 
 def test_hold_record_outlives_named_proxy(group, lock):
-    """Else a new proxy's release would name no fence, and could free another's hold after a lost lease."""
+    """Otherwise a new proxy's release would name no fence, and could free another's hold after a lost lease."""
     lock.acquire()
     target = _target(lock)
     del lock
@@ -166,8 +166,8 @@ def test_hold_record_outlives_named_proxy(group, lock):
 
 
 def test_lock_used_as_two_way_signal_suggests_semaphore(group, lock, other):
-    """Our hold was released by another process, which has the lock now: to release that would be to take it away from
-    whoever relies on it. A signal in both directions is a semaphore, which works.
+    """Another process has released our hold and acquired the lock. Releasing again would take it from that holder. A
+    semaphore supports signals in both directions.
     """
     lock.acquire()
     other.call(_target(lock), "release", (None,), RELEASE)
@@ -191,7 +191,7 @@ def test_lock_used_as_two_way_signal_suggests_semaphore(group, lock, other):
 
 @BOTH
 def test_every_use_of_lost_hold_raises_lock_lost(group, kind):
-    """Loss is never silent: fence, release, and going deeper into an RLock."""
+    """Reading the fence, releasing, and reentering an RLock all raise."""
     lock = getattr(dthreading, kind)(name="orders")
     lock.acquire()
     group.lose(group.own)
@@ -207,7 +207,7 @@ def test_every_use_of_lost_hold_raises_lock_lost(group, kind):
 
 
 def test_release_after_loss_does_not_free_new_holder(group, lock):
-    """Neither the first late release nor the second: a forgotten loss would look like a lock used as a signal."""
+    """This holds for a second late release too: a forgotten loss would look like a lock that is used as a signal."""
     lock.acquire()
     group.lose(group.own)
     other = group.client("another process")
@@ -230,7 +230,7 @@ def test_acquire_after_loss_gets_greater_fence(group, lock):
 
 
 def test_lost_rlock_raises_at_each_release_level(group):
-    """Each `with` that ends hears of it; after the last the thread may acquire anew."""
+    """Each `with` that ends raises, and after the last one the thread can acquire again."""
     lock = dthreading.RLock(name="orders")
     lock.acquire()
     lock.acquire()
@@ -263,7 +263,7 @@ def test_with_exit_does_not_mask_body_error(group, kind, caplog):
 
 @BOTH
 def test_interrupted_acquire_leaves_no_waiter(group, until_waiting, background, interruptible, kind):
-    """Ctrl-C while waiting works at once, and nobody stands in line for a thread that has gone."""
+    """Ctrl-C ends the wait at once, and the thread leaves the queue of waiters."""
     lock = getattr(dthreading, kind)(name="orders")
     background(lock.acquire).result()
 
@@ -275,13 +275,13 @@ def test_interrupted_acquire_leaves_no_waiter(group, until_waiting, background, 
     with pytest.raises(KeyboardInterrupt):
         lock.acquire()
     helper.result()
-    lock.locked()  # the withdrawal is applied by now: commands are, in order
+    lock.locked()  # commands are applied in order, so the withdrawal has been applied after this
     assert len(group.machine.find(_target(lock).namespace, "orders").waiting) == 0
 
 
 @BOTH
 def test_enter_interrupted_at_any_line_leaves_lock_free(kind):
-    """Whatever line of ours it hits between the call and the body: before, between grant and record, or after."""
+    """The interrupt may come before the grant, between the grant and its record, or afterwards."""
     lock = getattr(dthreading, kind)()
     lock.acquire()
     lock.release()
@@ -306,13 +306,13 @@ def test_enter_interrupted_at_any_line_leaves_lock_free(kind):
         assert not entered
         assert not lock.locked(), f"held after an interrupt {place}"
         assert lock.fence is None
-    assert step > 10, "the interrupts hit nothing"
+    assert step > 10, "too few lines were interrupted"
     assert lock.locked()
 
 
 @pytest.mark.parametrize("kind", ["Lock", "RLock", "Semaphore"])
 def test_lock_works_after_interrupted_first_use(kind, group, monkeypatch):
-    """Ctrl-C strikes while the process looks up what it knows of the object."""
+    """Ctrl-C comes while the process looks up its record of the object."""
     made = getattr(dthreading, kind)(name="new")
     with monkeypatch.context() as patch:
         patch.setattr(type(made), "_proxy_find_record", lambda _: (_ for _ in ()).throw(KeyboardInterrupt))
@@ -323,7 +323,7 @@ def test_lock_works_after_interrupted_first_use(kind, group, monkeypatch):
 
 
 def test_interrupted_exit_releases_lock(monkeypatch):
-    """It strikes before the release has begun."""
+    """The interrupt comes before the release has begun."""
     lock = dthreading.Lock()
 
     def interrupted(_):
@@ -339,7 +339,7 @@ def test_interrupted_exit_releases_lock(monkeypatch):
 @pytest.mark.parametrize("depth", [1, 2, 3])
 def test_rlock_exit_interrupted_at_any_line_releases_one_level(depth):
     files = {with_statement.__file__, holds.__file__, locks.__file__}
-    step = place = 2  # before the first line there is nobody yet who could see to it
+    step = place = 2  # no handler is in place before the first line
     while place:
         lock = dthreading.RLock(name=f"{depth} {step}")
         for _ in range(depth):
@@ -353,7 +353,7 @@ def test_rlock_exit_interrupted_at_any_line_releases_one_level(depth):
 
 @BOTH
 def test_interrupted_release_completes(kind):
-    """Ctrl-C on the way of a release is raised, and the lock is free all the same."""
+    """The KeyboardInterrupt is raised, and the lock is released all the same."""
     lock = getattr(dthreading, kind)()
     ask = proxy.Proxy._proxy_call
     for after in (False, True):
@@ -379,9 +379,9 @@ def test_interrupted_release_completes(kind):
 
 
 @BOTH
-@pytest.mark.parametrize("struck", [KeyboardInterrupt, TimeoutError], ids=["Ctrl-C", "an alarm's error"])
-def test_repeatedly_interrupted_release_completes(kind, struck, monkeypatch):
-    """Whoever wants a program to end presses Ctrl-C more than once, and the second comes while the first is seen to."""
+@pytest.mark.parametrize("interrupt", [KeyboardInterrupt, TimeoutError], ids=["Ctrl-C", "an alarm's error"])
+def test_repeatedly_interrupted_release_completes(kind, interrupt, monkeypatch):
+    """Users press Ctrl-C more than once, and the second may come while the first is being handled."""
     lock = getattr(dthreading, kind)()
     ask = proxy.Proxy._proxy_call
     hits = []
@@ -389,10 +389,10 @@ def test_repeatedly_interrupted_release_completes(kind, struck, monkeypatch):
     def interrupted(self, *arguments):
         hit = hits.pop(0) if hits else None
         if hit == "before":
-            raise struck
+            raise interrupt
         answer = ask(self, *arguments)
         if hit == "after":
-            raise struck
+            raise interrupt
         return answer
 
     for script in itertools.product(["before", "after", None], repeat=4):
@@ -402,14 +402,14 @@ def test_repeatedly_interrupted_release_completes(kind, struck, monkeypatch):
         hits[:] = script
         with monkeypatch.context() as patch:
             patch.setattr(proxy.Proxy, "_proxy_call", interrupted)
-            with pytest.raises(struck):
+            with pytest.raises(interrupt):
                 lock.release()
         assert not lock.locked(), script
         assert lock.fence is None, script
 
 
 def test_release_at_recursion_limit_keeps_hold_record(lock):
-    """It was perhaps never said. Forgotten, a later release would name no hold, and free anybody's."""
+    """The release may not have been sent. Without the record, a later one would free any holder's lock."""
 
     def deep(levels, function):
         return deep(levels - 1, function) if levels else function()
@@ -423,11 +423,11 @@ def test_release_at_recursion_limit_keeps_hold_record(lock):
         except RecursionError:
             met += 1
             assert lock.fence or not lock.locked()
-    assert met > 5, "the limit was not met"
+    assert met > 5, "the recursion limit was not reached"
 
 
 def test_interrupted_release_raises_when_group_is_unreachable(lock, monkeypatch, caplog):
-    """The lock cannot be freed then, so the user hears of that; and is not kept for longer than a lease."""
+    """The lock cannot be released then. The user gets an error after one lease at most."""
     lock.acquire()
 
     def interrupted(*_):
@@ -441,15 +441,15 @@ def test_interrupted_release_raises_when_group_is_unreachable(lock, monkeypatch,
             lock.release()
     assert next(now) < 100
     assert "may still be held" in caplog.text
-    lock.release()  # it is still on record, so that this can be tried again
+    lock.release()  # the hold is still on record, so the release can be retried
 
 
-# --- what else programs do with locks --------------------------------------------------------------------------------
+# --- copies, forks and other uses -------------------------------------------------------------------------------------
 
 
 @BOTH
 def test_pickle_and_copy_refer_to_same_lock(kind):
-    """It goes by its name, and carries the group, so the other side knows whether it means the same."""
+    """A pickle has the lock's name and its group, so that the receiver can check that it means the same lock."""
     lock = getattr(dthreading, kind)()
     for other in (pickle.loads(pickle.dumps(lock)), copy.copy(lock), copy.deepcopy([lock])[0]):
         assert type(other) is type(lock)
@@ -468,12 +468,12 @@ def test_unpickle_in_other_group_raises_wrong_group(group, lock):
 
 
 def test_private_lock_lives_until_last_proxy_is_dropped(group, monkeypatch):
-    """After that a pickle makes it anew: nobody can have held it."""
+    """After that, unpickling creates it again, which is safe because it had no holder."""
     lock = dthreading.Lock()
     target = _target(lock)
     pickled = pickle.dumps(lock)
     del lock
-    second = pickle.loads(pickled)  # the sender had let go of it before
+    second = pickle.loads(pickled)  # the sender has already dropped its proxy
     monkeypatch.setattr(lifetimes, "LINGER_S", 0.0)
     dthreading.Lock(name="x").locked()
     assert not second.locked()
@@ -486,7 +486,7 @@ def test_private_lock_lives_until_last_proxy_is_dropped(group, monkeypatch):
 
 @BOTH
 def test_dropped_lock_is_freed_in_client_and_replicas(group, kind):
-    """Neither here nor on the replicas."""
+    """Neither the client nor the replicas keep anything of it."""
     lock = getattr(dthreading, kind)()
     lock.acquire()
     gone = weakref.ref(lock)
@@ -501,7 +501,7 @@ def test_dropped_lock_is_freed_in_client_and_replicas(group, kind):
 
 
 def test_foreign_thread_gets_no_dummy_thread_object(lock):
-    """A thread started below `threading` must not get a dummy Thread by taking a lock."""
+    """A thread that was started without `threading` must not get a dummy Thread by acquiring a lock."""
     import _thread
 
     before = set(threading._active)
@@ -529,7 +529,7 @@ def test_repr_matches_stdlib_and_adds_name(lock):
 
 
 def test_repr_with_unreachable_group(group, lock, monkeypatch):
-    """It is what error messages and debuggers call."""
+    """Error messages and debuggers call `repr`, so it must not raise."""
 
     def refuse(*_, **__):
         raise dthreading.GroupUnreachable("no")
@@ -539,7 +539,7 @@ def test_repr_with_unreachable_group(group, lock, monkeypatch):
 
 
 def test_stdlib_condition_works_with_rlock(background, until_waiting):
-    """It asks for the private methods that RLock has there."""
+    """`threading.Condition` uses the private methods of `threading.RLock`."""
     lock = dthreading.RLock()
     condition = threading.Condition(lock)
     with condition, condition:
@@ -549,7 +549,7 @@ def test_stdlib_condition_works_with_rlock(background, until_waiting):
 
 
 def test_release_from_other_thread_targets_latest_hold(group, lock, background):
-    """Not one that was lost and is on record still: that thread will never come to release it."""
+    """An older hold may be lost and still on record, and its thread may never release it."""
     background(lock.acquire).result()
     group.lose(group.own)
     background(lock.acquire).result()
@@ -558,7 +558,7 @@ def test_release_from_other_thread_targets_latest_hold(group, lock, background):
 
 
 def test_exit_after_nested_forks_leaves_hold_to_parent(lock):
-    """It comes to the end of the `with` around both forks, as the child does."""
+    """The grandchild reaches the end of the `with` around both forks, as the child does."""
     lock.acquire()
     for _ in range(3):
         lock._proxy_holds.leave_to_parent(runtime.thread_token())
@@ -585,8 +585,8 @@ def _target(lock):
 
 
 def test_at_fork_reinit_in_child_replaces_only_private_lock(lock, monkeypatch):
-    """What the standard library's forked children ask for: a lock that no thread of the parent holds. One with a name
-    means the same everywhere, in the child too.
+    """The standard library calls it in forked children to get a lock that no thread of the parent holds. A named lock
+    stays the same lock everywhere.
     """
     private = dthreading.RLock()
     names = private.name, lock.name
@@ -600,7 +600,7 @@ def test_at_fork_reinit_in_child_replaces_only_private_lock(lock, monkeypatch):
 
 
 def test_nested_rlock_acquire_sends_no_request(group, monkeypatch):
-    """Nobody else can tell how deep its thread is in it, so that costs no round trip, and stays right in a wait."""
+    """Only this process needs to know the depth, so reentering costs no round trip. A wait restores the depth."""
     lock = dthreading.RLock(name="deep")
     changed = dthreading.Condition(lock, name="changed")
     with lock:
@@ -625,7 +625,7 @@ def test_nested_rlock_acquire_sends_no_request(group, monkeypatch):
 
 
 def test_nested_acquire_interrupted_at_any_line_keeps_outer_level():
-    lock = dthreading.RLock(name="struck")
+    lock = dthreading.RLock(name="interrupt")
     files = {locks.__file__, holds.__file__}
     with lock:
         step = 1
@@ -655,13 +655,13 @@ def test_interrupt_at_any_line_keeps_hold_record_consistent(kind, use):
 
 
 def test_nested_acquire_does_not_retake_lost_rlock(group, monkeypatch):
-    """Where only the group knows whether a release has reached it, and the lease ends just after an acquire has looked.
-    The outer block must not run on as if it held the lock.
+    """Only the group knows whether a release has arrived, and the lease ends just after the acquire has checked it. The
+    outer block must not continue as if it held the lock.
     """
     lock = dthreading.RLock(name="again")
     lock.acquire()
     with monkeypatch.context() as away:
-        away.setattr(type(lock), "_release_once", unheard)
+        away.setattr(type(lock), "_release_once", unanswered)
         with pytest.raises(dthreading.errors.GroupUnreachable):
             lock.release()
     group.lose(group.own)
@@ -678,15 +678,15 @@ def test_nested_acquire_does_not_retake_lost_rlock(group, monkeypatch):
         assert lock.locked()
 
 
-def unheard(*_):
+def unanswered(*_):
     raise dthreading.errors.GroupUnreachable("no replica answered")
 
 
 def test_rlock_acquire_after_unanswered_release_and_loss(group, monkeypatch):
-    """Its thread has left the block, and will never release again: the hold would stand in its way for ever."""
+    """The thread has left the block and will not release again, so the lost hold must not block it for ever."""
     lock = dthreading.RLock(name="left")
     with monkeypatch.context() as away, pytest.raises(dthreading.errors.GroupUnreachable), lock:
-        away.setattr(type(lock), "_release_once", unheard)
+        away.setattr(type(lock), "_release_once", unanswered)
     group.lose(group.own)
     with lock:
         assert lock.locked()
@@ -695,8 +695,8 @@ def test_rlock_acquire_after_unanswered_release_and_loss(group, monkeypatch):
 
 @pytest.mark.parametrize("leave", ["release", "_release_save"])
 def test_rlock_acquire_in_signal_handler_during_release_asks_group(other, monkeypatch, leave):
-    """A signal handler runs in the thread that says it or waits for the answer. Then somebody else may have the lock,
-    whether or not another handler has come before it was said.
+    """The handler runs while its thread sends the release or waits for the answer. Another process may hold the lock by
+    then, whether or not an earlier handler ran before the release was sent.
     """
     lock = dthreading.RLock(name="left")
     ask = proxy.Proxy._proxy_call
@@ -727,11 +727,11 @@ def test_rlock_acquire_in_signal_handler_during_release_asks_group(other, monkey
 
 
 def test_undone_rlock_acquire_leaves_no_hold_from_signal_handler(other, monkeypatch):
-    """It was granted, a signal handler took the RLock once more, and the next one raised: the grant is given back."""
+    """After the grant, one signal handler reenters the RLock and the next one raises. The grant is then undone."""
     lock = dthreading.RLock(name="undone")
     ask = proxy.Proxy._proxy_call
 
-    def struck(self, operation, *arguments, **options):
+    def interrupt(self, operation, *arguments, **options):
         fence, _ = ask(self, operation, *arguments, **options).value
         with monkeypatch.context() as patch:
             patch.setattr(proxy.Proxy, "_proxy_call", ask)
@@ -741,7 +741,7 @@ def test_undone_rlock_acquire_leaves_no_hold_from_signal_handler(other, monkeypa
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(proxy.Proxy, "_proxy_call", struck)
+        patch.setattr(proxy.Proxy, "_proxy_call", interrupt)
         with pytest.raises(KeyboardInterrupt):
             lock.acquire()
     assert lock._recursion_count() == 0
@@ -750,7 +750,7 @@ def test_undone_rlock_acquire_leaves_no_hold_from_signal_handler(other, monkeypa
 
 
 def test_rlock_acquire_after_forced_release(group):
-    """Its thread hears that it has it no more, once. Then it has it when the group says so."""
+    """The thread gets LockLost once. After that it holds the lock only when the group grants it."""
     lock = dthreading.RLock(name="forced")
     lock.acquire()
     lock.acquire()

@@ -31,7 +31,7 @@ def lock(request, late_group):
 
 @pytest.fixture
 def thread():
-    """Makes threads, each of which does what it is given: `thread()(function)` is a future."""
+    """Makes threads that run the functions they are given: `thread()(function)` is a future."""
     with ExitStack() as stack:
         yield lambda: stack.enter_context(ThreadPoolExecutor(1)).submit
 
@@ -87,7 +87,7 @@ def test_readers_proceed_when_waiting_writer_gives_up(lock, thread, background, 
         return reader.result()
 
     thread()(lock.reader.acquire).result()  # it lives on, so no other thread gets its ident and its hold
-    with pytest.raises(KeyboardInterrupt):  # noqa: PT012 - it may strike before the thread's start has returned
+    with pytest.raises(KeyboardInterrupt):  # noqa: PT012 - it may come before the thread's start has returned
         behind = background(read_behind_it)
         lock.writer.acquire()
     assert behind.result()
@@ -215,7 +215,7 @@ def test_writer_is_exclusive_during_migration(background):
 @SIDES
 @pytest.mark.parametrize("depth", [0, 1])
 def test_with_interrupted_at_any_line_releases_one_level(lock, background, side, depth):
-    """On the way in and on the way out; an outer level stays."""
+    """The interrupt comes on entry or on exit, and an outer level stays held."""
     files = {module.__file__ for module in (with_statement, read_write_lock, local_read_write_lock)}
     own = getattr(lock, side)
 
@@ -231,7 +231,8 @@ def test_with_interrupted_at_any_line_releases_one_level(lock, background, side,
         if entered:
             own.release()
         own.acquire()
-        place += signalled_at(step + 1, partial(own.__exit__, None, None, None), files)  # its first line has no signal
+        # No signal is handled in its first line.
+        place += signalled_at(step + 1, partial(own.__exit__, None, None, None), files)
         assert len(lock._held_levels()) == depth, place
         assert background(is_free).result() == (not depth), place
         if not place:

@@ -43,7 +43,7 @@ def outcome(function, *arguments, **options):
     ],
 )
 def test_semaphore_validates_arguments_like_stdlib(kind, use):
-    """Same answer or same error: a failed release(2) of a bounded one changes nothing."""
+    """Results and errors are the same, and a failed `release(2)` of a bounded semaphore changes nothing."""
     assert outcome(use, getattr(dthreading, kind)()) == outcome(use, getattr(threading, kind)())
 
 
@@ -59,7 +59,7 @@ def test_semaphore_invalid_initial_value():
 
 @pytest.mark.parametrize("two", [4 / 2, Decimal(2), Fraction(4, 2)], ids=repr)
 def test_semaphore_accepts_integral_float(two):
-    """`4 / 2` is a float, and 2 all the same."""
+    """`4 / 2` is a float, and counts as 2."""
     semaphore = dthreading.Semaphore(two, name="slots")
     assert dthreading.Semaphore(2, name="slots")._value == 2
     assert [semaphore.acquire(blocking=False) for _ in range(3)] == [True, True, False]
@@ -78,7 +78,7 @@ def test_semaphore_accepts_infinity():
 
 
 def test_semaphore_permits_return_on_session_loss(group, other):
-    """What it took and did not give."""
+    """These are the permits that the session acquired and did not release."""
     semaphore = dthreading.Semaphore(2, name="slots")
     semaphore.acquire()
     other.call(_target(semaphore), "acquire", (True,), ACQUIRE)
@@ -87,7 +87,7 @@ def test_semaphore_permits_return_on_session_loss(group, other):
 
 
 def test_semaphore_interrupted_acquire_returns_permit(until_waiting, background, interruptible):
-    """Ctrl-C while waiting: the permit that comes later is not lost to a thread that has gone."""
+    """After Ctrl-C during the wait, a later permit is not granted to the thread that has gone."""
     semaphore = dthreading.Semaphore(0, name="slots")
 
     def interrupt():
@@ -103,7 +103,7 @@ def test_semaphore_interrupted_acquire_returns_permit(until_waiting, background,
 
 
 def test_semaphore_interrupt_is_raised_when_group_is_unreachable(monkeypatch, caplog):
-    """Ctrl-C just after the grant, and the group is away: the program asked to end must hear that, not the group."""
+    """Ctrl-C comes just after the grant, while the group is unreachable. The program must get KeyboardInterrupt."""
     semaphore = dthreading.Semaphore(2, name="slots")
     semaphore.acquire()
     asked = type(semaphore)._proxy_call
@@ -118,20 +118,20 @@ def test_semaphore_interrupt_is_raised_when_group_is_unreachable(monkeypatch, ca
         sys.modules[name].__file__
         for name in ("dthreading._client.primitives.signals", "dthreading._client.primitives.with_statement")
     }
-    step = struck = 0
+    step = hits = 0
     while True:
         step += 1
         place = interrupted_at(step, lambda: semaphore.acquire(blocking=False), files)
         if not place:
             break
-        struck += "could not be given back" in caplog.text
+        hits += "could not be given back" in caplog.text
         caplog.clear()
-    assert struck, "the interrupts hit nothing"
+    assert hits, "no line was interrupted"
 
 
 @pytest.mark.parametrize("kind", ["Semaphore", "BoundedSemaphore"])
 def test_semaphore_exit_raises_lock_lost(group, kind):
-    """It went back with the session: given again, one more than there are could be inside, for ever."""
+    """The permit returned when the session ended. Releasing it again would add a permit for ever."""
     semaphore = getattr(dthreading, kind)(1, name="slots")
     with pytest.raises(LockLost), semaphore:  # noqa: PT012
         group.lose(group.own)
@@ -152,7 +152,7 @@ def test_semaphore_lost_permit_does_not_mask_body_error(group, caplog):
 
 
 def test_semaphore_used_as_signal_survives_session_loss(group):
-    """Whoever waits for a signal gives nothing back, so the end of its session takes none away."""
+    """A thread that waits for a signal never releases, so the end of its session returns nothing."""
     signal = dthreading.Semaphore(0, name="signals")
     signal.release()
     assert signal.acquire()
@@ -162,7 +162,7 @@ def test_semaphore_used_as_signal_survives_session_loss(group):
 
 
 def test_semaphore_permit_loss_is_reported_per_thread(group, background):
-    """One was taken before the session was lost, and one after it, which is given back first."""
+    """One permit was acquired before the session was lost, and one afterwards, which is released first."""
     semaphore = dthreading.Semaphore(2, name="slots")
     lost, may_go = threading.Event(), threading.Event()
 
@@ -184,7 +184,7 @@ def test_semaphore_permit_loss_is_reported_per_thread(group, background):
 
 
 def test_semaphore_release_returns_only_permits_not_lost(group):
-    """By any thread, and through any proxy: the record is the object's."""
+    """This holds for any thread and any proxy, since the record belongs to the object."""
     semaphore = dthreading.Semaphore(3, name="slots")
     semaphore.acquire()
     group.lose(group.own)
@@ -195,7 +195,7 @@ def test_semaphore_release_returns_only_permits_not_lost(group):
         again.release(2)
     assert again._value == 3
     again.release()
-    assert again._value == 4, "of that one nothing is known here: it is given, as in `threading`"
+    assert again._value == 4, "a permit that was not acquired here is added, as in `threading`"
 
 
 def test_semaphore_release_can_be_retried_after_unreachable(group, monkeypatch):
@@ -228,7 +228,7 @@ def test_bounded_semaphore_repr():
 
 
 def test_event_wait_returns_bool(background, until_waiting):
-    """Always True, but for a timeout."""
+    """It is True unless the wait times out."""
     event = dthreading.Event()
     assert event.wait(0) is False
     assert event.wait(0.01) is False
@@ -242,7 +242,7 @@ def test_event_wait_returns_bool(background, until_waiting):
 
 
 def test_event_wait_retries_in_new_session(group, background, until_waiting):
-    """Nothing was held, so nothing is lost: it is asked again."""
+    """The waiter holds nothing, so its call is simply repeated."""
     event = dthreading.Event(name="stop")
     waiter = background(event.wait)
     until_waiting(event)
@@ -264,13 +264,13 @@ def test_huge_timeout_raises_overflow_error(timeout):
 
 @pytest.mark.parametrize("parties", [0, -1, 1])
 def test_barrier_validates_parties_like_stdlib(parties):
-    """Later ones refuse what earlier ones take."""
+    """Newer versions of Python reject values that older ones accept."""
     ours, theirs = outcome(dthreading.Barrier, parties), outcome(threading.Barrier, parties)
     assert isinstance(theirs, tuple) == isinstance(ours, tuple)
 
 
 def test_barrier_indexes_and_action(background):
-    """Each index once; the action ran once, before anybody went on."""
+    """Each index is returned once, and the action runs once before any party continues."""
     ran = []
     barrier = dthreading.Barrier(3, lambda: ran.append(True), name="meet")
 
@@ -303,18 +303,18 @@ def test_barrier_breaks_when_action_raises(background):
 
 @pytest.mark.parametrize("again", [False, True], ids=["once", "and again"])
 def test_barrier_last_wait_interrupted_at_any_line_does_not_hang(background, until_waiting, monkeypatch, again):
-    """Whatever line of ours it hits: the barrier is as it was, or passed, or broken, and nobody acts for ever."""
+    """Afterwards the barrier is unchanged, passed or broken, and never stuck in its action."""
     barrier = dthreading.Barrier(2, lambda: None, name="meet")
     files = {
         sys.modules[name].__file__
         for name in ("dthreading._client.primitives.signals", "dthreading._client.proxies.proxy")
     }
     asked = type(barrier)._proxy_call
-    strikes = []
+    interrupts = []
 
     def ask(self, operation, *arguments, **more):
-        if operation == "action_done" and arguments[0] == (False,) and len(strikes) < 3 * again:
-            strikes.append(True)
+        if operation == "action_done" and arguments[0] == (False,) and len(interrupts) < 3 * again:
+            interrupts.append(True)
             raise KeyboardInterrupt
         return asked(self, operation, *arguments, **more)
 
@@ -322,19 +322,19 @@ def test_barrier_last_wait_interrupted_at_any_line_does_not_hang(background, unt
     step = 0
     while True:
         step += 1
-        strikes.clear()
+        interrupts.clear()
         other = background(outcome, barrier.wait)
         until_waiting(barrier, "arrived")
         place = interrupted_at(step, barrier.wait, files)
-        background(barrier.reset).result()  # which waits for the end of an action that runs
+        background(barrier.reset).result()  # `reset` waits for a running action to end
         assert other.result() in {0, (threading.BrokenBarrierError, "")}, place
         if not place:
             break
-    assert step > 10, "the interrupts hit nothing"
+    assert step > 10, "too few lines were interrupted"
 
 
 def test_barrier_breaks_on_session_loss(group, other, background, until_waiting):
-    """The others hear of it; so does the caller itself."""
+    """Both the other parties and the caller get BrokenBarrierError."""
     barrier = dthreading.Barrier(3, name="meet")
     waiter = background(barrier.wait)
     until_waiting(barrier, "arrived")
@@ -358,7 +358,7 @@ def test_barrier_pickle_keeps_timeout_and_action():
 
 
 def test_update_during_session_loss_raises_outcome_unknown(group, monkeypatch):
-    """A release, set or clear on its way when the session ended: nobody can say, so it says so."""
+    """A release, set or clear was in flight when the session ended, so it may or may not have happened."""
     event = dthreading.Event(name="stop")
     event.set()
     submit = group.submit
@@ -382,7 +382,7 @@ def _target(proxy):
 
 
 def test_barrier_breaks_on_session_loss_during_action(group):
-    """The others have heard so; whoever ran the action hears the same, not that its outcome is unknown."""
+    """The party that ran the action gets BrokenBarrierError like the others, and not OutcomeUnknown."""
     barrier = dthreading.Barrier(1, lambda: group.lose(group.own), name="acting")
     with pytest.raises(dthreading.BrokenBarrierError):
         barrier.wait()

@@ -80,7 +80,7 @@ def test_retargeted_exit_never_calls_old_target_after_wait(background):
 
 @pytest.fixture
 def interrupt():
-    """A function of C after which Ctrl-C is due."""
+    """Returns a C function after which a KeyboardInterrupt is due."""
     before = signal.signal(signal.SIGINT, signal.default_int_handler)
     yield _thread.interrupt_main
     signal.signal(signal.SIGINT, before)

@@ -80,7 +80,7 @@ def test_frames_in_follows_asynchronous_generators():
 
 
 def test_thread_token_follows_rename() -> None:
-    """Also one that has spoken for another process and is itself again."""
+    """This includes a thread that has played another process and has its own token again."""
     own = thread_ids.thread_token()
     assert thread_ids.rename(0) == thread_ids.token_of(threading.get_ident()) != own
     assert thread_ids.rename(own) == thread_ids.token_of(threading.get_ident()) == own

@@ -30,7 +30,7 @@ MAKES = {
 
 @pytest.mark.parametrize("made", MAKES.values(), ids=MAKES)
 def test_private_object_passes_for_public_class(made, late_group):
-    """Before and after it is shared, and so for each two of which one has been."""
+    """This holds before and after sharing, and between a shared and a private object."""
     known, *arguments = made
     private, shared = known(*arguments), known(*arguments)
     copy.copy(shared)
@@ -49,14 +49,14 @@ def test_private_object_passes_for_public_class(made, late_group):
     assert repr(another).rpartition(": ")[2] == repr(private).rpartition(": ")[2] or "Lock" in repr(another)
 
     class Derived(cls):
-        """As a class of the user's own."""
+        """A user's subclass."""
 
     assert Derived.__mro__[1] is known
     assert isinstance(Derived(*arguments), Derived)
 
 
 def test_unbound_public_method_accepts_private_object(late_group):
-    """As by `map`."""
+    """`map(Queue.get, queues)` calls methods in this way."""
     line, event, permits = dthreading.queue.Queue(), dthreading.Event(), dthreading.Semaphore(2)
     line.put("first")
     assert list(map(dthreading.queue.Queue.get, [line])) == ["first"]

@@ -20,14 +20,14 @@ from dthreading.wire.messages import (
     Status,
 )
 
-__all__ = ["LEASE_S", "TTL_S", "Script", "opened", "settled", "target"]
+__all__ = ["LEASE_S", "TTL_S", "Script", "completed_call", "opened", "target"]
 
 TTL_S = 10.0
 LEASE_S = TTL_S * 0.99 - 0.05
 
 
 class Script:
-    """A session, and the other end of its connection."""
+    """A session, and the server's end of its connection."""
 
     def __init__(self, ttl_ms: int = 10_000) -> None:
         self.session = ClientSession(namespace="test", label="a test", ttl_ms=ttl_ms)
@@ -40,22 +40,22 @@ class Script:
 
     def open(self) -> list[Any]:
         self.connect()
-        [opening] = self.said()
+        [opening] = self.sent()
         assert isinstance(opening, Open)
-        self.hear(Opened(opening.nonce, 7, opening.ttl_ms))
-        return self.said()
+        self.receive(Opened(opening.nonce, 7, opening.ttl_ms))
+        return self.sent()
 
     def reconnect(self) -> list[Any]:
         self.session.disconnected()
         self.connect()
-        assert self.said() == [Resume(7, b"n" * 16)]
-        self.hear(Resumed(7))
-        return self.said()
+        assert self.sent() == [Resume(7, b"n" * 16)]
+        self.receive(Resumed(7))
+        return self.sent()
 
-    def hear(self, message: Any) -> None:
+    def receive(self, message: Any) -> None:
         self.session.step(message, self.now)
 
-    def said(self) -> list[Any]:
+    def sent(self) -> list[Any]:
         data = b"".join(self.outbox)
         self.outbox.clear()
         return [codec.decode(body) for body in FrameDecoder().feed(data)]
@@ -79,10 +79,12 @@ def opened() -> Script:
     return script
 
 
-def settled(script: Script, name: Target, call_slot: int, number: int, policy: CallPolicy = ACQUIRE) -> PendingCall:
+def completed_call(
+    script: Script, name: Target, call_slot: int, number: int, policy: CallPolicy = ACQUIRE
+) -> PendingCall:
     call = script.call(name, policy=policy)
     assert call.call_slot is not None
     assert (call.call_slot.index, call.number) == (call_slot, number)
-    script.hear(Reply(call_slot, number, Status.OK, 1))
+    script.receive(Reply(call_slot, number, Status.OK, 1))
     assert call.completed
     return call

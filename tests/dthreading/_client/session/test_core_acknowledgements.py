@@ -5,72 +5,72 @@ from __future__ import annotations
 
 from dthreading._client.session.calls import GET, READ
 from dthreading.wire.messages import Acknowledge, Alive, Keepalive, Reply, Status
-from tests.dthreading._client.session.test_core import TTL_S, opened, settled, target
+from tests.dthreading._client.session.test_core import TTL_S, completed_call, opened, target
 
 
 def test_item_on_idle_call_slot_is_acknowledged_with_keepalive() -> None:
     script = opened()
     jobs = target("jobs")
-    script.session.finish(settled(script, jobs, 0, 1, GET))
-    script.said()
+    script.session.finish(completed_call(script, jobs, 0, 1, GET))
+    script.sent()
     script.now += TTL_S / 3
     script.session.tick(script.now)
-    assert script.said() == [Acknowledge(7, ((0, 1),)), Keepalive(7, 2)]
+    assert script.sent() == [Acknowledge(7, ((0, 1),)), Keepalive(7, 2)]
     script.now += TTL_S / 3
     script.session.tick(script.now)
-    assert script.said() == [Keepalive(7, 3)], "once is enough"
+    assert script.sent() == [Keepalive(7, 3)], "once is enough"
 
 
 def test_received_item_is_acknowledged_at_once() -> None:
-    """And once more with the next keepalive, since the connection may have ended meanwhile."""
+    """It is acknowledged again with the next keepalive, since the connection may have ended meanwhile."""
     script = opened()
-    call = settled(script, target("jobs"), 0, 1, GET)
+    call = completed_call(script, target("jobs"), 0, 1, GET)
     script.session.finish(call)
-    script.said()
+    script.sent()
     script.session.received(call)
-    assert script.said() == [Acknowledge(7, ((0, 1),))]
+    assert script.sent() == [Acknowledge(7, ((0, 1),))]
     script.session.disconnected()
     script.session.received(call)
-    assert script.said() == []
+    assert script.sent() == []
     assert Acknowledge(7, ((0, 1),)) in script.reconnect()
 
 
 def test_reused_call_slot_needs_no_acknowledgement() -> None:
     script = opened()
     jobs = target("jobs")
-    script.session.finish(settled(script, jobs, 0, 1, GET))
-    script.session.finish(settled(script, jobs, 0, 2, READ))
-    script.said()
+    script.session.finish(completed_call(script, jobs, 0, 1, GET))
+    script.session.finish(completed_call(script, jobs, 0, 2, READ))
+    script.sent()
     script.now += TTL_S / 3
     script.session.tick(script.now)
-    assert script.said() == [Keepalive(7, 2)]
+    assert script.sent() == [Keepalive(7, 2)]
 
 
 def test_item_of_abandoned_get_is_not_acknowledged() -> None:
     script = opened()
-    call = settled(script, target("jobs"), 0, 1, GET)
+    call = completed_call(script, target("jobs"), 0, 1, GET)
     script.session.finish(call)
     script.session.reclaim(call)
     script.session.abandon(call)
-    script.said()
+    script.sent()
     script.now += TTL_S / 3
     script.session.tick(script.now)
-    assert script.said() == [Keepalive(7, 2)]
+    assert script.sent() == [Keepalive(7, 2)]
 
 
 def test_received_reports_possible_duplicate_reply_after_resend() -> None:
-    """Where none is to come, the word that an item has arrived may wait for company: the kernel throws that away if the
-    process ends with an answer unread.
+    """If no reply is expected, the acknowledgement may be delayed. The kernel discards delayed data if the process
+    exits with a reply unread.
     """
     script = opened()
-    script.hear(Alive(7, 1))
-    assert not script.session.received(settled(script, target("jobs"), 0, 1, GET))
+    script.receive(Alive(7, 1))
+    assert not script.session.received(completed_call(script, target("jobs"), 0, 1, GET))
     call = script.call(target("jobs"), "get", policy=GET)
     script.reconnect()
-    script.hear(Alive(7, 2))
-    script.hear(Reply(1, 1, Status.OK, 1))
+    script.receive(Alive(7, 2))
+    script.receive(Reply(1, 1, Status.OK, 1))
     assert call.completed
     assert script.session.received(call)
     script.reconnect()
-    script.hear(Alive(7, 3))
+    script.receive(Alive(7, 3))
     assert not script.session.received(call)

@@ -8,12 +8,12 @@ from tests.dthreading._client.session.test_core import opened, target
 
 
 def test_attach_refused_for_capacity_is_retried_with_new_handle() -> None:
-    """By another handle: the group has forgotten the first. Else its proxy would be of no use for ever."""
+    """The group has forgotten the first handle, so the proxy would otherwise be unusable for ever."""
     script = opened()
     orders = target()
     call = script.call(orders)
     handle = script.session.handles[orders]
-    script.hear(Reply(call.call_slot.index, call.number, Status.ERROR, ("limit", "full", (handle,))))  # type: ignore[union-attr]
+    script.receive(Reply(call.call_slot.index, call.number, Status.ERROR, ("limit", "full", (handle,))))  # type: ignore[union-attr]
     script.session.finish(call)
     assert orders not in script.session.handles
     script.call(orders)

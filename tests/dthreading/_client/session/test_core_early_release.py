@@ -10,31 +10,31 @@ import pytest
 from dthreading._client.session.calls import ACQUIRE, RELEASE, PendingCall
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import Call, Ended, Reply, Status
-from tests.dthreading._client.session.harness import Script, opened, settled, target
+from tests.dthreading._client.session.harness import Script, completed_call, opened, target
 
 EARLY, DONE = Reply(0, 2, Status.PARKED, (None,)), Reply(0, 2, Status.OK, None)
 
 
 def released(script: Script) -> PendingCall:
     call = script.call(target(), "release", 1, policy=RELEASE)
-    script.hear(Reply(0, 1, Status.PARKED, (None,)))
+    script.receive(Reply(0, 1, Status.PARKED, (None,)))
     assert (call.completed, call.status, call.value) == (True, Status.OK, None)
-    script.said()
+    script.sent()
     return call
 
 
 @pytest.mark.parametrize("leaves", ["finish", "abandon"])
 def test_early_release_is_resent_however_its_caller_leaves(leaves: str) -> None:
-    """An interrupt does not take back what has its place in the order."""
+    """An interrupt does not undo a release that the leader has already ordered."""
     script = opened()
     getattr(script.session, leaves)(released(script))
-    assert script.said() == []
+    assert script.sent() == []
     assert (script.session.lent(), script.session.in_flight()) == (1, 0)
     assert Call(7, 0, 1, 1, "release", (1,), True) in script.reconnect()
-    script.hear(Reply(0, 1, Status.PARKED, (None,)))
+    script.receive(Reply(0, 1, Status.PARKED, (None,)))
     assert script.session.lent() == 1, "the next leader's early answer confirms nothing"
     for _ in range(2):
-        script.hear(Reply(0, 1, Status.OK, None))
+        script.receive(Reply(0, 1, Status.OK, None))
         assert (script.session.lent(), script.session.unconfirmed) == (0, [])
 
 
@@ -42,20 +42,20 @@ def test_unconfirmed_release_is_dropped_when_session_ends() -> None:
     script = opened()
     script.session.finish(released(script))
     script.session.news.clear()
-    script.hear(Ended(7))
+    script.receive(Ended(7))
     assert (script.session.unconfirmed, script.session.news) == ([], [])
-    assert script.session.cut_short, "the log of the process tells of it"
+    assert script.session.cut_short, "the loss is logged as an error"
 
 
 def test_early_reply_completes_no_other_kind_of_call() -> None:
     script = opened()
     acquire, release = script.call(target(), policy=ACQUIRE), script.call(target(), "release", policy=RELEASE)
-    script.hear(Reply(0, 1, Status.PARKED, (1,)))
-    script.hear(Reply(1, 1, Status.PARKED, None))
+    script.receive(Reply(0, 1, Status.PARKED, (1,)))
+    script.receive(Reply(1, 1, Status.PARKED, None))
     assert not acquire.completed
     assert not release.completed
     with pytest.raises(ProtocolError):
-        script.hear(Reply(1, 1, Status.PARKED, ()))
+        script.receive(Reply(1, 1, Status.PARKED, ()))
 
 
 @pytest.mark.parametrize("step", ["copy", "record"])
@@ -63,16 +63,18 @@ def test_early_reply_completes_no_other_kind_of_call() -> None:
 def test_final_reply_racing_with_early_reply_frees_call_slot(
     monkeypatch: pytest.MonkeyPatch, step: str, meanwhile: list[Reply]
 ) -> None:
-    """On the next connection, as when a signal handler makes a call there. The process would wait a lease at exit."""
+    """This happens on the next connection, as when a signal handler makes a call. A leaked call slot would delay the
+    exit by a lease.
+    """
     script, lock = opened(), target()
-    script.session.finish(settled(script, lock, 0, 1))
+    script.session.finish(completed_call(script, lock, 0, 1))
     call = script.call(lock, "release", 1, policy=RELEASE)
 
     def late(*arguments: Any) -> Any:
         monkeypatch.undo()
         script.reconnect()
         for reply in meanwhile:
-            script.hear(reply)
+            script.receive(reply)
         return getattr(PendingCall, step)(*arguments)
 
     monkeypatch.setattr(PendingCall, step, late)

@@ -26,11 +26,11 @@ from tests.tracing import calling_at
 
 FILES = {sys.modules[one.__module__].__file__ for one in (ClientSession, CallSlots)}
 LINES_MAX = 200
-"""More than anything here runs."""
+"""More lines than any operation here runs."""
 
 
 class Party:
-    """A session of which an object is known to be attached, and the way out of its newest connection."""
+    """A session with an attached object, and the outbox of its newest connection."""
 
     def __init__(self) -> None:
         self.session = ClientSession(namespace="test", label="a test", ttl_ms=10_000)
@@ -48,45 +48,47 @@ class Party:
         self.session.connected(self.outbox, b"n" * 16, 1000.0)
 
     def reconnect(self) -> None:
-        """As the serving thread does."""
+        """Reconnects as the service thread does."""
         self.session.disconnected()
         self.connect()
         self.session.step(Resumed(7), 1000.0)
 
     def ask(self, target: Target) -> PendingCall:
-        """As any thread does, and where it can't, as the serving thread does for it."""
+        """Begins a call as any thread does, or else submits it as the service thread does."""
         call = PendingCall(target, "acquire", (True, 1), ACQUIRE)
         if not self.session.begin(call):
             self.session.submit(call)
         return call
 
     def asks_at_once(self, target: Target) -> PendingCall | None:
-        """As any thread but the serving one: None where it has to hand the call over."""
+        """Begins a call as any thread does. Returns None if it has to be handed to the service thread."""
         call = PendingCall(target, "acquire", (True, 1), ACQUIRE)
         return call if self.session.begin(call) else None
 
     def check(self, *calls: PendingCall) -> None:
-        """Whoever waits is on the way, each on a call slot of its own, and behind the attachment of its object."""
-        said = [codec.decode(body) for body in FrameDecoder().feed(b"".join(self.outbox))]
+        """Checks that each waiting call was sent, on its own call slot, and after the attachment of its object."""
+        sent = [codec.decode(body) for body in FrameDecoder().feed(b"".join(self.outbox))]
         attached = set(self.proved)
         asked = set()
-        for word in said:
-            if isinstance(word, Attach):
-                attached.add(word.handle)
-            elif isinstance(word, Call):
-                assert word.handle in attached, "a call has overtaken the attachment of its object"
-                asked.add((word.call_slot, word.number))
+        for message in sent:
+            if isinstance(message, Attach):
+                attached.add(message.handle)
+            elif isinstance(message, Call):
+                assert message.handle in attached, "a call has overtaken the attachment of its object"
+                asked.add((message.call_slot, message.number))
         for call in calls:
             if self.session.over:
-                assert call.lost, "nobody will ever settle it"
+                assert call.lost, "the call would never complete"
                 continue
             assert call.call_slot is not None
             assert call.call_slot.call is call, "another call has its call slot"
-            assert (call.call_slot.index, call.number) in asked, "nobody sends it"
+            assert (call.call_slot.index, call.number) in asked, "the call was not sent"
 
 
 def between(line: int, does: Callable[[], Any], other: Callable[[], Any]) -> tuple[Any, bool]:
-    """What `does` returns, where `other` came before the line of that number; and whether there was such a line."""
+    """Runs `does`, with `other` called before the line of that number. Returns its result, and whether there was such a
+    line.
+    """
     reached = False
 
     def come(_: str) -> None:
@@ -100,13 +102,13 @@ def between(line: int, does: Callable[[], Any], other: Callable[[], Any]) -> tup
 
 
 def at_every_line(does: Callable[[Party], Any], other: Callable[[Party], Any], *, away: bool = False) -> int:
-    """Checks both for each line; how many there were."""
+    """Interleaves and checks both operations at each line. Returns the number of lines."""
     for line in range(1, LINES_MAX):
         party = Party()
         if away:
             party.session.disconnected()
         others: list[Any] = []
-        # Bound early: each round has its own. The other's second call is on a call slot that nobody has had before.
+        # The defaults bind each round's own objects. The other thread's second call gets a new call slot.
         one, reached = between(line, lambda p=party: does(p), lambda p=party, o=others: o.extend([other(p), other(p)]))
         if not reached:
             return line - 1
@@ -118,12 +120,12 @@ def at_every_line(does: Callable[[Party], Any], other: Callable[[Party], Any], *
 
 @pytest.mark.parametrize("away", [False, True])
 def test_reconnect_at_any_line_of_call_still_sends_it(away: bool) -> None:
-    """By its own thread or by the one that says all again, perhaps by both, and never by nobody."""
+    """It is sent by its own thread, by the thread that resends, or by both."""
     assert at_every_line(lambda party: party.ask(party.known), Party.reconnect, away=away) > 10
 
 
 def test_close_at_any_line_of_call_loses_it() -> None:
-    """It waits for ever if neither its own thread nor the one that ends the session settles it."""
+    """It would wait for ever if neither its own thread nor the closing thread completed it."""
     assert at_every_line(lambda party: party.ask(party.known), lambda party: party.session.close()) > 10
 
 
@@ -139,12 +141,12 @@ def test_interleaved_calls_get_distinct_call_slots() -> None:
 
 
 def test_interleaved_call_never_precedes_attach() -> None:
-    """The serving thread attaches it; from then on all others call it at once."""
+    """The service thread attaches the object, and from then on other threads call it directly."""
     assert at_every_line(lambda party: party.ask(party.new), lambda party: party.asks_at_once(party.new)) > 20
 
 
 def test_call_at_any_line_of_reconnect_is_sent() -> None:
-    """The other way round: the connection comes back, and between two of its lines a call begins."""
+    """The reverse case: a call begins between two lines of the reconnection."""
 
     def comes_back(party: Party) -> None:
         party.reconnect()
@@ -153,5 +155,5 @@ def test_call_at_any_line_of_reconnect_is_sent() -> None:
 
 
 def test_call_at_any_line_of_close_is_refused_or_lost() -> None:
-    """Between any two lines of its end a call begins: it is refused at once, or lost with all others."""
+    """A call that begins between two lines of `close` is refused at once, or lost with all the others."""
     assert at_every_line(lambda party: party.session.close(), lambda party: party.asks_at_once(party.known)) > 10

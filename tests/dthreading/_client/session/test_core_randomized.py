@@ -32,16 +32,16 @@ KINDS = (("Lock", "lock", ()), ("Queue", "queue", (0, False)), ("SimpleQueue", "
 
 
 class Connection:
-    """What is on its way, in both directions."""
+    """The messages in flight, in both directions."""
 
     def __init__(self) -> None:
         self.outbox: deque[bytes] = deque()
         self.up: deque[bytes] = deque()
         self.down: deque[Any] = deque()
         self.detached: set[int] = set()
-        self.said: set[bytes] = set()
+        self.sent: set[bytes] = set()
         self.disconnected = False
-        """By the other end, or it is silent: the session has come back elsewhere (perhaps an old word came late)."""
+        """Whether the server has closed it or ignores it, because the session has resumed on another connection."""
 
     def flush(self) -> list[bytes]:
         data = b"".join(self.outbox)
@@ -66,7 +66,7 @@ class Group:
         return effects
 
     def arrives(self, connection: Connection) -> None:
-        """The next word of that connection: into the log with it, and what comes of it is said."""
+        """Applies the connection's next message, and sends the replies."""
         body = connection.up.popleft()
         message = codec.decode(body)
         if isinstance(message, wire.Keepalive):
@@ -92,7 +92,7 @@ class Group:
 
 
 class Client:
-    """A process's session; what its threads did, and what they hold by it."""
+    """A process's session, with the calls that its threads have made and what they hold."""
 
     def __init__(self, group: Group, name: str, rng: random.Random) -> None:
         self.group, self.name, self.rng = group, name, rng
@@ -106,8 +106,8 @@ class Client:
         self.fence: int | None = None
         self.put: set[bytes] = set()
         self.got: list[bytes] = []
-        self._said: dict[Any, float] = {}
-        """When a keepalive (by its beat) or an opening (by its nonce) has left for the first time."""
+        self._sent_at: dict[Any, float] = {}
+        """When each keepalive (by its beat) and each Open (by its nonce) was first sent."""
         self._lease_since = 0.0
         self._count = 0
 
@@ -120,7 +120,7 @@ class Client:
         self.flush()
 
     def cut(self) -> None:
-        """It ends; what was said may be lost from any word on, or come late."""
+        """Breaks the connection. Messages from a random point on are lost, or arrive late."""
         assert self.connection is not None
         self.flush()
         for _ in range(self.rng.choice((0, 0, len(self.connection.up), self.rng.randint(0, len(self.connection.up))))):
@@ -134,24 +134,24 @@ class Client:
         if connection is None:
             return
         used = {*self.session.handles, *(call.target for call in self.session.pending)}
-        assert self.session._attaching.keys() <= used, "what nobody is attached to is attached again"
+        assert self.session._attaching.keys() <= used, "a detached object is being attached again"
         for body in connection.flush():
             message = codec.decode(body)
-            connection.said.add(body)
+            connection.sent.add(body)
             if isinstance(message, wire.Keepalive):
-                self._said.setdefault(message.beat, self.now)
-                for beat, word in self.session._one_way:
-                    said = beat >= message.beat or word[4:] in connection.said
-                    assert said, f"with beat {message.beat} a word is forgotten that this connection has not said"
+                self._sent_at.setdefault(message.beat, self.now)
+                for beat, one_way in self.session._one_way:
+                    is_sent = beat >= message.beat or one_way[4:] in connection.sent
+                    assert is_sent, f"with beat {message.beat} a message is dropped that this connection has not sent"
             elif isinstance(message, wire.Open):
-                self._said.setdefault(message.nonce, self.now)
+                self._sent_at.setdefault(message.nonce, self.now)
             elif isinstance(message, wire.Detach):
                 connection.detached.add(message.handle)
             elif isinstance(message, wire.Call):
-                assert message.handle not in connection.detached, f"{message} is said behind its Detach"
+                assert message.handle not in connection.detached, f"{message} is sent after its Detach"
 
-    def hears(self) -> None:
-        """The next word of the group."""
+    def receive(self) -> None:
+        """Receives the group's next message."""
         assert self.connection is not None
         message = self.connection.down.popleft()
         call = next((call for call in self.calls if call.call_slot is not None and not call.completed), None)
@@ -161,9 +161,9 @@ class Client:
         else:
             self.session.step(message, self.now)
         if isinstance(message, wire.Alive):
-            self._lease_since = max(self._lease_since, self._said.get(message.beat, 0.0))
+            self._lease_since = max(self._lease_since, self._sent_at.get(message.beat, 0.0))
         elif isinstance(message, wire.Opened):
-            self._lease_since = max(self._lease_since, self._said[message.nonce])
+            self._lease_since = max(self._lease_since, self._sent_at[message.nonce])
         if self.session.id:
             left = self.session._lease._deadline - self._lease_since
             assert left <= TTL_MS / 1000, f"{self.name} believes in {left} s of a lease of {TTL_MS} ms"
@@ -229,7 +229,7 @@ class Client:
         self.targets[index] = Target("n", name, kind, arguments, Lifetime.NAMED)
 
     def end(self, interrupted: bool = False) -> None:
-        """Whoever has an answer takes it; or is interrupted just then, and gives it back."""
+        """A caller that has an answer takes it, or is interrupted just then and undoes the call."""
         for call in [call for call in self.calls if call.completed]:
             self.calls.remove(call)
             status, value, operation = call.status, call.value, call.operation
@@ -251,19 +251,19 @@ class Client:
 
     @property
     def waiting(self) -> list[PendingCall]:
-        """Calls whose callers may go any time."""
+        """The calls whose callers may give up at any time."""
         return [call for call in self.calls if call.policy.hands_out]
 
     @property
     def ways(self) -> list[Connection]:
-        """The old ones, on which something may come late, and the present one."""
+        """The current connection, and the old ones on which messages may still arrive."""
         return [*self.old, *([self.connection] if self.connection is not None else [])]
 
     @property
     def left_s(self) -> float:
-        """Of its lease, as it believes."""
+        """The rest of its lease, by its own clock."""
         if not self.session.id:
-            return self.session.opening.since + TTL_MS / 1000 - self.now if self._said else TTL_MS / 1000
+            return self.session.opening.since + TTL_MS / 1000 - self.now if self._sent_at else TTL_MS / 1000
         return self.session._lease._deadline - self.now
 
     @property
@@ -286,25 +286,25 @@ class Simulation:
         self._make_peace()
         self._nothing_is_left()
 
-    def _step(self, client: Client, chance: float) -> None:
+    def _step(self, client: Client, draw: float) -> None:
         ways = [way for way in client.ways if way.up]
         if client.connection is None:
-            client.connect() if chance < 0.5 else client.passes(0.2)
-        elif chance < 0.03 or client.connection.disconnected:
+            client.connect() if draw < 0.5 else client.passes(0.2)
+        elif draw < 0.03 or client.connection.disconnected:
             client.cut()
-        elif chance < 0.4 and ways:
+        elif draw < 0.4 and ways:
             self.group.arrives(self.rng.choice(ways))
-        elif chance < 0.7 and client.connection.down:
-            client.hears()
-        elif chance < 0.75 and client.left_s > 2.5:
+        elif draw < 0.7 and client.connection.down:
+            client.receive()
+        elif draw < 0.75 and client.left_s > 2.5:
             client.passes(self.rng.choice((0.1, 1.0, 2.0)))
-        elif chance > 0.75:
+        elif draw > 0.75:
             client.does()
         if client.left_s < 4:
-            self._arrives(client)  # its lease is to last
+            self._arrives(client)  # keeps its lease alive
 
     def _arrives(self, client: Client) -> None:
-        """Everything that is on its way, but for what others have said."""
+        """Delivers all messages in flight between this client and the group."""
         if client.connection is None:
             client.connect()
         for _ in range(2):
@@ -313,7 +313,7 @@ class Simulation:
                     while way.up:
                         self.group.arrives(way)
                 while client.connection.down:
-                    client.hears()
+                    client.receive()
                 if client.connection.disconnected:
                     client.cut()
                     client.connect()
@@ -336,7 +336,7 @@ class Simulation:
                 client.session._call_slots.lent(),
             )
             failed = [call.operation for call in client.unwaited if call.status != Status.OK]
-            assert not failed, f"{failed} have failed, which nobody would ever hear of"
+            assert not failed, f"{failed} have failed without being reported"
 
     def _nothing_is_left(self) -> None:
         machine = self.group.machine
@@ -373,5 +373,5 @@ class Simulation:
 
 @pytest.mark.parametrize("seed", range(RUNS))
 def test_sessions_match_replicated_state_under_message_faults(seed: int) -> None:
-    """Whatever is lost, late or said twice."""
+    """Messages are lost, delayed and duplicated."""
     Simulation(seed).run()

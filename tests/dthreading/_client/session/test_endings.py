@@ -32,7 +32,7 @@ MANNERS: Final = {
     "`Barrier.wait`": calls.WAIT_BARRIER,
     "also when the session ends during the barrier's action": calls.END_ACTION,
 }
-"""How each call is made that docs/guarantees.md names."""
+"""The policy of each call that docs/guarantees.md names."""
 
 ERRORS: Final = {
     OnLost.RETRY: "",
@@ -43,5 +43,5 @@ ERRORS: Final = {
 
 
 def test_documented_session_loss_errors_match_retry_policies() -> None:
-    """Row by row: whoever writes an `except` goes by the page."""
+    """Users write their `except` clauses from that page, so each row is checked."""
     assert promises() == {call: ERRORS[policy.on_lost.during] for call, policy in MANNERS.items()}

@@ -18,22 +18,22 @@ NONCE = marked(bytes(16), 1, 16)
 
 @pytest.fixture
 def session() -> ClientSession:
-    """Opened at 0, with a lease of 10 seconds; its first keepalive is on its way."""
+    """A session that was opened at time 0 with a lease of 10 seconds. Its first keepalive is in flight."""
     made = ClientSession(namespace="", label="", ttl_ms=10_000, doubt_s=2.0)
     made.connected(deque(), NONCE, 0.0)
     made.step(wire.Opened(NONCE, 5, 10_000), 0.0)
     return made
 
 
-@pytest.mark.parametrize("word", [wire.Alive(5, 2), wire.Ended(5)])
-def test_grant_read_after_pause_needs_fresh_keepalive_ack(session: ClientSession, word: wire.Message) -> None:
+@pytest.mark.parametrize("message", [wire.Alive(5, 2), wire.Ended(5)])
+def test_grant_read_after_pause_needs_fresh_keepalive_ack(session: ClientSession, message: wire.Message) -> None:
     call = PendingCall(Target("", "x", "Lock", (), 0), "acquire", (True, 1), ACQUIRE)
     session.submit(call)
     for old in (wire.Reply(0, 1, 0, 77), wire.Alive(5, 1)):
         session.step(old, 60.0)
         assert (call.completed, session.runs(60.0), session.in_doubt(60.0)) == (False, False, True)
-    session.step(word, 60.1)
-    is_in_grace_period = type(word) is wire.Alive
+    session.step(message, 60.1)
+    is_in_grace_period = type(message) is wire.Alive
     assert (call.completed, call.lost, session.holds(60.1)) == (True, not is_in_grace_period, is_in_grace_period)
 
 
@@ -45,7 +45,7 @@ def test_unconfirmed_session_ends_soon_after_pause(session: ClientSession) -> No
 
 
 def test_session_in_jeopardy_gets_no_extra_time(session: ClientSession) -> None:
-    """It is cut off, and has to know of its loss before the group gives anything away."""
+    """The client is cut off, and must notice the loss before the group gives anything away."""
     session.tick(5.0)
     session.tick(9.9)
     assert session.over

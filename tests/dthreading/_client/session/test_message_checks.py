@@ -28,25 +28,27 @@ NONSENSE = [
 ]
 
 
-@pytest.mark.parametrize("word", NONSENSE, ids=repr)
-def test_call_succeeds_after_invalid_server_message(word: Any, tmp_path: Path) -> None:
+@pytest.mark.parametrize("invalid", NONSENSE, ids=repr)
+def test_call_succeeds_after_invalid_server_message(invalid: Any, tmp_path: Path) -> None:
     secret = tmp_path / "secret"
     secret.write_text(SECRET.hex())
     secret.chmod(0o600)
     fake = Fake()
     client = Client(Settings(servers=(fake.address,), namespace="test", secret=secret))
-    said: list[Any] = []
+    sent: list[Any] = []
 
     def confuse(call: wire.Call) -> bool:
-        if said:
+        if sent:
             return False
-        said.append(
-            word._replace(call_slot=call.call_slot, number=call.number) if isinstance(word, wire.Reply) else word
+        sent.append(
+            invalid._replace(call_slot=call.call_slot, number=call.number)
+            if isinstance(invalid, wire.Reply)
+            else invalid
         )
         for peer in fake._peers.values():
-            peer.say(said[0])
-        # What is a word about nothing is followed by the answer; any other ends the connection.
-        return not isinstance(word, wire.Leader | wire.Alive | wire.Opened | wire.Challenge)
+            peer.say(sent[0])
+        # A harmless message is followed by the answer. Any other ends the connection.
+        return not isinstance(invalid, wire.Leader | wire.Alive | wire.Opened | wire.Challenge)
 
     fake.on_call = confuse
     try:
@@ -55,7 +57,7 @@ def test_call_succeeds_after_invalid_server_message(word: Any, tmp_path: Path) -
         assert answer.value == 1
         assert client.holds_are_valid(answer.session), "in the same session as before"
         assert client.call(lock, "release", (1,), RELEASE).value is None
-        assert said
+        assert sent
     finally:
         client.close()
         fake.stop()

@@ -76,19 +76,19 @@ def test_deadline_of_read_is_extended_while_process_is_starved():
 
 
 def test_deadline_is_not_restarted_in_new_session() -> None:
-    """It counts from when the call was first heard to be parked: one that is asked again does not wait anew."""
+    """It counts from when the call was first reported as parked, also for a retry."""
     deadline = Deadline(10.0, 2.0, 1000.0)
     first, again = (PendingCall(target(), "acquire", (True, 1), ACQUIRE) for _ in range(2))
     assert deadline.at(first) == 1012.0
     first.record(int(Status.PARKED), None, 1001.0)
     assert deadline.at(first) == 1011.0
-    assert deadline.at(again) == 1011.0, "also before it is heard there"
+    assert deadline.at(again) == 1011.0, "also before the retry is reported as parked"
     again.record(int(Status.PARKED), None, 1009.0)
     assert deadline.at(again) == 1011.0
 
 
 def test_patience_is_counted_once_per_call() -> None:
-    """Half of it may be gone on the way there: the outcome has the other half, and a call heard late no time anew."""
+    """Time that was spent before the call was parked is not granted again for its final answer."""
     deadline = Deadline(1.0, 2.0, 1000.0)
     call = PendingCall(target(), "acquire", (True, 1), ACQUIRE)
     call.record(int(Status.PARKED), None, 1002.5)

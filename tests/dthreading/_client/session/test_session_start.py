@@ -15,11 +15,11 @@ from dthreading.wire.messages import (
     Resume,
     Resumed,
 )
-from tests.dthreading._client.session.harness import TTL_S, Script, opened, settled, target
+from tests.dthreading._client.session.harness import TTL_S, Script, completed_call, opened, target
 
 
 def follows(script: Script) -> Script:
-    """The client's next session, on a connection of its own."""
+    """The client's next session, on a new connection."""
     script.now += TTL_S
     script.session.tick(script.now)
     following = Script()
@@ -30,69 +30,69 @@ def follows(script: Script) -> Script:
 
 
 def test_new_session_closes_predecessor_before_opening() -> None:
-    """The group may believe in it still, having been away for as long; then what it asked for would count twice."""
+    """After an outage the group may still consider the old session alive, and its calls would then count twice."""
     script = follows(opened())
-    assert script.said() == [Resume(7, b"n" * 16)], "a replica takes a Close from nobody else"
-    script.hear(Resumed(7))
-    assert script.said() == [Close(7)]
-    script.hear(Ended(7))
-    script.hear(Ended(7))
-    assert script.said() == [Open(b"x" * 16, 10_000, "test", "a test")]
-    script.hear(Opened(b"x" * 16, 8, 10_000))
-    assert script.said() == [Keepalive(8, 1)]
+    assert script.sent() == [Resume(7, b"n" * 16)], "a replica accepts a Close only from the session itself"
+    script.receive(Resumed(7))
+    assert script.sent() == [Close(7)]
+    script.receive(Ended(7))
+    script.receive(Ended(7))
+    assert script.sent() == [Open(b"x" * 16, 10_000, "test", "a test")]
+    script.receive(Opened(b"x" * 16, 8, 10_000))
+    assert script.sent() == [Keepalive(8, 1)]
 
 
 def test_predecessors_items_are_acknowledged_before_close() -> None:
-    """Its caller has it. Neither the word for that nor what was asked next on its call slot may have arrived."""
+    """The caller has the item, but neither its acknowledgement nor the next call on its call slot may have arrived."""
     script = opened()
     jobs = target("jobs")
-    script.session.finish(settled(script, jobs, 0, 1, GET))
+    script.session.finish(completed_call(script, jobs, 0, 1, GET))
     done = PendingCall(jobs, "task_done", (1, 7), CHANGE)
     done.unwaited = True
     assert script.session.begin(done)
     following = follows(script)
-    following.said()
-    following.hear(Resumed(7))
-    assert following.said() == [Acknowledge(7, ((0, 1),)), Close(7)]
+    following.sent()
+    following.receive(Resumed(7))
+    assert following.sent() == [Acknowledge(7, ((0, 1),)), Close(7)]
 
 
 def test_ended_predecessor_is_not_closed() -> None:
     script = follows(opened())
-    script.said()
-    script.hear(Ended(7))
-    assert script.said() == [Open(b"x" * 16, 10_000, "test", "a test")]
+    script.sent()
+    script.receive(Ended(7))
+    assert script.sent() == [Open(b"x" * 16, 10_000, "test", "a test")]
 
 
 def test_predecessor_close_is_retried_after_reconnect() -> None:
-    """Its Close went with a connection: until the group has said that it is no more, it may live."""
+    """The Close was lost with a connection. The old session may be alive until the group reports its end."""
     script = follows(opened())
-    script.hear(Resumed(7))
+    script.receive(Resumed(7))
     script.session.disconnected()
     script.connect(b"y" * 16)
-    assert script.said() == [Resume(7, b"n" * 16)]
-    script.hear(Ended(7))
-    assert script.said() == [Open(b"y" * 16, 10_000, "test", "a test")]
+    assert script.sent() == [Resume(7, b"n" * 16)]
+    script.receive(Ended(7))
+    assert script.sent() == [Open(b"y" * 16, 10_000, "test", "a test")]
     script.session.disconnected()
     script.connect(b"z" * 16)
-    assert script.said() == [Open(b"y" * 16, 10_000, "test", "a test")]
+    assert script.sent() == [Open(b"y" * 16, 10_000, "test", "a test")]
 
 
 def test_predecessor_whose_id_was_reused_is_not_closed() -> None:
-    """A group that keeps nothing was made anew, and has given that id again: it refuses who speaks for it."""
+    """A group without storage was restarted and has assigned that id again, so it refuses the Resume."""
     script = follows(opened())
     assert script.session.opening.refused()
     script.session.disconnected()
     script.connect(b"y" * 16)
-    assert script.said() == [Open(b"y" * 16, 10_000, "test", "a test")]
-    assert not script.session.opening.refused(), "this one is about the session itself"
+    assert script.sent() == [Open(b"y" * 16, 10_000, "test", "a test")]
+    assert not script.session.opening.refused(), "this refusal concerns the new session"
 
 
 def test_session_bound_call_is_not_sent_in_another_session() -> None:
-    """An RLock that was lost would be taken anew by a nested acquire, and the outer block run on without it."""
+    """Otherwise a nested acquire would retake a lost RLock, and the outer block would continue unprotected."""
     script = opened()
     name = target()
-    settled(script, name, 0, 1)
-    script.said()
+    completed_call(script, name, 0, 1)
+    script.sent()
     for within, lost in ((7, False), (6, True)):
         call = PendingCall(name, "acquire", (True, 1), ACQUIRE)
         call.within = within
@@ -100,4 +100,4 @@ def test_session_bound_call_is_not_sent_in_another_session() -> None:
         if lost:
             script.session.submit(call)
         assert call.lost is lost
-    assert len(script.said()) == 1
+    assert len(script.sent()) == 1

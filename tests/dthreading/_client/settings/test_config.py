@@ -56,7 +56,7 @@ def test_argument_overrides_environment(monkeypatch: pytest.MonkeyPatch) -> None
 
 @pytest.mark.parametrize("servers", ["", []])
 def test_empty_servers_raises(servers: str | list[str]) -> None:
-    """They come from a variable or list that is empty by mistake, and the program would be alone."""
+    """It is probably empty by mistake, and the program would silently share nothing."""
     with pytest.raises(ValueError, match="servers is set and empty"):
         config.configure(servers=servers)
 
@@ -95,7 +95,7 @@ def test_changing_group_after_first_use_raises() -> None:
 
 
 def test_dns_name_without_dnspython_raises(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A call would wait for ever: nothing that anybody could start would help it."""
+    """Otherwise a call would wait for ever, since no server could ever be found."""
     monkeypatch.setitem(sys.modules, "dns", None)  # type: ignore[arg-type]
     with pytest.raises(ValueError, match=r"needs dnspython: pip install dnspython, or give"):
         config.configure(servers="a:1,locks.example.org")
@@ -142,7 +142,7 @@ def test_nameservers_accept_optional_port() -> None:
 
 @pytest.mark.parametrize("namespace", [3, b"tests"])
 def test_non_str_namespace_raises_type_error(namespace: object) -> None:
-    """Else what names it would be met much later, in the middle of a call."""
+    """Otherwise the error would come much later, in the middle of a call."""
     with pytest.raises(TypeError, match=f"namespace must be a str, not {type(namespace).__name__}"):
         config.configure(namespace=namespace)  # type: ignore[arg-type]
     assert "DTHREADING_NAMESPACE" not in os.environ

@@ -18,7 +18,7 @@ pytestmark = pytest.mark.usefixtures("_quiet_names")
 
 @pytest.fixture
 def folder(tmp_path, monkeypatch):
-    """A project, in the middle of nowhere. That these are tests is not to be seen."""
+    """An isolated project folder, in a process that does not count as a test run."""
     monkeypatch.setattr(test_runs, "_known", [""])
     (tmp_path / "pyproject.toml").touch()
     return tmp_path.resolve()
@@ -58,7 +58,7 @@ def test_module_name_includes_packages(folder, file, module):
 
 
 def test_project_in_world_writable_folder(folder):
-    """As on the file systems of Windows, which know no owners."""
+    """All folders look like this on the file systems of Windows, which have no owners."""
     file = folder / "tools" / "clean.py"
     file.parent.mkdir()
     file.touch()
@@ -69,7 +69,7 @@ def test_project_in_world_writable_folder(folder):
 
 
 def test_removed_working_directory(tmp_path):
-    """The program goes on, and what is typed in has a project."""
+    """The program keeps running, and typed-in code still has a project."""
     code = f"import os, sys; os.rmdir({str(tmp_path)!r}); sys.path[:] = {sys.path!r}; from dthreading import projects"
     command = [sys.executable, "-c", f"{code}; print(projects.program())"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False)
@@ -77,14 +77,14 @@ def test_removed_working_directory(tmp_path):
 
 
 def test_module_with_invalid_file_attribute():
-    """Whatever stands in `__file__`: such text counts as typed in, each module for itself."""
+    """Whatever `__file__` holds, such a module counts as typed in, and has a namespace of its own."""
     spaces = {place_of({"__name__": name, "__file__": file}, "").namespace(named=False)
               for name, file in (("one", None), ("two", 7), ("three", "<frozen three>"))}  # fmt: skip
     assert len(spaces) == 3
 
 
 def test_venv_in_project_root_does_not_mark_scripts_installed(tmp_path):
-    """`python -m venv .`: what pip puts into its bin is installed, and a tool of the project's is not."""
+    """After `python -m venv .`, the scripts that pip puts into bin count as installed, but the project's own do not."""
     (tmp_path / "pyvenv.cfg").touch()
     assert is_installed(f"{tmp_path}/bin/gunicorn")
     assert not is_installed(f"{tmp_path}/bin/mine.py")

@@ -72,7 +72,7 @@ def test_is_inherited_in_child_before_and_after_our_fork_hook(monkeypatch):
 
 
 def test_is_in_fork_only_during_own_threads_fork(background):
-    """A frame that has ended leaves its address to the next one, which may well be as far in its own function."""
+    """A later frame may have the address of one that has ended, and be at the same offset in its own function."""
 
     def forks(*hooks):
         return list(map(operator.call, hooks))
