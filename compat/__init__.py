@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Judges from outside: CPython's own suites, other packages' suites."""
+"""Compatibility: the ConCoord distribution, and CPython's and other packages' test suites run against dthreading."""

@@ -125,9 +125,9 @@ class Group:
             if replica.process.poll() is not None:
                 raise Failed(f"{replica.name} exited unexpectedly: {replica.last_words()}")
 
-    def ask(self, *question: str) -> Any:
+    def ask(self, *arguments: str) -> Any:
         """Run `dthreading ... --json` and return its answer, or None if no replica answers."""
-        command = [sys.executable, "-m", "dthreading.commands", *question, "--json"]
+        command = [sys.executable, "-m", "dthreading.commands", *arguments, "--json"]
         done = subprocess.run(  # noqa: S603 - the command is our own
             command, env=self._on.environment, capture_output=True, text=True, timeout=30, check=False
         )

@@ -6,7 +6,7 @@
     python index_words.py work       one worker
 
 A worker may be killed at any moment: what it wrote is kept by input file, so doing a file twice changes nothing, and a
-file that it had taken is done by whoever gets it next.
+file that it had taken is redone by another worker.
 """
 
 import json

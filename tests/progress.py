@@ -19,20 +19,20 @@ from typing import Any, Final
 import pytest
 from xdist.scheduler import LoadScopeScheduling
 
-SAY_S: Final = 10.0
+INTERVAL_S: Final = 10.0
 """The interval between progress lines, so that a long run does not look hung."""
 
-ALONE: Final = ("tests/faults/mutants/", "tests/faults/model_check/", "tests/faults/sim/")
+INDEPENDENT: Final = ("tests/faults/mutants/", "tests/faults/model_check/", "tests/faults/sim/")
 """Folders whose tests share no state, and so can be scheduled individually."""
 
-MOST: Final = 8
+SLOWEST_FILES: Final = 8
 """How many of the most expensive files the summary lists."""
 
 
 @pytest.hookimpl(trylast=True)
 def pytest_configure(config: pytest.Config) -> None:
     """Register the plugins. This runs last, because the terminal reporter is created in the same hook."""
-    config.pluginmanager.register(Processor(config), "processor-time")
+    config.pluginmanager.register(CpuTime(config), "processor-time")
     if not hasattr(config, "workerinput"):
         config.pluginmanager.register(Progress(config), "progress")
 
@@ -41,14 +41,14 @@ class ByFile(LoadScopeScheduling):
     """Schedules whole files, except for independent tests, which are scheduled individually."""
 
     def _split_scope(self, nodeid: str) -> str:
-        return nodeid if nodeid.startswith(ALONE) else nodeid.partition("::")[0]
+        return nodeid if nodeid.startswith(INDEPENDENT) else nodeid.partition("::")[0]
 
 
 def pytest_xdist_make_scheduler(config: pytest.Config, log: Any) -> ByFile:
     return ByFile(config, log)
 
 
-class Processor:
+class CpuTime:
     """Measures the CPU time of each test file, in the process that runs it."""
 
     def __init__(self, config: pytest.Config) -> None:
@@ -57,11 +57,11 @@ class Processor:
 
     @pytest.hookimpl(wrapper=True)
     def pytest_runtest_protocol(self, item: pytest.Item) -> Generator[None, Any, Any]:
-        before = processor_s()
+        before = cpu_s()
         try:
             return (yield)
         finally:
-            self.spent[item.nodeid.partition("::")[0]] += processor_s() - before
+            self.spent[item.nodeid.partition("::")[0]] += cpu_s() - before
 
     def pytest_sessionfinish(self) -> None:
         if hasattr(self.config, "workeroutput"):
@@ -72,11 +72,11 @@ class Processor:
         self.spent.update(getattr(node, "workeroutput", {}).get("spent", {}))
 
     def pytest_terminal_summary(self, terminalreporter: Any) -> None:
-        most = ", ".join(f"{file} {spent:.0f} s" for file, spent in self.spent.most_common(MOST))
-        terminalreporter.write_line(f"Processor time: {said(self.spent.total())}. Most of it: {most}")
+        most = ", ".join(f"{file} {spent:.0f} s" for file, spent in self.spent.most_common(SLOWEST_FILES))
+        terminalreporter.write_line(f"Processor time: {format_duration(self.spent.total())}. Most of it: {most}")
 
 
-def processor_s() -> float:
+def cpu_s() -> float:
     """Return the CPU time of this process and of its terminated children."""
     used = [resource.getrusage(who) for who in (resource.RUSAGE_SELF, resource.RUSAGE_CHILDREN)]
     return sum(each.ru_utime + each.ru_stime for each in used)
@@ -91,26 +91,26 @@ class Progress:
         self.total = self.done = self.failed = 0
         self.running: dict[str, float] = {}
         self.over = threading.Event()
-        self.teller = threading.Thread(target=self.tell, name="progress", daemon=True)
+        self.thread = threading.Thread(target=self.print_lines, name="progress", daemon=True)
 
-    def tell(self) -> None:
+    def print_lines(self) -> None:
         """Print a progress line at intervals until the session ends."""
-        while not self.over.wait(SAY_S):
+        while not self.over.wait(INTERVAL_S):
             self.reporter.write_line(self.line())
 
     def line(self) -> str:
         """Describe the progress so far and the test that has been running longest."""
         now = time.monotonic()
         if not self.total:
-            return f"collecting tests for {said(now - self.began)}"
+            return f"collecting tests for {format_duration(now - self.began)}"
         share = 100 * self.done // self.total
         failed = f", {self.failed} failed" if self.failed else ""
         longest = min(list(self.running.items()), key=lambda item: item[1], default=None)
-        running = "" if longest is None else f"; {longest[0]} for {said(now - longest[1])}"
-        return f"{share:3} %: {self.done} of {self.total} tests{failed} in {said(now - self.began)}{running}"
+        running = "" if longest is None else f"; {longest[0]} for {format_duration(now - longest[1])}"
+        return f"{share:3} %: {self.done} of {self.total} tests{failed} in {format_duration(now - self.began)}{running}"
 
     def pytest_sessionstart(self) -> None:
-        self.teller.start()
+        self.thread.start()
 
     def pytest_collection_finish(self, session: pytest.Session) -> None:
         self.total = len(session.items)
@@ -140,11 +140,11 @@ class Progress:
     @pytest.hookimpl(tryfirst=True)
     def pytest_sessionfinish(self) -> None:
         self.over.set()
-        if self.teller.ident is not None:
-            self.teller.join()
+        if self.thread.ident is not None:
+            self.thread.join()
 
 
-def said(seconds: float) -> str:
+def format_duration(seconds: float) -> str:
     """Format a duration, such as "2 min 05 s"."""
     minutes, rest = divmod(round(seconds), 60)
     return f"{minutes} min {rest:02} s" if minutes else f"{rest} s"

@@ -8,7 +8,7 @@ from itertools import pairwise
 
 from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, Table, group, pid_of
-from benchmarks.harness.session_pool import Crowd, Stream, lock, pump, queue
+from benchmarks.harness.session_pool import SessionPool, Stream, lock, pump, queue
 from replicas.replica.snapshot_policy import LOG_BYTES
 from replicas.storage.segments import SEGMENT_BYTES
 
@@ -35,14 +35,14 @@ def run(options: Options) -> Section:
         " divided by that of the middle third; linear growth would give 1.5."
     )
     samples: list[list[float]] = []
-    with group(memory=False) as cluster, Crowd(cluster) as crowd:
-        members = crowd.open(STREAMS)
+    with group(memory=False) as cluster, SessionPool(cluster) as pool:
+        members = pool.open(STREAMS)
         targets = [(lock if i % 2 else queue)(f"object {i}") for i in range(STREAMS)]
         streams = [Stream(member, target, item) for member, target in zip(members, targets, strict=True)]
         start = _sample(cluster)[2]
         began = time.perf_counter()
         for number in range(1, SAMPLES + 1):
-            pump(crowd, streams, options.commands // SAMPLES)
+            pump(pool, streams, options.commands // SAMPLES)
             samples.append([number * options.commands // SAMPLES, *_sample(cluster)])
         seconds = time.perf_counter() - began
         done = min(node.ask("status")["applied"] for node in cluster.nodes)

@@ -11,7 +11,7 @@ from collections.abc import Callable
 
 from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, Table, followers, group, pid_of
-from benchmarks.harness.session_pool import Crowd, Member, Stream, lock, pump
+from benchmarks.harness.session_pool import Member, SessionPool, Stream, lock, pump
 from dthreading._client.session.calls import ACQUIRE, READ
 
 PAST_SNAPSHOT = 52_000
@@ -28,25 +28,25 @@ def run(options: Options) -> Section:
     )
     locks, sessions, waiters = options.pick(20_000, 10_000), options.pick(2000, 1000), options.pick(20_000, 10_000)
     rows = []
-    with group(memory=True) as cluster, Crowd(cluster) as crowd:
-        streams = [Stream(member, lock(f"busy {i}")) for i, member in enumerate(crowd.open(STREAMS))]
-        pump(crowd, streams, options.pick(2, 1) * PAST_SNAPSHOT)
+    with group(memory=True) as cluster, SessionPool(cluster) as pool:
+        streams = [Stream(member, lock(f"busy {i}")) for i, member in enumerate(pool.open(STREAMS))]
+        pump(pool, streams, options.pick(2, 1) * PAST_SNAPSHOT)
 
         def grown(what: str, count: int, add: Callable[[], None]) -> None:
             before = _memory(cluster)
             add()
-            pump(crowd, streams, 2 * STREAMS)
+            pump(pool, streams, 2 * STREAMS)
             each = [(now - then) / count for now, then in zip(_memory(cluster), before, strict=True)]
             rows.append([what, count, *each])
             section.add(f"one {what}", max(each), "bytes", note=f"mean of {count}")
 
-        attached = crowd.open(1)
-        grown("lock, attached and free", locks, lambda: _attach(crowd, attached[0], locks))
+        attached = pool.open(1)
+        grown("lock, attached and free", locks, lambda: _attach(pool, attached[0], locks))
         added: list[Member] = []
-        grown("session with its connection", sessions, lambda: added.extend(crowd.open(sessions)))
-        grown("waiter", waiters, lambda: _wait(crowd, added[:20], waiters))
-        crowd.close([member for member in crowd.members if member is not streams[0].member])
-        pump(crowd, streams[:1], 2)
+        grown("session with its connection", sessions, lambda: added.extend(pool.open(sessions)))
+        grown("waiter", waiters, lambda: _wait(pool, added[:20], waiters))
+        pool.close([member for member in pool.members if member is not streams[0].member])
+        pump(pool, streams[:1], 2)
         left = cluster.leader().ask("status")
         section.add("objects left at the end", left["objects"] - 1, "", 0, "besides the one that is still in use")
         section.add("sessions left", left["sessions"] - 1, "", 0, "besides the benchmark's own")
@@ -59,17 +59,17 @@ def _memory(cluster: Cluster) -> tuple[int, int]:
     return procfs.rss_bytes(pid_of(leader)), procfs.rss_bytes(pid_of(followers(cluster, leader)[0]))
 
 
-def _attach(crowd: Crowd, member: Member, count: int) -> None:
+def _attach(pool: SessionPool, member: Member, count: int) -> None:
     answered: list[object] = []
     for number in range(count):
         member.call(lock(f"idle {number}"), "locked", (), READ, answered.append)
-    crowd.until(lambda: len(answered) == count)
+    pool.until(lambda: len(answered) == count)
 
 
-def _wait(crowd: Crowd, members: list[Member], count: int) -> None:
+def _wait(pool: SessionPool, members: list[Member], count: int) -> None:
     targets = [lock("wanted") for _ in members]
     held: list[object] = []
     for number in range(count + 1):
         index = number % len(members)
         members[index].call(targets[index], "acquire", (True, 1), ACQUIRE, held.append)
-    crowd.until(lambda: held)
+    pool.until(lambda: held)

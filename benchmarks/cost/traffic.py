@@ -11,7 +11,7 @@ from typing import Final
 
 from benchmarks.harness import socket_stats
 from benchmarks.harness.core import Cluster, Options, Section, Table, followers, group, pid_of
-from benchmarks.harness.session_pool import Crowd, Stream, lock, pump, queue
+from benchmarks.harness.session_pool import SessionPool, Stream, lock, pump, queue
 from replicas.storage.segments import SEGMENT_BYTES
 from tests.cluster import Node
 
@@ -42,8 +42,8 @@ def run(options: Options) -> Section:
     commands = options.pick(3000, 600)
     wire_rows: list[list[object]] = []
     disk_rows: list[list[object]] = []
-    with group(memory=False) as cluster, Crowd(cluster) as crowd:
-        members = crowd.open(MANY)
+    with group(memory=False) as cluster, SessionPool(cluster) as pool:
+        members = pool.open(MANY)
         works = {
             "lock, 1 client": ([Stream(members[0], lock("orders 0"))], commands),
             f"lock, {MANY} clients": (
@@ -56,9 +56,9 @@ def run(options: Options) -> Section:
             ),
         }
         for streams, _ in works.values():
-            pump(crowd, streams, 4 * len(streams))
+            pump(pool, streams, 4 * len(streams))
         for what, (streams, count) in works.items():
-            found = measure(cluster, lambda: pump(crowd, streams, count))  # noqa: B023 - it is called at once
+            found = measure(cluster, lambda: pump(pool, streams, count))  # noqa: B023 - it is called at once
             each = {flow: (carried.size / count, carried.segments / count) for flow, carried in found.wire.items()}
             total = sum(size for size, _ in each.values())
             wire_rows.append([what, *(f"{each[flow][0]:.1f} ({each[flow][1]:.2f})" for flow in FLOWS), total])

@@ -83,7 +83,7 @@ def sync_s(count: int) -> list[float]:
     return times
 
 
-class Floors:
+class Baselines:
     """The round trip, chain and sync baselines in seconds, sampled in slices between the other measurements."""
 
     def __init__(self, round_trip: Relay, chain: Relay) -> None:

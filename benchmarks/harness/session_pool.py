@@ -54,12 +54,12 @@ class Call(PendingCall):
 class Member:
     """A session with its own connection."""
 
-    def __init__(self, crowd: Crowd, number: int) -> None:
-        endpoint = numeric(crowd.address)
+    def __init__(self, pool: SessionPool, number: int) -> None:
+        endpoint = numeric(pool.address)
         assert endpoint is not None
-        self.crowd = crowd
-        self.link = Link(endpoint, crowd.key)
-        self.session = ClientSession(namespace="bench", label=f"crowd {number}", ttl_ms=crowd.ttl_ms, news=crowd.news)
+        self.pool = pool
+        self.link = Link(endpoint, pool.key)
+        self.session = ClientSession(namespace="bench", label=f"crowd {number}", ttl_ms=pool.ttl_ms, news=pool.news)
         self.greeted = False
 
     def call(
@@ -73,10 +73,10 @@ class Member:
         call = Call(target, operation, arguments, policy, then)
         if not self.session.begin(call):
             self.session.submit(call)
-        self.crowd.touched[self.link.fileno()] = self
+        self.pool.touched[self.link.fileno()] = self
 
 
-class Crowd:
+class SessionPool:
     """A pool of sessions, all connected to the leader, and the event loop that serves them."""
 
     def __init__(self, cluster: Cluster, ttl_ms: int = TTL_MS) -> None:
@@ -252,32 +252,32 @@ class Stream:
             self.member.call(self._target, "get", (True,), GET, self._first)
 
 
-def pump(crowd: Crowd, streams: list[Stream], commands: int) -> None:
+def pump(pool: SessionPool, streams: list[Stream], commands: int) -> None:
     """Run about `commands` commands, spread over the concurrent streams."""
     for stream in streams:
         stream.go(2 * max(1, commands // len(streams) // 2))
-    crowd.until(lambda: all(stream.idle for stream in streams), most_s=600)
+    pool.until(lambda: all(stream.idle for stream in streams), most_s=600)
 
 
 class Ring:
     """Waiters on one lock, each of which releases it when granted and waits again.
 
     Args:
-        crowd: the pool of `members`.
+        pool: the pool of `members`.
         members: the sessions over which the waiting calls are spread.
         waiters: the number of waiters, not counting the holder.
         name: the name of the lock.
 
     """
 
-    def __init__(self, crowd: Crowd, members: list[Member], waiters: int, name: str) -> None:
-        self._crowd = crowd
+    def __init__(self, pool: SessionPool, members: list[Member], waiters: int, name: str) -> None:
+        self._crowd = pool
         self._targets = [(member, lock(name)) for member in members]
         self._left = 0
         self._held: Callable[[], None] | None = None
         for number in range(waiters + 1):
             self._wait(*self._targets[number % len(members)])
-        crowd.until(lambda: self._held is not None)
+        pool.until(lambda: self._held is not None)
 
     def _wait(self, member: Member, target: Target) -> None:
         def granted(fence: Any) -> None:

@@ -70,7 +70,7 @@ def table(goals: list[Figure]) -> Table:
     rows = []
     for figure in goals:
         unknown = math.isnan(figure.value)
-        verdict = "not measured" if unknown else "met" if figure.kept else "**missed**"
+        status = "not measured" if unknown else "met" if figure.kept else "**missed**"
         ratio = "" if unknown or figure.floor.startswith("none") else figure.value
-        rows.append([figure.what, figure.measured, figure.floor, ratio, figure.demand, verdict])
+        rows.append([figure.what, figure.measured, figure.floor, ratio, figure.demand, status])
     return Table(["target", "measured", "baseline", "ratio", "required", ""], rows, "Speed targets")

@@ -25,7 +25,7 @@ def run(options: Options) -> Section:
         return section
     with Postgres(durable=True) as postgres, Servers(postgres.url) as servers:
         with group(memory=False) as three, Fleet(three, three.leader()) as one, Fleet(servers, servers.leader()) as two:
-            pair_us, rate = _in_turns((one, two), options)
+            pair_us, rate = _alternately((one, two), options)
         failover_s = statistics.median(_failover_s(servers) for _ in range(options.pick(7, 3)))
     section.add("pair of one client, relative to three replicas", pair_us[1] / pair_us[0], "x the time", PAIR_MAX)
     measured, floor = f"{rate[1]:.0f} pairs/s", f"three replicas {rate[0]:.0f}"
@@ -37,7 +37,7 @@ def run(options: Options) -> Section:
     return section
 
 
-def _in_turns(fleets: tuple[Fleet, Fleet], options: Options) -> tuple[list[float], list[float]]:
+def _alternately(fleets: tuple[Fleet, Fleet], options: Options) -> tuple[list[float], list[float]]:
     pairs_us: tuple[list[float], ...] = [], []
     found: tuple[list[float], ...] = [], []
     seconds = options.span_s(1.0, 0.5)

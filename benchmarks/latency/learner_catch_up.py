@@ -11,7 +11,7 @@ from typing import Any, Self
 
 from benchmarks.harness import procfs
 from benchmarks.harness.core import Options, Section, Table, pid_of
-from benchmarks.harness.session_pool import Crowd, Member, lock
+from benchmarks.harness.session_pool import Member, SessionPool, lock
 from benchmarks.harness.worker import Worker
 from dthreading._client.session.calls import ACQUIRE
 from tests.cluster import Cluster, Node
@@ -32,10 +32,10 @@ def run(options: Options) -> Section:
     objects = options.pick(OBJECTS, 10_000)
     section = Section(f"A learner joins a group with {objects:,} objects".replace(",", " "))
     rows: list[list[Any]] = []
-    with Cluster(3) as cluster, Crowd(cluster) as crowd, contextlib.ExitStack() as stack:
+    with Cluster(3) as cluster, SessionPool(cluster) as pool, contextlib.ExitStack() as stack:
         leader = cluster.leader()
-        for number, member in enumerate(crowd.open(HOLDERS)):
-            _Holding(crowd, member, [f"held {i}" for i in range(number, objects, HOLDERS)])
+        for number, member in enumerate(pool.open(HOLDERS)):
+            _Holding(pool, member, [f"held {i}" for i in range(number, objects, HOLDERS)])
         workers = [stack.enter_context(Worker(cluster)) for _ in range(WORKERS)]
         for number, worker in enumerate(workers):
             worker.ask("locks", f"busy {number}")
@@ -43,7 +43,7 @@ def run(options: Options) -> Section:
             time.sleep(CALM_S)
         for number in range(options.pick(3, 1)):
             with _Pairs(workers) as during:
-                row = _comes(cluster)
+                row = _add_learner(cluster)
             with _Pairs(workers) as after:
                 time.sleep(CALM_S)
             calm = (before.pace + after.pace) / 2
@@ -68,7 +68,7 @@ def run(options: Options) -> Section:
     return section
 
 
-def _comes(cluster: Cluster) -> list[Any]:
+def _add_learner(cluster: Cluster) -> list[Any]:
     """Add one learner, and measure the time from its start until it votes."""
     node = cluster.add_learner()
     began = time.monotonic()
@@ -92,13 +92,13 @@ def _progress(node: Node) -> list[str]:
 class _Holding:
     """A session that acquires many locks, a few at a time, and holds them."""
 
-    def __init__(self, crowd: Crowd, member: Member, names: list[str]) -> None:
+    def __init__(self, pool: SessionPool, member: Member, names: list[str]) -> None:
         self._member = member
         self._names = names
         self._left = len(names)
         for _ in range(min(AT_ONCE, len(names))):
             self._next(None)
-        crowd.until(lambda: not self._left, most_s=600)
+        pool.until(lambda: not self._left, most_s=600)
 
     def _next(self, answer: Any) -> None:
         if answer is not None:

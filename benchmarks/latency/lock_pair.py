@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 
 from benchmarks.harness import cpu_placement
-from benchmarks.harness.baselines import Floors, Relay
+from benchmarks.harness.baselines import Baselines, Relay
 from benchmarks.harness.client_pool import Fleet
 from benchmarks.harness.core import Options, Plot, Section, Table, group, percentile
 from benchmarks.harness.cpu_placement import Placement
@@ -29,38 +29,38 @@ def run(options: Options) -> Section:
         f" Load {os.getloadavg()[0]:.1f}."
     )
     with Relay(1) as round_trip, Relay(2) as chain:
-        floors = Floors(round_trip, chain)
-        times = {mode: _times(mode == "memory", floors, options) for mode in ("memory", "durable")}
-    _tell(section, times, floors)
+        baselines = Baselines(round_trip, chain)
+        times = {mode: _times(mode == "memory", baselines, options) for mode in ("memory", "durable")}
+    _tell(section, times, baselines)
     return section
 
 
-def _times(memory: bool, floors: Floors, options: Options) -> dict[Placement, list[float]]:
+def _times(memory: bool, baselines: Baselines, options: Options) -> dict[Placement, list[float]]:
     found: dict[Placement, list[float]] = {placement: [] for placement in cpu_placement.possible()}
     rounds, seconds = options.pick(6, 2), options.span_s(0.8, 0.3)
     with group(memory=memory) as cluster, Fleet(cluster, cluster.leader()) as fleet:
         name = fleet.name("pair")
         for number in range(rounds):
             for placement in found if number % 2 else reversed(found):
-                floors.take(placement, options.pick(300, 100))
+                baselines.take(placement, options.pick(300, 100))
                 task = ("Pairs", {"name": name, "times": True})
                 found[placement] += fleet.run([[task]], seconds, warm_s=0.1, placement=placement).times
     return found
 
 
-def _tell(section: Section, times: dict[str, dict[Placement, list[float]]], floors: Floors) -> None:
+def _tell(section: Section, times: dict[str, dict[Placement, list[float]]], baselines: Baselines) -> None:
     names = ("round trip", "chain", "sync")
     rows = []
     for placement in times["memory"]:
-        median_us = {name: floors.median_s(name, placement) * 1e6 for name in names}
-        rows.append([placement.value, *(v for n in names for v in (median_us[n], floors.p99_s(n, placement) * 1e6))])
+        median_us = {name: baselines.median_s(name, placement) * 1e6 for name in names}
+        rows.append([placement.value, *(v for n in names for v in (median_us[n], baselines.p99_s(n, placement) * 1e6))])
     heads = [head for name in names for head in (f"{name}, us", "p99")]
     section.tables.append(Table(["", *heads], rows, "Baselines"))
     rows, labels = [], []
     bars: dict[str, list[float]] = {"baseline": [], "pair, median": []}
     for mode, by_placement in times.items():
         for placement, found in by_placement.items():
-            trip_us, chain_us, sync_us = (floors.median_s(name, placement) * 1e6 for name in names)
+            trip_us, chain_us, sync_us = (baselines.median_s(name, placement) * 1e6 for name in names)
             p50_us, p99_us = (percentile(found, part) * 1e6 for part in (0.5, 0.99))
             floor_us = COMMANDS * (chain_us + (sync_us if mode == "durable" else 0))
             rows.append([mode, placement.value, p50_us, p99_us, p50_us / trip_us, floor_us, p50_us / floor_us])

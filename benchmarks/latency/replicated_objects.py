@@ -112,7 +112,7 @@ def side(tree: Path, file: Path, size: int, *, memory: bool) -> Iterator[Side]:
             yield made
 
 
-def in_turns(sides: list[Side], measure: Callable[[Side], float], rounds: int) -> list[float]:
+def alternately(sides: list[Side], measure: Callable[[Side], float], rounds: int) -> list[float]:
     """Measure both sides alternately. Return their medians in microseconds, and the median ratio."""
     found = []
     for number in range(rounds):
@@ -133,14 +133,14 @@ def run(options: Options) -> Section:
             with contextlib.ExitStack() as stack:
                 sides = [stack.enter_context(side(tree, file, size, memory=memory)) for tree in trees]
                 for what, expression in CALLS.items():
-                    found = in_turns(sides, lambda one, expression=expression: one.seconds(expression), rounds)
+                    found = alternately(sides, lambda one, expression=expression: one.seconds(expression), rounds)
                     rows.append([what, where, *found])
                     if most := (IN_MEMORY_AT_MOST if memory else AT_MOST).get(what):
                         section.add(f"{what}, {where}", found[2], "x", most)
         with side(trees[0], file, 1, memory=False) as before, side(ROOT, file, 1, memory=False) as now:
             for one in before, now:
                 one.seconds("lone(work.add, 5000)")
-            rows.append([RESTART, "one on disk", *in_turns([before, now], Side.restart, rounds)])
+            rows.append([RESTART, "one on disk", *alternately([before, now], Side.restart, rounds)])
             sizes = [
                 [kind, *(now.seconds(f"large({kind!r}, {count})") * 1e6 for count in (1, 10, 100))]
                 for kind in ("dict", "list")

@@ -20,7 +20,7 @@ from typing import Self
 from benchmarks.harness.core import Cluster, Options, Section, Table, group, percentile
 from benchmarks.harness.worker import Worker
 
-HOGS = 2
+BUSY_PROCESSES = 2
 SHARE_MIN = 0.5
 """The minimum rate, as a fraction of the rate without contention."""
 GAP_S_MAX = 2.0
@@ -29,20 +29,20 @@ LOOP_S = 3.0
 ROUND_S = 1.0
 MINUTES = 1.0
 
-HOG = """
+BUSY_LOOP = """
 print("busy", flush=True)
 while True:
     pass
 """
 
 
-class Hogs:
+class BusyProcesses:
     """CPU-bound processes, initially stopped."""
 
     def __init__(self, count: int) -> None:
         self.processes = [
             subprocess.Popen(
-                [sys.executable, "-c", HOG],
+                [sys.executable, "-c", BUSY_LOOP],
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 start_new_session=True,
@@ -76,26 +76,28 @@ class Hogs:
 def run(options: Options) -> Section:
     minutes = options.minutes or (4 / 60 if options.quick else MINUTES)
     rounds = options.pick(8, 2)
-    section = Section(f"Contention with {HOGS} CPU-bound processes")
+    section = Section(f"Contention with {BUSY_PROCESSES} CPU-bound processes")
     section.notes.append(
-        f"A durable group of three and one client, which makes pairs continuously; {HOGS} CPU-bound processes"
+        f"A durable group of three and one client, which makes pairs continuously; {BUSY_PROCESSES} CPU-bound processes"
         " at the same priority. These are alternately stopped and run for a second, and then run for a total of"
         f" {minutes:.3g} minutes; then the leader is killed, with and without contention. An unnecessary election is"
         " a ballot higher than any that the replicas reported at the start."
     )
-    with group(memory=False) as cluster, Worker(cluster) as worker, Hogs(HOGS) as hogs:
+    with group(memory=False) as cluster, Worker(cluster) as worker, BusyProcesses(BUSY_PROCESSES) as busy_processes:
         worker.ask("locks", "one")
         worker.ask("pairs", 50)
         ballot = highest_ballot(cluster)
-        alone, beside, watched_s, longest_s = _in_turns(worker, hogs, rounds)
+        alone, beside, watched_s, longest_s = _alternately(worker, busy_processes, rounds)
         elections_in_turns = highest_ballot(cluster) - ballot
-        with hogs.running():
+        with busy_processes.running():
             found = worker.ask("lasting", max(1.0, minutes * 60 - watched_s))
             watched_s += found["seconds"]
         elections = highest_ballot(cluster) - ballot
         gaps = {}
         for name, beside_them in (("no contention", False), ("under contention", True)):
-            gaps[name] = [_gap(cluster, worker, hogs if beside_them else None) for _ in range(options.pick(2, 1))]
+            gaps[name] = [
+                _gap(cluster, worker, busy_processes if beside_them else None) for _ in range(options.pick(2, 1))
+            ]
     usual, slowed = (percentile(rates, 0.5) for rates in (alone, beside))
     section.goal(
         "pairs/s of one client with two CPU-bound processes",
@@ -117,13 +119,15 @@ def run(options: Options) -> Section:
     return section
 
 
-def _in_turns(worker: Worker, hogs: Hogs, rounds: int) -> tuple[list[float], list[float], float, float]:
+def _alternately(
+    worker: Worker, busy_processes: BusyProcesses, rounds: int
+) -> tuple[list[float], list[float], float, float]:
     """Measure alternately. Return the rates without and with contention, its duration, and the longest pair in it."""
     rates: tuple[list[float], list[float]] = ([], [])
     seconds = longest = 0.0
     for number in range(rounds):
         for index in (0, 1) if number % 2 else (1, 0):
-            with hogs.running() if index else contextlib.nullcontext():
+            with busy_processes.running() if index else contextlib.nullcontext():
                 found = worker.ask("lasting", ROUND_S)
             rates[index].append(found["pairs"] / found["seconds"])
             if index:
@@ -137,10 +141,10 @@ def highest_ballot(cluster: Cluster) -> int:
     return max(int(node.ask("status", timeout_s=30.0)["ballot"][0]) for node in cluster.nodes if node.running)
 
 
-def _gap(cluster: Cluster, worker: Worker, hogs: Hogs | None) -> float:
+def _gap(cluster: Cluster, worker: Worker, busy_processes: BusyProcesses | None) -> float:
     """Kill the leader, and return the longest stall of a client's loop."""
     leader = cluster.leader()
-    with hogs.running() if hogs else contextlib.nullcontext():
+    with busy_processes.running() if busy_processes else contextlib.nullcontext():
         worker.start("lasting", LOOP_S)
         time.sleep(LOOP_S / 6)  # kill it while the loop runs
         leader.kill()

@@ -26,7 +26,7 @@ from benchmarks.harness.core import (
     percentile,
     pid_of,
 )
-from benchmarks.harness.session_pool import Crowd, Member, Stream, lock, pump
+from benchmarks.harness.session_pool import Member, SessionPool, Stream, lock, pump
 from benchmarks.harness.worker import Worker
 from dthreading._client.session.calls import CHANGE, READ, CallPolicy, Target
 from dthreading.wire.messages import Lifetime
@@ -66,7 +66,7 @@ def run(options: Options) -> Section:
     with contextlib.ExitStack() as stack:
         small, large = (stack.enter_context(group(memory=True)) for _ in range(2))
         probes = [Probe(stack.enter_context(Worker(each))) for each in (small, large)]
-        crowd = stack.enter_context(Crowd(large))
+        pool = stack.enter_context(SessionPool(large))
         for probe in probes:
             probe.worker.ask("locks", "one")
         few, many = (Side(each, probe.round) for each, probe in zip((small, large), probes, strict=True))
@@ -84,16 +84,21 @@ def run(options: Options) -> Section:
             section.add("", found.cpu_ratio, "x the replicas' CPU", demand)
 
         compare("same", None)
-        member = crowd.open(1)[0]
-        busy = [Stream(each, lock(f"busy {i}")) for i, each in enumerate(crowd.open(STREAMS))]
+        member = pool.open(1)[0]
+        busy = [Stream(each, lock(f"busy {i}")) for i, each in enumerate(pool.open(STREAMS))]
         if not options.quick:
-            pump(crowd, busy, PAST_SNAPSHOT)
-        grown = partial(_grown, section, crowd, large, busy, held=not options.quick)
+            pump(pool, busy, PAST_SNAPSHOT)
+        grown = partial(_grown, section, pool, large, busy, held=not options.quick)
         events = [_event(number) for number in range(count)]
-        grown("event that is set", count, KEPT_BYTES_MAX, lambda: _call(crowd, member, events, "set", CHANGE))
+        grown("event that is set", count, KEPT_BYTES_MAX, lambda: _call(pool, member, events, "set", CHANGE))
         glances, there = options.pick(GLANCES, GLANCES // 10), large.leader().ask("status")["objects"]
-        _glance(crowd, member, glances)  # warm up the log's memory; only a leak would grow again
-        grown("lock that was created and dropped", glances, GONE_BYTES_MAX, lambda: _glance(crowd, member, glances))
+        _create_and_drop(pool, member, glances)  # warm up the log's memory; only a leak would grow again
+        grown(
+            "lock that was created and dropped",
+            glances,
+            GONE_BYTES_MAX,
+            lambda: _create_and_drop(pool, member, glances),
+        )
         section.add("objects left of those", large.leader().ask("status")["objects"] - there, "", 0)
         compare(f"1 object, plus {count} idle ones", None if options.quick else RATIO_MAX)
     heads = ["pair", "us, one", "us, many", "ratio", "CPU ratio", "p99 us, one", "p99, many", "max ms, one", "many"]
@@ -107,7 +112,7 @@ def _event(number: int) -> Target:
 
 def _grown(
     section: Section,
-    crowd: Crowd,
+    pool: SessionPool,
     cluster: Cluster,
     busy: list[Stream],
     what: str,
@@ -120,7 +125,7 @@ def _grown(
     """Report the memory that `add` uses per object. The bound applies only if the log's memory was warmed up."""
     before = _memory(cluster)
     add()
-    pump(crowd, busy, 2 * STREAMS)
+    pump(pool, busy, 2 * STREAMS)
     grown = [(now - then) / count for now, then in zip(_memory(cluster), before, strict=True)]
     note = f"leader {grown[0]:.0f}, follower {grown[1]:.0f}"
     section.add(f"memory: {what}", max(grown), "bytes", bound if held else None, f"{note}; of {count}")
@@ -131,20 +136,20 @@ def _memory(cluster: Cluster) -> tuple[int, int]:
     return procfs.rss_bytes(pid_of(leader)), procfs.rss_bytes(pid_of(followers(cluster, leader)[0]))
 
 
-def _call(crowd: Crowd, member: Member, targets: list[Target], operation: str, policy: CallPolicy) -> None:
+def _call(pool: SessionPool, member: Member, targets: list[Target], operation: str, policy: CallPolicy) -> None:
     for first in range(0, len(targets), AT_ONCE):
         part = targets[first : first + AT_ONCE]
         answered: list[object] = []
         for target in part:
             member.call(target, operation, (), policy, answered.append)
-        crowd.until(lambda: len(answered) == len(part))  # noqa: B023 - it is called at once
+        pool.until(lambda: len(answered) == len(part))  # noqa: B023 - it is called at once
 
 
-def _glance(crowd: Crowd, member: Member, count: int) -> None:
+def _create_and_drop(pool: SessionPool, member: Member, count: int) -> None:
     """Create, query and drop `count` locks."""
     for first in range(0, count, AT_ONCE):
         part = [lock(f"glanced at {number}") for number in range(first, first + AT_ONCE)]
-        _call(crowd, member, part, "locked", READ)
+        _call(pool, member, part, "locked", READ)
         for target in part:
             member.session.detach(target)
-        crowd.touched[member.link.fileno()] = member
+        pool.touched[member.link.fileno()] = member

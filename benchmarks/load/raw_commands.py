@@ -12,7 +12,7 @@ import time
 
 from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, Table, followers, group, percentile, pid_of
-from benchmarks.harness.session_pool import Crowd, Stream, lock, pump
+from benchmarks.harness.session_pool import SessionPool, Stream, lock, pump
 
 CONNECTIONS = (1, 16, 64)
 LEADER_US_MAX = 20.0
@@ -28,10 +28,10 @@ def run(options: Options) -> Section:
     for mode in ("durable",) if options.quick else ("memory", "durable"):
         with group(memory=mode == "memory") as cluster:
             for connections in CONNECTIONS:
-                with Crowd(cluster) as crowd:
-                    members = crowd.open(connections)
+                with SessionPool(cluster) as pool:
+                    members = pool.open(connections)
                     streams = [Stream(member, lock(f"raw {i}")) for i, member in enumerate(members)]
-                    found = _measure(cluster, crowd, streams, options)
+                    found = _measure(cluster, pool, streams, options)
                 rows.append([mode, connections, *found])
                 if mode == "durable" and connections == max(CONNECTIONS):
                     section.goal(
@@ -47,18 +47,18 @@ def run(options: Options) -> Section:
     return section
 
 
-def _measure(cluster: Cluster, crowd: Crowd, streams: list[Stream], options: Options) -> list[float]:
+def _measure(cluster: Cluster, pool: SessionPool, streams: list[Stream], options: Options) -> list[float]:
     """Return the medians of commands per second, and of the leader's and a follower's CPU us and wake-ups."""
     leader = cluster.leader()
     pids = [pid_of(leader), pid_of(followers(cluster, leader)[0])]
     commands = options.pick(400, 100) * (1 if len(streams) == 1 else 10)
     commands -= commands % (2 * len(streams))
-    pump(crowd, streams, commands // 4)
+    pump(pool, streams, commands // 4)
     rounds = []
     for _ in range(options.pick(7, 3)):
         spent = [(procfs.cpu_s(pid), procfs.wake_ups(pid)) for pid in pids]
         began = time.perf_counter()
-        pump(crowd, streams, commands)
+        pump(pool, streams, commands)
         seconds = time.perf_counter() - began
         cpu_us = [(procfs.cpu_s(pid) - cpu_s) / commands * 1e6 for pid, (cpu_s, _) in zip(pids, spent, strict=True)]
         woken = [(procfs.wake_ups(pid) - before) / commands for pid, (_, before) in zip(pids, spent, strict=True)]

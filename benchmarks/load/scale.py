@@ -10,7 +10,7 @@ import contextlib
 from collections.abc import Callable
 
 from benchmarks.harness.core import Options, Section, Side, Table, alternate, group
-from benchmarks.harness.session_pool import Crowd, Ring
+from benchmarks.harness.session_pool import Ring, SessionPool
 from benchmarks.harness.worker import Worker
 
 LOCKS = 1000
@@ -42,7 +42,7 @@ def run(options: Options) -> Section:
     with contextlib.ExitStack() as stack:
         small, large = (stack.enter_context(group(memory=True)) for _ in range(2))
         few, many = (stack.enter_context(Worker(each)) for each in (small, large))
-        crowds = [stack.enter_context(Crowd(each)) for each in (small, large)]
+        crowds = [stack.enter_context(SessionPool(each)) for each in (small, large)]
 
         def pair(worker: Worker) -> Callable[[], float]:
             return lambda: float(worker.ask("pairs", pairs))
@@ -55,18 +55,18 @@ def run(options: Options) -> Section:
         many.ask("locks", *(f"lock {number}" for number in range(LOCKS)))
         compare(f"pair: 1 lock, {LOCKS} locks in rotation", left, right, pairs, RATIO_MAX)
         many.ask("locks", "one")
-        with Crowd(large, LEASE_MS) as crowd:
-            crowd.open(SESSIONS)
+        with SessionPool(large, LEASE_MS) as pool:
+            pool.open(SESSIONS)
 
             def among_sessions() -> float:
                 many.start("pairs", pairs)
-                crowd.until(lambda: many.has_answered)  # keep sending all keepalives meanwhile
+                pool.until(lambda: many.has_answered)  # keep sending all keepalives meanwhile
                 return float(many.answer())
 
             compare(f"pair: 1 session, {SESSIONS + 1} sessions", left, Side(large, among_sessions), pairs, RATIO_MAX)
         rings = [
-            Ring(crowd, crowd.open(RING_MEMBERS), waiters, "ring")
-            for crowd, waiters in zip(crowds, (WAITERS_FEW, WAITERS_MANY), strict=True)
+            Ring(pool, pool.open(RING_MEMBERS), waiters, "ring")
+            for pool, waiters in zip(crowds, (WAITERS_FEW, WAITERS_MANY), strict=True)
         ]
         what = f"{WAITERS_FEW}, {WAITERS_MANY} waiters on one lock"
         compare(f"pair on another lock: {what}", left, right, pairs, RATIO_MAX)

@@ -12,7 +12,7 @@ from functools import partial
 
 from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, Side, Table, alternate, followers, group, pid_of
-from benchmarks.harness.session_pool import WAVE, Crowd
+from benchmarks.harness.session_pool import WAVE, SessionPool
 from benchmarks.harness.worker import Worker
 from tests.cluster import Node
 
@@ -74,9 +74,9 @@ def _memory(cluster: Cluster) -> tuple[int, int]:
 
 
 def _open(cluster: Cluster, count: int, lease_s: int) -> None:
-    with Crowd(cluster, lease_s * 1000) as crowd:
+    with SessionPool(cluster, lease_s * 1000) as pool:
         for first in range(0, count, WAVE):
-            crowd.abandon(crowd.open(min(WAVE, count - first)))
+            pool.abandon(pool.open(min(WAVE, count - first)))
 
 
 def _leader_dies(section: Section, cluster: Cluster, worker: Worker, count: int, lease_s: int) -> None:

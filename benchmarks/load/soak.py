@@ -17,7 +17,7 @@ from pathlib import Path
 from benchmarks.cost.memory_footprint import PAST_SNAPSHOT, STREAMS
 from benchmarks.harness import procfs
 from benchmarks.harness.core import Cluster, Options, Section, Table, followers, group, percentile, pid_of
-from benchmarks.harness.session_pool import Crowd, Stream, lock, pump
+from benchmarks.harness.session_pool import SessionPool, Stream, lock, pump
 from benchmarks.harness.worker import Worker
 
 CLIENTS = 4
@@ -32,7 +32,7 @@ CPU_GROWTH_MAX = 1.3
 
 Going from a load of 5 to 25 gave a factor of 1.23.
 """
-JUDGED_MINUTES = 5.0
+TARGETS_FROM_MINUTES = 5.0
 """Shorter runs have no latency or CPU targets, because those vary too much on a busy machine."""
 
 KILOBYTE = 1000
@@ -74,8 +74,8 @@ def run(options: Options) -> Section:
         ballot = max(node.ask("status")["ballot"][0] for node in cluster.nodes)
         samples = _watch(cluster, workers, minutes)
         elections = max(node.ask("status")["ballot"][0] for node in cluster.nodes) - ballot
-    judge(section, samples, options, held_to_time=minutes >= JUDGED_MINUTES)
-    section.add("unnecessary elections", elections, "", 0 if minutes >= JUDGED_MINUTES else None)
+    add_growth(section, samples, options, held_to_time=minutes >= TARGETS_FROM_MINUTES)
+    section.add("unnecessary elections", elections, "", 0 if minutes >= TARGETS_FROM_MINUTES else None)
     names = list(samples[0].resident)
     rows = [
         [f"{s.minute:.2f}", s.pairs, s.p50_us, s.p99_us, s.cpu_us["leader"], *(_mb(s.resident[n]) for n in names)]
@@ -87,9 +87,9 @@ def run(options: Options) -> Section:
 
 
 def _past_a_snapshot(cluster: Cluster) -> None:
-    with Crowd(cluster) as crowd:
-        streams = [Stream(member, lock(f"busy {i}")) for i, member in enumerate(crowd.open(STREAMS))]
-        pump(crowd, streams, PAST_SNAPSHOT)
+    with SessionPool(cluster) as pool:
+        streams = [Stream(member, lock(f"busy {i}")) for i, member in enumerate(pool.open(STREAMS))]
+        pump(pool, streams, PAST_SNAPSHOT)
 
 
 def _watch(cluster: Cluster, workers: list[Worker], minutes: float) -> list[Sample]:
@@ -139,7 +139,7 @@ def _say(sample: Sample) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def judge(section: Section, samples: list[Sample], options: Options, *, held_to_time: bool) -> None:
+def add_growth(section: Section, samples: list[Sample], options: Options, *, held_to_time: bool) -> None:
     times = [sample.minute for sample in samples]
 
     def creep(what: str, values: list[float], bound: float | None) -> None:

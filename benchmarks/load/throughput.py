@@ -7,7 +7,7 @@ import os
 from collections.abc import Callable
 
 from benchmarks.harness import cpu_placement
-from benchmarks.harness.baselines import Floors, Relay
+from benchmarks.harness.baselines import Baselines, Relay
 from benchmarks.harness.client_pool import Fleet, Found, Tasks, spread
 from benchmarks.harness.core import Options, Plot, Section, Table, group
 from benchmarks.harness.cpu_placement import Placement
@@ -129,12 +129,12 @@ def _hand_offs(section: Section, fleet: Fleet, options: Options) -> None:
     placement = Placement.DIFF if Placement.DIFF in cpu_placement.possible() else Placement.SAME
     rates = []
     with Relay(1) as round_trip, Relay(2) as chain:
-        floors = Floors(round_trip, chain)
+        baselines = Baselines(round_trip, chain)
         for _ in range(options.pick(5, 2)):
-            floors.take(placement, options.pick(300, 100))
+            baselines.take(placement, options.pick(300, 100))
             found = fleet.run(shared(fleet, 8), options.span_s(1.0, 0.5), placement=placement)
             rates.append(found.hand_offs)
-    chain_s, sync_s = (floors.median_s(name, placement) for name in ("chain", "sync"))
+    chain_s, sync_s = (baselines.median_s(name, placement) for name in ("chain", "sync"))
     rate = sorted(rates)[len(rates) // 2]
     section.goal(
         f"hand-offs/s, 8 clients, durable, {placement.name}",

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Puts a proxy for each ready-made object into the wheel, so that none can differ from its class."""
+"""Generates a proxy for each ready-made object when the wheel is built, so that the two always match."""
 
 import importlib
 import shutil

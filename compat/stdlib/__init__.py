@@ -1,2 +1,2 @@
 # SPDX-License-Identifier: Apache-2.0
-"""CPython's own suites, run against us."""
+"""CPython's own test suites, run against dthreading."""

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Which of CPython's own tests are expected to fail, and why: read from ledger.toml, marked as strict xfails.
+"""The expected failures among CPython's tests, with their reasons: read from ledger.toml, marked as strict xfails.
 
-Strict, so that a test which begins to pass fails the run until its line is struck out.
+They are strict, so a test that starts to pass fails the run until its line is removed.
 """
 
 from __future__ import annotations

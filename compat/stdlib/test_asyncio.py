@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""CPython's tests of asyncio's locks and queues, of the running interpreter, against ours: private, and then shared.
+"""The running interpreter's tests of asyncio's locks and queues, run against ours, both private and shared.
 
-They count turns of the loop: after one `sleep(0)` a waiter has its lock. So for shared objects the loop stands still
-while a call is on its way, and to the tests the group takes no time.
+They count loop iterations: after one `sleep(0)` a waiter has its lock. For shared objects the loop is therefore blocked
+while a call is in flight, so that the group appears to take no time.
 """
 
 from __future__ import annotations

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The ledger speaks of classes that exist."""
+"""The ledger refers only to classes that exist."""
 
 from __future__ import annotations
 

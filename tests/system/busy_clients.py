@@ -169,10 +169,10 @@ class Busy:
             client.ends(complains=None)
         fences = [int(line) for line in (self.folder / "fences").read_text().split()]
         assert fences == sorted(set(fences)), "a lock was granted twice, or out of order"
-        self.judge()
+        self.check_history()
         return max(float(words[0]) for words in said)
 
-    def judge(self) -> None:
+    def check_history(self) -> None:
         """Check that the clients' combined history is linearizable."""
         texts = [path.read_text() for path in sorted(self.folder.glob("history-*.json"))]
         assert len(texts) == len(self.clients)

@@ -6,7 +6,7 @@
 searched exhaustively.
 
 A violation ends the search and prints the shortest trace to it, with the numbers that `--replay` takes.
-`... bugs` applies each mutant in turn and shows how soon it is found.
+`... mutants` applies each mutant in turn and shows how soon it is found.
 """
 
 from __future__ import annotations
@@ -23,14 +23,14 @@ from tests.faults.model_check.lock import invariants, mutants
 from tests.faults.model_check.lock.clients import LockScope
 from tests.faults.model_check.mutation import Mutant
 from tests.faults.model_check.paxos import agreement
-from tests.faults.model_check.paxos import mutants as paxos_bugs
+from tests.faults.model_check.paxos import mutants as paxos_mutants
 from tests.faults.model_check.paxos.definitions import Scope
 
 MODELS: dict[str, tuple[type, Callable[[Any], Explorer]]] = {
     "paxos": (Scope, agreement.explorer),
     "lock": (LockScope, invariants.explorer),
 }
-BUGS: dict[str, tuple[Mutant, ...]] = {"paxos": paxos_bugs.BUGS, "lock": mutants.BUGS}
+MUTANTS: dict[str, tuple[Mutant, ...]] = {"paxos": paxos_mutants.MUTANTS, "lock": mutants.MUTANTS}
 
 
 def scope_of(kind: type, text: str) -> Any:
@@ -40,13 +40,13 @@ def scope_of(kind: type, text: str) -> Any:
     return kind(**{str(field.arg): ast.literal_eval(field.value) for field in fields.keywords})
 
 
-def show_bugs(model: str, part: str) -> int:
+def show_mutants(model: str, part: str) -> int:
     """Search for each mutant whose name contains `part`, print a table, and return how many were missed."""
     missed = 0
-    for mutant in BUGS[model]:
+    for mutant in MUTANTS[model]:
         if part not in mutant.name:
             continue
-        with mutant.planted():
+        with mutant.applied():
             result = MODELS[model][1](mutant.scope).run()
         missed += not result.fault
         found = f"{result.states:>8,} states, {len(result.trace):>3} steps, {result.seconds:5.1f} s: {result.fault}"
@@ -60,19 +60,19 @@ def main() -> int:
     """Run the command. Return 1 if a violation was found, or a mutant was not."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.model_check", description=__doc__)
     parser.add_argument("model", choices=MODELS)
-    parser.add_argument("what", metavar="scope", help='fields of the scope as name=value, or "bugs"')
-    parser.add_argument("--states", type=int, default=1 << 62, help="the most to look at")
-    parser.add_argument("--seconds", type=float, default=1e9, help="of CPU time, the most to use")
-    parser.add_argument("--bug", default="", help="plant the bug whose name has this in it")
-    parser.add_argument("--replay", help="go this way and tell it, instead of searching")
+    parser.add_argument("what", metavar="scope", help='fields of the scope as name=value, or "mutants"')
+    parser.add_argument("--states", type=int, default=1 << 62, help="stop after this many states")
+    parser.add_argument("--seconds", type=float, default=1e9, help="stop after this much CPU time")
+    parser.add_argument("--mutant", default="", help="apply the mutant whose name contains this text")
+    parser.add_argument("--replay", help="print this trace instead of searching")
     options = parser.parse_args()
-    if options.what == "bugs":
-        return int(show_bugs(options.model, options.bug) > 0)
+    if options.what == "mutants":
+        return int(show_mutants(options.model, options.mutant) > 0)
     with contextlib.ExitStack() as stack:
-        for mutant in BUGS[options.model]:
-            if options.bug and options.bug in mutant.name:
-                stack.enter_context(mutant.planted())
-                print(f"planted: {mutant.name}")
+        for mutant in MUTANTS[options.model]:
+            if options.mutant and options.mutant in mutant.name:
+                stack.enter_context(mutant.applied())
+                print(f"mutant: {mutant.name}")
                 break
         return _search(options)
 
@@ -87,10 +87,10 @@ def _search(options: argparse.Namespace) -> int:
     print(result.row())
     print(*result.trace, sep="\n")
     if result.fault:
-        planted = f" --bug {options.bug!r}" if options.bug else ""
+        applied = f" --mutant {options.mutant!r}" if options.mutant else ""
         print(
-            f"again: python -m tests.faults.model_check {options.model}"
-            f" {options.what!r}{planted} --replay {result.replay}"
+            f"replay: python -m tests.faults.model_check {options.model}"
+            f" {options.what!r}{applied} --replay {result.replay}"
         )
     return int(bool(result.fault))
 

@@ -57,7 +57,7 @@ class Explorer:
 
     Args:
         processes: one for each place.
-        judge: checks the facts of all places and raises AssertionError; called once for each combination of facts.
+        check: checks the facts of all places and raises AssertionError; called once for each combination of facts.
         at_rest: the same, for quiescent states, in which no event is certain to happen.
         budgets: the limit of each budget, shared by all places.
 
@@ -66,19 +66,19 @@ class Explorer:
     def __init__(
         self,
         processes: Sequence[Process],
-        judge: Callable[[tuple[Any, ...]], None],
+        check: Callable[[tuple[Any, ...]], None],
         *,
         at_rest: Callable[[tuple[Any, ...]], None] | None = None,
         budgets: tuple[int, ...] = (),
     ) -> None:
         self.places: list[Place[Process]] = [Place(process) for process in processes]
-        self._judge = judge
+        self._check = check
         self._at_rest = at_rest
         self._budgets = budgets
         self._additions: dict[tuple[int, tuple[Hashable, ...]], Addition] = {}
         self._within: dict[int, bool] = {}
         self._parents: dict[int, int] = {}
-        self._judged: set[tuple[int, ...]] = set()
+        self._checked: set[tuple[int, ...]] = set()
         self.result = Result()
         self._closes = all(process.forgets_nothing for process in processes)
 
@@ -108,17 +108,17 @@ class Explorer:
             seen.add((own, outs))
             price = place.spent[own] - place.spent[configuration]
             shift = (own - configuration) << BITS * index
-            yield Move(shift, outs, price, process.restless(event), event, "")
+            yield Move(shift, outs, price, process.is_inevitable(event), event, "")
 
-    def _sayings(self, index: int, configuration: int) -> list[Move]:
+    def _send_moves(self, index: int, configuration: int) -> list[Move]:
         """Return the moves of a place that only send messages."""
         place = self.places[index]
-        sayings = place.sayings[configuration]
-        if sayings is None:
+        send_moves = place.send_moves[configuration]
+        if send_moves is None:
             moves = self._moves(index, configuration)
-            sayings = place.sayings[configuration] = [move for move in moves if move.only_says]
-            place.moves[configuration] = [move for move in moves if not move.only_says]
-        return sayings
+            send_moves = place.send_moves[configuration] = [move for move in moves if move.only_sends]
+            place.moves[configuration] = [move for move in moves if not move.only_sends]
+        return send_moves
 
     def _closing(self, packed: int) -> Iterator[tuple[int, int, Move]]:
         """Apply all moves that only send messages. Yield the state after each, the place that moved, and the move."""
@@ -127,8 +127,8 @@ class Explorer:
         while growing:
             growing = False
             for index, place in enumerate(self.places):
-                sayings = place.sayings[state[index]]
-                for move in self._sayings(index, state[index]) if sayings is None else sayings:
+                send_moves = place.send_moves[state[index]]
+                for move in self._send_moves(index, state[index]) if send_moves is None else send_moves:
                     before = packed
                     for addition in move.outs:
                         there = state[addition.target]
@@ -235,9 +235,9 @@ class Explorer:
             moves = place.moves[state[index]]
             if moves is None:
                 moves = self._moves(index, state[index])
-            for shift, outs, price, restless, event, error in moves:
+            for shift, outs, price, is_inevitable, event, error in moves:
                 if error:
-                    return packed, f"{place.process.name}: {place.process.words(event)}", error
+                    return packed, f"{place.process.name}: {place.process.describe(event)}", error
                 if price and not self._affordable(state, price):
                     continue
                 key = packed + shift
@@ -246,7 +246,7 @@ class Explorer:
                     grown = addition.shifts.get(there)
                     key += self._grow(addition, there) if grown is None else grown
                 transitions += 1
-                if rests and restless:
+                if rests and is_inevitable:
                     rests = False
                 if key in parents:
                     continue
@@ -268,9 +268,9 @@ class Explorer:
 
     def _look(self, packed: int, state: list[int]) -> tuple[int, str, str] | None:
         facts = self._facts(state)
-        if facts not in self._judged:
-            self._judged.add(facts)
-            return self._ask(self._judge, packed, facts)
+        if facts not in self._checked:
+            self._checked.add(facts)
+            return self._ask(self._check, packed, facts)
         return None
 
     def _look_at_rest(self, packed: int, state: list[int]) -> tuple[int, str, str] | None:
@@ -279,16 +279,16 @@ class Explorer:
         return self._ask(self._at_rest, packed, self._facts(state))
 
     def _ask(
-        self, judge: Callable[[tuple[Any, ...]], None], packed: int, facts: tuple[int, ...]
+        self, check: Callable[[tuple[Any, ...]], None], packed: int, facts: tuple[int, ...]
     ) -> tuple[int, str, str] | None:
         values = tuple([place.fact_values[fact] for place, fact in zip(self.places, facts, strict=True)])
         try:
-            judge(values)
+            check(values)
         except AssertionError as error:
             return packed, "", f"{error}"
         return None
 
-    # --- the way to a state
+    # --- traces
 
     def _tell(self, packed: int, event: str, error: str) -> None:
         """Record the shortest trace to the violation, as text and as the numbers that `follow` takes."""
@@ -301,7 +301,7 @@ class Explorer:
             options = self._neighbours(state)
             number = next(number for number, option in enumerate(options) if self._closed(option[0]) == after)
             numbers.append(number)
-            self.result.trace.append(self._sentences(*options[number]))
+            self.result.trace.append(self._describe_with_sends(*options[number]))
         if event:
             self.result.trace.append(event)
         self.result.trace.append(f"FAULT {error}")
@@ -323,19 +323,19 @@ class Explorer:
                 found.append((key, index, move))
         return found
 
-    def _sentences(self, packed: int, index: int, move: Move) -> str:
+    def _describe_with_sends(self, packed: int, index: int, move: Move) -> str:
         """Describe a move, and the messages that could then be sent without a change of state."""
-        sayings = [self._sentence(index, move) for _, index, move in self._closing(packed)]
-        return "\n    then ".join([self._sentence(index, move), *sayings])
+        send_moves = [self._describe(index, move) for _, index, move in self._closing(packed)]
+        return "\n    then ".join([self._describe(index, move), *send_moves])
 
-    def _sentence(self, index: int, move: Move) -> str:
+    def _describe(self, index: int, move: Move) -> str:
         said = [
             f"\n        to {self.places[addition.target].process.name}: {message}"
             for addition in move.outs
             for message in addition.messages
         ]
         process = self.places[index].process
-        return f"{process.name}: {process.words(move.event)}{''.join(said)}"
+        return f"{process.name}: {process.describe(move.event)}{''.join(said)}"
 
     def follow(self, replay: str) -> Iterator[str]:
         """Replay `Result.replay` on live objects that are never copied, and yield a description of each step."""
@@ -353,14 +353,14 @@ class Explorer:
             copied = place.look(place.configurations[self._unpack(state)[index]][0])
             same = fingerprint(begun[index]) == fingerprint(copied)
             assert same, "a copied object behaves differently from the original"
-            yield self._sentences(moved, index, move)
+            yield self._describe_with_sends(moved, index, move)
         facts = self._facts(self._unpack(state))
-        fault = self._ask(self._judge, state, facts)
+        fault = self._ask(self._check, state, facts)
         for index, move in [] if fault is not None else self._faulty(state):
-            yield f"{self.places[index].process.name}: {self.places[index].process.words(move.event)}"
+            yield f"{self.places[index].process.name}: {self.places[index].process.describe(move.event)}"
             yield f"FAULT {move.error}"
             return
-        rests = not any(move.restless for _, _, move in self._neighbours(state))
+        rests = not any(move.is_inevitable for _, _, move in self._neighbours(state))
         if fault is None and rests and self._at_rest is not None:
             fault = self._ask(self._at_rest, state, facts)
         yield f"FAULT {fault[2]}" if fault is not None else "nothing wrong here"

@@ -26,7 +26,7 @@ class Mutant:
     scope: Any
 
     @contextlib.contextmanager
-    def planted(self) -> Iterator[None]:
+    def applied(self) -> Iterator[None]:
         """Apply the mutation for the duration of the context."""
         trees: dict[Path, ast.Module] = {}
         for fault, given in self.faults.items():

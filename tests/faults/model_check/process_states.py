@@ -16,7 +16,7 @@ LIVE_MAX = 4096
 """How many objects of a place are cached for inspection. Accesses have good locality."""
 
 
-class Beyond(Exception):
+class OutOfScope(Exception):
     """The move would leave the scope, so it is not made."""
 
 
@@ -62,7 +62,7 @@ class Process:
         raise NotImplementedError
 
     def react(self, live: Any, event: Any) -> list[Output]:
-        """Make a move. Raise `Beyond` if it leaves the scope; any other exception is a violation."""
+        """Make a move. Raise `OutOfScope` if it leaves the scope; any other exception is a violation."""
         raise NotImplementedError
 
     def spent(self, live: Any) -> tuple[int, ...]:
@@ -73,11 +73,11 @@ class Process:
         """Return the facts that the global invariants check."""
         raise NotImplementedError
 
-    def restless(self, event: Hashable) -> bool:
+    def is_inevitable(self, event: Hashable) -> bool:
         """Return whether the event is certain to happen. A state without such an event is quiescent."""
         return True
 
-    def words(self, event: Hashable) -> str:
+    def describe(self, event: Hashable) -> str:
         """Describe an event."""
         return str(event)
 
@@ -97,12 +97,12 @@ class Move(NamedTuple):
     shift: int  # what to add to the packed state, besides the additions
     outs: tuple[Addition, ...]
     price: int  # its cost in each budget, packed
-    restless: bool
+    is_inevitable: bool
     event: Hashable
     error: str
 
     @property
-    def only_says(self) -> bool:
+    def only_sends(self) -> bool:
         """Whether the move changes only other places' inboxes."""
         return not self.shift and not self.price and not self.error
 
@@ -127,7 +127,7 @@ class Place(Generic[P]):
         self.configurations: list[tuple[int, Hashable]] = []
         self._configuration_numbers: dict[tuple[int, Hashable], int] = {}
         self.moves: list[list[Move] | None] = []
-        self.sayings: list[list[Move] | None] = []
+        self.send_moves: list[list[Move] | None] = []
         self._live: dict[int, Any] = {}
 
     def intern(self, live: Any) -> int:
@@ -173,7 +173,7 @@ class Place(Generic[P]):
             found = self._configuration_numbers[key] = len(self.configurations)
             self.configurations.append(key)
             self.moves.append(None)
-            self.sayings.append(None)
+            self.send_moves.append(None)
             self.spent.append(self._spent_of[number])
             self.facts.append(self._facts_of[number])
         return found
@@ -185,7 +185,7 @@ class Place(Generic[P]):
             live = restore(self.saved[number])
             try:
                 outputs = self.process.react(live, event)
-            except Beyond:
+            except OutOfScope:
                 known = (-1, [], "")
             except Exception as error:
                 known = (-1, [], f"{type(error).__name__}: {error}")

@@ -45,54 +45,56 @@ def rows(mutant: Mutant, seeds: range, only: str | None, known: Recorded | None)
 
 def row(found: Found) -> str:
     """Format one line of the table."""
-    mutant, (tried, simulation), cpu_s, trouble = found
+    mutant, (tried, simulation), cpu_s, problem = found
     start = f"{mutant.name:40} {mutant.area:9}"
-    if trouble:
-        return f"{start} unfit   {trouble}"
+    if problem:
+        return f"{start} invalid {problem}"
     if simulation is None:
         return f"{start} {'by test' if mutant.unit else 'escapes'} {tried:4} {'':14} {cpu_s:7.1f} s  {mutant.unit}"
     return f"{start} caught  {tried:4} {simulation.name:14} {cpu_s:7.1f} s  {simulation.check}"
 
 
-def catcher(mutant: Mutant) -> str:
+def describe_record(mutant: Mutant) -> str:
     """Describe what is recorded as catching a mutant."""
     known = records.read().get(mutant.name)
     if known is not None and known.simulation is not None:
-        return f"caught by {known.simulation.name}, {known.tried} worlds from the first: {known.simulation.check}"
-    return f"caught by no world of {known.tried if known else 0}" + (f", but by {mutant.unit}" if mutant.unit else "")
+        return f"caught by {known.simulation.name}, after {known.tried} runs: {known.simulation.check}"
+    return f"not caught in {known.tried if known else 0} runs" + (
+        f", but caught by {mutant.unit}" if mutant.unit else ""
+    )
 
 
 def report(found: list[Found]) -> bool:
     """Print the table and a summary. Return whether every mutant is caught by a simulation or by its test."""
-    print(f"{'bug':40} {'area':9} worlds until {'':13} processor  check")
+    print(f"{'mutant':40} {'area':9} runs until caught {'':8} CPU time   check")
     print(*map(row, found), sep="\n")
-    unfit = [one for one in found if one.trouble]
-    no_simulation = [one for one in found if one.recorded.simulation is None and not one.trouble]
-    escaped = [one for one in no_simulation if not one.bug.unit]
+    unfit = [one for one in found if one.problem]
+    no_simulation = [one for one in found if one.recorded.simulation is None and not one.problem]
+    escaped = [one for one in no_simulation if not one.mutant.unit]
     caught = len(found) - len(unfit) - len(no_simulation)
-    print(f"\n{len(found)} bugs:", end=" ")
-    print(f"{caught} caught by worlds, {len(no_simulation) - len(escaped)} by a test alone, {len(escaped)} escape")
-    print(*[f"    {one.bug.name}: {one.bug.wrong}" for one in escaped], sep="\n")
+    print(f"\n{len(found)} mutants:", end=" ")
+    print(f"{caught} caught by simulations, {len(no_simulation) - len(escaped)} by a test alone, {len(escaped)} escape")
+    print(*[f"    {one.mutant.name}: {one.mutant.wrong}" for one in escaped], sep="\n")
     if unfit:
-        print(f"{len(unfit)} must be written anew:", *[one.bug.name for one in unfit])
+        print(f"{len(unfit)} must be rewritten:", *[one.mutant.name for one in unfit])
     return not escaped and not unfit
 
 
 def main(argv: list[str] | None = None) -> int:
     parser = argparse.ArgumentParser(prog="python -m tests.faults.mutants", description=__doc__)
-    parser.add_argument("names", nargs="*", metavar="NAME", help="bugs or areas; all when none is named")
-    parser.add_argument("--seeds", type=int, default=SEEDS, help="worlds of each simulation for each bug")
+    parser.add_argument("names", nargs="*", metavar="NAME", help="mutants or areas (default: all)")
+    parser.add_argument("--seeds", type=int, default=SEEDS, help="seeds of each simulation to try per mutant")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--jobs", type=int, default=2, help="processes side by side")
-    parser.add_argument("--only", choices=SIMULATIONS, help="search in this simulation alone")
-    parser.add_argument("--record", action="store_true", help="keep what is found in recorded.json")
-    parser.add_argument("--again", action="store_true", help="try the recorded world of each bug before all others")
-    parser.add_argument("--list", action="store_true", help="say what each bug is, and run nothing")
+    parser.add_argument("--jobs", type=int, default=2, help="the number of parallel processes")
+    parser.add_argument("--only", choices=SIMULATIONS, help="search only this simulation")
+    parser.add_argument("--record", action="store_true", help="save the results in recorded.json")
+    parser.add_argument("--again", action="store_true", help="try each mutant's recorded run first")
+    parser.add_argument("--list", action="store_true", help="describe each mutant without running anything")
     options = parser.parse_args(argv)
     mutants = chosen(load(), options.names)
     if options.list:
         for mutant in mutants:
-            print(f"{mutant.area}: {mutant.name}\n    {mutant.wrong}\n    {catcher(mutant)}")
+            print(f"{mutant.area}: {mutant.name}\n    {mutant.wrong}\n    {describe_record(mutant)}")
         return 0
     seeds = range(options.first, options.first + options.seeds)
     known = records.read() if options.again else {}
@@ -106,13 +108,13 @@ def main(argv: list[str] | None = None) -> int:
         ]
         for one in as_completed(searches):
             ended = one.result()
-            found[ended.bug.name] = ended
+            found[ended.mutant.name] = ended
             print(row(ended), file=sys.stderr, flush=True)
-            if options.record and not ended.trouble:
-                before = known.get(ended.bug.name)
+            if options.record and not ended.problem:
+                before = known.get(ended.mutant.name)
                 again = before is not None and before.simulation is not None and ended.recorded.tried == 1
                 recorded = ended.recorded._replace(tried=before.tried) if again and before else ended.recorded
-                records.write(records.read() | {ended.bug.name: recorded})
+                records.write(records.read() | {ended.mutant.name: recorded})
     return 0 if report([found[mutant.name] for mutant in mutants]) else 1
 
 

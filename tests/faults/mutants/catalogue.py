@@ -93,7 +93,7 @@ def spoil(mutant: str, trees: dict[Path, ast.Module], function: str, fault: str,
             found += [(path, one) for one in _functions(tree, owner, short) if FAULTS[fault](one, given)]
     if len(found) != 1:
         raise DoesNotApplyError(
-            f"the bug {mutant!r} does not apply any more: {len(found)} functions of {folder}/ are called {name}"
+            f"the mutant {mutant!r} does not apply any more: {len(found)} functions of {folder}/ are called {name}"
             f" and have a place for `{fault} = {given!r}`"
         )
     ast.fix_missing_locations(found[0][1])

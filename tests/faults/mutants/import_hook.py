@@ -17,7 +17,7 @@ from typing import Final
 
 from tests.faults.mutants.catalogue import ROOT, Mutant
 
-MUTANT_MARK: Final = " with the bug "
+MUTANT_MARK: Final = " with the mutant "
 """Marks mutated modules in tracebacks. It follows the path of the original file."""
 
 

@@ -43,7 +43,7 @@ def read() -> dict[str, Recorded]:
         return {}
     records: dict[str, dict[str, Any]] = json.loads(RECORDED.read_text(encoding="utf-8"))
     return {
-        name: Recorded(record["tried"], SimulationRun(**record["world"]) if record["world"] else None)
+        name: Recorded(record["tried"], SimulationRun(**record["run"]) if record["run"] else None)
         for name, record in records.items()
     }
 
@@ -54,6 +54,6 @@ def write(recorded: dict[str, Recorded]) -> None:
     for name, record in sorted(recorded.items()):
         simulation = record.simulation._asdict() if record.simulation is not None else None
         lines.append(
-            f"{json.dumps(name)}: {json.dumps({'tried': record.tried, 'world': simulation}, ensure_ascii=False)}"
+            f"{json.dumps(name)}: {json.dumps({'tried': record.tried, 'run': simulation}, ensure_ascii=False)}"
         )
     RECORDED.write_text("{\n" + ",\n".join(lines) + "\n}\n", encoding="utf-8")

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from tests.faults.mutants.catalogue import ROOT, Mutant
 from tests.faults.mutants.records import Recorded, SimulationRun
-from tests.faults.mutants.trial import BROKEN, NO_BUG
+from tests.faults.mutants.trial import BROKEN, NO_MUTANT
 
 CATCHES: Final = 2
 """How many failing runs are compared, so that the recorded one is cheap to repeat."""
@@ -35,7 +35,7 @@ def run_units(pairs: Sequence[tuple[str, str]], *, control: bool = False) -> lis
 class Outcome(NamedTuple):
     """The result of running tests against a mutant, as unit_runner.py prints it."""
 
-    bug: str
+    mutant: str
     failed: str | None
     """The first test that failed."""
     ran: int
@@ -51,10 +51,10 @@ class Outcome(NamedTuple):
 class Found(NamedTuple):
     """The result of the search for one mutant."""
 
-    bug: Mutant
+    mutant: Mutant
     recorded: Recorded
     cpu_s: float
-    trouble: str = ""
+    problem: str = ""
     """Why there is no result: the mutant no longer applies, or its trial could not start."""
 
 
@@ -80,7 +80,7 @@ def trial(mutant: str, simulations: Sequence[str], catches: int = 1) -> list[Sim
 @functools.cache
 def unsound(simulation: str) -> str | None:
     """Return the check that this simulation fails without a mutant, if any. Such a failure catches no mutant."""
-    (ran,) = trial(NO_BUG, [simulation])
+    (ran,) = trial(NO_MUTANT, [simulation])
     return ran.check
 
 
@@ -118,4 +118,4 @@ def search(mutant: Mutant, simulations: Sequence[Sequence[str]], *, compare: boo
 
 def passes(simulations: Sequence[str]) -> list[SimulationRun]:
     """Run these simulations without a mutant, and return those that fail."""
-    return [simulation for simulation in trial(NO_BUG, simulations, catches=0) if simulation.check is not None]
+    return [simulation for simulation in trial(NO_MUTANT, simulations, catches=0) if simulation.check is not None]

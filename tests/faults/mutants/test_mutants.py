@@ -20,11 +20,11 @@ from tests.faults.mutants.catalogue import DoesNotApplyError, Mutant, load
 from tests.faults.mutants.import_hook import MUTANT_MARK
 from tests.faults.mutants.mutations import FAULTS
 from tests.faults.mutants.records import Recorded, SimulationRun
-from tests.faults.mutants.trial import BROKEN, CHANGING, NO_BUG, SIMULATIONS
+from tests.faults.mutants.trial import BROKEN, CHANGING, NO_MUTANT, SIMULATIONS
 from tests.faults.mutants.unit_runner import FirstFailure
 from tests.faults.sim.conftest import CONSENSUS_SEEDS, GROUP_SEEDS, PROGRAM_SEEDS
 
-BUGS = load()
+MUTANTS = load()
 RECORDED = records.read()
 CAUGHT = {name: record.simulation for name, record in RECORDED.items() if record.simulation is not None}
 
@@ -38,18 +38,18 @@ test.
 SEARCH_AGAIN = "record it again with: python -m tests.faults.mutants --record "
 
 
-@pytest.mark.parametrize("bug", BUGS.values(), ids=BUGS.keys())
-def test_mutant_applies_to_current_source(bug: Mutant) -> None:
+@pytest.mark.parametrize("mutant", MUTANTS.values(), ids=MUTANTS.keys())
+def test_mutant_applies_to_current_source(mutant: Mutant) -> None:
     """Exactly one function matches the mutant, and the mutation changes its code."""
-    assert bug.wrong.endswith(".")
-    assert set(SIMULATIONS) >= set(bug.simulations)
-    path, tree = bug.module()
+    assert mutant.wrong.endswith(".")
+    assert set(SIMULATIONS) >= set(mutant.simulations)
+    path, tree = mutant.module()
     assert compile(tree, path, "exec") != compile(path.read_bytes(), path, "exec")
 
 
 def test_every_mutant_has_a_recorded_result() -> None:
     """A mutant that escapes is recorded too."""
-    assert set(RECORDED) == set(BUGS), SEARCH_AGAIN
+    assert set(RECORDED) == set(MUTANTS), SEARCH_AGAIN
 
 
 @pytest.mark.deep
@@ -59,7 +59,7 @@ def test_mutant_is_caught_by_recorded_simulation(name: str) -> None:
 
     The mutant's unit test must then catch it or, if it has none, one of some further seeds.
     """
-    simulation, unit = CAUGHT[name], BUGS[name].unit
+    simulation, unit = CAUGHT[name], MUTANTS[name].unit
     further = [
         f"{simulation.simulation}:{seed}" for seed in range(RECORDED[name].tried + FURTHER) if seed != simulation.seed
     ]
@@ -86,7 +86,7 @@ TOGETHER = 8
 """The simulations or tests per process: enough to pay for its start, and few enough to finish on a busy machine."""
 
 
-ONLY_UNITS = [(bug.name, bug.unit) for bug in BUGS.values() if bug.unit and bug.name not in CAUGHT]
+ONLY_UNITS = [(mutant.name, mutant.unit) for mutant in MUTANTS.values() if mutant.unit and mutant.name not in CAUGHT]
 """The mutants that a test catches but no simulation does."""
 
 
@@ -100,7 +100,7 @@ def test_mutants_that_escape_simulation_are_caught_by_unit_tests(first: int) -> 
 @pytest.mark.deep
 def test_unit_tests_pass_without_mutants() -> None:
     """The modules are loaded through the hook unchanged. A test that checked a file name would catch any mutant."""
-    pairs = [(bug.name, bug.unit) for bug in BUGS.values() if bug.unit]
+    pairs = [(mutant.name, mutant.unit) for mutant in MUTANTS.values() if mutant.unit]
     (outcome,) = search.run_units(pairs, control=True)
     assert outcome.failed is None, outcome
     assert outcome.broken is None, outcome
@@ -136,7 +136,7 @@ def test_recorded_simulations_pass_without_mutants(first: int) -> None:
 
 def test_broken_test_or_mutant_does_not_count_as_caught() -> None:
     """The control run passes, and an invalid failure is distinguished from a real one."""
-    name, unit = next((bug.name, bug.unit) for bug in BUGS.values() if bug.unit)
+    name, unit = next((mutant.name, mutant.unit) for mutant in MUTANTS.values() if mutant.unit)
     (nothing_ran,) = search.run_units([(name, unit.partition("::")[0] + "::test_that_is_not_there")])
     assert not nothing_ran.caught
     assert nothing_ran.broken is not None
@@ -182,10 +182,10 @@ def test_mutation_changes_only_its_target(fault: str, given: str, before: str, a
 def test_mutant_affects_only_its_own_process() -> None:
     """No file is modified, so mutants can run concurrently and while the tree is being edited."""
     name, simulation = next(iter(CAUGHT.items()))
-    path, _ = BUGS[name].module()
+    path, _ = MUTANTS[name].module()
     before = path.read_bytes()
     (with_it,) = search.trial(name, [simulation.name])
-    (without,) = search.trial(NO_BUG, [simulation.name])
+    (without,) = search.trial(NO_MUTANT, [simulation.name])
     assert with_it.check is not None
     assert without.check is None
     assert path.read_bytes() == before
@@ -194,15 +194,15 @@ def test_mutant_affects_only_its_own_process() -> None:
 def test_trial_that_cannot_start_raises() -> None:
     """An import error in the simulator, or an unknown name, does not count as a catch."""
     with pytest.raises(RuntimeError, match="could not begin"):
-        search.trial("no such bug", ["group:0"])
+        search.trial("no such mutant", ["group:0"])
 
 
 def test_mutant_using_undefined_name_does_not_count_as_caught() -> None:
     """Any simulation would fail on it, which proves nothing: the mutant is out of date."""
-    bug = Mutant("strange", "paxos", "It is.", "replicas/paxos Log.__init__", ("returns", "gone"))
-    path, tree = bug.module()
+    mutant = Mutant("strange", "paxos", "It is.", "replicas/paxos Log.__init__", ("returns", "gone"))
+    path, tree = mutant.module()
     names: dict[str, Any] = {"__name__": "replicas.paxos.strange"}
-    exec(compile(tree, f"{path}{MUTANT_MARK}{bug.name}", "exec"), names)
+    exec(compile(tree, f"{path}{MUTANT_MARK}{mutant.name}", "exec"), names)
     with pytest.raises(NameError) as failure:
         names["Log"](0, 0, [])
     assert trial._said(failure.value).startswith(BROKEN)
@@ -210,21 +210,21 @@ def test_mutant_using_undefined_name_does_not_count_as_caught() -> None:
 
 def test_simulation_failing_without_mutant_does_not_count(monkeypatch: pytest.MonkeyPatch) -> None:
     """Otherwise one bug in the product or the simulator would make every mutant look caught."""
-    fails = {"any bug": {"group:1", "group:2"}, NO_BUG: {"group:1"}}
+    fails = {"any mutant": {"group:1", "group:2"}, NO_MUTANT: {"group:1"}}
 
-    def trial(bug: str, simulations: list[str], catches: int = 1) -> list[SimulationRun]:
+    def trial(mutant: str, simulations: list[str], catches: int = 1) -> list[SimulationRun]:
         ran = []
         for sim in simulations:
             simulation, _, seed = sim.partition(":")
-            ran.append(SimulationRun(simulation, int(seed), "it fails" if sim in fails[bug] else None, 0.1))
+            ran.append(SimulationRun(simulation, int(seed), "it fails" if sim in fails[mutant] else None, 0.1))
             if ran[-1].check:
                 break
         return ran
 
     monkeypatch.setattr(search, "trial", trial)
     search.unsound.cache_clear()
-    bug = Mutant("any bug", "objects", "It is.", function="", fault=("", ""))
-    found = search.search(bug, [[f"group:{seed}" for seed in range(5)]])
+    mutant = Mutant("any mutant", "objects", "It is.", function="", fault=("", ""))
+    found = search.search(mutant, [[f"group:{seed}" for seed in range(5)]])
     search.unsound.cache_clear()
     assert found.recorded == Recorded(3, SimulationRun("group", 2, "it fails", 0.1))
 

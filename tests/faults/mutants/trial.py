@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs seeds against one mutant in one process: `python -m tests.faults.mutants.trial BUG group:0 group:1 ...`.
+"""Runs seeds against one mutant in one process: `python -m tests.faults.mutants.trial MUTANT group:0 group:1 ...`.
 
 For each simulation it prints a line of JSON: whether it failed, by which check, and at what cost. Without a
 mutant (`-`) it shows that the same simulations pass. A simulation that takes far more time or memory than any
@@ -25,7 +25,7 @@ from typing import Any, Final
 from tests.faults.mutants.catalogue import ROOT, load
 from tests.faults.mutants.import_hook import MUTANT_MARK, install_mutant
 
-NO_BUG: Final = "-"
+NO_MUTANT: Final = "-"
 
 SIMULATION_CPU_S: Final = 40
 """Many times what an unmutated simulation takes. It is CPU time, so a busy machine does not matter."""
@@ -42,7 +42,7 @@ LOOK_ON: Final = 3
 CHANGING: Final = 500
 """The runs with membership changes among this many group seeds are numbered separately."""
 
-BROKEN: Final = "the bug itself is broken: "
+BROKEN: Final = "the mutant itself is broken: "
 """The prefix of a failure caused by a mutant that uses a name that the product no longer has."""
 
 
@@ -176,7 +176,7 @@ def _out_of_time(_signal: int, _frame: FrameType | None) -> None:
 def _said(error: BaseException) -> str:
     """Return the first line of a failure and where it was raised, in the simulator or in the product."""
     if isinstance(error, RunawayError | MemoryError):
-        return f"it runs away: more than {SIMULATION_CPU_S} s of processor or {MEMORY_BYTES >> 30} GB for one world"
+        return f"it runs away: more than {SIMULATION_CPU_S} s of CPU or {MEMORY_BYTES >> 30} GB for one simulation"
     while error.__cause__ is not None:
         error = error.__cause__
     where, innermost = "?", ""
@@ -216,11 +216,11 @@ def _one_simulation(run: Callable[[int], Any], seed: int) -> tuple[str | None, f
 def main(argv: list[str] | None = None) -> int:
     """Print a line for each simulation. The exit status is 0 whether or not they fail."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.mutants.trial", description=__doc__)
-    parser.add_argument("bug", help="its name, or - for none")
+    parser.add_argument("mutant", help="the mutant's name, or - for none")
     parser.add_argument("simulations", nargs="+", metavar="group:7", help="simulation and seed")
-    parser.add_argument("--catches", type=int, default=1, help="how many failing worlds are enough; 0: run all")
+    parser.add_argument("--catches", type=int, default=1, help="stop after this many failures; 0 runs all")
     options = parser.parse_args(argv)
-    importer = None if options.bug == NO_BUG else install_mutant(load()[options.bug])
+    importer = None if options.mutant == NO_MUTANT else install_mutant(load()[options.mutant])
     resource.setrlimit(resource.RLIMIT_AS, (MEMORY_BYTES, resource.RLIM_INFINITY))
     signal.signal(signal.SIGPROF, _out_of_time)
     simulations = [simulation.partition(":") for simulation in options.simulations]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Runs tests against mutants, one process each: `python -m tests.faults.mutants.unit_runner BUG=TEST ...`.
+"""Runs tests against mutants, one process each: `python -m tests.faults.mutants.unit_runner MUTANT=TEST ...`.
 
 A TEST is a pytest argument: a file, a folder or one test, or several separated by commas. For each pair, a line
 of JSON names the first test that failed, if any. With `--control` all tests run together, with the same modules
@@ -66,7 +66,7 @@ def run(name: str, importer: MutantImporter, tests: Sequence[str]) -> Outcome:
     return Outcome(name, seen.test, seen.ran, seen.broken)
 
 
-def run_apart(name: str, planting: Callable[[], MutantImporter], tests: Sequence[str]) -> Outcome:
+def run_forked(name: str, install: Callable[[], MutantImporter], tests: Sequence[str]) -> Outcome:
     """Run the tests in a forked process whose output is discarded."""
     reading, writing = os.pipe()
     child = os.fork()
@@ -76,7 +76,7 @@ def run_apart(name: str, planting: Callable[[], MutantImporter], tests: Sequence
         os.dup2(nowhere, 1)
         os.dup2(nowhere, 2)
         try:
-            outcome = run(name, planting(), tests)
+            outcome = run(name, install(), tests)
         except BaseException as error:
             outcome = Outcome(name, None, 0, f"{type(error).__name__}: {error}")
         os.write(writing, json.dumps(outcome).encode())
@@ -91,8 +91,8 @@ def run_apart(name: str, planting: Callable[[], MutantImporter], tests: Sequence
 def main(argv: list[str] | None = None) -> int:
     """Print a line for each mutant. The exit status is 0 whether or not the tests fail."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.mutants.unit_runner", description=__doc__)
-    parser.add_argument("pairs", nargs="+", metavar="BUG=TEST")
-    parser.add_argument("--control", action="store_true", help="plant the product as it is")
+    parser.add_argument("pairs", nargs="+", metavar="MUTANT=TEST")
+    parser.add_argument("--control", action="store_true", help="load the same modules without mutating them")
     options = parser.parse_args(argv)
     known = load()
     pairs = [pair.partition("=") for pair in options.pairs]
@@ -101,7 +101,7 @@ def main(argv: list[str] | None = None) -> int:
         together = [*dict.fromkeys(test for _, _, tests in runs for test in tests)]
         runs = [("control", partial(install_control, [known[name] for name, _, _ in runs]), together)]
     for one in runs:
-        print(json.dumps(run_apart(*one)._asdict()), flush=True)
+        print(json.dumps(run_forked(*one)._asdict()), flush=True)
     return 0
 
 

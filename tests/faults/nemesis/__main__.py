@@ -18,11 +18,11 @@ def main() -> int:
     """Run the command. Return 1 if a violation was found."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.nemesis", description=__doc__)
     parser.add_argument("--minutes", type=float, default=3.0, help="for each nemesis and each size of group")
-    parser.add_argument("--kind", action="append", choices=[*NEMESES, "all"], help="only this one")
+    parser.add_argument("--kind", action="append", choices=[*NEMESES, "all"], help="run only this nemesis")
     parser.add_argument("--size", action="append", type=int, choices=(3, 5), help="how many replicas")
-    parser.add_argument("--here", action="store_true", help="without machines: all are processes of this one")
+    parser.add_argument("--here", action="store_true", help="run all processes on this machine, without namespaces")
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 20))
-    parser.add_argument("--keep", type=Path, help="a folder that keeps all that was recorded")
+    parser.add_argument("--keep", type=Path, help="a folder in which to keep the recordings")
     chosen = parser.parse_args()
     found = 0
     for size in chosen.size or (3, 5):

@@ -114,7 +114,7 @@ class Client:
         for thread in workers:
             thread.join()
         while waiter.is_alive():
-            self.surely(self.round(self.awaited).over.set)
+            self.retry_until_known(self.round(self.awaited).over.set)
             waiter.join(0.2)
         print("done", flush=True)
 
@@ -133,10 +133,10 @@ class Client:
             if not known:
                 self.rounds[number] = Round(number, self.history, self.folder)
         if not known and number - 1 in self.rounds:
-            self.surely(self.rounds[number - 1].over.set)
+            self.retry_until_known(self.rounds[number - 1].over.set)
         return self.rounds[number]
 
-    def surely(self, call: Callable[[], object]) -> None:
+    def retry_until_known(self, call: Callable[[], object]) -> None:
         """Repeat an idempotent call until its outcome is known."""
         while True:
             with contextlib.suppress(OutcomeUnknown, GroupUnreachable):
@@ -235,7 +235,7 @@ class Client:
     def send(self, now: Table, rng: random.Random) -> None:
         """Put an item and then get one, so that there is always an item to get."""
         line = rng.choice(now.queues)
-        self.surely(lambda: line.put(self.item(rng)))
+        self.retry_until_known(lambda: line.put(self.item(rng)))
         if rng.random() < 0.2:
             with contextlib.suppress(plain_queue.Empty):
                 line.get(False) if rng.random() < 0.5 else line.get(timeout=rng.random())
@@ -277,7 +277,7 @@ class Client:
             case 1:
                 now.counter.value()
             case _:
-                self.surely(lambda: now.stack.push(self.item(rng)))
+                self.retry_until_known(lambda: now.stack.push(self.item(rng)))
                 if rng.random() < 0.3:
                     with contextlib.suppress(TimeoutError):
                         within(rng.random(), now.stack.pop)
@@ -287,7 +287,7 @@ class Client:
     def lead(self, now: Table, rng: random.Random) -> None:
         now.election.lead(self.label)
         self.linger(rng)
-        self.surely(now.election.resign)
+        self.retry_until_known(now.election.resign)
 
 
 if __name__ == "__main__":

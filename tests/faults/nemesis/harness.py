@@ -22,7 +22,7 @@ from dthreading.objects import ready
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import Host, MachineGroup
 from dthreading.testing.nemesis import Nemesis, Striker
-from tests.faults.nemesis.history_check import Judgement, judge
+from tests.faults.nemesis.history_check import CheckResult, check_histories
 
 LEASE_S: Final = 3.0
 """The clients' lease: long enough for a busy machine, and short enough to be lost often."""
@@ -112,21 +112,21 @@ class Fire:
         self.struck: Counter[str] = Counter()
         """The number of faults of each kind injected into clients."""
         self.story = ""
-        self.judgement = Judgement()
+        self.judgement = CheckResult()
 
-    def run(self, seconds: float) -> Judgement:
+    def run(self, seconds: float) -> CheckResult:
         """Inject faults for `seconds`, then check the histories."""
         with self.make_group() as self.group:
             self.clients = [Client(self, self.machine(f"c{number}")) for number in range(1, CLIENTS + 1)]
             self.group.wait_until_ready()
-            self.bring_classes()
+            self.install_classes()
             for client in self.clients:
                 client.start()
             for client in self.clients:
                 assert client.hears() == "busy", (self.folder / f"{client.label}.log").read_text()
-            self.burn(seconds)
+            self.inject_faults(seconds)
             left = self.end()
-        self.judgement = judge(self.folder)
+        self.judgement = check_histories(self.folder)
         self.judgement.faults += left
         return self.judgement
 
@@ -140,14 +140,14 @@ class Fire:
         """Return a machine for a client."""
         return self.group.machine(name) if isinstance(self.group, MachineGroup) else Here(self.group, name)
 
-    def bring_classes(self) -> None:
+    def install_classes(self) -> None:
         """Add the user classes with the operator's command."""
         words = (sys.executable, "-m", "dthreading.commands", "objects", "add")
         environment = {**os.environ, **self.group.environment()}
         for name in ("Counter", "Stack", "Election"):
             self.clients[0].host.run(*words, f"{ready.__file__}:{name}", env=environment, capture_output=True)
 
-    def burn(self, seconds: float) -> None:
+    def inject_faults(self, seconds: float) -> None:
         """Run the nemesis against the group, and inject faults into the clients meanwhile."""
         rng = random.Random(self.seed)
         ends = time.monotonic() + seconds

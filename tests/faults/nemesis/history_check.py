@@ -42,7 +42,7 @@ BY_KIND: Final[dict[tuple[str, str], frozenset[str]]] = {
 }
 
 
-class Judgement:
+class CheckResult:
     """The result of checking a run."""
 
     def __init__(self) -> None:
@@ -62,36 +62,36 @@ class Judgement:
         )
 
 
-def judge(folder: Path) -> Judgement:
+def check_histories(folder: Path) -> CheckResult:
     """Check all histories recorded in a folder."""
-    verdict = Judgement()
+    result = CheckResult()
     histories = [History.from_journal(path) for path in sorted(folder.glob("*.journal"))]
     for history in histories:
-        verdict.calls += sum(call.operation not in {SESSION_ENDED, UNDO} for call in history.calls)
+        result.calls += sum(call.operation not in {SESSION_ENDED, UNDO} for call in history.calls)
         for kind, call in _errors(history):
-            verdict.told[f"{call.value} by {kind}.{call.operation}"] += 1
+            result.told[f"{call.value} by {kind}.{call.operation}"] += 1
             if not _is_promised(kind, call):
-                verdict.faults.append(f"no document promises that {kind}.{call.operation} raises {call.value}: {call}")
+                result.faults.append(f"no document promises that {kind}.{call.operation} raises {call.value}: {call}")
         history.calls = [call for call in history.calls if not _has_not_happened(call)]
     merged = History.merged(histories)
     for name in merged._roots():  # separately, so that one violation does not hide another
         calls, finding = merged.judge(name, settled=True)
         if finding.verdict is Verdict.VIOLATION:
-            verdict.faults.append(describe(name, merged.objects[name], calls, finding))
+            result.faults.append(describe(name, merged.objects[name], calls, finding))
         elif finding.verdict is Verdict.UNDECIDED:
-            verdict.undecided.append(f"{name} ({len(calls)} calls)")
+            result.undecided.append(f"{name} ({len(calls)} calls)")
     for path in sorted(folder.glob("store *")):
         store = Resource(path, 0)
-        verdict.writes += store.writes
-        verdict.refused += store.refused
+        result.writes += store.writes
+        result.refused += store.refused
         if store.read() != store.writes:
-            verdict.faults.append(f"{path.name}: {store.writes} writes have counted to {store.read()}")
+            result.faults.append(f"{path.name}: {store.writes} writes have counted to {store.read()}")
         try:
             store.check()
         except AssertionError as fault:
-            verdict.faults.append(str(fault))
-    verdict.faults += [path.read_text() for path in sorted(folder.glob("*.failure"))]
-    return verdict
+            result.faults.append(str(fault))
+    result.faults += [path.read_text() for path in sorted(folder.glob("*.failure"))]
+    return result
 
 
 def _errors(history: History) -> Iterator[tuple[str, Call]]:

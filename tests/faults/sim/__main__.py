@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Long runs on all cores: `python -m tests.faults.sim --minutes 60` (or `--worlds 2000`), then a summary.
+"""Long runs on all cores: `python -m tests.faults.sim --minutes 60` (or `--simulations 2000`), then a summary.
 
 Progress goes to stderr once a minute. Each failing simulation is shrunk and shown with the command that replays
 it. The exit code is 1 if any failed. Ctrl-C ends the run early and prints the summary so far.
@@ -20,7 +20,7 @@ from tests.faults.sim.batch import simulations
 from tests.faults.sim.runner import DRAWN, PROGRAMS, shrunk
 from tests.faults.sim.summary import NOTHING, Tally
 
-SIMULATIONS_A_TASK = 5
+SIMULATIONS_PER_TASK = 5
 PROGRESS_S = 60.0
 """The interval between progress reports."""
 SHRINK_AT_MOST = 10
@@ -30,9 +30,9 @@ SHRINK_AT_MOST = 10
 def _tasks(options: argparse.Namespace) -> Iterator[range]:
     end = time.monotonic() + options.minutes * 60
     first = options.first
-    while (time.monotonic() < end) if options.minutes else (first < options.first + options.worlds):
-        last = first + SIMULATIONS_A_TASK
-        yield range(first, last if options.minutes else min(last, options.first + options.worlds))
+    while (time.monotonic() < end) if options.minutes else (first < options.first + options.simulations):
+        last = first + SIMULATIONS_PER_TASK
+        yield range(first, last if options.minutes else min(last, options.first + options.simulations))
         first = last
 
 
@@ -60,10 +60,10 @@ def _error_of(traceback: str) -> str:
 def main(argv: list[str] | None = None) -> int:
     """Run the command."""
     parser = argparse.ArgumentParser(prog="python -m tests.faults.sim", description=__doc__)
-    parser.add_argument("--minutes", type=float, default=0.0, help="go on for so long")
-    parser.add_argument("--worlds", type=int, default=100, help="or run so many")
+    parser.add_argument("--minutes", type=float, default=0.0, help="run for this many minutes")
+    parser.add_argument("--simulations", type=int, default=100, help="or run this many simulations")
     parser.add_argument("--first", type=int, default=0, help="the first seed")
-    parser.add_argument("--programs", action="store_true", help="the worlds in which programs run, and no others")
+    parser.add_argument("--programs", action="store_true", help="run only the simulations of user programs")
     parser.add_argument("--jobs", type=int, default=os.cpu_count() or 1)
     options = parser.parse_args(argv)
     total, failures = NOTHING, []
@@ -76,7 +76,7 @@ def main(argv: list[str] | None = None) -> int:
         if time.monotonic() - told_s >= PROGRESS_S:
             told_s = time.monotonic()
             print(
-                f"after {(told_s - begun_s) / 60:.0f} minutes: {total.simulations} worlds, {len(failures)} failed",
+                f"after {(told_s - begun_s) / 60:.0f} minutes: {total.simulations} simulations, {len(failures)} failed",
                 file=sys.stderr,
                 flush=True,
             )
@@ -84,7 +84,7 @@ def main(argv: list[str] | None = None) -> int:
     for count, (seed, what) in enumerate(failures):
         print(f"seed {seed}: {what}")
         if count < SHRINK_AT_MOST:
-            print("the smallest world that fails like this:", shrunk(seed, chosen).command(seed))
+            print("the smallest simulation with this failure:", shrunk(seed, chosen).command(seed))
     # The coverage goals do not apply to the simulations of programs.
     print(*(line for line in total.lines() if not (options.programs and line.endswith("NEVER"))), sep="\n")
     print(f"{len(failures)} failed" if failures else "none failed")

@@ -18,9 +18,9 @@ GROUP_SEEDS = 500
 PROGRAM_SEEDS = 60
 """Fewer simulations of programs are run, since switching between their real threads is slow on a busy machine."""
 
-SOON = 10
+QUICK_SEEDS = 10
 """The first seeds of each kind are not marked deep, so that the quick tests catch gross errors."""
-PROGRAMS_SOON = 3
+QUICK_PROGRAM_SEEDS = 3
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -41,6 +41,9 @@ def pytest_generate_tests(metafunc: pytest.Metafunc) -> None:
     defaults = {"sim_seed": CONSENSUS_SEEDS, "group_seed": GROUP_SEEDS, "program_seed": PROGRAM_SEEDS}
     for fixture, default in defaults.items():
         if fixture in metafunc.fixturenames:
-            seeds, soon = _seeds(metafunc.config, default), PROGRAMS_SOON if fixture == "program_seed" else SOON
-            deep = [pytest.param(seed, marks=pytest.mark.deep) for seed in seeds[soon:]]
-            metafunc.parametrize(fixture, [*seeds[:soon], *deep])
+            seeds, quick = (
+                _seeds(metafunc.config, default),
+                QUICK_PROGRAM_SEEDS if fixture == "program_seed" else QUICK_SEEDS,
+            )
+            deep = [pytest.param(seed, marks=pytest.mark.deep) for seed in seeds[quick:]]
+            metafunc.parametrize(fixture, [*seeds[:quick], *deep])

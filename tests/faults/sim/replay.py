@@ -17,7 +17,7 @@ from typing import Any
 from tests.faults.sim.consensus.simulation import SIZES, ConsensusSimulation
 from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.runner import Options, shrunk, simulation_of
-from tests.faults.sim.trace_format import Narrowed
+from tests.faults.sim.trace_format import TraceFilter
 
 
 def command(seed: int, replicas: int) -> str:
@@ -56,14 +56,14 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("seed", type=int)
     parser.add_argument("--replicas", type=int)
     parser.add_argument("--clients", type=int)
-    parser.add_argument("--seconds", type=float, default=Options().trouble_s, help="how long things go wrong")
+    parser.add_argument("--seconds", type=float, default=Options().faults_s, help="the length of the fault phase")
     parser.add_argument("--core-only", dest="core_only", action="store_const", const=True, help="only a quorum heals")
     parser.add_argument("--whole", dest="core_only", action="store_const", const=False, help="everything heals")
-    parser.add_argument("--without", default="", metavar="m3,c1", help="mishaps and clients to leave out")
-    parser.add_argument("--shrink", action="store_true", help="leave out all that the failure does not need")
-    parser.add_argument("--object", help="tell only what concerns the object of this name")
-    parser.add_argument("--session", type=int, help="tell only what concerns this session")
-    parser.add_argument("--lines", type=int, default=200, help="how much of the story's end to show")
+    parser.add_argument("--without", default="", metavar="m3,c1", help="faults and clients to omit")
+    parser.add_argument("--shrink", action="store_true", help="omit everything that the failure does not need")
+    parser.add_argument("--object", help="show only what concerns the object of this name")
+    parser.add_argument("--session", type=int, help="show only what concerns this session")
+    parser.add_argument("--lines", type=int, default=200, help="how many lines of the trace's end to show")
     return parser
 
 
@@ -71,7 +71,7 @@ def main(argv: list[str] | None = None) -> int:
     """Run the command. Return 1 if the replayed simulation fails."""
     options = _parser().parse_args(argv)
     story: deque[str] = deque(maxlen=options.lines)
-    tell = Narrowed(story.append, options.object, options.session)
+    tell = TraceFilter(story.append, options.object, options.session)
     simulation: Any
     if options.what == "consensus":
         simulation = ConsensusSimulation(
@@ -80,7 +80,7 @@ def main(argv: list[str] | None = None) -> int:
         print(simulation.faults)
     else:
         simulation = _group(options, tell)
-        print(*simulation.plan.clients, *simulation.plan.mishaps, *simulation.plan.actions, sep="\n")
+        print(*simulation.plan.clients, *simulation.plan.faults, *simulation.plan.actions, sep="\n")
     failed = False
     try:
         simulation.run()
@@ -97,7 +97,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> Simulati
     chosen = Options(
         replicas=options.replicas,
         clients=options.clients,
-        trouble_s=options.seconds,
+        faults_s=options.seconds,
         core_only=options.core_only,
         without=tuple(filter(None, options.without.split(","))),
         programs=options.what == "programs",

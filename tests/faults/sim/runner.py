@@ -12,22 +12,22 @@ from tests.faults.sim.clients.network_clients import KINDS
 from tests.faults.sim.group import operator_actions
 from tests.faults.sim.group.plan import FAULTS_US, Menu, Plan, drawn
 from tests.faults.sim.group.simulation import Simulation
-from tests.faults.sim.scenarios import containers as containers_world
-from tests.faults.sim.scenarios import coroutines as coroutines_world
-from tests.faults.sim.scenarios import database as database_world
-from tests.faults.sim.scenarios import deadlocks as deadlocks_world
+from tests.faults.sim.scenarios import containers as containers_scenario
+from tests.faults.sim.scenarios import coroutines as coroutines_scenario
+from tests.faults.sim.scenarios import database as database_scenario
+from tests.faults.sim.scenarios import deadlocks as deadlocks_scenario
 from tests.faults.sim.scenarios import kept_locks, queue_blocks, read_write_lock
 from tests.faults.sim.scenarios.authentication import GuardedSimulation
-from tests.faults.sim.scenarios.membership import MovingSimulation
+from tests.faults.sim.scenarios.membership import MembershipSimulation
 from tests.faults.sim.scenarios.user_classes import ClassesSimulation
 from tests.faults.sim.scenarios.user_programs import ProgramsSimulation, plan_of
 
 _ACTIONS = {kind: weight for kind, (weight, _) in operator_actions.ACTIONS.items()}
 MENU = Menu(
-    injectors.MISHAPS,
+    injectors.FAULT_WEIGHTS,
     workloads.OBJECTS,
     _ACTIONS,
-    injectors.UPSETS,
+    injectors.MEMBERSHIP_FAULTS,
     tuple(KINDS),
     workloads.CLASSES,
     len(VERSIONS),
@@ -40,7 +40,7 @@ class Options(NamedTuple):
 
     replicas: int | None = None
     clients: int | None = None
-    trouble_s: float = FAULTS_US / 1e6
+    faults_s: float = FAULTS_US / 1e6
     core_only: bool | None = None
     without: tuple[str, ...] = ()
     programs: bool = False
@@ -63,19 +63,19 @@ class Options(NamedTuple):
     def plan(self, seed: int) -> Plan:
         """Return the plan of a seed."""
         if self.database:
-            return database_world.plan_of(seed).without(self.without)
+            return database_scenario.plan_of(seed).without(self.without)
         if self.containers:
-            return containers_world.plan_of(seed).without(self.without)
+            return containers_scenario.plan_of(seed).without(self.without)
         if self.queues:
             return queue_blocks.plan_of(seed).without(self.without)
         if self.read_write:
             return read_write_lock.plan_of(seed).without(self.without)
         if self.deadlocks:
-            return deadlocks_world.plan_of(seed).without(self.without)
+            return deadlocks_scenario.plan_of(seed).without(self.without)
         if self.keeping:
             return kept_locks.plan_of(seed).without(self.without)
         if self.coroutines:
-            return coroutines_world.plan_of(seed).without(self.without)
+            return coroutines_scenario.plan_of(seed).without(self.without)
         if self.programs:
             return plan_of(seed).without(self.without)
         return drawn(
@@ -83,7 +83,7 @@ class Options(NamedTuple):
             MENU,
             replicas=self.replicas,
             clients=self.clients,
-            trouble_us=int(self.trouble_s * 1e6),
+            faults_us=int(self.faults_s * 1e6),
             core_only=self.core_only,
         ).without(self.without)
 
@@ -94,7 +94,7 @@ class Options(NamedTuple):
         words = [f"python -m tests.faults.sim.replay {what.replace('_', '-')} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
         words += [f"--clients {self.clients}"] if self.clients is not None else []
-        words += [f"--seconds {self.trouble_s:g}"] if self.trouble_s != FAULTS_US / 1e6 else []
+        words += [f"--seconds {self.faults_s:g}"] if self.faults_s != FAULTS_US / 1e6 else []
         words += [["--whole", "--core-only"][self.core_only]] if self.core_only is not None else []
         words += [f"--without {','.join(self.without)}"] if self.without else []
         return " ".join(words)
@@ -114,26 +114,26 @@ KEEPING = Options(keeping=True)
 def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Simulation:
     """Create the right kind of simulation for a plan."""
     if plan.database:
-        return database_world.DatabaseSimulation(plan, story)
+        return database_scenario.DatabaseSimulation(plan, story)
     if plan.containers:
-        return containers_world.ContainersSimulation(plan, story)
+        return containers_scenario.ContainersSimulation(plan, story)
     if plan.queues:
         return queue_blocks.QueuesSimulation(plan, story)
     if plan.read_write:
         return read_write_lock.ReadWriteSimulation(plan, story)
     if plan.deadlocks:
-        return deadlocks_world.DeadlocksSimulation(plan, story)
+        return deadlocks_scenario.DeadlocksSimulation(plan, story)
     if plan.keeping:
         return kept_locks.KeepingSimulation(plan, story)
     if plan.coroutines:
-        return coroutines_world.CoroutinesSimulation(plan, story)
+        return coroutines_scenario.CoroutinesSimulation(plan, story)
     if plan.programs:
         return ProgramsSimulation(plan, story)
     if plan.brings:
         return ClassesSimulation(plan, story)
     if plan.visits:
         return GuardedSimulation(plan, story)
-    return MovingSimulation(plan, story) if plan.actions else Simulation(plan, story)
+    return MembershipSimulation(plan, story) if plan.actions else Simulation(plan, story)
 
 
 def run_group(seed: int, options: Options = DRAWN, story: Callable[[str], None] | None = None) -> Simulation:

@@ -18,7 +18,7 @@ from tests.faults.sim.checkers.coverage_goals import SOMETIMES
 from tests.faults.sim.checkers.invariants.members import MEMBERS_SOMETIMES
 from tests.faults.sim.clients.network_clients import SOMETIMES as GUESTS_SOMETIMES
 from tests.faults.sim.group.operator_actions import ACTIONS
-from tests.faults.sim.injectors import MISHAPS, UPSETS
+from tests.faults.sim.injectors import FAULT_WEIGHTS, MEMBERSHIP_FAULTS
 
 _NOT_SIMULATED = frozenset({"Challenge", "CloseAtEnd", "Query", "Answer"})
 """Messages of the 0.1.0 handshake and of operators' queries, which the daemon's tests cover."""
@@ -33,7 +33,7 @@ def _kinds(module: object) -> Iterable[str]:
 def expected() -> list[str]:
     """Return the events that a long run must cover."""
     kinds = {*_kinds(wire), *_kinds(paxos), *_kinds(peers)} - _NOT_SIMULATED
-    struck = [f"mishap: {kind}" for kind in (*MISHAPS, *UPSETS)]
+    struck = [f"fault: {kind}" for kind in (*FAULT_WEIGHTS, *MEMBERSHIP_FAULTS)]
     return [
         *sorted(kinds),
         *struck,
@@ -65,10 +65,11 @@ class Tally(NamedTuple):
 
     def lines(self) -> Iterable[str]:
         """Yield the lines of the report."""
-        yield f"{self.simulations} worlds, {self.simulated_s / 3600:.1f} simulated hours, {self.calls} calls checked"
+        hours = self.simulated_s / 3600
+        yield f"{self.simulations} simulations, {hours:.1f} simulated hours, {self.calls} calls checked"
         if self.simulated_s:
             yield f"{self.cpu_s:.0f} s of CPU, {self.cpu_s / self.simulated_s * 1000:.1f} ms for a simulated second"
-        yield "met, and how often:"
+        yield "coverage events and their counts:"
         width = max((len(what) for what in [*self.seen, *expected()]), default=0)
         for what in sorted({*self.seen, *expected()}):
             yield f"  {what:{width}}  {self.seen[what] or 'NEVER'}"

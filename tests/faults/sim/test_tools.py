@@ -47,7 +47,7 @@ def test_trace_is_independent_of_hash_seed() -> None:
     assert _traces("1") == _traces("2")
 
 
-SHORT = Options(replicas=3, trouble_s=20)
+SHORT = Options(replicas=3, faults_s=20)
 
 
 @pytest.fixture
@@ -57,7 +57,7 @@ def seed(monkeypatch: pytest.MonkeyPatch) -> int:
 
     def strike(simulation: Simulation, kind: str, rng: random.Random) -> None:
         before(simulation, kind, rng)
-        assert kind != "mend" or not simulation.kernel.seen["mishap: cut"], "it was cut and mended"
+        assert kind != "mend" or not simulation.kernel.seen["fault: cut"], "it was cut and healed"
 
     monkeypatch.setattr(injectors, "strike", strike)
     return next(seed for seed in range(100) if runner.fails(seed, SHORT))
@@ -66,10 +66,10 @@ def seed(monkeypatch: pytest.MonkeyPatch) -> int:
 def test_failing_simulation_is_shrunk(seed: int, capsys: pytest.CaptureFixture[str]) -> None:
     small = runner.shrunk(seed, SHORT)
     plan = small.plan(seed)
-    assert [mishap.kind for mishap in plan.mishaps] == ["cut", "mend"]
+    assert [fault.kind for fault in plan.faults] == ["cut", "mend"]
     assert len(SHORT.plan(seed).parts) > len(plan.parts) == 2, "no client is needed for the failure"
     assert replay(small.command(seed).split()[3:]) == 1
-    assert "it was cut and mended" in capsys.readouterr().out
+    assert "it was cut and healed" in capsys.readouterr().out
 
 
 def test_failure_shows_replay_command(seed: int) -> None:
@@ -87,9 +87,9 @@ def test_replay_filters_trace_by_object(capsys: pytest.CaptureFixture[str]) -> N
 
 
 def test_search_prints_summary(capsys: pytest.CaptureFixture[str]) -> None:
-    assert search(["--worlds", "4", "--jobs", "2"]) == 0
+    assert search(["--simulations", "4", "--jobs", "2"]) == 0
     told = capsys.readouterr().out
-    assert told.startswith("4 worlds, ")
+    assert told.startswith("4 simulations, ")
     assert told.endswith("none failed\n")
 
 
@@ -107,7 +107,9 @@ def test_search_reports_failing_seed_immediately(
     monkeypatch.setattr(searching, "PROGRESS_S", 0.0)
     assert search([]) == 1
     told = capsys.readouterr()
-    assert told.err == "seed 7 failed: AssertionError: somebody waits for ever\nafter 0 minutes: 0 worlds, 1 failed\n"
+    assert (
+        told.err == "seed 7 failed: AssertionError: somebody waits for ever\nafter 0 minutes: 0 simulations, 1 failed\n"
+    )
     assert "see it again with: a command" in told.out
     assert told.out.endswith("1 failed\n")
 
@@ -115,4 +117,4 @@ def test_search_reports_failing_seed_immediately(
 def test_summary_lists_unreached_coverage_goals() -> None:
     assert "TakeOver" in NOTHING.never
     assert any(line.split() == ["TakeOver", "NEVER"] for line in NOTHING.lines())
-    assert {"Call", "Accept", "Forward", "mishap: crash"} <= {*summary.expected()}
+    assert {"Call", "Accept", "Forward", "fault: crash"} <= {*summary.expected()}

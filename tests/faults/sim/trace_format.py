@@ -15,7 +15,7 @@ SHOWN_BYTES_MAX = 60
 """The limit for a value in a message, since a snapshot part would fill the screen."""
 
 
-class Narrowed:
+class TraceFilter:
     """Filters the trace to one object or one session. Faults of machines and links are always shown.
 
     Messages name objects by session and handle, which the filter learns from the Attach messages.

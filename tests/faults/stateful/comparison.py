@@ -16,7 +16,7 @@ from typing import Any
 import dthreading
 import dthreading.queue
 from tests.faults.stateful.reference import reference
-from tests.faults.stateful.scheduler import Baton, BatonLock, Worker
+from tests.faults.stateful.scheduler import ScheduledLock, Scheduler, Worker
 from tests.faults.stateful.stepped_client import processes
 
 OURS = SimpleNamespace(
@@ -36,8 +36,8 @@ compared = [0]
 class Simulation:
     """The state besides the primitives that a program can reach, on either side. An action may wait at the gate."""
 
-    def __init__(self, baton: Baton) -> None:
-        self.gate = BatonLock(baton)
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.gate = ScheduledLock(scheduler)
         self.actions = 0
         self.action_fails = False
         self.flag = False
@@ -58,20 +58,20 @@ class Side:
     """One side of the comparison: the standard library's or ours."""
 
     def __init__(self, threads: int) -> None:
-        self.baton = Baton(threads)
-        self.simulation = Simulation(self.baton)
+        self.scheduler = Scheduler(threads)
+        self.simulation = Simulation(self.scheduler)
         self.objects: list[dict[str, Any]] = []
         """For each thread, the objects of its process."""
 
     def begin(self, thread: int, work: Callable[[dict[str, Any], Simulation], Any]) -> None:
-        self.baton.begin(self.baton.workers[thread], lambda: work(self.objects[thread], self.simulation))
+        self.scheduler.begin(self.scheduler.workers[thread], lambda: work(self.objects[thread], self.simulation))
 
     def state(self, thread: int) -> tuple[Any, ...]:
-        worker = self.baton.workers[thread]
-        return ("waits",) if self.baton.is_waiting(worker) else worker.outcome
+        worker = self.scheduler.workers[thread]
+        return ("waits",) if self.scheduler.is_waiting(worker) else worker.outcome
 
 
-class Duel:
+class Comparison:
     """Both sides, each with `threads` threads. On our side these belong to `process_count` processes."""
 
     def __init__(self, threads: int, process_count: int, make: Make, reads: Callable[[dict[str, Any]], Any]) -> None:
@@ -79,15 +79,15 @@ class Duel:
         self._reads = reads
         self._stack = ExitStack()
         self.theirs = Side(threads)
-        self.theirs.objects = [make(reference(self.theirs.baton), self.theirs.simulation, lambda _: {})] * threads
-        self._stack.callback(self.theirs.baton.end)
+        self.theirs.objects = [make(reference(self.theirs.scheduler), self.theirs.simulation, lambda _: {})] * threads
+        self._stack.callback(self.theirs.scheduler.end)
         self.ours = Side(threads)
         self._stack.enter_context(self._surroundings())
-        self.processes = self._stack.enter_context(processes(self.ours.baton, process_count))
+        self.processes = self._stack.enter_context(processes(self.ours.scheduler, process_count))
         made = self._make_ours(make, process_count)
         self.ours.objects = [made[thread % process_count] for thread in self.threads]
-        place = {worker: thread % process_count for thread, worker in enumerate(self.ours.baton.workers)}
-        self.ours.baton.on_turn = lambda worker: self._enter(place, worker)
+        place = {worker: thread % process_count for thread, worker in enumerate(self.ours.scheduler.workers)}
+        self.ours.scheduler.on_turn = lambda worker: self._enter(place, worker)
         self.story: list[str] = []
 
     def _surroundings(self) -> AbstractContextManager[object]:
@@ -148,14 +148,14 @@ class Duel:
         """Apply an event to both sides, and compare."""
         for side in self.sides:
             act(side)
-            side.baton.settle()
+            side.scheduler.settle()
         self._compare(text)
 
     def pass_time(self, seconds: float) -> None:
         """Advance both clocks."""
-        self.everywhere(f"{seconds} s pass", lambda side: side.baton.pass_time(seconds))
+        self.everywhere(f"{seconds} s pass", lambda side: side.scheduler.pass_time(seconds))
 
-    # --- what strikes in the middle of a call
+    # --- interrupts during a call
 
     @property
     def waiting(self) -> list[int]:
@@ -166,7 +166,9 @@ class Duel:
 
     def interrupt(self, thread: int) -> None:
         """Raise KeyboardInterrupt in a waiting thread."""
-        self.everywhere(f"Ctrl-C in thread {thread}", lambda side: side.baton.interrupt(side.baton.workers[thread]))
+        self.everywhere(
+            f"Ctrl-C in thread {thread}", lambda side: side.scheduler.interrupt(side.scheduler.workers[thread])
+        )
 
     def race_interrupt(self, struck: int, thread: int, text: str, work: Work, *, on_the_way: bool) -> None:
         """Interrupt `struck` while `thread` does something that may wake it.
@@ -180,31 +182,31 @@ class Duel:
 
         """
         for side in self.sides:
-            worker = side.baton.workers[struck]
+            worker = side.scheduler.workers[struck]
             if on_the_way and side is self.ours:
                 self.processes.group.on_the_way = deque()
-                side.baton.interrupt(worker)
-                side.baton.settle()
+                side.scheduler.interrupt(worker)
+                side.scheduler.settle()
             else:
-                side.baton.doom(worker)
+                side.scheduler.arm_interrupt(worker)
             side.begin(thread, work)
             if side is self.ours:
                 self.processes.group.arrive()
-            if side.baton.is_doomed(worker) and side.baton.is_waiting(worker):
-                side.baton.interrupt(worker)
-            side.baton.settle()
+            if side.scheduler.has_pending_interrupt(worker) and side.scheduler.is_waiting(worker):
+                side.scheduler.interrupt(worker)
+            side.scheduler.settle()
         how = "which is on its way" if on_the_way else "before its turn"
         self._compare(f"Ctrl-C in thread {struck}, {how}, and thread {thread}: {text}")
 
     def race_timeouts(self, seconds: float, thread: int, text: str, work: Work) -> None:
         """Advance the clocks, and run a step in `thread` before the timeouts have any visible effect."""
-        self.theirs.baton.delay(seconds)
+        self.theirs.scheduler.delay(seconds)
         self.theirs.begin(thread, work)
         self.processes.group.on_the_way = deque()
-        self.ours.baton.pass_time(seconds)
+        self.ours.scheduler.pass_time(seconds)
         self.ours.begin(thread, work)
         self.processes.group.arrive()
-        self.ours.baton.settle()
+        self.ours.scheduler.settle()
         self._compare(f"{seconds} s pass, and at their end thread {thread}: {text}")
 
     def restore(self) -> None:

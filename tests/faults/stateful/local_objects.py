@@ -18,21 +18,21 @@ from unittest import mock
 
 from dthreading._client.local import conditions, locks, monitor, signals, simple_queue
 from dthreading._client.proxies import local
-from tests.faults.stateful.scheduler import Baton, BatonLock, FreeLock, Worker, current
+from tests.faults.stateful.scheduler import FreeLock, ScheduledLock, Scheduler, Worker, current
 
 POLL_S = 1e6
 """How often a local waiter checks whether the lock was shared.
 
-In a comparison it never does so by itself, since that would change its position in the queue; `Baton.expire` triggers
-the check.
+In a comparison it never does so by itself, since that would change its position in the queue; `Scheduler.expire`
+triggers the check.
 """
 
 
-class BatonRLock(BatonLock):
+class ScheduledRLock(ScheduledLock):
     """`_thread.RLock` for workers. A waiter owns it as soon as it is handed over, before that waiter runs."""
 
-    def __init__(self, baton: Baton) -> None:
-        super().__init__(baton)
+    def __init__(self, scheduler: Scheduler) -> None:
+        super().__init__(scheduler)
         self._owner = self._count = 0
         self._idents: dict[Worker | None, int] = {}
 
@@ -72,10 +72,10 @@ class BatonRLock(BatonLock):
         return f"<owner={self._owner} count={self._count}>"
 
 
-class BatonWaiter(conditions.Waiter):
+class ScheduledWaiter(conditions.Waiter):
     """A worker that waits on a private condition."""
 
-    latest: ClassVar[dict[Worker | None, BatonWaiter]] = {}
+    latest: ClassVar[dict[Worker | None, ScheduledWaiter]] = {}
 
     def __init__(self, seconds: float | None) -> None:
         super().__init__(seconds)
@@ -99,8 +99,8 @@ class BarrierLock(FreeLock):
     new arrivals.
     """
 
-    def __init__(self, baton: Baton) -> None:
-        super().__init__(baton)
+    def __init__(self, scheduler: Scheduler) -> None:
+        super().__init__(scheduler)
         self._owner = self._count = 0
         self._waiting: set[Worker | None] = set()
 
@@ -136,35 +136,35 @@ class BarrierLock(FreeLock):
 def _clock() -> float:
     """Replace `time.monotonic` in all threads."""
     worker = current()
-    return _monotonic() if worker is None or worker.baton is None else worker.baton.time()
+    return _monotonic() if worker is None or worker.scheduler is None else worker.scheduler.time()
 
 
 _monotonic = monitor.monotonic
 
 
 @contextmanager
-def local_objects(baton: Baton) -> Iterator[None]:
+def local_objects(scheduler: Scheduler) -> Iterator[None]:
     """Let the objects that this thread and the workers create in this context, and no others, be private."""
     making = _thread.get_ident()
 
     def lock() -> Any:
         ours = current() is not None or _thread.get_ident() == making
-        return BatonLock(baton) if ours else _thread.allocate_lock()
+        return ScheduledLock(scheduler) if ours else _thread.allocate_lock()
 
-    sharing = BatonRLock(baton)
+    sharing = ScheduledRLock(scheduler)
     real_queue, real_signals = queue.threading, signals._threading
     changes: list[tuple[Any, dict[str, Any]]] = [
         (local, {"sharing": sharing}),
         (locks, {"sharing": sharing, "monotonic": _clock, "POLL_S": POLL_S, "POLL_S_MAX": POLL_S}),
         (locks.LocalLock, {"_local_make": staticmethod(lock)}),
-        (locks.LocalRLock, {"_local_make": partial(BatonRLock, baton)}),
+        (locks.LocalRLock, {"_local_make": partial(ScheduledRLock, scheduler)}),
         (monitor, {"sharing": sharing, "monotonic": _clock}),
-        (monitor, {"_thread": _but(_thread, allocate_lock=lock)}),
-        (simple_queue, {"sharing": sharing, "monotonic": _clock, "_thread": _but(_thread, allocate_lock=lock)}),
-        (conditions, {"_thread": _but(_thread, RLock=partial(BatonRLock, baton), allocate_lock=lock)}),
-        (conditions, {"sharing": sharing, "monotonic": _clock, "Waiter": BatonWaiter}),
-        (signals, {"_threading": _but(real_signals, RLock=partial(BarrierLock, baton)), "monotonic": _clock}),
-        (queue, {"threading": _but(real_queue, Lock=lock), "time": _clock}),
+        (monitor, {"_thread": _replaced(_thread, allocate_lock=lock)}),
+        (simple_queue, {"sharing": sharing, "monotonic": _clock, "_thread": _replaced(_thread, allocate_lock=lock)}),
+        (conditions, {"_thread": _replaced(_thread, RLock=partial(ScheduledRLock, scheduler), allocate_lock=lock)}),
+        (conditions, {"sharing": sharing, "monotonic": _clock, "Waiter": ScheduledWaiter}),
+        (signals, {"_threading": _replaced(real_signals, RLock=partial(BarrierLock, scheduler)), "monotonic": _clock}),
+        (queue, {"threading": _replaced(real_queue, Lock=lock), "time": _clock}),
         (threading, {"_time": _clock}),
     ]
     former = set(local.local_objects)
@@ -176,6 +176,6 @@ def local_objects(baton: Baton) -> Iterator[None]:
     local.local_objects.update(former)
 
 
-def _but(module: Any, **others: Callable[[], Any]) -> Any:
+def _replaced(module: Any, **others: Callable[[], Any]) -> Any:
     """Return a copy of a module's namespace with some names replaced."""
     return SimpleNamespace(**{**vars(module), **others})

@@ -29,7 +29,7 @@ from functools import partial
 from types import SimpleNamespace
 from typing import Any
 
-from tests.faults.stateful.scheduler import Baton, BatonLock, FreeLock, current
+from tests.faults.stateful.scheduler import FreeLock, ScheduledLock, Scheduler, current
 
 HAS_SHUTDOWN = hasattr(queue, "ShutDown")
 
@@ -53,8 +53,8 @@ class _Leaving:
     goes_on = False
     """Whether a notified and interrupted waiter completes its operation before raising; not for private objects."""
 
-    def _goes_on(self, baton: Baton) -> bool:
-        return self.goes_on and not baton.is_local
+    def _goes_on(self, scheduler: Scheduler) -> bool:
+        return self.goes_on and not scheduler.is_local
 
     def wait(self, timeout: float | None = None) -> bool:
         """Wait as the standard library does, except for one step before the lock is reacquired."""
@@ -64,15 +64,15 @@ class _Leaving:
         waiter.acquire()
         self._waiters.append(waiter)
         saved = self._release_save()
-        baton, passes_on = waiter._baton, False
-        hands_on = baton.is_local or isinstance(self._lock, FreeLock)
-        baton.strike()  # a deferred interrupt is raised before waiting again
+        scheduler, passes_on = waiter._scheduler, False
+        hands_on = scheduler.is_local or isinstance(self._lock, FreeLock)
+        scheduler.strike()  # a deferred interrupt is raised before waiting again
         try:
             # Even with a zero timeout, a thread that has just got the lock runs first, as the real scheduler allows.
             return waiter.acquire_within(None if timeout is None else max(0.0, timeout))
         except KeyboardInterrupt:
-            if waiter not in self._waiters and self._goes_on(baton):
-                baton.put_off()
+            if waiter not in self._waiters and self._goes_on(scheduler):
+                scheduler.defer_interrupt()
                 return True
             passes_on = waiter not in self._waiters and hands_on
             raise
@@ -80,12 +80,14 @@ class _Leaving:
             notified = waiter not in self._waiters
             if not notified:
                 self._waiters.remove(waiter)
-            with baton.shield():
+            with scheduler.shield():
                 self._acquire_restore(saved)
-            if passes_on or (notified and hands_on and not self._goes_on(baton) and baton.is_doomed(current())):
+            if passes_on or (
+                notified and hands_on and not self._goes_on(scheduler) and scheduler.has_pending_interrupt(current())
+            ):
                 self.notify()
-            if not self._goes_on(baton):
-                baton.strike()
+            if not self._goes_on(scheduler):
+                scheduler.strike()
 
 
 class _Breaking:
@@ -95,7 +97,7 @@ class _Breaking:
         try:
             super()._wait(timeout)
         except KeyboardInterrupt:
-            if self._state == 0 and not self._cond._lock._baton.is_local:
+            if self._state == 0 and not self._cond._lock._scheduler.is_local:
                 self._break()
             raise
 
@@ -103,7 +105,7 @@ class _Breaking:
 class _Putting:
     """A mixin for the queues."""
 
-    baton: Baton
+    scheduler: Scheduler
 
     def __init__(self, maxsize: int = 0) -> None:
         super().__init__(maxsize)
@@ -113,7 +115,7 @@ class _Putting:
         try:
             super().put(item, block, timeout)
         finally:
-            self.baton.strike()
+            self.scheduler.strike()
 
 
 class ShutDown(Exception):
@@ -159,10 +161,10 @@ class _ShuttingDown:
             self.not_full.notify_all()
 
 
-def reference(baton: Baton) -> SimpleNamespace:
+def reference(scheduler: Scheduler) -> SimpleNamespace:
     """Return a namespace with the reference classes: Lock, RLock, Condition, ..., Queue, LifoQueue, PriorityQueue."""
-    lock, inner = partial(BatonLock, baton), partial(FreeLock, baton)
-    names: dict[str, Any] = {**vars(threading), "_allocate_lock": lock, "Lock": inner, "_time": baton.time}
+    lock, inner = partial(ScheduledLock, scheduler), partial(FreeLock, scheduler)
+    names: dict[str, Any] = {**vars(threading), "_allocate_lock": lock, "Lock": inner, "_time": scheduler.time}
     exec(_THREADING, names)
     names["RLock"] = rlock = _checking(names["_RLock"])
     names["Condition"] = type("Condition", (_Leaving, names["Condition"]), {"_new_lock": staticmethod(lock)})
@@ -170,12 +172,12 @@ def reference(baton: Baton) -> SimpleNamespace:
     queues = {
         **vars(queue),
         "threading": SimpleNamespace(**{name: names[name] for name in ("Lock", "Condition", "Semaphore")}),
-        "time": baton.time,
+        "time": scheduler.time,
     }
     exec(_QUEUE, queues)
     for name in ("Queue", "LifoQueue", "PriorityQueue"):
         bases = (queues[name],) if HAS_SHUTDOWN else (_ShuttingDown, queues[name])
-        queues[name] = type(name, (_Putting, *bases), {"baton": baton})
+        queues[name] = type(name, (_Putting, *bases), {"scheduler": scheduler})
     kinds = ("Condition", "Semaphore", "BoundedSemaphore", "Event", "Barrier")
     return SimpleNamespace(
         Lock=lock,

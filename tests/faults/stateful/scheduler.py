@@ -31,7 +31,7 @@ class Worker:
     def __init__(self) -> None:
         self.go = _thread.allocate_lock()
         self.go.acquire()
-        self.baton: Baton | None = None
+        self.scheduler: Scheduler | None = None
         self.work: Callable[[], Any] | None = None
         self.outcome: tuple[Any, ...] = ()
         threading.Thread(target=self._run, name="a simulated thread", daemon=True).start()
@@ -41,7 +41,7 @@ class Worker:
         while True:
             self.go.acquire()
             assert self.work is not None
-            assert self.baton is not None
+            assert self.scheduler is not None
             try:
                 self.outcome = ("returned", self.work())
             except Unwind:
@@ -49,7 +49,7 @@ class Worker:
             except BaseException as error:
                 self.outcome = ("raised", *as_standard(error))
             self.work = None
-            self.baton.back.release()
+            self.scheduler.back.release()
 
 
 def as_standard(error: BaseException) -> tuple[str, str]:
@@ -76,7 +76,7 @@ def current() -> Worker | None:
     return _current.worker
 
 
-class Baton:
+class Scheduler:
     """The scheduler for one run of some workers."""
 
     def __init__(self, workers: int) -> None:
@@ -85,7 +85,7 @@ class Baton:
         self.back.acquire()
         self.workers = [_idle.pop() if _idle else Worker() for _ in range(workers)]
         for worker in self.workers:
-            worker.baton, worker.outcome = self, ()
+            worker.scheduler, worker.outcome = self, ()
         self.on_turn: Callable[[Worker], None] = lambda _: None
         """Called before a worker runs."""
         self.is_local = False
@@ -97,7 +97,7 @@ class Baton:
         self._shielded: set[Worker] = set()
         self._over = False
 
-    # --- for whoever gives out the turns
+    # --- for the scheduling thread
 
     def begin(self, worker: Worker, work: Callable[[], Any]) -> None:
         """Give a worker its work, and run until no worker can proceed."""
@@ -136,19 +136,19 @@ class Baton:
         """Advance the clock without running anything. Workers notice their timeouts after the next step."""
         self.now += seconds
 
-    def doom(self, worker: Worker) -> None:
+    def arm_interrupt(self, worker: Worker) -> None:
         """Arrange for a waiting worker to get KeyboardInterrupt as soon as it resumes."""
         assert worker in self._waiting
         self._struck.add(worker)
 
     def interrupt(self, worker: Worker) -> None:
         """Raise KeyboardInterrupt in a waiting worker now."""
-        self.doom(worker)
+        self.arm_interrupt(worker)
         if worker not in self._shielded:
             del self._waiting[worker]
             self._able.append(worker)
 
-    def is_doomed(self, worker: Worker) -> bool:
+    def has_pending_interrupt(self, worker: Worker) -> bool:
         """Return whether a worker has an interrupt pending."""
         return worker in self._struck
 
@@ -195,7 +195,7 @@ class Baton:
             self._struck.discard(worker)
             raise KeyboardInterrupt
 
-    def put_off(self) -> None:
+    def defer_interrupt(self) -> None:
         """Defer the interrupt that the calling worker has just received."""
         worker = current()
         assert worker is not None
@@ -224,11 +224,11 @@ class Baton:
         return self.now
 
 
-class BatonLock:
+class ScheduledLock:
     """`_thread.lock` for workers, handed directly to the next waiter in FIFO order."""
 
-    def __init__(self, baton: Baton) -> None:
-        self._baton = baton
+    def __init__(self, scheduler: Scheduler) -> None:
+        self._scheduler = scheduler
         self._locked = False
         self._line: deque[Worker] = deque()
 
@@ -249,7 +249,7 @@ class BatonLock:
         assert self._locked
         self._line.append(worker)
         try:
-            if self._baton.wait(seconds):
+            if self._scheduler.wait(seconds):
                 return True  # the releaser left it locked for us
         except KeyboardInterrupt:
             if worker in self._line:
@@ -264,7 +264,7 @@ class BatonLock:
         if not self._locked:
             _thread.allocate_lock().release()
         if self._line:
-            self._baton.wake(self._line.popleft())
+            self._scheduler.wake(self._line.popleft())
         else:
             self._locked = False
 
@@ -278,14 +278,14 @@ class BatonLock:
         self.release()
 
 
-class FreeLock(BatonLock):
+class FreeLock(ScheduledLock):
     """A lock that goes to whichever worker runs first, instead of being handed over.
 
     A Condition's returning waiters have priority over new arrivals. Both are allowed for `_thread.lock`.
     """
 
-    def __init__(self, baton: Baton) -> None:
-        super().__init__(baton)
+    def __init__(self, scheduler: Scheduler) -> None:
+        super().__init__(scheduler)
         self._returning: deque[Worker] = deque()
 
     def acquire_within(self, seconds: float | None) -> bool:
@@ -298,7 +298,7 @@ class FreeLock(BatonLock):
         while self._locked:
             line.append(worker)
             try:
-                self._baton.wait()
+                self._scheduler.wait()
             except KeyboardInterrupt:
                 if worker in line:
                     line.remove(worker)
@@ -316,7 +316,7 @@ class FreeLock(BatonLock):
     def _let_in(self) -> None:
         line = self._returning or self._line
         if line:
-            self._baton.wake(line.popleft())
+            self._scheduler.wake(line.popleft())
 
     # The methods that a Condition uses if its lock has them.
 

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Comparisons in which our object starts private to the first process, and is shared partway through.
 
-The standard library's side is told when that happens (`Baton.is_local`), because Ctrl-C behaves differently
+The standard library's side is told when that happens (`Scheduler.is_local`), because Ctrl-C behaves differently
 before and after.
 """
 
@@ -18,8 +18,8 @@ from dthreading._client.local import forking
 from dthreading._client.proxies.local import Local
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import READ
-from tests.faults.stateful.comparison import OURS, Duel, Make, Work
-from tests.faults.stateful.local_objects import BatonWaiter, local_objects
+from tests.faults.stateful.comparison import OURS, Comparison, Make, Work
+from tests.faults.stateful.local_objects import ScheduledWaiter, local_objects
 from tests.faults.stateful.scheduler import Worker
 
 
@@ -59,12 +59,12 @@ WAYS: tuple[tuple[str, Callable[[Any], Any]], ...] = (
 )
 
 
-class MovingDuel(Duel):
+class SharingComparison(Comparison):
     """A comparison in which the second process has no objects until they are handed over."""
 
     def _surroundings(self) -> AbstractContextManager[object]:
-        self.is_private = self.theirs.baton.is_local = True
-        return local_objects(self.ours.baton)
+        self.is_private = self.theirs.scheduler.is_local = True
+        return local_objects(self.ours.scheduler)
 
     def _make_ours(self, make: Make, process_count: int) -> list[dict[str, Any]]:
         self.processes.enter(0)
@@ -83,7 +83,7 @@ class MovingDuel(Duel):
 
         def theirs(objects: dict[str, Any], _: Any) -> None:
             with getattr(objects["it"], "_cond", nullcontext()) if self.is_private else nullcontext():
-                self.is_private = self.theirs.baton.is_local = False
+                self.is_private = self.theirs.scheduler.is_local = False
 
         def ours(objects: dict[str, Any], _: Any) -> None:
             self.ours.objects[thread] = {**objects, name: move(objects[name])}
@@ -132,7 +132,7 @@ class MovingDuel(Duel):
 
     def let_them_look(self) -> None:
         """Make the local waiters poll, after which they wait in the group."""
-        self.ours.baton.expire(self._at_home)
+        self.ours.scheduler.expire(self._at_home)
         self._compare("those who wait locally look for the lock")
 
     def pass_time(self, seconds: float) -> None:
@@ -146,11 +146,11 @@ class MovingDuel(Duel):
         queue.
         """
         waiting = super().waiting
-        workers, latest = self.ours.baton.workers, BatonWaiter.latest
+        workers, latest = self.ours.scheduler.workers, ScheduledWaiter.latest
         back = [thread for thread in waiting if workers[thread] in latest and latest[workers[thread]].comes_back]
         return waiting if len(waiting) < 2 else [thread for thread in waiting if thread not in back]
 
-    # --- what is known of ours as long as it is private
+    # --- the state of our object while it is private
 
     def has_stale_hold(self, thread: int) -> bool:
         it = self.ours.objects[thread]["it"]
@@ -167,6 +167,6 @@ class MovingDuel(Duel):
             super().race_timeouts(seconds, thread, text, work)
             return
         for side in self.sides:
-            side.baton.delay(seconds)
+            side.scheduler.delay(seconds)
             side.begin(thread, work)
         self._compare(f"{seconds} s pass, and at their end thread {thread}: {text}")

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
-from tests.faults.stateful.comparison import Duel, Make, Simulation
+from tests.faults.stateful.comparison import Comparison, Make, Simulation
 
 Work = Callable[[dict[str, Any], Simulation], Any]
 Operation = tuple[str, Work]
@@ -26,17 +26,17 @@ class Spec:
     operations: tuple[Operation, ...]
     reads: Callable[[dict[str, Any]], Any]
 
-    def may(self, duel: Duel, thread: int, text: str) -> bool:
+    def may(self, comparison: Comparison, thread: int, text: str) -> bool:
         """Return whether an operation can be compared in the current state. The comments explain the exceptions."""
         if "maxsize =" in text:
             # In the standard library a waiting putter sees a new bound at the next get, and goes to the back if the
             # queue is still full. Ours sees it immediately, and keeps its position.
-            queue = duel.ours.objects[0]["it"]
+            queue = comparison.ours.objects[0]["it"]
             return not queue.full() and queue.qsize() <= int(text.rpartition(" ")[2])
-        if "it.wait(" in text and text != "it.wait()" and duel.is_acting():
+        if "it.wait(" in text and text != "it.wait()" and comparison.is_acting():
             # In the standard library a timeout starts when the running action ends; ours starts at the call.
             return False
-        return "acquire" in text or not duel.has_stale_hold(thread)
+        return "acquire" in text or not comparison.has_stale_hold(thread)
 
     def __repr__(self) -> str:
         return f"<{self.name}>"

@@ -25,7 +25,7 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Status
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
-from tests.faults.stateful.scheduler import Baton, Worker, current
+from tests.faults.stateful.scheduler import Scheduler, Worker, current
 
 NEVER = 0.0
 """The sessions' constant time, so that leases never expire."""
@@ -34,8 +34,8 @@ NEVER = 0.0
 class SteppedGroup:
     """The replicated state machine. Commands are applied, and replies delivered, immediately."""
 
-    def __init__(self, baton: Baton) -> None:
-        self.baton = baton
+    def __init__(self, scheduler: Scheduler) -> None:
+        self.scheduler = scheduler
         self.machine = Machine()
         self.clients: list[SteppedClient] = []
         self._by_session: dict[int, SteppedClient] = {}
@@ -183,7 +183,7 @@ class SteppedClient:
     def _settle(self, call: PendingCall, seconds: float | None) -> None:
         while not call.completed:
             assert call.policy.parks, f"{call.operation} must not wait"
-            if not self._group.baton.wait(seconds):
+            if not self._group.scheduler.wait(seconds):
                 assert call.parked_at is not None, "a waiting call must have been told that it is parked"
                 self._session.withdraw(call, call.policy.expired)
                 self.exchange()
@@ -211,7 +211,7 @@ class SteppedClient:
             news, client._news[:] = list(client._news), []
             for call in news:
                 if call.completed and isinstance(call.wake, Worker):
-                    self._group.baton.wake(call.wake)
+                    self._group.scheduler.wake(call.wake)
 
     def holds_are_valid(self, session: int) -> bool:
         return session == self._session.id != 0
@@ -230,8 +230,8 @@ class SteppedClient:
 class Processes:
     """Switches between simulated processes, each with its own client and its own record of holds."""
 
-    def __init__(self, baton: Baton, processes: int) -> None:
-        self.group = SteppedGroup(baton)
+    def __init__(self, scheduler: Scheduler, processes: int) -> None:
+        self.group = SteppedGroup(scheduler)
         self.clients = [self.group.client(f"process {number}") for number in range(processes)]
         self._clients: Any = runtime._clients
         self._records: list[Any] = [WeakValueDictionary() for _ in range(processes)]
@@ -253,21 +253,21 @@ class Processes:
         """Unwind the calls in progress and clear all records."""
         for client in self.clients:
             client.over = True
-        self.group.baton.end()
+        self.group.scheduler.end()
         for process in range(len(self.clients)):
             self.enter(process)
             process_records.forget_all()
 
 
 @contextmanager
-def processes(baton: Baton, count: int) -> Iterator[Processes]:
+def processes(scheduler: Scheduler, count: int) -> Iterator[Processes]:
     """Yield `count` processes that share one group and use the scheduler's clock."""
     former = runtime._clients.pop(runtime._CLIENT, None)
     real_clock = dthreading._client.primitives.conditions.monotonic
     real_records = process_records._known
     try:
-        dthreading._client.primitives.conditions.monotonic = baton.time
-        yield (running := Processes(baton, count))
+        dthreading._client.primitives.conditions.monotonic = scheduler.time
+        yield (running := Processes(scheduler, count))
         running.end()
     finally:
         dthreading._client.primitives.conditions.monotonic = real_clock

@@ -145,7 +145,7 @@ def unbounded(self: BoundedSemaphore, n: int) -> None:
         raise Refused("value", "Semaphore released too many times")
 
 
-# --- that come to light where something strikes in the middle of a call
+# --- mutants that only an interrupted call reveals
 
 
 def keep_what_was_granted(self: Replicated, *_: Any) -> None:

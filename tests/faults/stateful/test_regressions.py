@@ -7,8 +7,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.faults.stateful.comparison import Duel
-from tests.faults.stateful.sharing import MovingDuel
+from tests.faults.stateful.comparison import Comparison
+from tests.faults.stateful.sharing import SharingComparison
 from tests.faults.stateful.specs import LOCK, Operation, Spec, assign, call, conditions, queue, semaphore, within
 
 
@@ -16,18 +16,18 @@ from tests.faults.stateful.specs import LOCK, Operation, Spec, assign, call, con
 def play(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
     """Yield `play(spec, (thread, operation), ...)`, which compares both sides after each step."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
-    duels = []
+    comparisons = []
 
-    def run(spec: Spec, *steps: tuple[int, Operation]) -> Duel:
-        duel = Duel(2, 2, spec.make, spec.reads)
-        duels.append(duel)
+    def run(spec: Spec, *steps: tuple[int, Operation]) -> Comparison:
+        comparison = Comparison(2, 2, spec.make, spec.reads)
+        comparisons.append(comparison)
         for thread, (text, work) in steps:
-            duel.step(thread, text, work)
-        return duel
+            comparison.step(thread, text, work)
+        return comparison
 
     yield run
-    for duel in duels:
-        duel.end()
+    for comparison in comparisons:
+        comparison.end()
 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
@@ -62,15 +62,15 @@ def private(monkeypatch: pytest.MonkeyPatch) -> Iterator[object]:
     With two processes, the second thread is in the other process.
     """
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
-    duels = []
+    comparisons = []
 
-    def begin(spec: Spec, processes: int = 1) -> MovingDuel:
-        duels.append(MovingDuel(3, processes, spec.make, spec.reads))
-        return duels[-1]
+    def begin(spec: Spec, processes: int = 1) -> SharingComparison:
+        comparisons.append(SharingComparison(3, processes, spec.make, spec.reads))
+        return comparisons[-1]
 
     yield begin
-    for duel in duels:
-        duel.end()
+    for comparison in comparisons:
+        comparison.end()
 
 
 BY_COPY = 0
@@ -78,62 +78,62 @@ BY_COPY = 0
 
 def test_private_lock_waiter_survives_sharing(private):
     """The lock is shared while it is held, and another process releases it."""
-    duel = private(LOCK, processes=2)
-    duel.step(0, *call("it", "acquire"))
-    duel.step(2, *call("it", "acquire"))
-    duel.share(0, BY_COPY)
-    duel.hand_over(0)
-    duel.let_them_look()
-    duel.step(1, *call("it", "release"))
+    comparison = private(LOCK, processes=2)
+    comparison.step(0, *call("it", "acquire"))
+    comparison.step(2, *call("it", "acquire"))
+    comparison.share(0, BY_COPY)
+    comparison.hand_over(0)
+    comparison.let_them_look()
+    comparison.step(1, *call("it", "release"))
 
 
 def test_private_condition_waiters_survive_sharing(private):
     """So do the waiters of another condition on the same lock."""
-    duel = private(conditions("Lock"))
-    duel.step(0, *within("full", "wait"))
-    duel.step(1, *within("empty", "wait"))
-    duel.share(2, BY_COPY)
-    duel.step(2, *within("full", "notify"))
-    duel.step(2, *within("empty", "notify"))
+    comparison = private(conditions("Lock"))
+    comparison.step(0, *within("full", "wait"))
+    comparison.step(1, *within("empty", "wait"))
+    comparison.share(2, BY_COPY)
+    comparison.step(2, *within("full", "notify"))
+    comparison.step(2, *within("empty", "notify"))
 
 
 def test_private_condition_notify_skips_timed_out_waiter(private):
     """By then the waiter is waiting for the lock."""
-    duel = private(conditions("RLock"))
-    duel.step(0, *within("full", "wait", 1))
-    duel.step(1, *within("full", "wait"))
-    duel.step(2, *call("it", "acquire"))
-    duel.pass_time(1)
-    duel.step(2, *call("full", "notify"))
-    duel.step(2, *call("it", "release"))
+    comparison = private(conditions("RLock"))
+    comparison.step(0, *within("full", "wait", 1))
+    comparison.step(1, *within("full", "wait"))
+    comparison.step(2, *call("it", "acquire"))
+    comparison.pass_time(1)
+    comparison.step(2, *call("full", "notify"))
+    comparison.step(2, *call("it", "release"))
 
 
 def test_private_semaphore_passes_on_permit_of_interrupted_waiter(private):
     """The interrupt comes just as the permit is handed over, so the next waiter gets it."""
-    duel = private(semaphore("Semaphore", 0))
-    duel.step(0, *call("it", "acquire"))
-    duel.step(1, *call("it", "acquire"))
-    duel.race_interrupt(0, 2, *call("it", "release"), on_the_way=False)
+    comparison = private(semaphore("Semaphore", 0))
+    comparison.step(0, *call("it", "acquire"))
+    comparison.step(1, *call("it", "acquire"))
+    comparison.race_interrupt(0, 2, *call("it", "release"), on_the_way=False)
 
 
 def test_task_done_before_get_survives_sharing(private):
     """The call makes no sense, but is still counted."""
-    duel = private(queue("LifoQueue", 0))
-    duel.step(0, *call("it", "put", 1))
-    duel.step(0, *call("it", "task_done"))
-    duel.share(0, BY_COPY)
-    duel.step(0, *call("it", "join"))
+    comparison = private(queue("LifoQueue", 0))
+    comparison.step(0, *call("it", "put", 1))
+    comparison.step(0, *call("it", "task_done"))
+    comparison.share(0, BY_COPY)
+    comparison.step(0, *call("it", "join"))
 
 
 def test_waiter_keeps_remaining_timeout_after_sharing(private):
     """This holds even if it has waited several times because other threads were faster."""
-    duel = private(semaphore("Semaphore", 0))
-    duel.step(0, *call("it", "acquire", timeout=2.5))
-    duel.pass_time(1)
-    duel.step(2, "gives a permit and takes it again", lambda objects, _: faster(objects["it"]))
-    duel.pass_time(1)
-    duel.share(2, BY_COPY)
-    duel.pass_time(0.5)
+    comparison = private(semaphore("Semaphore", 0))
+    comparison.step(0, *call("it", "acquire", timeout=2.5))
+    comparison.pass_time(1)
+    comparison.step(2, "gives a permit and takes it again", lambda objects, _: faster(objects["it"]))
+    comparison.pass_time(1)
+    comparison.share(2, BY_COPY)
+    comparison.pass_time(0.5)
 
 
 def faster(permits):

@@ -19,8 +19,8 @@ from hypothesis import HealthCheck, settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, precondition, rule, run_state_machine_as_test
 
-from tests.faults.stateful.comparison import Duel, compared
-from tests.faults.stateful.sharing import MovingDuel
+from tests.faults.stateful.comparison import Comparison, compared
+from tests.faults.stateful.sharing import SharingComparison
 from tests.faults.stateful.specs import SPECS, Spec
 
 ASKED = os.environ.get("STATEFUL_EXAMPLES")
@@ -37,7 +37,7 @@ SPANS_S = (0.25, 0.5, 1, 3)
 """Time steps that end before, at and after the timeouts of 1, 1.5, 2 and 2.5 seconds."""
 
 
-def is_two_words(text: str) -> bool:
+def is_two_messages(text: str) -> bool:
     """Return whether this is a Condition's wait with no timeout left.
 
     It is one step in the standard library, but two messages for us, a wait and a withdrawal. Another message can come
@@ -46,67 +46,67 @@ def is_two_words(text: str) -> bool:
     return text.startswith(("full.wait", "empty.wait")) and text.endswith(("(0)", "(-1)", " 0)", " -1)"))
 
 
-def machine_for(specs: tuple[Spec, ...], kind: type[Duel] = Duel) -> type[RuleBasedStateMachine]:
+def machine_for(specs: tuple[Spec, ...], kind: type[Comparison] = Comparison) -> type[RuleBasedStateMachine]:
     """Return a state machine whose programs use one object made from one of these specs."""
     most = max(len(spec.operations) for spec in specs)
 
     class Program(RuleBasedStateMachine):
-        duel: Duel | None = None
+        comparison: Comparison | None = None
 
         @initialize(threads=st.integers(2, 4), processes=st.integers(1, 2), spec=st.sampled_from(specs))
         def begin(self, threads: int, processes: int, spec: Spec) -> None:
             self.spec = spec
-            self.duel = kind(threads, processes, spec.make, spec.reads)
+            self.comparison = kind(threads, processes, spec.make, spec.reads)
 
-        @precondition(lambda self: self.duel is not None)
+        @precondition(lambda self: self.comparison is not None)
         @rule(turn=st.integers(0, 19), which=st.integers(0, 3), operation=st.integers(0, most - 1))
         def step(self, turn: int, which: int, operation: int) -> None:
             """Take a step. This is a single rule, because Hypothesis would give several rules equal weight."""
-            duel = self.duel
-            assert duel is not None
-            if turn in MOVE and isinstance(duel, MovingDuel) and duel.idle:
-                self.move(duel, duel.idle[which % len(duel.idle)], operation)
+            comparison = self.comparison
+            assert comparison is not None
+            if turn in MOVE and isinstance(comparison, SharingComparison) and comparison.idle:
+                self.move(comparison, comparison.idle[which % len(comparison.idle)], operation)
             elif turn == RESTART:
-                duel.restore()
-            elif turn == INTERRUPT and duel.waiting:
-                duel.interrupt(duel.waiting[which % len(duel.waiting)])
-            elif turn in PASS_TIME or not duel.idle:
-                duel.pass_time(SPANS_S[operation % len(SPANS_S)])
+                comparison.restore()
+            elif turn == INTERRUPT and comparison.waiting:
+                comparison.interrupt(comparison.waiting[which % len(comparison.waiting)])
+            elif turn in PASS_TIME or not comparison.idle:
+                comparison.pass_time(SPANS_S[operation % len(SPANS_S)])
             else:
-                thread = duel.idle[which % len(duel.idle)]
+                thread = comparison.idle[which % len(comparison.idle)]
                 text, work = self.spec.operations[operation % len(self.spec.operations)]
-                if not self.spec.may(duel, thread, text):
+                if not self.spec.may(comparison, thread, text):
                     return
-                if isinstance(duel, MovingDuel) and duel.are_some_local:
-                    duel.let_them_look()
+                if isinstance(comparison, SharingComparison) and comparison.are_some_local:
+                    comparison.let_them_look()
                     return
-                waiting = duel.waiting
-                if turn in RACE_INTERRUPT and waiting and not is_two_words(text) and not duel.may_act_for_long:
+                waiting = comparison.waiting
+                if turn in RACE_INTERRUPT and waiting and not is_two_messages(text) and not comparison.may_act_for_long:
                     struck = waiting[(which + operation) % len(waiting)]
-                    duel.race_interrupt(struck, thread, text, work, on_the_way=turn == RACE_INTERRUPT[0])
+                    comparison.race_interrupt(struck, thread, text, work, on_the_way=turn == RACE_INTERRUPT[0])
                 elif turn == RACE_TIME and waiting:
-                    duel.race_timeouts(SPANS_S[(which + operation) % len(SPANS_S)], thread, text, work)
+                    comparison.race_timeouts(SPANS_S[(which + operation) % len(SPANS_S)], thread, text, work)
                 else:
-                    duel.step(thread, text, work)
+                    comparison.step(thread, text, work)
 
-        def move(self, duel: MovingDuel, thread: int, way: int) -> None:
+        def move(self, comparison: SharingComparison, thread: int, way: int) -> None:
             """Share the object, or once it is shared, hand it to the other process."""
-            if duel.is_private or duel.is_handed_over:
-                duel.share(thread, way)
-            elif not duel.is_acting():
-                duel.hand_over(thread)
+            if comparison.is_private or comparison.is_handed_over:
+                comparison.share(thread, way)
+            elif not comparison.is_acting():
+                comparison.hand_over(thread)
 
         def teardown(self) -> None:
-            if self.duel is not None:
+            if self.comparison is not None:
                 try:
-                    self.duel.pass_time(100)
+                    self.comparison.pass_time(100)
                 finally:
-                    self.duel.end()
+                    self.comparison.end()
 
     return Program
 
 
-def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Duel] = Duel, **how: Any) -> None:
+def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Comparison] = Comparison, **how: Any) -> None:
     run_state_machine_as_test(
         machine_for(specs, kind),
         settings=settings(
@@ -140,6 +140,6 @@ def test_objects_match_standard_library_when_shared_midway(
     """The object starts private, and is shared while threads wait for it, hold it, or have filled it."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     before = compared[0]
-    try_all(specs, EXAMPLES, MovingDuel)
+    try_all(specs, EXAMPLES, SharingComparison)
     print(f"{specs[0].name}: {compared[0] - before} steps compared")
     assert compared[0] - before > EXAMPLES

@@ -88,7 +88,7 @@ def goal(value: float, **bounds: float) -> Figure:
 
 
 @pytest.mark.parametrize(
-    ("figure", "verdict"),
+    ("figure", "status"),
     [
         (goal(2.4, at_most=2.5), "met"),
         (goal(2.6, at_most=2.5), "**missed**"),
@@ -97,10 +97,10 @@ def goal(value: float, **bounds: float) -> Figure:
         (goal(math.nan, at_least=0.7), "not measured"),
     ],
 )
-def test_targets_table_reports_missed_targets(figure: Figure, verdict: str) -> None:
+def test_targets_table_reports_missed_targets(figure: Figure, status: str) -> None:
     """A row also has the measurement, its baseline, the ratio and the requirement."""
     row = targets.table([figure]).rows[0]
-    assert row[-1] == verdict
+    assert row[-1] == status
     assert row[:3] == ["a thing", "1 ms", "RTT 50 us"]
     assert row[4] == figure.demand
 
@@ -113,10 +113,10 @@ def test_targets_against_peers_use_peer_results() -> None:
         "etcd": {"cells": {"W1": {"p50_us": 1500.0}}},
         "redis-always": {"cells": {"W2 16": {"ops_per_s": 6000.0}}},
     }
-    verdicts = {row[0]: row[-1] for row in targets.table(targets.against_peers({"systems": systems})).rows}
-    assert verdicts["durable pair p50, against etcd"] == "**missed**"
-    assert verdicts["pairs/s, 16 clients, against Redis with fsync"] == "met"
-    assert verdicts["queue 4x4, against PySyncObj"] == "not measured"
+    statuses = {row[0]: row[-1] for row in targets.table(targets.against_peers({"systems": systems})).rows}
+    assert statuses["durable pair p50, against etcd"] == "**missed**"
+    assert statuses["pairs/s, 16 clients, against Redis with fsync"] == "met"
+    assert statuses["queue 4x4, against PySyncObj"] == "not measured"
 
 
 @pytest.mark.parametrize("name", NAMES)

@@ -19,7 +19,7 @@ from benchmarks.cost import opcodes, traffic
 from benchmarks.harness import socket_stats
 from benchmarks.harness.bytecode_counter import Counts
 from benchmarks.harness.core import Options, Section, group
-from benchmarks.harness.session_pool import Crowd, Stream, lock, pump
+from benchmarks.harness.session_pool import SessionPool, Stream, lock, pump
 from benchmarks.load import cpu_contention, soak
 from tests.cluster import ROOT
 
@@ -113,10 +113,10 @@ def test_bytes_per_connection_are_counted() -> None:
 
 
 def test_bytes_per_command_are_counted() -> None:
-    with group(memory=False) as cluster, Crowd(cluster) as crowd:
-        streams = [Stream(crowd.open(1)[0], lock("one"))]
-        pump(crowd, streams, 10)
-        found = traffic.measure(cluster, lambda: pump(crowd, streams, 100))
+    with group(memory=False) as cluster, SessionPool(cluster) as pool:
+        streams = [Stream(pool.open(1)[0], lock("one"))]
+        pump(pool, streams, 10)
+        found = traffic.measure(cluster, lambda: pump(pool, streams, 100))
     size, segments = found.wire["client", "leader"].size / 100, found.wire["client", "leader"].segments
     assert 10 < size < 100
     assert segments >= 100
@@ -129,7 +129,7 @@ def test_bytes_per_command_are_counted() -> None:
 
 
 def test_elections_under_cpu_load_are_counted() -> None:
-    with group(memory=True) as cluster, cpu_contention.Hogs(1) as busy:
+    with group(memory=True) as cluster, cpu_contention.BusyProcesses(1) as busy:
         before = cpu_contention.highest_ballot(cluster)
         with busy.running():
             cluster.leader().kill()
@@ -141,14 +141,14 @@ def test_elections_under_cpu_load_are_counted() -> None:
 
 def test_abandoned_sessions_remain_and_closed_ones_do_not() -> None:
     """The session benchmark would measure nothing if its sessions were closed."""
-    with group(memory=True) as cluster, Crowd(cluster) as crowd:
-        crowd.abandon(crowd.open(3))
-        assert crowd.members == []
-        closed = crowd.open(1)
+    with group(memory=True) as cluster, SessionPool(cluster) as pool:
+        pool.abandon(pool.open(3))
+        assert pool.members == []
+        closed = pool.open(1)
         assert cluster.leader().ask("status")["sessions"] == 4
-        crowd.close(closed)
+        pool.close(closed)
         cluster.until(lambda: cluster.leader().ask("status")["sessions"] == 3)
-        assert len(crowd.open(1)) == 1
+        assert len(pool.open(1)) == 1
         assert cluster.leader().ask("status")["sessions"] == 4
 
 
@@ -159,20 +159,20 @@ def sample(minute: float, **changed: Any) -> soak.Sample:
     return soak.Sample(minute, **{**usual, "cpu_us": cpu, "resident": memory, **changed})
 
 
-def judged(samples: list[soak.Sample]) -> set[str]:
+def missed_targets(samples: list[soak.Sample]) -> set[str]:
     """Return the targets that these samples miss."""
     section = Section("soak")
-    soak.judge(section, samples, Options(quick=False, commands=1), held_to_time=True)
+    soak.add_growth(section, samples, Options(quick=False, commands=1), held_to_time=True)
     return {figure.what for figure in section.figures if figure.kept is False}
 
 
 def test_drift_is_distinguished_from_steady_run() -> None:
     """Drift is also distinguished from a busier machine, where the wait for a core grows as much as the latency."""
-    assert judged([sample(minute) for minute in range(30)]) == set()
+    assert missed_targets([sample(minute) for minute in range(30)]) == set()
     slower = [sample(minute, p50_us=1000.0 + 20 * minute) for minute in range(30)]
-    assert judged(slower) == {"growth of p50 relative to that time"}
+    assert missed_targets(slower) == {"growth of p50 relative to that time"}
     neighbours = [sample(m, p50_us=1000.0 + 20 * m, on_core_us=300.0 + 6 * m) for m in range(30)]
-    assert judged(neighbours) == set()
+    assert missed_targets(neighbours) == set()
     leak = [sample(m, resident={"leader": 30_000_000 + m * 1_000_000, "client": 20_000_000}) for m in range(30)]
-    assert judged(leak) == {"growth of memory, leader"}
+    assert missed_targets(leak) == {"growth of memory, leader"}
     assert soak.slope_of([0.0, 1.0, 2.0], [5.0, 7.0, 9.0]) == pytest.approx(2.0)

@@ -27,7 +27,7 @@ TIMEOUT_S = 60
 UNIT = (ROOT / "deploy" / "dthreading.service").read_text(encoding="utf-8")
 
 
-def judged(program: str, *words: str) -> str:
+def run_validator(program: str, *words: str) -> str:
     """Run a validator, require it to succeed, and return all its output."""
     if shutil.which(program) is None:
         pytest.skip(f"there is no {program} here")
@@ -47,15 +47,17 @@ def test_systemd_accepts_unit_file(more: dict[str, object], tmp_path: Path) -> N
     program.parent.mkdir()
     program.touch(0o755)
     (tmp_path / "dthreading.service").write_text(Service(str(program))._replace(**more).unit())
-    assert "dthreading" not in judged("systemd-analyze", "verify", str(tmp_path / "dthreading.service"))
+    assert "dthreading" not in run_validator("systemd-analyze", "verify", str(tmp_path / "dthreading.service"))
 
 
 def test_promtool_accepts_alert_rules() -> None:
-    assert "SUCCESS" in judged("promtool", "check", "rules", "--lint-fatal", str(ROOT / "deploy" / "alerts.yaml"))
+    assert "SUCCESS" in run_validator(
+        "promtool", "check", "rules", "--lint-fatal", str(ROOT / "deploy" / "alerts.yaml")
+    )
 
 
 def test_alerts_fire_for_missing_replicas() -> None:
-    assert "SUCCESS" in judged(
+    assert "SUCCESS" in run_validator(
         "promtool", "test", "rules", str(Path(__file__).with_name("missing_replica_alerts.yaml"))
     )
 

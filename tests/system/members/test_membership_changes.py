@@ -34,7 +34,7 @@ def learners(cluster: Cluster, count: int) -> list[Node]:
     return [node.listen() for node in nodes]
 
 
-def well(cluster: Cluster, *arguments: str) -> str:
+def run_members(cluster: Cluster, *arguments: str) -> str:
     """Run `dthreading members ...`, require it to succeed, and return its output."""
     result = cluster.members(*arguments)
     assert result.returncode == 0, (
@@ -47,17 +47,17 @@ def well(cluster: Cluster, *arguments: str) -> str:
 
 def members(cluster: Cluster) -> dict[int, str]:
     """Return the members' addresses by id."""
-    return {row["replica"]: row["address"] for row in json.loads(well(cluster, "list", "--json"))["members"]}
+    return {row["replica"]: row["address"] for row in json.loads(run_members(cluster, "list", "--json"))["members"]}
 
 
 @pytest.mark.deep
 def test_grow_replace_all_and_shrink_under_load(cluster: Cluster, busy: Busy) -> None:
     """Every machine of a busy group is replaced, and the clients notice nothing."""
     first = cluster.nodes[0]
-    well(cluster, "add", *(node.address for node in learners(cluster, 2)))
+    run_members(cluster, "add", *(node.address for node in learners(cluster, 2)))
     assert len(members(cluster)) == 3
     busy.go_on()
-    well(cluster, "add", *(node.address for node in learners(cluster, 2)))
+    run_members(cluster, "add", *(node.address for node in learners(cluster, 2)))
     five = members(cluster)
     assert sorted(five) == [1, 2, 3, 4, 5]
     busy.go_on()
@@ -66,7 +66,7 @@ def test_grow_replace_all_and_shrink_under_load(cluster: Cluster, busy: Busy) ->
         (new,) = learners(cluster, 1)
         if number % 2:
             new.wait_ready()  # it joined by itself before the replacement was requested
-        well(cluster, "replace", node.address, new.address)
+        run_members(cluster, "replace", node.address, new.address)
         assert node.wait() == 6, node.log_text()
         busy.go_on()
     now = members(cluster)
@@ -74,7 +74,7 @@ def test_grow_replace_all_and_shrink_under_load(cluster: Cluster, busy: Busy) ->
     assert not set(now.values()) & {node.address for node in old}
     for _ in range(2):
         leader = cluster.leader()
-        well(cluster, "remove", leader.address)
+        run_members(cluster, "remove", leader.address)
         assert leader.wait() == 6
         busy.go_on()
     assert len(members(cluster)) == 3
@@ -144,14 +144,14 @@ def test_membership_change_completes_despite_kills(cluster: Cluster, busy: Busy)
     busy.go_on()
     assert sorted(members(cluster)) == [1, 2, 3, 4, 5]
 
-    for victims in ("leader", "newcomer", "replaced", "command"):
-        old = cluster.leader() if victims != "newcomer" else next(iter(cluster.nodes))
+    for victims in ("leader", "learner", "replaced", "command"):
+        old = cluster.leader() if victims != "learner" else next(iter(cluster.nodes))
         (new,) = learners(cluster, 1)
         replacing = Command(cluster, "replace", old.address, new.address)
         replacing.begins()
         if victims == "command":
             replacing.killed()
-        victim = {"leader": cluster.leader(), "newcomer": new, "replaced": old}.get(victims)
+        victim = {"leader": cluster.leader(), "learner": new, "replaced": old}.get(victims)
         if victim is not None and victim.running:
             killed(victim)
         replacing.ends()
@@ -185,8 +185,8 @@ def test_retried_interrupted_command_yields_one_member(cluster: Cluster) -> None
         if command.begins():
             command.process.terminate()
         command.process.communicate(timeout=30)
-    assert two.address in well(cluster, "add", two.address)
+    assert two.address in run_members(cluster, "add", two.address)
     two.wait_ready()
     killed(two)
-    well(cluster, "add", two.address)
+    run_members(cluster, "add", two.address)
     assert members(cluster) == {1: cluster.nodes[0].address, 2: two.address}

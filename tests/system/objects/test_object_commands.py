@@ -48,9 +48,9 @@ def test_class_is_added_used_shown_and_removed(group: Group, tmp_path: Path) -> 
             stdout=subprocess.PIPE, stderr=subprocess.PIPE,
         )  # fmt: skip
 
-    _, trouble = start("jobs.put('a')").communicate(timeout=PATIENCE_S)
-    assert "an operator runs `dthreading objects add " in trouble.splitlines()[-1]
-    words = trouble.splitlines()[-1].rpartition("`dthreading ")[2].rstrip("`").split(" ")
+    _, stderr = start("jobs.put('a')").communicate(timeout=PATIENCE_S)
+    assert "an operator runs `dthreading objects add " in stderr.splitlines()[-1]
+    words = stderr.splitlines()[-1].rpartition("`dthreading ")[2].rstrip("`").split(" ")
     words[2] = f"{file}:Jobs"
     added = run(group, "dthreading.commands", *[word.strip("'") for word in words])
     assert (added.returncode, added.stderr) == (0, "")

@@ -202,8 +202,8 @@ def test_unix_socket_without_secret_admits_only_owner(home: Path) -> None:
     with handed(home) as address:
         assert "got it" in run(LOCK, home, DTHREADING_SERVERS=address).stdout
         assert "takes its own user alone" in run(LOCK, home, str(ADA), DTHREADING_SERVERS=address).stdout
-        with socket.socket(socket.AF_UNIX) as stranger:  # asks for encryption, which needs a secret
-            stranger.connect(address.removeprefix("unix:"))
-            stranger.sendall(b"\x16" * 100)
-            assert stranger.recv(100) == b""
+        with socket.socket(socket.AF_UNIX) as client:  # asks for encryption, which needs a secret
+            client.connect(address.removeprefix("unix:"))
+            client.sendall(b"\x16" * 100)
+            assert client.recv(100) == b""
         assert "got it" in run(LOCK, home, DTHREADING_SERVERS=address).stdout

@@ -116,7 +116,7 @@ def test_other_process_sees_true_state_of_kept_lock(group: Group, start: Program
         held.release()
         """)
     )
-    newcomer = start(
+    latecomer = start(
         """
         say("here")
         told()
@@ -125,16 +125,16 @@ def test_other_process_sees_true_state_of_kept_lock(group: Group, start: Program
         with held:
             say(held.fence)
         """,
-        script="newcomer",
+        script="latecomer",
     )
-    newcomer.hears("here")
+    latecomer.hears("here")
     keeper.tell()
     keeper.hears("kept")
-    newcomer.tell()
-    newcomer.hears("True False True")
+    latecomer.tell()
+    latecomer.hears("True False True")
     group.until_waiting("held", 1)
     keeper.tell()
-    assert int(keeper.hears()) < int(newcomer.hears())
+    assert int(keeper.hears()) < int(latecomer.hears())
     keeper.ends()
 
 
@@ -432,24 +432,24 @@ def test_other_process_waits_behind_keepers_threads_for_permit(group: Group, sta
     )
     keeper.hears("waiting")
     assert "is kept by" in command(group, "why", "x").stdout
-    newcomer = start(
+    latecomer = start(
         """
         permits = threading.Semaphore(2, name="x")
         say(permits.acquire(False))
         told()
         say(permits.acquire(), permits._value)
         """,
-        script="newcomer",
+        script="latecomer",
     )
-    newcomer.hears("False")
+    latecomer.hears("False")
     group.until_waiting("x", 3)
-    newcomer.tell()
+    latecomer.tell()
     group.until_waiting("x", 4)
     for number in "012":
         keeper.tell("release")
         keeper.hears(number)
     keeper.kill()
-    newcomer.ends(says=("True 1",))
+    latecomer.ends(says=("True 1",))
 
 
 def test_release_without_acquire_on_kept_semaphore_goes_to_group(start: Programs) -> None:

@@ -202,8 +202,8 @@ def test_old_and_new_clients_share_objects(
     tree, other = (released, ROOT) if replicas == "released" else (ROOT, released)
     with group(tree, memory=True) as cluster:
         holder, fence = left_there(cluster, start(cluster, other))
-        for question in ("locks",), ("members", "list"):
-            now, before = (json.loads(typed(cluster, each, *question, "--json")) for each in (ROOT, released))
+        for arguments in ("locks",), ("members", "list"):
+            now, before = (json.loads(typed(cluster, each, *arguments, "--json")) for each in (ROOT, released))
             assert has_all(now, before)
         taken_up(holder, fence, start(cluster, tree))
 

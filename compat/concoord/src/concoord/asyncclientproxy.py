@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The proxy for server-side batching: each call leaves at once, and the group logs together what arrives together."""
+"""The proxy for server-side batching: each call is sent immediately, and the group logs concurrent calls together."""
 
 import atexit
 import copy

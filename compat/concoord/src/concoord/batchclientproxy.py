@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The proxy for client-side batching: the calls that are made while one batch is on its way are the next."""
+"""The proxy for client-side batching: the calls made while one batch is in flight form the next batch."""
 
 import threading
 from concurrent.futures import Future

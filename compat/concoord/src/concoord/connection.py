@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The way from a process to each of its groups.
+"""The connections from a process to each of its groups.
 
-A ConCoord program has a group for each object, and a dthreading process has one group. So the first is reached
-directly, and each further one by a relay: a child process that ends with this one, and its session with it.
+A ConCoord program has a group for each object, but a dthreading process has only one group. The first is therefore
+reached directly, and each further one through a relay: a child process that ends with this one, as does its session.
 """
 
 import asyncio

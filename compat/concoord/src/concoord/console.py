@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The process that a replica writes to. It passes the log on, and gives a new group its class once that listens."""
+"""The process that reads a replica's output. It forwards the log, and installs a new group's class once it listens."""
 
 import signal
 import subprocess

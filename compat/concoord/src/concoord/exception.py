@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""What proxies raise, and what methods raise to make their callers wait and go on."""
+"""The exceptions that proxies raise, and those that methods raise to block and unblock their callers."""
 
 import builtins
 from typing import Any

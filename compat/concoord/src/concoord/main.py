@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The command `concoord`: its words, and one sentence for what it refuses."""
+"""The command `concoord`: its arguments and its error messages."""
 
 import argparse
 import getpass

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The text of a proxy: the methods of a class, with their signatures and docstrings, as calls of a group."""
+"""Generates a proxy's source: a class's methods, with their signatures and docstrings, as calls to a group."""
 
 import ast
 import builtins

@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The replicated state: the user's object, the calls that wait at it, and what each client holds.
+"""The replicated state: the user's object, its waiting calls, and what each client holds.
 
-A call that has to wait names its gate. dthreading keeps the line, and lets the oldest go on whose gate admits him;
-only then does he take anything. So a lock is never granted to somebody who is gone.
+A call that has to wait names its gate. dthreading keeps the wait queue, and resumes the oldest call whose gate admits
+it. Only then does the call acquire anything, so a lock is never granted to a caller that has gone.
 """
 
 import copy

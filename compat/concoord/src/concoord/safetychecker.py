@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`concoord object -s`: whether a module does nothing but compute. It finds mistakes, and is no sandbox."""
+"""`concoord object -s`: checks that a module only computes. It finds mistakes, but is not a sandbox."""
 
 import ast
 from collections.abc import Iterator

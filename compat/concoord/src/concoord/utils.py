@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The loggers, for the console and for a `logdaemon`; and where this machine is."""
+"""The loggers for the console and for a `logdaemon`, and this machine's address."""
 
 import socket
 import sys

@@ -259,10 +259,10 @@ class ClientProcess(Process):
         withdrawn = call is not None and call.withdrawn
         return ClientFacts(self.id, holds, wants, withdrawn, over, live.session.ready, tuple(live.told))
 
-    def restless(self, event: Any) -> bool:
+    def is_inevitable(self, event: Any) -> bool:
         return isinstance(event, Said) or event[0] == "looks at the clock"
 
-    def words(self, event: Any) -> str:
+    def describe(self, event: Any) -> str:
         if isinstance(event, Said):
             return f"hears {event}"
         if event[0] == "connects to":

@@ -12,7 +12,7 @@ from tests.faults.model_check.lock.replicas import HostProcess, LogFacts, LogPro
 from tests.faults.model_check.process_states import Process
 
 
-def judge(facts: tuple[Any, ...]) -> None:
+def check(facts: tuple[Any, ...]) -> None:
     """Check the invariants that hold in every state."""
     clients: tuple[ClientFacts, ...] = facts[:2]
     log: LogFacts = facts[4]
@@ -38,7 +38,7 @@ def judge(facts: tuple[Any, ...]) -> None:
                 )
 
 
-def judge_at_rest(facts: tuple[Any, ...]) -> None:
+def check_quiescent(facts: tuple[Any, ...]) -> None:
     """Check a quiescent state: exactly the waiting callers are queued, and nobody waits for a free lock."""
     log: LogFacts = facts[4]
     outcomes = dict(log.outcomes)
@@ -63,7 +63,7 @@ def explorer(scope: LockScope) -> Explorer:
     hosts = [HostProcess(place, scope, clients) for place in (2, 3)]
     processes: list[Process] = [*clients, *hosts, LogProcess(scope, clients)]
     budgets = (scope.acquires, scope.withdrawals, scope.breaks, scope.lapses, scope.leaders, scope.stale)
-    return Explorer(processes, judge, at_rest=judge_at_rest, budgets=budgets)
+    return Explorer(processes, check, at_rest=check_quiescent, budgets=budgets)
 
 
 QUICK: Final = {

@@ -10,7 +10,7 @@ from tests.faults.model_check.mutation import Mutant
 
 _WITHDRAWN = LockScope(acquires=2, withdrawals=1)
 
-BUGS: Final = (
+MUTANTS: Final = (
     Mutant("a Withdraw leaves a ghost in the line", "replicas/machine Machine.abandon", {"skips": "leave"}, _WITHDRAWN),
     Mutant(
         "a Withdraw that overtakes its call is forgotten",

@@ -48,7 +48,7 @@ class BallotsInForce(NamedTuple):
     ballot: Ballot
 
     def __str__(self) -> str:
-        return f"{self.ballot.round}.{self.ballot.replica} reigns"
+        return f"{self.ballot.round}.{self.ballot.replica} is in force"
 
 
 class Chosen(NamedTuple):
@@ -83,7 +83,7 @@ class Deposed(NamedTuple):
         return "(whatever was decided below this ballot is late now)"
 
 
-class StandIn:
+class PaxosStub:
     """A stub with the interface of `Paxos` that `Replica` uses, driven by the model."""
 
     def __init__(self, replica: int) -> None:
@@ -153,11 +153,11 @@ class HostProcess(Process):
 
     def start(self) -> Host:
         machine = Machine(CONFIGURATION)
-        paxos: Any = StandIn(self.number)
+        paxos: Any = PaxosStub(self.number)
         replica = Replica(paxos=paxos, machine=machine, namespace_term_ms=1, now_ms=0, life=0)
-        words = [word for client in self.clients for word in client.opening()]
-        words += [client.attaching() for client in self.clients]
-        values = [(EntryKind.COMMAND, codec.encode(word)) for word in words]
+        describe = [word for client in self.clients for word in client.opening()]
+        describe += [client.attaching() for client in self.clients]
+        values = [(EntryKind.COMMAND, codec.encode(word)) for word in describe]
         for slot, (kind, value) in enumerate([*values, (EntryKind.LEADS, encode_ballot(FIRST))], 1):
             paxos.entries.append(Entry(slot, FIRST, int(kind), value))
         replica.take()
@@ -269,10 +269,10 @@ class HostProcess(Process):
         """Return whether this replica has a pending command that was not applied."""
         return bool(live.replica.clients.pending)
 
-    def restless(self, event: Any) -> bool:
+    def is_inevitable(self, event: Any) -> bool:
         return not (event[0] == "expires" and event[2])
 
-    def words(self, event: Any) -> str:
+    def describe(self, event: Any) -> str:
         if event[0] == "expires":
             return f"takes the lease of session {event[1]} for over"
         return f"hears {event}"
@@ -379,8 +379,8 @@ class LogProcess(Process):
         oracle = live.oracle
         return LogFacts(oracle.view(), oracle.holder, tuple(sorted(oracle.outcomes.items())))
 
-    def restless(self, event: Any) -> bool:
+    def is_inevitable(self, event: Any) -> bool:
         return event[0] != "changes its leader"
 
-    def words(self, event: Any) -> str:
+    def describe(self, event: Any) -> str:
         return f"{event[0]} {event[1]}" if len(event) > 1 else str(event[0])

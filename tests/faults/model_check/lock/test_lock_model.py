@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from tests.faults.model_check.lock.invariants import QUICK, explorer
-from tests.faults.model_check.lock.mutants import BUGS
+from tests.faults.model_check.lock.mutants import MUTANTS
 from tests.faults.model_check.mutation import Mutant
 
 pytestmark = pytest.mark.deep
@@ -32,10 +32,10 @@ def test_invariants_hold_in_every_reachable_state(name: str) -> None:
     assert COUNTED[name] / 2 < result.states < COUNTED[name] * 2
 
 
-@pytest.mark.parametrize("mutant", BUGS, ids=lambda mutant: mutant.name)
+@pytest.mark.parametrize("mutant", MUTANTS, ids=lambda mutant: mutant.name)
 def test_model_check_finds_mutant(mutant: Mutant) -> None:
     """A search that finds no violation is meaningful only if it can find one."""
-    with mutant.planted():
+    with mutant.applied():
         search = explorer(mutant.scope)
         result = search.run()
         assert result.fault

@@ -16,7 +16,7 @@ _SHRINKS = Scope(replicas=3, changes=((1, 2),), ballots=2, slots=3, standing=(1,
 _REPLACES = Scope(replicas=3, members=(1, 2), changes=((2, 3),), ballots=2, slots=2, standing=(1, 2))
 _TWO_OF_ONE = Scope(replicas=2, members=(1,), changes=((1, 2),), ballots=3, slots=3)
 
-BUGS: Final = (
+MUTANTS: Final = (
     Mutant(
         "phase 1 takes the first value that it hears of",
         "replicas/paxos Candidacy.find",

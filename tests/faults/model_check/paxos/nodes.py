@@ -98,7 +98,7 @@ class Node:
 
     # --- what must hold of it
 
-    def judge_word(self, number: int, message: Any) -> None:
+    def check_message(self, number: int, message: Any) -> None:
         """Check that an outgoing message depends only on durable state."""
         match message:
             case Prepare(ballot=ballot):
@@ -114,7 +114,7 @@ class Node:
                     assert tuple(entry) in self.votes, "a Promise reports an entry that is not durable"
                 self._remember_promise(ballot)
             case Accept():
-                self._judge_accept(message)
+                self._check_accept(message)
             case messages.Accepted(ballot=ballot, upto=upto):
                 assert self.promised >= ballot, "an acknowledgement left before the promise was durable"
                 for slot in range(1, upto + 1):
@@ -124,7 +124,7 @@ class Node:
             case _:
                 pass
 
-    def _judge_accept(self, message: Accept) -> None:
+    def _check_accept(self, message: Accept) -> None:
         ballot = message.ballot
         assert self.promised >= ballot, "an Accept left before its leader's promise was durable"
         assert ballot == self.used, "an Accept under a ballot that was not prepared"
@@ -137,7 +137,7 @@ class Node:
         if self.remembers_elections:
             self.promises.add(ballot)
 
-    def judge(self, number: int) -> None:
+    def check(self, number: int) -> None:
         """Check after each step that what the core considers durable is durable, and that any leadership is valid."""
         core = self.core
         assert core is not None
@@ -151,7 +151,7 @@ class Node:
         if leadership is not None:
             assert leadership.ballot.replica == number, "it leads under another replica's ballot"
             assert leadership.ballot == core.promised == self.used, "it leads below its promise"
-            self._judge_ballot_in_force(core.chosen, leadership.base)
+            self._check_ballot_in_force(core.chosen, leadership.base)
         if core.ready:
             assert leadership is not None
             slot = leadership.leads_slot
@@ -160,7 +160,7 @@ class Node:
             assert kind == EntryKind.LEADS, "ready without a LEADS of its own"
             assert decode_ballot(value) == leadership.ballot, "ready because of another replica's LEADS"
 
-    def _judge_ballot_in_force(self, floor: int, base: int) -> None:
+    def _check_ballot_in_force(self, floor: int, base: int) -> None:
         """Check that a leader has delivered no membership change in or after its first slot since it started."""
         for slot, (kind, _) in enumerate(self.given[:floor], 1):
             assert kind != EntryKind.CONFIGURATION or base > slot, (

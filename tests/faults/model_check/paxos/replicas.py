@@ -20,7 +20,7 @@ from replicas.paxos.messages import Accept, Prepare, PreVote, PreVoteGranted, Pr
 from replicas.paxos.values import NO_BALLOT, Durable
 from tests.faults.model_check.paxos.definitions import Event, Mail, Scope, configuration
 from tests.faults.model_check.paxos.nodes import Facts, Node
-from tests.faults.model_check.process_states import Beyond, Output, Process
+from tests.faults.model_check.process_states import OutOfScope, Output, Process
 
 NOW: Final = 1_000_000
 TIMING: Final = Timing(heartbeat_ms=100, election_ms=1000, disk_ms=1 << 40)
@@ -44,7 +44,7 @@ class Replica(Process):
         self.configuration = configuration(1, scope.members or everybody)
         self.others = [other for other in everybody if other != number]
 
-    # --- its life
+    # --- life cycle
 
     def start(self) -> Node:
         node = Node(remembers_elections=bool(self.scope.changes))
@@ -81,7 +81,7 @@ class Replica(Process):
                 changing = core.changing
                 proposed = core.propose(f"command {self.number}.{live.commands}".encode())
                 if proposed is None and changing:
-                    raise Beyond  # refusing is correct
+                    raise OutOfScope  # refusing is correct
                 assert proposed is not None
             case "change":
                 assert core.reconfigure(configuration(2, event.message)) is not None
@@ -142,11 +142,11 @@ class Replica(Process):
         core = node.core
         assert core is not None
         while True:
-            self._hush(core)
+            self._suppress_heartbeats(core)
             self._count_ballot(node, core)
             output = core.take()
             if core._log.last > self.scope.slots + self.scope.ballots:
-                raise Beyond
+                raise OutOfScope
             if output.batch:
                 node.unsynced.append((output.batch, output.persist))
             self._send(node, output.send_now, outputs)
@@ -157,7 +157,7 @@ class Replica(Process):
             if not node.unsynced or self.scope.slow_disk:
                 break
             self._sync(node, outputs)
-        node.judge(self.number)
+        node.check(self.number)
         self._stop_the_clock(core)
         self._renumber(node, core)
 
@@ -169,7 +169,7 @@ class Replica(Process):
             if not core._others():
                 node.used = candidacy.ballot  # there is no other replica to send a Prepare to
 
-    def _hush(self, core: Paxos) -> None:
+    def _suppress_heartbeats(self, core: Paxos) -> None:
         """Suppress heartbeats beyond the scope. Followers still learn what is chosen, as if clients were waiting."""
         leadership = core._leadership
         if leadership is not None:
@@ -203,7 +203,7 @@ class Replica(Process):
 
     def _send(self, node: Node, sent: Sequence[tuple[int, Any]], outputs: list[Output]) -> None:
         for target, message in sent:
-            node.judge_word(self.number, message)
+            node.check_message(self.number, message)
             if self._arrives(message):
                 outputs.append(Output(target - 1, Mail(self.number, message)))
 
@@ -289,5 +289,5 @@ class Replica(Process):
     def facts(self, live: Node) -> Facts:
         return live.facts()
 
-    def restless(self, event: Hashable) -> bool:
+    def is_inevitable(self, event: Hashable) -> bool:
         return isinstance(event, Event) and event.kind in {"message", "sync"}

@@ -140,7 +140,7 @@ class BlackBox:
             self._over.add(session)
             self.history.session_lost(name)
 
-    # --- in the words of the models
+    # --- translation for the models
 
     def _object(self, ask: Ask) -> str | None:
         target = ask.target
@@ -222,7 +222,7 @@ class BlackBox:
                 return None
         return value
 
-    # --- the judgement
+    # --- checks
 
     def judge(self, name: str) -> Verdict:
         """Check that an object's history is linearizable, and raise AssertionError if it is not."""

@@ -11,7 +11,7 @@ SOMETIMES = (
     "given up while it waited",
     "interrupted, and nothing is left of it",
     "read without the log",
-    "client: went on without a verdict",
+    "client: went on without an outcome",
     "client: its time was up when its session was lost",
     "timed out before it was sent",
     "time was up, and it was granted all the same",

@@ -11,7 +11,7 @@ from dthreading.wire.messages import Alive, Status
 from replicas.paxos.messages import Accept, Accepted, Prepare, Promise
 from replicas.replica.core import Replica
 from replicas.replica.output import BeginSnapshot
-from tests.faults.sim.checkers.invariants.leases import LeaseSeen
+from tests.faults.sim.checkers.invariants.leases import LeaseChecker
 from tests.faults.sim.checkers.invariants.message_order import Words
 from tests.faults.sim.checkers.invariants.rounds import Rounds
 from tests.faults.sim.checkers.invariants.tables import Tables
@@ -48,7 +48,7 @@ class WatchedProgram(GroupProgram):
     def watch_over(self, core: Replica) -> None:
         """Start monitoring a replica that has recovered from storage."""
         assert self._storage is not None
-        self._watch.kept[self.replica].found(self._storage.recovered.durable, spoilt=self.spoilt)
+        self._watch.kept[self.replica].found(self._storage.recovered.durable, damaged=self.damaged)
         self._watch.machine(self.replica, core.machine)
         self._tables = Tables(core)
         self._rounds = Rounds(core, self._watch.told.answered.__contains__, self._streams)
@@ -79,7 +79,7 @@ class WatchedProgram(GroupProgram):
             self._watch.begins_snapshot(core.machine)
             snapshot_is_sound(core.paxos, work.slot, work.promised)
         super()._snapshot(core, work)
-        if self._storage is not None and self._storage.snapshot is not None and not self.spoilt:
+        if self._storage is not None and self._storage.snapshot is not None and not self.damaged:
             self._watch.kept[self.replica].covers(self._storage.snapshot.slot)
 
     def handle(self, output: Any) -> None:
@@ -121,7 +121,7 @@ class WatchedClient(SimulatedClient):
 
     def _overhear(self) -> None:
         """Intercept all traffic on the connection, in both directions."""
-        watch, words, line, kernel, lease = self._watch, self.words, self.line, self._kernel, LeaseSeen()
+        watch, words, line, kernel, lease = self._watch, self.words, self.line, self._kernel, LeaseChecker()
         say, obey, dialer, drop = line._say, line._obey, line.dialer, line.dialer.drop
 
         def says(message: Any, replica: int) -> None:
@@ -167,14 +167,14 @@ class WatchedClient(SimulatedClient):
             self._watch.early.heard(call)
             self._unconfirmed.append((running.ask, call, since, ahead))
         else:
-            if self._judge(running.ask, call, since, ahead):
+            if self._check_result(running.ask, call, since, ahead):
                 self._watch.promptness.decided(began_us)
             elif call.policy is READ and not call.lost:
                 self._watch.streams.read_answered(self.words, running.ask, call)
             self._watch.black_box.hears(running.ask, call)
         super()._settled(running, call)
 
-    def _judge(self, ask: Any, call: PendingCall, since: int, ahead: list[PendingCall]) -> bool:
+    def _check_result(self, ask: Any, call: PendingCall, since: int, ahead: list[PendingCall]) -> bool:
         if not call.lost and call.call_slot is not None:
             since = max(since, self._watch.early.behind(call, ahead))
         return self._watch.told.hears(self, ask, call, since)
@@ -186,13 +186,13 @@ class WatchedClient(SimulatedClient):
             assert copy is not None
             if copy.completed:
                 self._watch.early.confirmed(copy)
-                self._judge(ask, copy, since, ahead)
+                self._check_result(ask, copy, since, ahead)
                 self._watch.black_box.hears(ask, call, copy)
             else:
                 self._unconfirmed.append((ask, call, since, ahead))
         super()._tell_news()
 
-    def _fated(self, running: Any, call: PendingCall, fate: NextStep) -> None:
+    def _on_lost_call(self, running: Any, call: PendingCall, fate: NextStep) -> None:
         if fate is not NextStep.LOST and running.released is None:
             self._watch.told.takes_for_undone(call)
 

@@ -24,7 +24,7 @@ from tests.faults.sim.checkers.compare_entry import judged, same_lines, shows
 from tests.faults.sim.checkers.invariants.durability import Kept
 from tests.faults.sim.checkers.invariants.early_replies import Early
 from tests.faults.sim.checkers.invariants.keepalive_bounds import BallotsInForce
-from tests.faults.sim.checkers.invariants.latency import Promptness
+from tests.faults.sim.checkers.invariants.latency import LatencyChecker
 from tests.faults.sim.checkers.invariants.message_order import Streams
 from tests.faults.sim.checkers.invariants.redelivery import Arrivals
 from tests.faults.sim.checkers.models.reference import Reference
@@ -73,7 +73,7 @@ class Watch:
         self.early = Early(self.told)
         self.probe = Probe(kernel, self.reference)
         self.streams = Streams(self.applied_by, self.told.stands)
-        self.promptness = Promptness(self)
+        self.promptness = LatencyChecker(self)
         self.arrivals = Arrivals(self)
         self.black_box = BlackBox(kernel)
         self.log: list[Mark] = []
@@ -83,7 +83,7 @@ class Watch:
         self.hosts: dict[int, Host] = {}
         """Set by the simulation once it exists."""
         self.network: Network | None = None
-        self.reign_us = 0
+        self.leader_since_us = 0
         """When the latest leader began to serve."""
         self.ballots_in_force = BallotsInForce()
         self.kept: dict[int, Kept] = defaultdict(Kept)
@@ -172,19 +172,19 @@ class Watch:
             for value in command.calls if isinstance(command, log_commands.Ran) else (entry.value,):
                 self.streams.applied(value)
         elif entry.kind == EntryKind.LEADS:
-            self.reign_us = self.kernel.now_us
-            self.ballots_in_force.leads(reference.sessions, self.reign_us)
+            self.leader_since_us = self.kernel.now_us
+            self.ballots_in_force.leads(reference.sessions, self.leader_since_us)
         self.ballots_in_force.applied(command, effects)
         self.arrivals.applies(command)
         given = judged(reference, entry, command, effects)
         self.told.decided(entry.slot, given)
         self.early.decided(entry.slot, given)
-        self._judge_leases()
+        self._check_leases()
         self.kernel.seen.update(reference.seen)
 
     # --- leases
 
-    def _judge_leases(self) -> None:
+    def _check_leases(self) -> None:
         """Check that clients hold what they believe they hold, and know when their session has ended."""
         reference = self.reference
         for ended in reference.ended:
@@ -205,13 +205,13 @@ class Watch:
         """Check the quiescent final state: the replicas match the witness, and nobody waits for a free object."""
         for machine in machines:
             if machine.applied == self.top:
-                nobody_waits_for_what_is_free(machine)
+                check_no_lost_wake_up(machine)
                 same_lines(self.reference, machine)
         self.told.finish()
         self.black_box.finish()
 
 
-def nobody_waits_for_what_is_free(machine: Machine) -> None:
+def check_no_lost_wake_up(machine: Machine) -> None:
     """Check for lost wake-ups from the replicas' own summaries, without a model."""
     for replicated in machine.registry.objects.values():
         summary, kind = replicated.summary(), replicated.kind

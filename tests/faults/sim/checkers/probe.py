@@ -27,7 +27,7 @@ __all__ = ["Probe"]
 
 EVERY: Final = 130
 """The average number of entries between two probes."""
-QUESTIONS_MAX: Final = 24
+COMMANDS_MAX: Final = 24
 DRAWN_MAX: Final = 12
 """The most items taken from each queue at the end of a probe."""
 
@@ -63,10 +63,10 @@ class Examination:
         """Run random commands. On a mismatch, raise AssertionError with all commands run so far."""
         try:
             same_lines(self.reference, self.machine)
-            questions = Queries(self.reference, self._rng)
-            for _ in range(self._rng.randint(0, QUESTIONS_MAX)):
-                if (question := questions.draw()) is not None:
-                    self.ask(question)
+            queries = Queries(self.reference, self._rng)
+            for _ in range(self._rng.randint(0, COMMANDS_MAX)):
+                if (step := queries.draw()) is not None:
+                    self.ask(step)
             same_lines(self.reference, self.machine)
             if self._rng.random() < 0.3:
                 self._empty(b"probe 1")
@@ -80,14 +80,14 @@ class Examination:
             error.add_note(f"a copy of the state was asked, one after the other: {self._asked}")
             raise
 
-    def ask(self, question: Any) -> None:
+    def ask(self, step: Any) -> None:
         """Apply a command, or the LEADS entry of a ballot, to both copies and compare them."""
-        self._asked.append(question)
+        self._asked.append(step)
         command = None
-        if type(question) is Ballot:
-            kind, value = EntryKind.LEADS, encode_ballot(question)
+        if type(step) is Ballot:
+            kind, value = EntryKind.LEADS, encode_ballot(step)
         else:
-            kind, value, command = EntryKind.COMMAND, log_commands.codec.encode(question), question
+            kind, value, command = EntryKind.COMMAND, log_commands.codec.encode(step), step
         entry = Entry(self.machine.applied + 1, Ballot(1, 1), kind, value)
         effects = self.machine.apply(entry)
         assert not effects.faults, effects.faults

@@ -24,7 +24,7 @@ from replicas.objects.wait_queue import WaitQueue
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, encode_ballot
 from tests.faults.sim.checkers import Watch
 from tests.faults.sim.checkers.invariants.durability import Kept
-from tests.faults.sim.checkers.log_monitor import nobody_waits_for_what_is_free
+from tests.faults.sim.checkers.log_monitor import check_no_lost_wake_up
 from tests.faults.sim.clients.client import Ask
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.workloads import Scene
@@ -205,19 +205,19 @@ def test_detects_promised_ballot_decreasing_after_restart() -> None:
     """A promise must survive a restart."""
     kept = Kept()
     kept.said(Ballot(5, 2))
-    kept.found(Durable(promised=Ballot(5, 2)), spoilt=False)
+    kept.found(Durable(promised=Ballot(5, 2)), damaged=False)
     with pytest.raises(AssertionError, match="went back"):
-        kept.found(Durable(promised=Ballot(4, 3)), spoilt=False)
+        kept.found(Durable(promised=Ballot(4, 3)), damaged=False)
 
 
 def test_detects_waiter_on_free_lock() -> None:
     """The check uses the replicas' summaries, not the models."""
     group = two_at_a_lock()
     machine = group.machines[0]
-    nobody_waits_for_what_is_free(machine)
+    check_no_lost_wake_up(machine)
     machine.registry.objects["simulated", "Lock 1"].owner = None  # type: ignore[attr-defined]
     with pytest.raises(AssertionError, match="wait for what is free"):
-        nobody_waits_for_what_is_free(machine)
+        check_no_lost_wake_up(machine)
 
 
 # --- leases, and what threads are told

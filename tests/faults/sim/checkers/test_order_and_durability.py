@@ -140,7 +140,7 @@ def test_detects_loss_of_synced_records(found: Durable, what: str) -> None:
     kept.wrote(records)
     kept.synced(records)
     with pytest.raises(AssertionError, match=what):
-        kept.found(found, spoilt=False)
+        kept.found(found, damaged=False)
 
 
 def test_unsynced_overwrite_may_survive_restart() -> None:
@@ -149,12 +149,12 @@ def test_unsynced_overwrite_may_survive_restart() -> None:
     kept.wrote([_entry(1, b"x")])
     kept.synced([_entry(1, b"x")])
     kept.wrote([_entry(1, b"y")])
-    kept.found(Durable(entries=(_entry(1, b"y"),)), spoilt=False)
-    kept.found(Durable(entries=(_entry(1, b"y"),), doubtful=frozenset({1})), spoilt=True)
+    kept.found(Durable(entries=(_entry(1, b"y"),)), damaged=False)
+    kept.found(Durable(entries=(_entry(1, b"y"),), doubtful=frozenset({1})), damaged=True)
 
 
 def _calm_simulation() -> Simulation:
-    plan = drawn(5, Menu({}, {"lock:a": 1.0}), replicas=3, clients=2, trouble_us=20_000_000, core_only=False)
+    plan = drawn(5, Menu({}, {"lock:a": 1.0}), replicas=3, clients=2, faults_us=20_000_000, core_only=False)
     clients = tuple(part._replace(think_s=0.2) for part in plan.clients)
     return Simulation(plan._replace(clients=clients, delay_us=(100, 1_000), straggle=0.0, moments=()))
 

@@ -15,7 +15,7 @@ from replicas.paxos.messages import Accept, Accepted
 from replicas.paxos.values import Ballot
 from replicas.replica.core import Replica
 from replicas.replica.peer_messages import Forward, KeepaliveConfirmed
-from tests.faults.sim.checkers.invariants.leases import LeaseSeen
+from tests.faults.sim.checkers.invariants.leases import LeaseChecker
 from tests.faults.sim.checkers.invariants.rounds import Rounds
 from tests.faults.sim.checkers.invariants.tables import Tables
 from tests.faults.sim.consensus.invariants import consensus_is_sound, snapshot_is_sound
@@ -206,7 +206,7 @@ def test_forward_stream_has_no_gaps_and_one_ballot_and_incarnation() -> None:
 
 
 def test_lease_starts_at_acknowledged_keepalive() -> None:
-    seen = LeaseSeen()
+    seen = LeaseChecker()
     seen.says(1, encode(wire.Open(b"n", 2000, "", "")), 10.0)
     seen.says(2, encode(wire.Open(b"n", 2000, "", "")), 10.9)
     session: Any = SimpleNamespace(id=9, _lease=SimpleNamespace(_deadline=11.9, ttl_s=2.0))
@@ -224,7 +224,7 @@ def test_lease_starts_at_acknowledged_keepalive() -> None:
 
 def test_detects_call_after_detach_on_same_connection() -> None:
     """It is allowed on a new connection, where the Detach is resent too."""
-    seen = LeaseSeen()
+    seen = LeaseChecker()
     call = encode(wire.Call(9, 0, 1, 4, "set", (), False))
     seen.says(1, call, 0.0)
     seen.says(1, encode(wire.Detach(9, 4)), 0.0)

@@ -139,7 +139,7 @@ class SimulatedClient:
         if call is None:
             return self._interrupt_late(running)
         if running.ask.policy.interrupt_keeps:
-            seen["client: interrupted, and kept to its verdict"] += 1
+            seen["client: interrupted, and kept to its outcome"] += 1
             running.interrupted = True
             self._session_of(call).withdraw(call, call.policy.expired)
         else:
@@ -267,7 +267,7 @@ class SimulatedClient:
             self.lost += 1
             deadline = running.deadline
             next_step = when_lost(call, late=deadline is not None and self.now() >= deadline.at(call))
-            self._fated(running, call, next_step)
+            self._on_lost_call(running, call, next_step)
             if running.released is not None or next_step is NextStep.LOST:
                 outcome = Outcome("lost", None, session)
             elif next_step is NextStep.AGAIN:
@@ -310,7 +310,7 @@ class SimulatedClient:
             running.released = None
             self._go_on(running, Outcome("interrupted", None, outcome.session))
 
-    def _fated(self, running: Running, call: PendingCall, next_step: NextStep) -> None:
+    def _on_lost_call(self, running: Running, call: PendingCall, next_step: NextStep) -> None:
         """A hook for checkers, called with the next step of a call whose session was lost."""
 
     def _set_alarm(self, running: Running, seconds: float) -> None:
@@ -344,7 +344,7 @@ class SimulatedClient:
         if running.life != self._life or running.call is not call or call.completed:
             return
         if not self._defer(self._go_without, running, call):
-            self._kernel.seen["client: went on without a verdict"] += 1
+            self._kernel.seen["client: went on without an outcome"] += 1
             self._give_up(running, call)
             self._go_on(running, Outcome("ok", False, None))
             self._wake()

@@ -111,7 +111,7 @@ class SimulatedLink:
         return True
 
 
-class SeenDialer(Dialer):
+class RecordingDialer(Dialer):
     """The real Dialer, which also records why it drops connections."""
 
     def __init__(self, kernel: Kernel, *arguments: Any, **named: Any) -> None:
@@ -146,7 +146,7 @@ class Line:
         """
         self.machine_id = b""
         """The machine of its process; see `nonces`."""
-        self.dialer = SeenDialer(
+        self.dialer = RecordingDialer(
             kernel,
             Way(self._route),
             ttl_ms / 1000,

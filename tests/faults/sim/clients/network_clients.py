@@ -25,7 +25,7 @@ from tests.faults.sim.clients.connection import Line, SimulatedLink
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient
 
 if TYPE_CHECKING:
-    from tests.faults.sim.checkers.invariants.access_rights import Rightful
+    from tests.faults.sim.checkers.invariants.access_rights import AccessRights
     from tests.faults.sim.clients.threads import Running
 
 EPOCH_S: Final = 1_800_000_000.0
@@ -156,10 +156,10 @@ class GuestLine(Line):
 
     def _connect(self, server: str) -> SimulatedLink:
         guest = self.guest
-        link = GuestLink(server, self._kernel.fresh(), self._write, guest.rightful.key(guest))
+        link = GuestLink(server, self._kernel.fresh(), self._write, guest.access_rights.key(guest))
         link.insists = guest.kind.insists
         link.begin(guest.kind.asks, guest.rng.randbytes(16))
-        guest.rightful.dialed(link.number, guest, link.key)
+        guest.access_rights.dialed(link.number, guest, link.key)
         if guest.encrypts:
             self._network.send(
                 self._node, int(server[1:]), AsksForCertificate(link.number, link.key.group), link.number
@@ -183,18 +183,24 @@ class Guest(SimulatedClient):
     """A network client that repeatedly acquires a lock in its namespace, as long as it is admitted.
 
     Args:
-        rightful: knows its access rights, and checks its results.
-        peace: returns whether the faults are over and all secret files are final.
+        access_rights: knows its access rights, and checks its results.
+        recovering: returns whether the faults are over and all secret files are final.
 
     """
 
     def __init__(
-        self, kind: str, seed: int, rightful: Rightful, peace: Callable[[], bool], *arguments: Any, **named: Any
+        self,
+        kind: str,
+        seed: int,
+        access_rights: AccessRights,
+        recovering: Callable[[], bool],
+        *arguments: Any,
+        **named: Any,
     ) -> None:
         self.kind, self.what = KINDS[kind], kind
         self.rng = random.Random(seed)
-        self.rightful = rightful
-        self._peace = peace
+        self.access_rights = access_rights
+        self._recovering = recovering
         self.encrypts = bool(self.kind.granted) or self.rng.random() < 0.3
         super().__init__(*arguments, **named)
         kernel, network, node, replicas = arguments
@@ -213,7 +219,7 @@ class Guest(SimulatedClient):
             return
         del self._owner[id(call)]
         running.call = None
-        self.rightful.refused(self, call.error)
+        self.access_rights.refused(self, call.error)
         self._go_on(running, Outcome("refused", call.error, None))
 
     def _work(self) -> Thread:
@@ -224,11 +230,11 @@ class Guest(SimulatedClient):
         beyond = calls.Target("wages", "gate", "Lock", (), Lifetime.NAMED)
         while not done:
             yield Sleep(rng.uniform(0.05, 1.0))
-            last = self._peace()
+            last = self._recovering()
             outcome = yield Ask(lock, "acquire", (True, thread), calls.ACQUIRE)
             done = last and outcome.how == ("ok" if self.kind.refused is None else "refused")
             if outcome.how == "ok":
                 yield Sleep(rng.choice((0.0, 0.01, 0.3)))
                 yield Ask(lock, "release", (outcome.value,), calls.RELEASE)
                 if self.kind.patterns and (rng.random() < 0.3 or last):
-                    self.rightful.went_beyond(self, (yield Ask(beyond, "locked", (), calls.READ)))
+                    self.access_rights.went_beyond(self, (yield Ask(beyond, "locked", (), calls.READ)))

@@ -24,7 +24,7 @@ from dthreading._system.os_calls import NEVER
 from dthreading.errors import GroupUnreachable
 from tests.faults.sim.clients.client import SWITCH_US, SimulatedClient
 from tests.faults.sim.core.network import evenly
-from tests.faults.sim.core.virtual_threads import Gone, Strand
+from tests.faults.sim.core.virtual_threads import Gone, VirtualThread
 
 __all__ = ["Process", "wait"]
 
@@ -138,8 +138,8 @@ class Process(SimulatedClient):
         self._periodic_tasks_at = NEVER
         self._lost = 0
         """How many sessions have been replaced by another."""
-        self._strands: list[Strand] = []
-        self._running: Strand | None = None
+        self._strands: list[VirtualThread] = []
+        self._running: VirtualThread | None = None
         self._threads_stand_until_us = 0
         self.stood_still_s = 0.0
         """The total time that it was paused."""
@@ -161,7 +161,7 @@ class Process(SimulatedClient):
         strand.awaits = wake
         strand.yield_to_threads()
 
-    def thread(self) -> Strand:
+    def thread(self) -> VirtualThread:
         """Return the calling thread.
 
         Raises:
@@ -180,7 +180,7 @@ class Process(SimulatedClient):
             rename(number)
             program()
 
-        strand = Strand(begin)
+        strand = VirtualThread(begin)
         self._strands.append(strand)
         self._kernel.at(0, self._go_on_with, strand, strand.turn)
 
@@ -241,7 +241,7 @@ class Process(SimulatedClient):
             for (module, name), value in former.items():
                 setattr(module, name, value)
 
-    def _go_on_with(self, strand: Strand, turn: int) -> None:
+    def _go_on_with(self, strand: VirtualThread, turn: int) -> None:
         if strand.turn != turn or strand.over or not self.alive:
             return
         still_us = self._threads_stand_until_us - self._kernel.now_us

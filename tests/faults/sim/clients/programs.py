@@ -71,7 +71,7 @@ class Nested(Program):
         try:
             fence = lock.fence
             for _ in range(rng.choice((1, 2, 3))):
-                process.sleep(self.scene.until_trouble(rng))
+                process.sleep(self.scene.until_fault(rng))
                 blocking = rng.random() < 0.8
                 with heard(process, "`acquire` of an `RLock` by the thread that holds it", waits=blocking):
                     depth += lock.acquire(blocking)
@@ -93,7 +93,7 @@ class Leaving(Program):
     def _turn(self, process: Process, rng: random.Random, lock: dthreading.Lock, told: dthreading.Condition) -> None:
         with heard(process, "`acquire` of a lock or semaphore"):
             lock.acquire()
-        process.sleep(self.scene.until_trouble(rng))
+        process.sleep(self.scene.until_fault(rng))
         way = rng.random()
         if way < 0.4:
             with suppress(*LOSSES):
@@ -136,7 +136,7 @@ class Gathering(Program):
         """Until when each thread's last arrival may have counted."""
 
     def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
-        barrier = dthreading.Barrier(2, lambda: process.sleep(self.scene.until_trouble(rng)), name="gathering")
+        barrier = dthreading.Barrier(2, lambda: process.sleep(self.scene.until_fault(rng)), name="gathering")
         return partial(self._turn, process, rng, barrier, object())
 
     def _turn(self, process: Process, rng: random.Random, barrier: dthreading.Barrier, me: object) -> None:

@@ -15,7 +15,7 @@ SPANS = (1, 4, 20)
 """The intervals between simultaneous elections, in election timeouts, which cut short most, some or few ballots."""
 
 
-class Rivalry(ConsensusSimulation):
+class ConcurrentCandidates(ConsensusSimulation):
     """A consensus simulation with simultaneous candidates."""
 
     _span_us = 0

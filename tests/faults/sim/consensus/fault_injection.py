@@ -12,9 +12,9 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from replicas.paxos.core import Paxos
-from tests.faults.sim.consensus.fault_plan import weather_drawn
+from tests.faults.sim.consensus.fault_plan import draw_conditions
 from tests.faults.sim.core.host import POINTS, SYNC_US, Armed, Host
-from tests.faults.sim.core.network import Ambush, Weather
+from tests.faults.sim.core.network import LinkConditions, Trigger
 
 if TYPE_CHECKING:
     from tests.faults.sim.consensus.simulation import ConsensusSimulation
@@ -44,7 +44,7 @@ class FaultInjector:
             (faults.pause, self._pause),
             (faults.hand_over, self._hand_over),
             (faults.membership, lambda: self._any_leader().do(self._change_members)),
-            (faults.weather, self._change_weather),
+            (faults.link_conditions, self._change_conditions),
             (faults.slow_answers, self._slow_answers),
             (faults.backlog, self._isolate_with_backlog),
             (faults.depose, self._depose_one_after_the_other),
@@ -61,19 +61,19 @@ class FaultInjector:
 
     def begin(self) -> None:
         """Start injecting faults."""
-        self._kernel.at(self._kernel.between(*self._faults.every_us), self._mishaps)
+        self._kernel.at(self._kernel.between(*self._faults.every_us), self._inject_repeatedly)
         # The last fault shows best what does not heal by itself, since no later fault hides it.
-        last = self._kernel.rng("the last mishap").choice((self._mishap, self._stall, self._half_an_election))
+        last = self._kernel.rng("the last mishap").choice((self._inject, self._stall, self._half_an_election))
         if len(self._kinds) == 1:
-            last = self._mishap  # a fault-free simulation stays so
-        self._then(max(0, self._faults.trouble_us - self._reign_us(0.5, 6.0)), last)
+            last = self._inject  # a fault-free simulation stays so
+        self._then(max(0, self._faults.faults_us - self._election_timeouts_us(0.5, 6.0)), last)
 
-    def _mishaps(self) -> None:
+    def _inject_repeatedly(self) -> None:
         if not self.over:
-            self._mishap()
-            self._kernel.at(self._kernel.between(*self._faults.every_us), self._mishaps)
+            self._inject()
+            self._kernel.at(self._kernel.between(*self._faults.every_us), self._inject_repeatedly)
 
-    def _mishap(self) -> None:
+    def _inject(self) -> None:
         self._rng.choices(self._kinds, self._weights)[0]()
 
     def _then(self, delay_us: int, action: Callable[[], None]) -> None:
@@ -85,7 +85,7 @@ class FaultInjector:
 
         self._kernel.at(delay_us, act)
 
-    def _reign_us(self, least: float = 0.2, most: float = 4.0) -> int:
+    def _election_timeouts_us(self, least: float = 0.2, most: float = 4.0) -> int:
         """Return a uniformly random duration between `least` and `most` election timeouts."""
         return int(self._election_us * self._rng.uniform(least, most))
 
@@ -147,8 +147,8 @@ class FaultInjector:
     def _reset(self) -> None:
         self._network.reset(self._any().number, lingering=self._rng.random() < 0.5)
 
-    def _change_weather(self) -> None:
-        self._network.weather = weather_drawn(self._rng, self._election_us)
+    def _change_conditions(self) -> None:
+        self._network.link_conditions = draw_conditions(self._rng, self._election_us)
 
     def _partition(self) -> None:
         numbers = list(self._simulation.hosts)
@@ -171,7 +171,7 @@ class FaultInjector:
         links = self._links_to(host.number) if self._rng.random() < 0.5 else self._links_from(host.number)
         for link in links:
             self._network.cut(*link)
-        self._then(self._reign_us(), lambda: self._network.mend(links))
+        self._then(self._election_timeouts_us(), lambda: self._network.mend(links))
 
     def _links_to(self, number: int) -> list[tuple[int, int]]:
         return [(other, number) for other in self._simulation.hosts if other != number]
@@ -223,7 +223,7 @@ class FaultInjector:
             self._simulation.burst(leader.number)
 
         self._then(self._rng.choice((0, 100, 1_000, 5_000, 20_000)), split)
-        self._then(self._reign_us(1.0, 6.0), self._network.mend)
+        self._then(self._election_timeouts_us(1.0, 6.0), self._network.mend)
 
     # --- schemes
 
@@ -240,7 +240,7 @@ class FaultInjector:
 
         def slower(delay_us: int, steps: int) -> None:
             """Add delay gradually, so that no replica is considered lost meanwhile."""
-            self._network.give_weather(links, Weather(streams=streams, delay_us=(delay_us, delay_us + 1_000)))
+            self._network.set_conditions(links, LinkConditions(streams=streams, delay_us=(delay_us, delay_us + 1_000)))
             if steps:
                 self._then(beat_us, lambda: slower(delay_us + beat_us, steps - 1))
             else:
@@ -252,7 +252,9 @@ class FaultInjector:
                 self._network.cut(*link)
             for half in range(1, 9):
                 self._then(half * self._election_us // 2, lambda: self._simulation.read(number))
-            self._then(self._reign_us(1.0, 5.0), lambda: self._network.mend(links + self._links_from(number)))
+            self._then(
+                self._election_timeouts_us(1.0, 5.0), lambda: self._network.mend(links + self._links_from(number))
+            )
 
         slower(beat_us, self._rng.randint(1, 5 * self._election_us // beat_us))
 
@@ -269,7 +271,7 @@ class FaultInjector:
                 self._simulation.burst(leader)
 
         self._then(self._rng.choice((0, 0, 300, 1_000, 3_000)), isolate)
-        self._then(self._reign_us(1.0, 6.0), self._network.mend)
+        self._then(self._election_timeouts_us(1.0, 6.0), self._network.mend)
 
     def _depose_one_after_the_other(self) -> None:
         """Cut off successive leaders, each with entries that at most one other replica has (Raft's figure 8)."""
@@ -281,7 +283,7 @@ class FaultInjector:
             return
         leader = self._simulation.leader()
         if leader is None or leader in before:
-            self._then(self._reign_us(0.2, 0.6), lambda: self._depose(rounds - 1, before))
+            self._then(self._election_timeouts_us(0.2, 0.6), lambda: self._depose(rounds - 1, before))
             return
         self._network.mend()
         friends = [number for number in self._simulation.hosts if number != leader]
@@ -295,7 +297,7 @@ class FaultInjector:
             self._split([leader])
             if self._rng.random() < 0.3:
                 self._crash(self._simulation.hosts[leader], doubt=False)
-            self._then(self._reign_us(1.0, 2.5), lambda: self._depose(rounds - 1, [leader]))
+            self._then(self._election_timeouts_us(1.0, 2.5), lambda: self._depose(rounds - 1, [leader]))
 
         self._then(self._rng.randint(0, 10_000), leave)
 
@@ -323,13 +325,13 @@ class FaultInjector:
             self._split(gone)
 
         self._then(self._rng.randint(0, 8_000), strike)
-        self._then(self._reign_us(1.0, 5.0), self._network.mend)
+        self._then(self._election_timeouts_us(1.0, 5.0), self._network.mend)
 
     def _stall(self) -> None:
         """Silence a leader for about an election timeout, so that it returns just as the others start to vote."""
         leader = self._any_leader()
         self._simulation.burst(leader.number)
-        span_us = self._reign_us(0.8, 2.2)
+        span_us = self._election_timeouts_us(0.8, 2.2)
         if self._rng.random() < 0.3:
             leader.pause(span_us)
             return
@@ -348,7 +350,7 @@ class FaultInjector:
         """Pause a leader and deliver a Prepare to just one replica, which promises a ballot that nobody leads."""
         leader, numbers = self._any_leader(), frozenset(self._simulation.hosts)
         self._simulation.burst(leader.number)
-        leader.pause(self._reign_us(1.2, 3.0))
+        leader.pause(self._election_timeouts_us(1.2, 3.0))
 
         def strike(candidate: int, _target: int) -> None:
             if not self.over:
@@ -356,8 +358,8 @@ class FaultInjector:
                 self._simulation.burst(leader.number)
 
         until_us = self._kernel.now_us + 3 * self._election_us
-        self._network.lie_in_wait(Ambush("Prepare", numbers, self._rng.random() < 0.2, until_us, strike))
-        self._then(self._reign_us(3.0, 6.0), self._network.mend)
+        self._network.add_trigger(Trigger("Prepare", numbers, self._rng.random() < 0.2, until_us, strike))
+        self._then(self._election_timeouts_us(3.0, 6.0), self._network.mend)
 
     def _leave_behind(self) -> None:
         """Isolate a replica until the others have truncated what it needs, and remove the leader as it returns."""
@@ -368,7 +370,7 @@ class FaultInjector:
             leader = self._any_leader()
             self._network.mend()
             ways = (
-                lambda: leader.pause(self._reign_us(1.0, 3.0)),
+                lambda: leader.pause(self._election_timeouts_us(1.0, 3.0)),
                 lambda: self._crash(leader, doubt=False),
                 lambda: self._split([leader.number]),
                 lambda: self._split([leader.number, away]),
@@ -377,7 +379,7 @@ class FaultInjector:
 
         for part in range(3):
             self._then(part * self._election_us // 2, self._burst_at_the_leader)
-        self._then(self._reign_us(1.0, 4.0), come_back)
+        self._then(self._election_timeouts_us(1.0, 4.0), come_back)
 
     def _burst_at_the_leader(self) -> None:
         self._simulation.burst(self._any_leader().number)

@@ -12,7 +12,7 @@ import random
 from dataclasses import dataclass, field, fields
 
 from replicas.paxos.consensus import Timing
-from tests.faults.sim.core.network import Weather
+from tests.faults.sim.core.network import LinkConditions
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -20,7 +20,7 @@ class Faults:
     """The fault profile of one simulation. The probabilities are relative weights."""
 
     timing: Timing = field(default_factory=Timing)
-    trouble_us: int = 5_000_000
+    faults_us: int = 5_000_000
     """The duration of the fault phase."""
     every_us: tuple[int, int]
     """The range of intervals between faults."""
@@ -38,7 +38,7 @@ class Faults:
     pause: float = 0.0
     hand_over: float = 0.0
     membership: float = 0.0
-    weather: float = 0.0
+    link_conditions: float = 0.0
     """How often the network conditions change."""
     slow_answers: float = 0.0
     backlog: float = 0.0
@@ -62,7 +62,7 @@ class Faults:
         elections = rng.choice((15, 30, 30, 60, 60, 100, 200)) if election_ms == 100 else rng.choice((10, 20))
         return cls(
             timing=Timing(heartbeat_ms=heartbeat_ms, election_ms=election_ms, disk_ms=3 * election_ms),
-            trouble_us=elections * election_us,
+            faults_us=elections * election_us,
             every_us=(pace_us // 10, pace_us * 2),
             doubt=rng.choice((0.0, 0.5)),
             mend=3.0,
@@ -77,7 +77,7 @@ class Faults:
             pause=some(1.0),
             hand_over=some(1.0),
             membership=rng.choice((0.0, 0.0, 0.0, 1.0, 2.0)),
-            weather=some(1.0),
+            link_conditions=some(1.0),
             slow_answers=some(1.0),
             backlog=some(2.0),
             depose=some(2.0),
@@ -90,14 +90,14 @@ class Faults:
 
     def __str__(self) -> str:
         """Describe the profile, omitting the faults that are off."""
-        habits = {one.name: getattr(self, one.name) for one in fields(self)}
-        return " ".join(f"{name}={habit}" for name, habit in habits.items() if habit)
+        replica_settings = {one.name: getattr(self, one.name) for one in fields(self)}
+        return " ".join(f"{name}={setting}" for name, setting in replica_settings.items() if setting)
 
 
-def weather_drawn(rng: random.Random, election_us: int) -> Weather:
+def draw_conditions(rng: random.Random, election_us: int) -> LinkConditions:
     """Draw network conditions: often like TCP on a LAN, otherwise worse, with delays near the election timeout."""
     streams = rng.random() < 0.6
-    return Weather(
+    return LinkConditions(
         streams=streams,
         delay_us=rng.choice(((50, 300), (100, 3_000), (100, 3_000), (1_000, 40_000), (1_000, election_us // 2))),
         straggle=rng.choice((0.0, 0.0, 0.01, 0.05)),

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Any
 from replicas.paxos.consensus import Role
 from tests.faults.sim.consensus.paxos_lemmas import ROOMY
 from tests.faults.sim.core.host import Host
-from tests.faults.sim.core.network import Weather
+from tests.faults.sim.core.network import LinkConditions
 
 if TYPE_CHECKING:
     from tests.faults.sim.consensus.simulation import ConsensusSimulation
@@ -48,7 +48,7 @@ REFERENCES = 600
 """The references that a replica may hold, besides those for each entry that it keeps."""
 
 
-class Peace:
+class Recovery:
     """The recovery phase of a simulation."""
 
     def __init__(self, simulation: ConsensusSimulation) -> None:
@@ -68,7 +68,7 @@ class Peace:
         # Wait one more election timeout, so that the effects of the last fault are visible.
         self._kernel.run_until(self._kernel.now_us + (OVER_ELECTIONS + 1) * self._election_us)
         self._settle()
-        self._last_heard()
+        self._check_idle()
         self._promptness()
 
     def after_all_but_some(self) -> None:
@@ -94,12 +94,12 @@ class Peace:
         cost = f"somebody came back, and that has cost the leader {leader}:\n{simulation.describe()}"
         assert simulation.leader() == leader, cost
         assert bool(above) <= again <= above, cost
-        self._last_heard()
+        self._check_idle()
         self._promptness()
 
     def _settle(self) -> None:
         simulation = self._simulation
-        self._a_proposal_is_chosen(simulation.hosts, "everything is mended")
+        self._a_proposal_is_chosen(simulation.hosts, "everything is healed")
         self._until(lambda: self._all_equal(simulation.hosts), "not everybody has caught up")
         # Require both at once, since a leader may have counted its LEADS without delivering it yet.
         self._until(
@@ -122,7 +122,7 @@ class Peace:
         simulation = self._simulation
         simulation.network.mend()
         self._cut.clear()
-        simulation.network.weather = Weather()
+        simulation.network.link_conditions = LinkConditions()
         for host in hosts:
             if host.sync_us == HUNG_US:
                 host.crash()  # the only way to end it
@@ -180,7 +180,7 @@ class Peace:
         followers = [simulation.hosts[number].core for number in members if number != leader]
         return all(core.role is Role.FOLLOWER and core.leader == leader for core in followers)
 
-    def _last_heard(self) -> None:
+    def _check_idle(self) -> None:
         """Check an idle group: the leader stays, no election starts, and little but heartbeats is sent."""
         simulation = self._simulation
         leader, ballots_in_force = simulation.leader(), simulation.agreement.ballots_in_force
@@ -243,7 +243,9 @@ class Peace:
         held = references(core)
         assert held <= REFERENCES_PER_ENTRY * kept + window + REFERENCES, f"{number} holds {held} references for {kept}"
         snapshot = self._simulation.programs[number].disk.floor
-        assert core._log.first > snapshot - self._simulation.habits.keep, f"{number} keeps what it has a snapshot of"
+        assert core._log.first > snapshot - self._simulation.replica_settings.keep, (
+            f"{number} keeps what it has a snapshot of"
+        )
 
     def one_comes_back_in_doubt(self) -> None:
         """Damage one replica's last batch after recovery, and check that the others resend it."""
@@ -277,7 +279,7 @@ class Peace:
         self._repair([simulation.hosts[number] for number in well])
         self._ballots_in_health = simulation.agreement.ballots_in_force
         for number in ill:
-            self._afflict(number, well)
+            self._inject_lasting(number, well)
         self._a_proposal_is_chosen(well, f"all but {ill} are well")
         leader = simulation.leader()
         if leader is not None and not calm and self._rng.random() < 0.6:
@@ -303,13 +305,13 @@ class Peace:
         linked = [number for number in well if not {(leader, number), (number, leader)} & self._cut]
         self._until(lambda: self._all_equal(linked), f"all but {ill} are well, and not all of them have caught up")
 
-    def _afflict(self, number: int, well: list[int]) -> None:
+    def _inject_lasting(self, number: int, well: list[int]) -> None:
         simulation, rng = self._simulation, self._rng
         host = simulation.hosts[number]
         others = [other for other in simulation.hosts if other != number]
         leader = simulation.leader()
         one = leader if leader in well and rng.random() < 0.7 else rng.choice(well)
-        illness = rng.choice(ILLNESSES if number != leader else ILLNESSES_OF_LEADERS)
+        illness = rng.choice(LASTING_FAULTS if number != leader else ILLNESSES_OF_LEADERS)
         self._kernel.note(f"{number} is {illness} ({one})")
         simulation.restart(host)
         host.heal()
@@ -327,7 +329,7 @@ class Peace:
 
 
 ILLNESSES_OF_LEADERS = ("deaf", "mute", "alone", "hangs", "apart")
-ILLNESSES = ("down", "deaf", "mute", "alone", "hangs") + 2 * ("apart", "deaf to one", "mute to one")
+LASTING_FAULTS = ("down", "deaf", "mute", "alone", "hangs") + 2 * ("apart", "deaf to one", "mute to one")
 """The lasting faults of a replica. Partial connectivity does the most harm, so it has twice the weight."""
 
 HUNG_US = (1 << 40, 1 << 40)

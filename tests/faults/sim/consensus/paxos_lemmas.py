@@ -138,7 +138,7 @@ class Evidence:
         free = sum(self.disks[member].promised <= ballot for member in configuration.ids)
         return free >= configuration.quorum
 
-    # --- what is said
+    # --- messages
 
     def said(self, replica: int, message: Any) -> None:
         """Check that an outgoing message is true and within the size limits."""

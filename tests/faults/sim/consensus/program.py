@@ -38,7 +38,7 @@ class Read(NamedTuple):
     leads: bool
 
 
-class Habits(NamedTuple):
+class ReplicaSettings(NamedTuple):
     """The settings of the replicas of one simulation."""
 
     timing: Timing
@@ -53,7 +53,12 @@ class ConsensusProgram:
     """One replica: Paxos, a disk of records, and a machine that counts."""
 
     def __init__(
-        self, replica: int, configuration: Configuration, agreement: Agreement, rng: random.Random, habits: Habits
+        self,
+        replica: int,
+        configuration: Configuration,
+        agreement: Agreement,
+        rng: random.Random,
+        replica_settings: ReplicaSettings,
     ) -> None:
         self.replica = replica
         self.disk = RecordDisk(rng, lambda entry: agreement.evidence.durable(replica, entry))
@@ -65,7 +70,7 @@ class ConsensusProgram:
         self._configuration = configuration
         self._agreement = agreement
         self._rng = rng
-        self._habits = habits
+        self._replica_settings = replica_settings
         self._proposed: set[bytes] = set()
         self._said = NO_BALLOT  # the highest ballot in any message sent
         self._claimed = 0  # the highest slot acknowledged as durable
@@ -92,11 +97,11 @@ class ConsensusProgram:
         self._installing = False
         self._flow = Flow(self._agreement)
         self._writing.clear()
-        self.core = Honest(
+        self.core = CheckedPaxos(
             replica=self.replica,
             configuration=self._configuration,
             durable=durable,
-            timing=self._habits.timing,
+            timing=self._replica_settings.timing,
             rng=self._rng.random,
             now_ms=now_ms,
         )
@@ -159,7 +164,7 @@ class ConsensusProgram:
         consensus_is_sound(core, self.disk.entries, self.disk.promised)
         if output.fetch_snapshot_from is not None and not self._installing:
             self._to_send.append((output.fetch_snapshot_from, SnapshotWanted(self.applied)))
-        if self.applied - max(self._cut, self.disk.floor) >= self._habits.snapshot_every:
+        if self.applied - max(self._cut, self.disk.floor) >= self._replica_settings.snapshot_every:
             self._cut_snapshot(core)
         for target, message in output.send_now:
             if type(message) is Accept and message.values:
@@ -196,7 +201,7 @@ class ConsensusProgram:
         if snapshot.slot <= self.disk.floor:
             return
         self.disk.save(snapshot)
-        upto = max(core._log.first - 1, snapshot.slot - self._habits.keep)
+        upto = max(core._log.first - 1, snapshot.slot - self._replica_settings.keep)
         core.compact(upto, core._log.chain_at(upto))
         assert core._log.first == upto + 1, "the log was not truncated after a snapshot"
 
@@ -224,7 +229,7 @@ class ConsensusProgram:
             if core is not None and self.core is core:
                 action(core)
 
-        self.later(self._rng.randint(*self._habits.save_us), act)
+        self.later(self._rng.randint(*self._replica_settings.save_us), act)
 
     # --- the clients' side
 
@@ -258,7 +263,7 @@ class ConsensusProgram:
         return len(self._asked)
 
 
-class Honest(Paxos):
+class CheckedPaxos(Paxos):
     """Paxos with two extra checks.
 
     A core that is not due has no output, so the I/O layer may skip it. A candidate that was refused for a higher ballot

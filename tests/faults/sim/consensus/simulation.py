@@ -17,13 +17,13 @@ from replicas.paxos.core import Paxos
 from replicas.paxos.values import Configuration, Member
 from tests.faults.sim.consensus.agreement import Agreement
 from tests.faults.sim.consensus.fault_injection import FaultInjector
-from tests.faults.sim.consensus.fault_plan import Faults, weather_drawn
-from tests.faults.sim.consensus.liveness import Peace
+from tests.faults.sim.consensus.fault_plan import Faults, draw_conditions
+from tests.faults.sim.consensus.liveness import Recovery
 from tests.faults.sim.consensus.paxos_lemmas import ROOMY, Evidence, Limits
-from tests.faults.sim.consensus.program import ConsensusProgram, Habits
+from tests.faults.sim.consensus.program import ConsensusProgram, ReplicaSettings
 from tests.faults.sim.core.host import Host
 from tests.faults.sim.core.kernel import Kernel
-from tests.faults.sim.core.network import Network, Weather
+from tests.faults.sim.core.network import LinkConditions, Network
 
 SIZES = (3, 5, 3, 4, 5, 3, 2, 3, 5, 7, 3, 6, 1)
 """The group size for each seed: mostly the usual ones, plus the other even and odd sizes."""
@@ -44,7 +44,9 @@ class ConsensusSimulation:
         rng = self.kernel.random
         self.faults = faults = faults if faults is not None else Faults.drawn(rng)
         election_us = faults.timing.election_ms * 1_000
-        self.network = Network(self.kernel, weather_drawn(rng, election_us) if faults.weather else Weather())
+        self.network = Network(
+            self.kernel, draw_conditions(rng, election_us) if faults.link_conditions else LinkConditions()
+        )
         self.limits = self._limits_drawn() if rng.random() < 0.5 else ROOMY
         learners = rng.choice((0, 1, 2)) if faults.membership else 0
         self.members = [Member(i, f"r{i}", bytes([i])) for i in range(1, replicas + learners + 1)]
@@ -53,7 +55,7 @@ class ConsensusSimulation:
             self.fewest_members = min(replicas, 3 if faults.doubt else 1)
         configuration = Configuration("simulated", 1, tuple(self.members[:replicas]), b"")
         self.agreement = Agreement(configuration, Evidence(self.limits))
-        self.habits = Habits(
+        self.replica_settings = ReplicaSettings(
             timing=faults.timing,
             snapshot_every=rng.choice((5, 20, 200, 1_000_000)),
             keep=rng.choice((0, 10, 100)),
@@ -64,7 +66,7 @@ class ConsensusSimulation:
         for member in self.members:
             self._install(member.id, configuration)
         self._proposals = 0
-        self._work_every_us = max(rng.choice((5_000, 20_000, 100_000)), faults.trouble_us // WORK_MAX)
+        self._work_every_us = max(rng.choice((5_000, 20_000, 100_000)), faults.faults_us // WORK_MAX)
         self._work_burst = rng.choice((1, 4, 30))
         self._reads = rng.choice((0.1, 0.3, 0.8))
         self._large = rng.choice((0.0, 0.1, 0.5))
@@ -72,7 +74,7 @@ class ConsensusSimulation:
         self.ballots_under_faults = 0
 
     def _install(self, number: int, configuration: Configuration) -> None:
-        program = ConsensusProgram(number, configuration, self.agreement, self.kernel.random, self.habits)
+        program = ConsensusProgram(number, configuration, self.agreement, self.kernel.random, self.replica_settings)
         host = Host(self.kernel, self.network, number, program)
 
         def later(delay_us: int, action: Callable[[], None]) -> None:
@@ -120,22 +122,22 @@ class ConsensusSimulation:
         for host in self.hosts.values():
             host.start()
         self._work()
-        trouble, peace = FaultInjector(self), Peace(self)
-        trouble.begin()
-        self.kernel.run_until(self.faults.trouble_us)
-        trouble.over = True
+        injector, recovering = FaultInjector(self), Recovery(self)
+        injector.begin()
+        self.kernel.run_until(self.faults.faults_us)
+        injector.over = True
         self.ballots_under_faults = self.agreement.ballots_in_force
         self._working = False
         self.kernel.note("peace")
         quorum_first = self.kernel.chance(0.5)
         if quorum_first and self._may_lose_some() and not self.faults.membership:
-            peace.for_a_quorum()
-        peace.for_all()
+            recovering.for_a_quorum()
+        recovering.for_all()
         if not quorum_first and self._may_lose_some() and self.kernel.chance(0.7):
-            peace.for_a_quorum(calm=True)
-            peace.after_all_but_some()
+            recovering.for_a_quorum(calm=True)
+            recovering.after_all_but_some()
         if self._may_lose_some():
-            peace.one_comes_back_in_doubt()
+            recovering.one_comes_back_in_doubt()
         self.agreement.kept()
 
     def _may_lose_some(self) -> bool:

@@ -12,7 +12,7 @@ from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Membe
 from replicas.paxos.values import Promised as PromisedRecord
 from tests.faults.sim import replay
 from tests.faults.sim.consensus.agreement import Agreement
-from tests.faults.sim.consensus.concurrent_candidates import Rivalry
+from tests.faults.sim.consensus.concurrent_candidates import ConcurrentCandidates
 from tests.faults.sim.consensus.fault_plan import Faults
 from tests.faults.sim.consensus.liveness import references
 from tests.faults.sim.consensus.paxos_lemmas import ROOMY, Evidence
@@ -37,7 +37,7 @@ ASKED_TOO_MUCH = [
 ]
 """(seed, replicas) of simulations in which the liveness check could demand the impossible, as each comment says."""
 
-RIVALRIES = 40
+CONCURRENT_SEEDS = 40
 """These take six seconds."""
 
 CALM = Faults(every_us=(1_000, 100_000), mend=1.0)
@@ -48,15 +48,15 @@ def test_replicas_agree(sim_seed: int) -> None:
     replay.run(sim_seed)
 
 
-@pytest.mark.parametrize("seed", range(RIVALRIES))
+@pytest.mark.parametrize("seed", range(CONCURRENT_SEEDS))
 def test_replicas_agree_with_concurrent_candidates(seed: int) -> None:
     """Many ballots share a round, so they are ordered only by their replica ids."""
-    Rivalry(seed, replicas=SIZES[seed % len(SIZES)]).run()
+    ConcurrentCandidates(seed, replicas=SIZES[seed % len(SIZES)]).run()
 
 
 def test_concurrent_candidates_share_ballot_rounds() -> None:
     """Otherwise these simulations would add nothing to the others."""
-    simulations = [Rivalry(seed, replicas=3) for seed in range(4)]
+    simulations = [ConcurrentCandidates(seed, replicas=3) for seed in range(4)]
     for simulation in simulations:
         simulation.run()
     assert sum(simulation.shared for simulation in simulations) > 20
@@ -106,7 +106,7 @@ def test_simulations_cover_elections_snapshots_and_doubtful_slots() -> None:
         assert spoken[kind] > len(simulations), kind
 
 
-# --- the checks themselves: what cannot fail would prove nothing
+# --- the checkers can fail
 
 MEMBERS = tuple(Member(number, f"r{number}", b"") for number in (1, 2, 3))
 CONFIGURATION = Configuration("simulated", 1, MEMBERS, b"")

@@ -69,7 +69,7 @@ class Inode:
         self.poisoned.update(self.unsynced)
         self.unsynced.clear()
 
-    def show_the_truth(self, rng: random.Random) -> None:
+    def drop_failed_writes(self, rng: random.Random) -> None:
         """Drop the cached sectors of a failed sync, so that reads return what is really on the disk."""
         for sector in sorted(self.poisoned):
             room = max(0, len(self.data) - sector * SECTOR)
@@ -81,12 +81,12 @@ class Inode:
         size = rng.choice(
             (self.durable_size, len(self.data), rng.randint(*sorted((self.durable_size, len(self.data)))))
         )
-        open_to_luck = self.poisoned | self.unsynced
+        uncertain = self.poisoned | self.unsynced
         in_order = rng.random() < 0.3
-        reached = rng.randint(0, len(open_to_luck))
+        reached = rng.randint(0, len(uncertain))
         likely = rng.choice(NEWEST_SURVIVES)
-        for count, sector in enumerate(sorted(open_to_luck)):
-            versions = open_to_luck[sector]
+        for count, sector in enumerate(sorted(uncertain)):
+            versions = uncertain[sector]
             newest = count < reached if in_order else rng.random() < likely
             version = versions[-1] if newest else rng.choice(versions[:-1])
             room = max(0, len(self.data) - sector * SECTOR)
@@ -151,7 +151,7 @@ class SimulatedFile:
 
     def write_durable(self, offset: int, data: bytes) -> None:
         assert offset + len(data) <= len(self._inode.data), "a durable write must not make a file grow"
-        if self._disk.is_fateless:  # no fault can occur between the write and the sync
+        if self._disk.is_fault_free:  # no fault can occur between the write and the sync
             self._check()
             self._disk.operations += 2
             self._inode.put(offset, data)
@@ -178,7 +178,7 @@ class SimulatedFile:
 
     def forget_cached(self) -> None:
         self._check()
-        self._inode.show_the_truth(self._disk.rng)
+        self._inode.drop_failed_writes(self._disk.rng)
 
     def close(self) -> None:
         pass
@@ -250,7 +250,7 @@ class SimulatedDisk:
     def close(self) -> None:
         self._locked = False
 
-    # --- fate -----------------------------------------------------------------------------------------------------
+    # --- faults -----------------------------------------------------------------------------------------------------
 
     def kill(self) -> None:
         """Kill the process but keep its writes. A pending or ongoing power cut becomes this kill."""
@@ -308,7 +308,7 @@ class SimulatedDisk:
         return self._off
 
     @property
-    def is_fateless(self) -> bool:
+    def is_fault_free(self) -> bool:
         """Whether no fault or observer can intervene between two operations."""
         no_orders = self.cut_power_after is None and self.fail_after is None and self.observer is None
         return no_orders and not self._off

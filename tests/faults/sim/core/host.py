@@ -98,7 +98,7 @@ class Host:
         """Why its daemon refuses to start, if it does."""
         self.died: Callable[[], None] = lambda: None
         """Called when it dies by itself, so that it can be restarted."""
-        self.troubled_us = -1
+        self.last_fault_us = -1
         """The end of its last fault, for faults that its current state does not show."""
         self.inline = rng.random() < 0.5  # whether a sync blocks the loop
         self._kernel = kernel
@@ -196,7 +196,7 @@ class Host:
     def heal(self) -> None:
         """Remove all faults of this machine."""
         if self.sync_us != SYNC_US or self.lag_us != LAG_US:
-            self.troubled_us = max(self.troubled_us, self._kernel.now_us)
+            self.last_fault_us = max(self.last_fault_us, self._kernel.now_us)
         self.sync_us, self.lag_us, self.armed = SYNC_US, LAG_US, None
         self.program.heal()
 
@@ -213,7 +213,7 @@ class Host:
         """Pause the process while its clock keeps running."""
         self._kernel.note(f"pause {self.number} {span_us}")
         self._paused_until_us = max(self._paused_until_us, self._kernel.now_us + span_us)
-        self.troubled_us = max(self.troubled_us, self._paused_until_us)
+        self.last_fault_us = max(self.last_fault_us, self._paused_until_us)
 
     def moves_by(self, end_us: int) -> None:
         """Make any pause, and any sync in progress, end by that time."""
@@ -227,7 +227,7 @@ class Host:
     def well_since_us(self) -> int | None:
         """Since when the machine, its process and its disk have been healthy, or None if they are not."""
         healthy = self.core is not None and self.sync_us == SYNC_US and self.lag_us == LAG_US
-        return max(self.troubled_us, self._started_us) if healthy else None
+        return max(self.last_fault_us, self._started_us) if healthy else None
 
     # --- the loop
 
@@ -299,7 +299,7 @@ class Host:
         self._syncing, self._unsynced = self._unsynced, []
         delay_us = evenly(self._rng, *self.sync_us)
         if delay_us > SYNC_US[1]:
-            self.troubled_us = max(self.troubled_us, self._kernel.now_us + delay_us)
+            self.last_fault_us = max(self.last_fault_us, self._kernel.now_us + delay_us)
         if self.inline:
             self._paused_until_us = max(self._paused_until_us, self._kernel.now_us + delay_us)
         self._kernel.at(delay_us, self._end_sync, self._life)

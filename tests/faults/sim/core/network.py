@@ -21,7 +21,7 @@ from tests.faults.sim.trace_format import kind_of, words
 
 
 @dataclass(slots=True, kw_only=True)
-class Weather:
+class LinkConditions:
     """The current network conditions."""
 
     streams: bool = True
@@ -43,15 +43,15 @@ class Link:
     """Messages of connections older than this one are lost."""
     heard: int = 0
     """The newest connection that has delivered a message."""
-    weather: Weather | None = None
+    link_conditions: LinkConditions | None = None
     """The conditions of this link, if they differ from the network's."""
-    troubled_us: int = -1
+    last_fault_us: int = -1
     """When it was last cut, healed, broken or given its own conditions."""
     last_us: dict[int, int] = field(default_factory=dict)
     """When the last message of each stream arrives."""
 
 
-class Ambush(NamedTuple):
+class Trigger(NamedTuple):
     """A trigger that fires on the next message of a kind to or from some nodes."""
 
     kind: str
@@ -71,13 +71,13 @@ STREAMS_MAX = 16
 class Network:
     """Carries messages between numbered nodes."""
 
-    def __init__(self, kernel: Kernel, weather: Weather, rng: random.Random | None = None) -> None:
-        self.weather = weather
+    def __init__(self, kernel: Kernel, link_conditions: LinkConditions, rng: random.Random | None = None) -> None:
+        self.link_conditions = link_conditions
         self._kernel = kernel
         self._rng = rng if rng is not None else kernel.random
         self._receivers: dict[int, Callable[[int, Any], None]] = {}
         self._links: dict[tuple[int, int], Link] = {}
-        self._ambushes: list[Ambush] = []
+        self._triggers: list[Trigger] = []
 
     def attach(self, node: int, receive: Callable[[int, Any], None]) -> None:
         """`receive(source, message)` is called for each message that reaches `node`."""
@@ -92,16 +92,16 @@ class Network:
         if link is None:
             return
         kernel, rng = self._kernel, self._rng
-        weather = link.weather or self.weather
-        if link.cut or rng.random() < weather.lose:
-            if weather.streams:
+        link_conditions = link.link_conditions or self.link_conditions
+        if link.cut or rng.random() < link_conditions.lose:
+            if link_conditions.streams:
                 self._break(link, lingering=False)
             return
-        for _ in range(2 if rng.random() < weather.double and not weather.streams else 1):
-            delay_us = evenly(rng, *weather.delay_us)
-            if rng.random() < weather.straggle:
+        for _ in range(2 if rng.random() < link_conditions.double and not link_conditions.streams else 1):
+            delay_us = evenly(rng, *link_conditions.delay_us)
+            if rng.random() < link_conditions.straggle:
                 delay_us *= rng.randint(2, 100)
-            if weather.streams:
+            if link_conditions.streams:
                 arrival_us = link.last_us.get(stream, 0)
                 if kernel.now_us + delay_us > arrival_us:
                     arrival_us = kernel.now_us + delay_us
@@ -109,7 +109,7 @@ class Network:
                     if len(link.last_us) > STREAMS_MAX:
                         del link.last_us[next(iter(link.last_us))]
                 delay_us = arrival_us - kernel.now_us
-            connection = link.connection if weather.streams else -1
+            connection = link.connection if link_conditions.streams else -1
             kernel.at(delay_us, self._arrive, source, target, link, connection, stream, message)
 
     def _arrive(self, source: int, target: int, link: Link, connection: int, stream: int, message: Any) -> None:
@@ -123,10 +123,10 @@ class Network:
                 kernel.seen["network: bytes of an old connection came after the new one's"] += 1
                 return
             kernel.seen["network: bytes of an old connection came late"] += 1
-        if self._ambushes and (ambush := self._sprung(source, target, message, stream)) is not None:
-            kernel.note(f"ambush {ambush.kind} {source}>{target} {ambush.loses}")
-            kernel.at(0, ambush.strike, source, target)
-            if ambush.loses:
+        if self._triggers and (trigger := self._fired_trigger(source, target, message, stream)) is not None:
+            kernel.note(f"ambush {trigger.kind} {source}>{target} {trigger.loses}")
+            kernel.at(0, trigger.strike, source, target)
+            if trigger.loses:
                 self._break(link, lingering=False)
                 return
         link.heard = max(link.heard, connection)
@@ -138,23 +138,23 @@ class Network:
             kernel.tell(f"{source}>{target} {words(message)}")
         self._receivers[target](source, message)
 
-    def _sprung(self, source: int, target: int, message: Any, stream: int) -> Ambush | None:
+    def _fired_trigger(self, source: int, target: int, message: Any, stream: int) -> Trigger | None:
         """Remove and return the trigger that this message fires, if any."""
         kind = kind_of(message) if stream else type(message).__name__
-        for ambush in self._ambushes:
-            if ambush.kind == kind and (source in ambush.nodes or target in ambush.nodes):
-                self._ambushes.remove(ambush)
-                if self._kernel.now_us > ambush.until_us:
+        for trigger in self._triggers:
+            if trigger.kind == kind and (source in trigger.nodes or target in trigger.nodes):
+                self._triggers.remove(trigger)
+                if self._kernel.now_us > trigger.until_us:
                     return None
-                self._kernel.seen[f"ambush: {kind}"] += 1
-                return ambush
+                self._kernel.seen[f"trigger: {kind}"] += 1
+                return trigger
         return None
 
-    # --- what goes wrong
+    # --- faults
 
-    def lie_in_wait(self, ambush: Ambush) -> None:
+    def add_trigger(self, trigger: Trigger) -> None:
         """Add a trigger, which lasts until it fires or expires."""
-        self._ambushes.append(ambush)
+        self._triggers.append(trigger)
 
     def cut(self, source: int, target: int) -> None:
         """Cut the link from `source` to `target`, losing the messages in flight."""
@@ -179,17 +179,17 @@ class Network:
         """Heal these links, or all, and reset them to the network's general conditions."""
         for pair in self._links if links is None else links:
             link = self._links[pair]
-            if link.cut or link.weather is not None:
-                link.troubled_us = self._kernel.now_us
+            if link.cut or link.link_conditions is not None:
+                link.last_fault_us = self._kernel.now_us
             link.cut = False
-            link.weather = None
+            link.link_conditions = None
 
-    def give_weather(self, links: Iterable[tuple[int, int]], weather: Weather | None) -> None:
+    def set_conditions(self, links: Iterable[tuple[int, int]], link_conditions: LinkConditions | None) -> None:
         """Give these links their own conditions until they are healed."""
         for pair in links:
             link = self._links[pair]
-            link.weather = weather
-            link.troubled_us = self._kernel.now_us
+            link.link_conditions = link_conditions
+            link.last_fault_us = self._kernel.now_us
 
     def reset(self, node: int, *, lingering: bool = False) -> None:
         """Break all connections of a node. The next messages open new ones.
@@ -209,12 +209,12 @@ class Network:
         for link in self._links.values():
             link.last_us = {stream: min(arrival_us, end_us) for stream, arrival_us in link.last_us.items()}
 
-    def troubled_us(self, one: int, other: int) -> int:
+    def last_fault_us(self, one: int, other: int) -> int:
         """Return when the links between two nodes last had a fault, which may be now, or -1 if never."""
         links = self._links[one, other], self._links[other, one]
-        if any(link.cut or link.weather is not None for link in links):
+        if any(link.cut or link.link_conditions is not None for link in links):
             return self._kernel.now_us
-        return max(link.troubled_us for link in links)
+        return max(link.last_fault_us for link in links)
 
     @property
     def links(self) -> list[tuple[int, int]]:
@@ -223,7 +223,7 @@ class Network:
 
     def _break(self, link: Link, *, lingering: bool) -> None:
         link.connection += 1
-        link.troubled_us = self._kernel.now_us
+        link.last_fault_us = self._kernel.now_us
         if not lingering:
             link.lost_below = link.connection
         link.last_us.pop(0, None)  # a new connection does not wait for the old one

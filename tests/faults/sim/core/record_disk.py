@@ -87,7 +87,7 @@ class RecordDisk:
                 else:
                     self._entries[slot] = old
 
-    # --- what is safe, for whoever checks
+    # --- durable state, for the checkers
 
     @property
     def promised(self) -> Ballot:

@@ -11,14 +11,14 @@ from typing import TYPE_CHECKING
 if TYPE_CHECKING:
     from dthreading._client.session.calls import PendingCall
 
-__all__ = ["Gone", "Strand"]
+__all__ = ["Gone", "VirtualThread"]
 
 
 class Gone(BaseException):
     """The thread's process has ended. No program may catch this, just as none survives `kill -9`."""
 
 
-class Strand:
+class VirtualThread:
     """A real thread that runs in virtual time.
 
     Args:

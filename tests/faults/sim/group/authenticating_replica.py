@@ -31,7 +31,7 @@ from tests.faults.sim.clients.network_clients import (
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient
 
 if TYPE_CHECKING:
-    from tests.faults.sim.checkers.invariants.access_rights import Rightful
+    from tests.faults.sim.checkers.invariants.access_rights import AccessRights
     from tests.faults.sim.core.host import Host
     from tests.faults.sim.core.kernel import Kernel
     from tests.faults.sim.group.replica import ToReplica, _Connection
@@ -103,7 +103,7 @@ class Guard:
 
     def __init__(self, program: GuardedProgram, core: Replica) -> None:
         self._program, self._core = program, core
-        self.file = File(lambda: program.rightful.file(program.replica))
+        self.file = File(lambda: program.access_rights.file(program.replica))
         self.outgoing = Outgoing(lambda _: None)
         limiter: Any = SimpleNamespace(warn=lambda _, why, *__: program.kernel.note(f"{program.replica} {why}"))
         self.clients = Clients(self, self.outgoing, self.file, limiter, CONNECTIONS_MAX)
@@ -163,7 +163,7 @@ class Guard:
         self._core.set_client_rights(connection, rights)
 
     def on_client_message(self, connection: int, message: Any, body: bytes) -> None:
-        self._program.rightful.serves(self._program.replica, connection)
+        self._program.access_rights.serves(self._program.replica, connection)
         self._core.on_client_message(connection, message, body)
 
     def client_gone(self, connection: int) -> None:
@@ -181,13 +181,13 @@ class GuardedProgram(WatchedProgram):
 
     host: Host
     kernel: Kernel
-    rightful: Rightful
+    access_rights: AccessRights
     clock: Clock
     guard: Guard | None = None
 
     def set_clock(self) -> None:
         """Set the daemon's clock to this machine's, before daemon code runs."""
-        self.clock.now_s = self.rightful.clock_s(self.replica)
+        self.clock.now_s = self.access_rights.clock_s(self.replica)
 
     def boot(self, now_ms: int) -> Any:
         core = super().boot(now_ms)
@@ -232,7 +232,7 @@ class GuardedProgram(WatchedProgram):
         before = known.said
         guard.hear(connection, message.body)
         if connection in guard.clients._clients and before != known.said:
-            self.rightful.let_in(self.replica, connection, guard.file.keys)
+            self.access_rights.let_in(self.replica, connection, guard.file.keys)
 
     def _say(self, connection: int, known: _Connection, message: Any) -> None:
         if self.guard is None or connection not in self.guard.wires:

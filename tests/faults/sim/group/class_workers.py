@@ -74,21 +74,21 @@ class ClassWorkers:
         if not process.worker.due:
             process.is_busy = False
             return
-        is_troubled = kernel.now_us < self._simulation.plan.trouble_us
+        has_faults = kernel.now_us < self._simulation.plan.faults_us
         said = process.worker.take()
         if crashed := [key for _, key, value in said.steps if value == CRASHED]:
             kernel.seen["worker: a call ended it"] += 1
             self._died(number, Failed(said.run, crashed[0], "runtime", "has ended its worker"))
-        elif is_troubled and rng.random() < DIES:
+        elif has_faults and rng.random() < DIES:
             kernel.seen["worker: it died with its answers"] += 1
             self._died(number, Failed(0, MAKING, "", ""))
         else:
-            delay_us = rng.randint(20, PAUSE_US if is_troubled and rng.random() < PAUSES else 2_000)
+            delay_us = rng.randint(20, PAUSE_US if has_faults and rng.random() < PAUSES else 2_000)
             if delay_us > SLOW_US:
                 kernel.seen["worker: it was slow"] += 1
                 running = process.running
                 kernel.at(SLOW_US, self._do, lambda core: core.worker_is_slow(number, *running, SLOW_US // 1000))
-                self._simulation.hosts[self._node].troubled_us = kernel.now_us + delay_us
+                self._simulation.hosts[self._node].last_fault_us = kernel.now_us + delay_us
             kernel.at(delay_us, self._answers, number, process, pack(said))
 
     def _answers(self, number: int, process: _Process, said: bytes) -> None:

@@ -86,15 +86,15 @@ class JoinRequest:
 
     Args:
         servers: the addresses to ask first.
-        question: the arguments of `members.join`.
+        arguments: the arguments of `members.join`.
 
     """
 
-    def __init__(self, questions: Queries, servers: tuple[str, ...], question: tuple[Any, ...], now_ms: int) -> None:
+    def __init__(self, queries: Queries, servers: tuple[str, ...], arguments: tuple[Any, ...], now_ms: int) -> None:
         self.over = False
-        self._queries = questions
+        self._queries = queries
         self.servers = [*servers]
-        self._arguments = question
+        self._arguments = arguments
         self._at = 0
         self._due_ms = now_ms
 

@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from tests.faults.sim.core.disk import SimulatedDisk
     from tests.faults.sim.core.kernel import Kernel
 
-__all__ = ["Join", "MovingProgram", "Objected"]
+__all__ = ["Join", "MembershipProgram", "Objected"]
 
 KNOCK_US = 2_000_000
 """The idle time after which a link is probed."""
@@ -67,12 +67,12 @@ class Neighbourhood(NamedTuple):
     """What one machine needs from the rest of the simulation."""
 
     kernel: Kernel
-    programs: dict[int, MovingProgram]
+    programs: dict[int, MembershipProgram]
     redial: Callable[[int, int], None]
     """Replaces the connection from one node to another with a new one."""
 
 
-class MovingProgram(WatchedProgram):
+class MembershipProgram(WatchedProgram):
     """A replica that may join, move or be removed. `replica` is its id, or 0 until it has one.
 
     Args:
@@ -127,13 +127,13 @@ class MovingProgram(WatchedProgram):
         return identity.incarnation if identity is not None else b""
 
     @property
-    def spoilt(self) -> bool:
+    def damaged(self) -> bool:
         """Whether its disk was damaged, as in GroupProgram."""
-        return self.spoilt_us >= 0
+        return self.damaged_us >= 0
 
-    @spoilt.setter
-    def spoilt(self, value: bool) -> None:
-        self.spoilt_us = self._around.kernel.now_us if value else -1
+    @damaged.setter
+    def damaged(self, value: bool) -> None:
+        self.damaged_us = self._around.kernel.now_us if value else -1
 
     def move_in(self, disk: SimulatedDisk, join: Join) -> None:
         """Give it an empty directory, from which it next starts as a new replica."""
@@ -170,9 +170,9 @@ class MovingProgram(WatchedProgram):
         if self._admission is None and self.replica:
             # Its disk is empty, and a supervisor restarts it with the same options, so it is a new replica.
             self.former.add(self.replica)
-            self.replica, self.spoilt = 0, False
-        question = (self.address, storage.identity.incarnation, self.join.replaces, self.replica)
-        self.join_request = JoinRequest(self._queries, self.join.servers, question, now_ms)
+            self.replica, self.damaged = 0, False
+        arguments = (self.address, storage.identity.incarnation, self.join.replaces, self.replica)
+        self.join_request = JoinRequest(self._queries, self.join.servers, arguments, now_ms)
         if self._admission is None:
             return Asking(self.join_request, now_ms)
         self.replica = self._admission.replica
@@ -193,7 +193,7 @@ class MovingProgram(WatchedProgram):
             return
         assert self._storage is not None
         self._storage.form(admission.encode())
-        self._seen["members: a newcomer was admitted"] += 1
+        self._seen["members: a learner was admitted"] += 1
         self._admission, self.replica = admission, admission.replica
         self.core = core = self._member(self._storage, admission, self.now_ms())
         self.watch_over(core)
@@ -267,7 +267,7 @@ class MovingProgram(WatchedProgram):
         if objection.code == REMOVED:
             assert isinstance(self.core, Replica), "only a member of the group can know who was removed"
             chosen = self.core.paxos.chosen
-            self._members_watch.members.tells_it_that_it_was_removed(self.replica, introduction.replica, chosen)
+            self._members_watch.members.check_removal_notice(self.replica, introduction.replica, chosen)
         self._seen[f"members: objected, {objection.code}"] += 1
         self._to_send.append((source, Objected(objection.code, objection.reason, to, sender.life)))
         return 0

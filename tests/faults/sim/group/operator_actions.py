@@ -15,7 +15,7 @@ from tests.faults.sim.group.operators import Command, Steps
 
 if TYPE_CHECKING:
     from tests.faults.sim.core.host import Host
-    from tests.faults.sim.scenarios.membership import MovingSimulation
+    from tests.faults.sim.scenarios.membership import MembershipSimulation
 
 __all__ = ["ACTIONS", "steps_of"]
 
@@ -25,11 +25,11 @@ MEMBERS_MIN = 3
 """Only occasionally are fewer members left, since a group of two stalls when either is down."""
 
 
-def _add(simulation: MovingSimulation, host: Host, *, once: bool = False) -> Command:
+def _add(simulation: MembershipSimulation, host: Host, *, once: bool = False) -> Command:
     return Command("add", lambda: simulation.learner(host), once, lambda: simulation.is_lost(host))
 
 
-def _replace(simulation: MovingSimulation, old: int, host: Host) -> Command:
+def _replace(simulation: MembershipSimulation, old: int, host: Host) -> Command:
     def about() -> tuple[str, str, bytes] | None:
         learner = simulation.learner(host)
         return (str(old), *learner) if learner is not None else None
@@ -41,20 +41,20 @@ def _remove(target: int | str) -> Command:
     return Command("remove", lambda: (str(target),))
 
 
-def _dismissed(simulation: MovingSimulation, hosts: list[Host]) -> Iterator[Command]:
+def _dismissed(simulation: MembershipSimulation, hosts: list[Host]) -> Iterator[Command]:
     """Remove the lost learners that never became members."""
     for host in hosts:
         if simulation.is_lost(host) and simulation.is_learner(host):
             yield _remove(host.program.address)  # type: ignore[attr-defined]
 
 
-def _stopped(simulation: MovingSimulation, replica: int, rng: random.Random) -> None:
+def _stopped(simulation: MembershipSimulation, replica: int, rng: random.Random) -> None:
     """Switch off a replica whose removal was reported, or leave it to find out."""
     if rng.random() < 0.5:
         simulation.switch_off(replica)
 
 
-def _grow(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _grow(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     """Add two members, together or one by one, or one that joins by itself."""
     room = min(MACHINES_MAX - simulation.running, 7 - len(simulation.members))
     if room < 1:
@@ -73,7 +73,7 @@ def _grow(simulation: MovingSimulation, rng: random.Random) -> Steps:
     yield from _dismissed(simulation, hosts)
 
 
-def _grow_slowly(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _grow_slowly(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     """Add two members, the first of which catches up and then goes down before the second arrives."""
     early = simulation.start_machine(rng)
     if rng.random() < 0.5:
@@ -87,7 +87,7 @@ def _grow_slowly(simulation: MovingSimulation, rng: random.Random) -> Steps:
     yield from _dismissed(simulation, [early, late])
 
 
-def _take_out(simulation: MovingSimulation, replica: int, rng: random.Random) -> Steps:
+def _take_out(simulation: MembershipSimulation, replica: int, rng: random.Random) -> Steps:
     while not simulation.calm and replica in simulation.members:
         yield 300_000
     if replica in simulation.members and (len(simulation.members) > MEMBERS_MIN or rng.random() < 0.3):
@@ -96,17 +96,17 @@ def _take_out(simulation: MovingSimulation, replica: int, rng: random.Random) ->
             _stopped(simulation, replica, rng)
 
 
-def _shrink(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _shrink(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     """Remove one or two members in sequence."""
     for _ in range(rng.choice((1, 2))):
         yield from _take_out(simulation, rng.choice([*simulation.members]), rng)
 
 
-def _remove_leader(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _remove_leader(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     yield from _take_out(simulation, simulation.leader or rng.choice([*simulation.members]), rng)
 
 
-def _take_place(simulation: MovingSimulation, old: int, rng: random.Random) -> Steps:
+def _take_place(simulation: MembershipSimulation, old: int, rng: random.Random) -> Steps:
     if simulation.running >= MACHINES_MAX + 1:
         return
     # Sometimes the learner itself names the member that it replaces.
@@ -117,15 +117,15 @@ def _take_place(simulation: MovingSimulation, old: int, rng: random.Random) -> S
     yield from _dismissed(simulation, [host])
 
 
-def _replace_one(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _replace_one(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     yield from _take_place(simulation, rng.choice([*simulation.members]), rng)
 
 
-def _replace_leader(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _replace_leader(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     yield from _take_place(simulation, simulation.leader or rng.choice([*simulation.members]), rng)
 
 
-def _replace_all(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _replace_all(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     """Replace the current members in sequence, possibly while one of them is down and misses everything."""
     members = rng.sample([*simulation.members], len(simulation.members))
     if rng.random() < 0.4:
@@ -135,7 +135,7 @@ def _replace_all(simulation: MovingSimulation, rng: random.Random) -> Steps:
             yield from _take_place(simulation, old, rng)
 
 
-def _renew(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _renew(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     """Replace a member that has lost its disk with a new replica at the same address."""
     lost = [replica for replica in simulation.members if replica in simulation.lost]
     replica = rng.choice(lost or [*simulation.members])
@@ -152,7 +152,7 @@ def _renew(simulation: MovingSimulation, rng: random.Random) -> Steps:
         simulation.kernel.seen["members: a lost disk's replica was replaced at its own address"] += 1
 
 
-def _transfer(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _transfer(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     if rng.random() < 0.7:
         target = rng.choice([*simulation.members])
         yield Command("transfer", lambda: (str(target), 0))
@@ -162,7 +162,7 @@ def _transfer(simulation: MovingSimulation, rng: random.Random) -> Steps:
         yield Command("transfer", lambda: ("", former))
 
 
-def _one_too_many(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _one_too_many(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     """Take down as many members as the group tolerates, and ask to remove another."""
     members = rng.sample([*simulation.members], len(simulation.members))
     down = members[: (len(members) - 1) // 2]
@@ -172,7 +172,7 @@ def _one_too_many(simulation: MovingSimulation, rng: random.Random) -> Steps:
     yield _remove(members[-1])
 
 
-def _blunder(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _invalid_request(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     """Make an invalid or redundant request: about an unknown or former member, or to replace a member with itself."""
     some = rng.choice([*simulation.members])
     host = simulation.host_of(some)
@@ -185,7 +185,7 @@ def _blunder(simulation: MovingSimulation, rng: random.Random) -> Steps:
         yield rng.choice((_replace(simulation, some, host), _add(simulation, host), _replace(simulation, gone, host)))
 
 
-def _two_at_once(simulation: MovingSimulation, rng: random.Random) -> Steps:
+def _two_at_once(simulation: MembershipSimulation, rng: random.Random) -> Steps:
     """Start two independent operators at once."""
     others = [kind for kind in ACTIONS if kind != "two at once"]
     for _ in range(2):
@@ -194,7 +194,7 @@ def _two_at_once(simulation: MovingSimulation, rng: random.Random) -> Steps:
     yield 0
 
 
-ACTIONS: dict[str, tuple[float, Callable[[MovingSimulation, random.Random], Steps]]] = {
+ACTIONS: dict[str, tuple[float, Callable[[MembershipSimulation, random.Random], Steps]]] = {
     "grow": (2.0, _grow),
     "shrink": (1.0, _shrink),
     "remove the leader": (0.7, _remove_leader),
@@ -203,11 +203,11 @@ ACTIONS: dict[str, tuple[float, Callable[[MovingSimulation, random.Random], Step
     "replace all": (1.0, _replace_all),
     "renew": (0.7, _renew),
     "transfer": (0.7, _transfer),
-    "blunder": (0.5, _blunder),
+    "blunder": (0.5, _invalid_request),
     "two at once": (0.5, _two_at_once),
 }
 
 
-def steps_of(simulation: MovingSimulation, kind: str, rng: random.Random) -> Steps:
+def steps_of(simulation: MembershipSimulation, kind: str, rng: random.Random) -> Steps:
     """Return the steps of an action."""
     return ACTIONS[kind][1](simulation, rng)

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tests.faults.sim.core.kernel import Kernel
     from tests.faults.sim.core.network import Network
 
-__all__ = ["Command", "Errand", "Steps"]
+__all__ = ["Command", "OperatorTask", "Steps"]
 
 AGAIN_US = 100_000
 """The interval between queries while a change is in progress (`members.AGAIN_S`)."""
@@ -47,7 +47,7 @@ Steps = Generator[Command | int, OperatorOutcome, None]
 """Yields commands and pauses in microseconds. It is sent each answer, or {} if the command was given up."""
 
 
-class Errand:
+class OperatorTask:
     """One operator's work.
 
     Args:

@@ -33,7 +33,7 @@ CALLS_A_SECOND = (6, 12, 25)
 """The approximate total call rates. A higher rate only costs more: bugs are found by how calls and faults overlap."""
 
 
-class Mishap(NamedTuple):
+class Fault(NamedTuple):
     """A scheduled fault. Its target depends on the state at that time and on `seed`."""
 
     name: str
@@ -81,14 +81,14 @@ class Plan(NamedTuple):
 
     seed: int
     replicas: int
-    trouble_us: int
+    faults_us: int
     core_only: bool
     """Whether only a quorum heals at the end, while the other faults stay forever (see injectors/permanent.py)."""
     delay_us: tuple[int, int]
     straggle: float
     snapshot_every: int
     clients: tuple[Part, ...]
-    mishaps: tuple[Mishap, ...]
+    faults: tuple[Fault, ...]
     moments: tuple[int, ...] = ()
     """The times of all faults, including omitted ones. Threads prefer to be active at those times."""
     actions: tuple[Action, ...] = ()
@@ -117,7 +117,7 @@ class Plan(NamedTuple):
         """Return the plan without the named parts."""
         return self._replace(
             clients=tuple(part for part in self.clients if part.name not in names),
-            mishaps=tuple(mishap for mishap in self.mishaps if mishap.name not in names),
+            faults=tuple(fault for fault in self.faults if fault.name not in names),
             actions=tuple(action for action in self.actions if action.name not in names),
             visits=tuple(visit for visit in self.visits if visit.name not in names),
             brings=tuple(bring for bring in self.brings if bring.name not in names),
@@ -126,13 +126,13 @@ class Plan(NamedTuple):
     @property
     def parts(self) -> list[str]:
         """The names of all parts that can be omitted."""
-        return [part.name for part in (*self.mishaps, *self.clients, *self.actions, *self.visits, *self.brings)]
+        return [part.name for part in (*self.faults, *self.clients, *self.actions, *self.visits, *self.brings)]
 
 
 class Menu(NamedTuple):
     """What a plan is drawn from: the faults and the objects ("kind:name"), each with its weight."""
 
-    mishaps: dict[str, float]
+    faults: dict[str, float]
     objects: dict[str, float]
     actions: dict[str, float] = {}  # noqa: RUF012 - never changed
     """The operator actions, with their weights."""
@@ -153,7 +153,7 @@ def drawn(
     *,
     replicas: int | None = None,
     clients: int | None = None,
-    trouble_us: int = FAULTS_US,
+    faults_us: int = FAULTS_US,
     core_only: bool | None = None,
 ) -> Plan:
     """Draw the plan of a seed. Arguments that are given override a drawn value without changing the others."""
@@ -164,19 +164,19 @@ def drawn(
     plan = Plan(
         seed=seed,
         replicas=some_replicas if replicas is None else replicas,
-        trouble_us=trouble_us,
+        faults_us=faults_us,
         core_only=some_core_only if core_only is None else core_only,
         delay_us=rng.choice(((50, 300), (100, 3_000), (1_000, 20_000))),
         straggle=rng.choice((0.0, 0.01)),
         snapshot_every=rng.choice((12, 50, 300, 1_000_000)),
         clients=(),
-        mishaps=(),
+        faults=(),
     )
-    drawn_mishaps = _mishaps(seed, menu, trouble_us)
+    drawn_faults = _draw_faults(seed, menu, faults_us)
     plan = plan._replace(
         clients=_clients(seed, menu, some_clients if clients is None else clients),
-        mishaps=drawn_mishaps,
-        moments=tuple(mishap.at_us for mishap in drawn_mishaps),
+        faults=drawn_faults,
+        moments=tuple(fault.at_us for fault in drawn_faults),
     )
     plan = _with_guests(_with_changes(plan, menu, core_only=core_only), menu, core_only=core_only)
     return _with_restless_leaders(_with_classes(plan, menu, core_only=core_only), menu)
@@ -196,19 +196,19 @@ def _clients(seed: int, menu: Menu, count: int) -> tuple[Part, ...]:
     return tuple(Part(name, uses, 3.0 * threads / rate) for name, uses in parts)
 
 
-def _mishaps(seed: int, menu: Menu, trouble_us: int) -> tuple[Mishap, ...]:
+def _draw_faults(seed: int, menu: Menu, faults_us: int) -> tuple[Fault, ...]:
     """Draw the faults. Each kind is in about half of all plans, so that kinds occur both alone and combined."""
     rng = random.Random(f"{seed}/mishaps")
-    weights = {kind: weight * rng.choice((0.0, 1.0, 2.0)) for kind, weight in menu.mishaps.items()}
+    weights = {kind: weight * rng.choice((0.0, 1.0, 2.0)) for kind, weight in menu.faults.items()}
     every_us = rng.choice((300_000, 1_000_000, 3_000_000))
-    mishaps: list[Mishap] = []
+    faults: list[Fault] = []
     now_us = 0
     if not any(weights.values()):
         return ()
-    while (now_us := now_us + rng.randint(1, 2 * every_us)) < trouble_us:
+    while (now_us := now_us + rng.randint(1, 2 * every_us)) < faults_us:
         (kind,) = rng.choices([*weights], [*weights.values()])
-        mishaps.append(Mishap(f"m{len(mishaps)}", now_us, kind, rng.getrandbits(32)))
-    return tuple(mishaps)
+        faults.append(Fault(f"m{len(faults)}", now_us, kind, rng.getrandbits(32)))
+    return tuple(faults)
 
 
 def _with_changes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
@@ -216,26 +216,26 @@ def _with_changes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
     rng = random.Random(f"{plan.seed}/members")
     if not menu.actions or rng.random() >= CHANGING_SHARE or core_only:
         return plan
-    trouble_us = min(plan.trouble_us, CHANGING_FAULTS_US)
+    faults_us = min(plan.faults_us, CHANGING_FAULTS_US)
     weights = {kind: weight * rng.choice((0.0, 1.0, 2.0)) for kind, weight in menu.actions.items()}
     weights = weights if any(weights.values()) else menu.actions
     actions: list[Action] = []
     every_us = rng.choice((2_000_000, 5_000_000))
     now_us = rng.randint(200_000, 3_000_000)
-    while now_us < trouble_us:
+    while now_us < faults_us:
         (kind,) = rng.choices([*weights], [*weights.values()])
         actions.append(Action(f"w{len(actions)}", now_us, kind, rng.getrandbits(32)))
         now_us += rng.randint(1, 2 * every_us)
-    upsets: list[Mishap] = []
+    upsets: list[Fault] = []
     now_us = 0
-    while menu.upsets and (now_us := now_us + rng.randint(1, 4_000_000)) < trouble_us:
+    while menu.upsets and (now_us := now_us + rng.randint(1, 4_000_000)) < faults_us:
         (kind,) = rng.choices([*menu.upsets], [*menu.upsets.values()])
-        upsets.append(Mishap(f"u{len(upsets)}", now_us, kind, rng.getrandbits(32)))
+        upsets.append(Fault(f"u{len(upsets)}", now_us, kind, rng.getrandbits(32)))
     return plan._replace(
-        trouble_us=trouble_us,
+        faults_us=faults_us,
         core_only=False,
         replicas=min(plan.replicas, 5),
-        mishaps=(*(mishap for mishap in plan.mishaps if mishap.at_us < trouble_us), *upsets),
+        faults=(*(fault for fault in plan.faults if fault.at_us < faults_us), *upsets),
         actions=tuple(actions),
     )
 
@@ -245,13 +245,13 @@ def _with_guests(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
     if not menu.guests or plan.actions or core_only or plan.seed % GUARDED_EVERY != GUARDED_FIRST:
         return plan
     rng = random.Random(f"{plan.seed}/guests")
-    trouble_us = min(plan.trouble_us, GUARDED_FAULTS_US)
+    faults_us = min(plan.faults_us, GUARDED_FAULTS_US)
     return plan._replace(
-        trouble_us=trouble_us,
+        faults_us=faults_us,
         core_only=False,
         replicas=min(plan.replicas, 5),
         clients=plan.clients[:4],
-        mishaps=tuple(mishap for mishap in plan.mishaps if mishap.at_us < trouble_us),
+        faults=tuple(fault for fault in plan.faults if fault.at_us < faults_us),
         visits=tuple(Visit(f"g{n}", kind, rng.getrandbits(32)) for n, kind in enumerate(menu.guests)),
     )
 
@@ -262,14 +262,14 @@ def _with_classes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
     if not menu.classes or plan.actions or plan.visits or core_only or not first:
         return plan
     rng = random.Random(f"{plan.seed}/classes")
-    trouble_us = min(plan.trouble_us, CLASSES_FAULTS_US)
-    moments = sorted(int(0.6 * trouble_us * rng.random() ** 3) for _ in range(menu.versions))  # mostly early
+    faults_us = min(plan.faults_us, CLASSES_FAULTS_US)
+    moments = sorted(int(0.6 * faults_us * rng.random() ** 3) for _ in range(menu.versions))  # mostly early
     return plan._replace(
-        trouble_us=trouble_us,
+        faults_us=faults_us,
         core_only=False,
         replicas=min(plan.replicas, 5),
         clients=tuple(part._replace(uses=(*menu.classes, *part.uses[:2])) for part in plan.clients[:4]),
-        mishaps=tuple(mishap for mishap in plan.mishaps if mishap.at_us < trouble_us),
+        faults=tuple(fault for fault in plan.faults if fault.at_us < faults_us),
         brings=tuple(Bring(f"b{n}", at_us, n, rng.getrandbits(32)) for n, at_us in enumerate(moments)),
     )
 
@@ -279,9 +279,9 @@ def _with_restless_leaders(plan: Plan, menu: Menu) -> Plan:
     if not menu.restless or plan.actions or plan.seed % RESTLESS_EVERY != RESTLESS_FIRST:
         return plan
     rng = random.Random(f"{plan.seed}/restless")
-    kinds = rng.choices([*menu.restless], [*menu.restless.values()], k=plan.trouble_us // RESTLESS_EVERY_US)
-    mishaps = [
-        Mishap(f"m{n}", n * RESTLESS_EVERY_US + rng.randrange(RESTLESS_EVERY_US), kind, rng.getrandbits(32))
+    kinds = rng.choices([*menu.restless], [*menu.restless.values()], k=plan.faults_us // RESTLESS_EVERY_US)
+    faults = [
+        Fault(f"m{n}", n * RESTLESS_EVERY_US + rng.randrange(RESTLESS_EVERY_US), kind, rng.getrandbits(32))
         for n, kind in enumerate(kinds)
     ]
-    return plan._replace(mishaps=tuple(mishaps), moments=tuple(mishap.at_us for mishap in mishaps))
+    return plan._replace(faults=tuple(faults), moments=tuple(fault.at_us for fault in faults))

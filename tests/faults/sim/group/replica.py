@@ -108,7 +108,7 @@ class GroupProgram:
         self.faults: list[Exception] = []
         self.class_workers: Any = None
         """The workers, in simulations with user classes."""
-        self.spoilt = False
+        self.damaged = False
         """Whether its disk was tampered with, so that recovery may find it damaged."""
         self.rotten = False
         """Whether the damage to its disk may be discovered at any later time."""
@@ -186,11 +186,11 @@ class GroupProgram:
         try:
             storage = Storage.open(self.disk, segment_bytes=SEGMENT_BYTES)
         except StorageRefused as error:
-            if not self.spoilt:
+            if not self.damaged:
                 raise
             raise Gone(str(error)) from error
         if storage.recovered.rot is not None:
-            assert self.spoilt, storage.recovered.rot
+            assert self.damaged, storage.recovered.rot
             raise Gone(storage.recovered.rot)
         self._set_up(storage)
         return storage

@@ -21,12 +21,12 @@ from tests.faults.sim.checkers import Watch, WatchedClient, WatchedProgram
 from tests.faults.sim.clients.client import SimulatedClient
 from tests.faults.sim.core.host import Host
 from tests.faults.sim.core.kernel import Kernel
-from tests.faults.sim.core.network import Network, Weather
+from tests.faults.sim.core.network import LinkConditions, Network
 from tests.faults.sim.group.plan import Part, Plan
 from tests.faults.sim.group.replica import GroupProgram
 from tests.faults.sim.injectors import permanent
 
-PEACE_US = 60_000_000
+RECOVERY_US = 60_000_000
 LOOK_EVERY_US = 20_000
 """How often the recovery phase checks whether the group has recovered."""
 TTL_MS = 2_000
@@ -50,8 +50,8 @@ class Simulation:
     def __init__(self, plan: Plan, story: Callable[[str], None] | None = None) -> None:
         self.plan = plan
         self.kernel = kernel = Kernel(plan.seed, story)
-        weather = Weather(delay_us=plan.delay_us, straggle=plan.straggle)
-        self.network = Network(kernel, weather, kernel.rng("network"))
+        link_conditions = LinkConditions(delay_us=plan.delay_us, straggle=plan.straggle)
+        self.network = Network(kernel, link_conditions, kernel.rng("network"))
         members = tuple(Member(i, f"r{i}", bytes([i])) for i in range(1, plan.replicas + 1))
         configuration = Configuration("simulated", 1, members, self.settings)
         self.configuration = configuration
@@ -67,9 +67,9 @@ class Simulation:
             rng = kernel.rng(f"replica {member.id}")
             self._install(member.id, self._make_program(member.id, rng), rng)
         self.watch.hosts, self.watch.network = self.hosts, self.network
-        self.fair_game = [*self.hosts.values()]
+        self.fault_targets = [*self.hosts.values()]
         """The replicas that faults may target."""
-        self.core = self.fair_game
+        self.core = self.fault_targets
         """The replicas that are healed at the end, unless they have lost their data."""
         self.scene = workloads.Scene(kernel, whole=not plan.core_only, moments=plan.moments)
         self.workloads: dict[str, workloads.Workload] = {}
@@ -82,9 +82,9 @@ class Simulation:
         return Watch(self.kernel)
 
     def _make_program(self, number: int, rng: random.Random) -> GroupProgram:
-        return WatchedProgram(self.watch, number, self.configuration, rng, **self._habits())
+        return WatchedProgram(self.watch, number, self.configuration, rng, **self._replica_settings())
 
-    def _habits(self) -> dict[str, Any]:
+    def _replica_settings(self) -> dict[str, Any]:
         """Return the settings common to all replicas."""
         return {"timing": Timing(), "snapshot_every": self.plan.snapshot_every, "seen": self.kernel.seen}
 
@@ -105,11 +105,11 @@ class Simulation:
             host.start()
         for part in self.plan.clients:
             self._play(part)
-        for mishap in self.plan.mishaps:
-            rng = random.Random(mishap.seed)
-            self.kernel.at(mishap.at_us, self._strike, mishap.kind, rng)
-        self.kernel.run_until(self.plan.trouble_us)
-        self._make_peace()
+        for fault in self.plan.faults:
+            rng = random.Random(fault.seed)
+            self.kernel.at(fault.at_us, self._strike, fault.kind, rng)
+        self.kernel.run_until(self.plan.faults_us)
+        self._start_recovery()
         self._wait_for_all()
         for workload in self.workloads.values():
             workload.check()
@@ -144,14 +144,14 @@ class Simulation:
         return [*self.hosts, *([NOBODY] if rng.random() < 0.15 else [])]
 
     def _strike(self, kind: str, rng: random.Random) -> None:
-        if not self.scene.peace:
+        if not self.scene.recovering:
             injectors.strike(self, kind, rng)
 
-    # --- what mishaps may do
+    # --- for fault injectors
 
     def later(self, delay_us: int, action: Callable[..., object], *arguments: Any) -> None:
         """Schedule a fault's next step. It is skipped if recovery, which heals everything, has begun by then."""
-        self.kernel.at(delay_us, lambda: self.scene.peace or action(*arguments))
+        self.kernel.at(delay_us, lambda: self.scene.recovering or action(*arguments))
 
     def restart(self, host: Host) -> None:
         """Restart a host, unless it is running or permanently refuses to start."""
@@ -160,7 +160,7 @@ class Simulation:
 
     def may_lose(self, host: Host) -> bool:
         """Return whether this replica may lose its data, leaving a majority with everything that they promised."""
-        lost = {other for other in self.hosts.values() if other.program.spoilt} | {host}
+        lost = {other for other in self.hosts.values() if other.program.damaged} | {host}
         return len(lost) <= (len(self.hosts) - 1) // 2
 
     def replace(self, client: SimulatedClient, end: Callable[[], None]) -> None:
@@ -182,30 +182,30 @@ class Simulation:
         """Schedule the restart of a host that died by itself, as a supervisor would."""
         self.kernel.at(max(SUPERVISOR_US, host.down_us), self.restart, host)
 
-    # --- peace
+    # --- recovery
 
-    def _make_peace(self) -> None:
-        self.scene.peace = True
+    def _start_recovery(self) -> None:
+        self.scene.recovering = True
         self.kernel.note("peace")
         self.network.mend()
-        self.network.weather = Weather()
+        self.network.link_conditions = LinkConditions()
         rng = self.kernel.rng("core")
         if self.plan.core_only:
             self.core = permanent.core_of(self, rng)
-        self.fair_game = [host for host in self.hosts.values() if host not in self.core]
+        self.fault_targets = [host for host in self.hosts.values() if host not in self.core]
         for host in self.core:
             host.heal()
             self.restart(host)
-        if self.fair_game:
+        if self.fault_targets:
             permanent.break_for_ever(self, rng)
 
     def _wait_for_all(self) -> None:
-        end_us = self.kernel.now_us + PEACE_US
-        while not self._all_is_well():
+        end_us = self.kernel.now_us + RECOVERY_US
+        while not self._has_recovered():
             assert self.kernel.now_us < end_us, f"the simulation did not recover in time\n{self.describe()}"
             self.kernel.run_until(self.kernel.now_us + LOOK_EVERY_US)
 
-    def _all_is_well(self) -> bool:
+    def _has_recovered(self) -> bool:
         return (
             all(client.finished for client in self.clients)
             and all(workload.settled() for workload in self.workloads.values())

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Fault injectors for simulations of a whole group: each is a function of the simulation and its own rng.
 
-`MISHAPS` gives their relative frequencies. A fault is healed by a later one, by itself, or when the recovery
+`FAULT_WEIGHTS` gives their relative frequencies. A fault is healed by a later one, by itself, or when the recovery
 phase starts. In a simulation that heals only a quorum (permanent.py), the other replicas' faults may last for
 ever.
 """
@@ -15,30 +15,30 @@ from tests.faults.sim.injectors import disks, links, members, message_triggers, 
 
 if TYPE_CHECKING:
     from tests.faults.sim.group.simulation import Simulation
-    from tests.faults.sim.injectors.common import Strike
+    from tests.faults.sim.injectors.common import Injector
 
-__all__ = ["MISHAPS", "OUTAGES", "RESTLESS", "UNDEFENDED", "UPSETS", "strike"]
+__all__ = ["FAULT_WEIGHTS", "MEMBERSHIP_FAULTS", "OUTAGES", "RESTLESS", "UNSUPPORTED", "strike"]
 
-_DRAWN: dict[str, tuple[float, Strike]] = {
-    **replicas.STRIKES,
-    **disks.STRIKES,
-    **links.STRIKES,
-    **processes.STRIKES,
-    **message_triggers.STRIKES,
+_DRAWN: dict[str, tuple[float, Injector]] = {
+    **replicas.INJECTORS,
+    **disks.INJECTORS,
+    **links.INJECTORS,
+    **processes.INJECTORS,
+    **message_triggers.INJECTORS,
 }
 
-MISHAPS = {kind: weight for kind, (weight, _) in _DRAWN.items()}
+FAULT_WEIGHTS = {kind: weight for kind, (weight, _) in _DRAWN.items()}
 
-UNDEFENDED: dict[str, Strike] = {**disks.UNDEFENDED, **replicas.UNDEFENDED}
+UNSUPPORTED: dict[str, Injector] = {**disks.UNSUPPORTED, **replicas.UNSUPPORTED}
 """Faults that the design does not promise to survive. They are never drawn, but can be injected by name."""
 
-UPSETS = {kind: weight for kind, (weight, _) in members.STRIKES.items()}
+MEMBERSHIP_FAULTS = {kind: weight for kind, (weight, _) in members.INJECTORS.items()}
 """The weights of the additional faults in simulations with membership changes."""
 
 RESTLESS = {"hand over": 8.0, "kill client": 0.7, "pause client": 0.7, "hang up": 0.7}
 """The weights of the faults in simulations where leaders change constantly while clients die."""
 
-OUTAGES = {kind: weight for kind, (weight, _) in outages.STRIKES.items()} | {
+OUTAGES = {kind: weight for kind, (weight, _) in outages.INJECTORS.items()} | {
     "pause client": 1.0,
     "kill client": 0.5,
     "hang up": 0.5,
@@ -46,13 +46,13 @@ OUTAGES = {kind: weight for kind, (weight, _) in outages.STRIKES.items()} | {
 }
 """The weights of the faults in simulations of programs."""
 
-_ALL = _DRAWN | members.STRIKES | outages.STRIKES
-_STRIKES: dict[str, Strike] = {kind: action for kind, (_, action) in _ALL.items()} | UNDEFENDED
+_ALL = _DRAWN | members.INJECTORS | outages.INJECTORS
+_INJECTORS: dict[str, Injector] = {kind: action for kind, (_, action) in _ALL.items()} | UNSUPPORTED
 
 
 def strike(simulation: Simulation, kind: str, rng: random.Random) -> None:
     """Inject a fault of that kind."""
     simulation.kernel.note(f"mishap {kind}")
-    simulation.kernel.seen[f"mishap: {kind}"] += 1
-    if simulation.fair_game:
-        _STRIKES[kind](simulation, rng)
+    simulation.kernel.seen[f"fault: {kind}"] += 1
+    if simulation.fault_targets:
+        _INJECTORS[kind](simulation, rng)

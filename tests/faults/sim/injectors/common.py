@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from tests.faults.sim.core.host import Host
     from tests.faults.sim.group.simulation import Simulation
 
-Strike = Callable[["Simulation", random.Random], None]
+Injector = Callable[["Simulation", random.Random], None]
 
 _RESTART_AFTER_US = 800_000
 """The mean downtime, which is sometimes too short to notice and sometimes longer than an election."""
@@ -27,10 +27,10 @@ def leads(host: Host) -> bool:
 
 def any_host(simulation: Simulation, rng: random.Random) -> Host:
     """Choose a host, preferring the leader."""
-    leaders = [host for host in simulation.fair_game if leads(host)]
+    leaders = [host for host in simulation.fault_targets if leads(host)]
     if leaders and rng.random() < 0.4:
         return leaders[-1]
-    return rng.choice(simulation.fair_game)
+    return rng.choice(simulation.fault_targets)
 
 
 def any_client(simulation: Simulation, rng: random.Random) -> SimulatedClient | None:
@@ -58,7 +58,7 @@ def crash(simulation: Simulation, host: Host, rng: random.Random) -> None:
 def some_follower(simulation: Simulation, rng: random.Random) -> Host | None:
     """Choose a live follower, preferably one with clients, or return None."""
     serving = {client.line.replica for client in simulation.clients}
-    others = [host for host in simulation.fair_game if host.alive and not leads(host)]
+    others = [host for host in simulation.fault_targets if host.alive and not leads(host)]
     with_clients = [host for host in others if host.number in serving]
     return rng.choice(with_clients or others) if others else None
 

@@ -13,13 +13,13 @@ from typing import TYPE_CHECKING
 from replicas.replica.core import Replica
 from replicas.storage.files import SECTOR
 from tests.faults.sim.core.host import SYNC_US
-from tests.faults.sim.injectors.common import Strike, a_while_us, any_host, crash, down_us
+from tests.faults.sim.injectors.common import Injector, a_while_us, any_host, crash, down_us
 
 if TYPE_CHECKING:
     from tests.faults.sim.core.host import Host
     from tests.faults.sim.group.simulation import Simulation
 
-__all__ = ["STRIKES", "UNDEFENDED"]
+__all__ = ["INJECTORS", "UNSUPPORTED"]
 
 SLOW_US = (10_000, 200_000)
 HANGING_US = (500_000, 8_000_000)
@@ -31,7 +31,7 @@ def _be_slow(simulation: Simulation, host: Host, sync_us: tuple[int, int], rng: 
 
     def recover() -> None:
         host.sync_us = SYNC_US
-        host.troubled_us = max(host.troubled_us, simulation.kernel.now_us)
+        host.last_fault_us = max(host.last_fault_us, simulation.kernel.now_us)
 
     simulation.later(a_while_us(rng), recover)
 
@@ -69,7 +69,7 @@ def _rot(simulation: Simulation, rng: random.Random) -> None:
     host = any_host(simulation, rng)
     if not host.alive or not simulation.may_lose(host):
         return
-    host.program.spoilt = host.program.rotten = True
+    host.program.damaged = host.program.rotten = True
     crash(simulation, host, rng)
     disk = host.program.disk
     written = [
@@ -102,7 +102,7 @@ def _damage_the_end(simulation: Simulation, rng: random.Random) -> None:
     disk = host.program.disk
     if not host.alive or disk.last_durable is None or not simulation.may_lose(host):
         return
-    host.program.spoilt = True
+    host.program.damaged = True
     simulation.kernel.seen["disk: its last batch was damaged"] += 1
     inode, offset, length = disk.last_durable
     if rng.random() < 0.5:
@@ -125,7 +125,7 @@ def _find_sound(simulation: Simulation, host: Host) -> None:
         if not host.gone and not host.program.rotten:
             simulation.later(1_000_000, _find_sound, simulation, host)
     elif not host.program.rotten:
-        host.program.spoilt = False
+        host.program.damaged = False
         simulation.kernel.seen["disk: sound again after its last batch was damaged"] += 1
 
 
@@ -133,7 +133,7 @@ def _lose(simulation: Simulation, rng: random.Random) -> None:
     """Empty the directory of a replica that the group knows."""
     host = any_host(simulation, rng)
     if host.alive and simulation.may_lose(host):
-        host.program.spoilt = True
+        host.program.damaged = True
         crash(simulation, host, rng)
         host.program.lose_disk()
 
@@ -154,7 +154,7 @@ def _roll_back(simulation: Simulation, rng: random.Random) -> None:
     simulation.later(rng.randint(100_000, 5_000_000), put_back)
 
 
-STRIKES: dict[str, tuple[float, Strike]] = {
+INJECTORS: dict[str, tuple[float, Injector]] = {
     "slow disk": (0.5, _slow),
     "hanging disk": (0.4, _hang),
     "failing disk": (0.7, _fail),
@@ -164,4 +164,4 @@ STRIKES: dict[str, tuple[float, Strike]] = {
     "lost disk": (0.1, _lose),
 }
 
-UNDEFENDED: dict[str, Strike] = {"disk rolled back": _roll_back}
+UNSUPPORTED: dict[str, Injector] = {"disk rolled back": _roll_back}

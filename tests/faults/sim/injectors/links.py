@@ -7,15 +7,15 @@ import random
 from itertools import combinations
 from typing import TYPE_CHECKING
 
-from tests.faults.sim.core.network import Weather
-from tests.faults.sim.injectors.common import Strike, a_while_us, any_host
+from tests.faults.sim.core.network import LinkConditions
+from tests.faults.sim.injectors.common import Injector, a_while_us, any_host
 
 if TYPE_CHECKING:
     from collections.abc import Iterable
 
     from tests.faults.sim.group.simulation import Simulation
 
-__all__ = ["STRIKES"]
+__all__ = ["INJECTORS"]
 
 Pair = tuple[int, int]
 
@@ -83,18 +83,20 @@ def _reset_late(simulation: Simulation, rng: random.Random) -> None:
     node = any_host(simulation, rng).number
     links = [pair for pair in simulation.network.links if node in pair]
     slow = rng.randint(20_000, 1_000_000)
-    simulation.network.give_weather(links, Weather(delay_us=(slow // 2, slow)))
+    simulation.network.set_conditions(links, LinkConditions(delay_us=(slow // 2, slow)))
 
     def reset() -> None:
-        simulation.network.give_weather(links, None)
+        simulation.network.set_conditions(links, None)
         simulation.network.reset(node, lingering=True)
 
     simulation.later(rng.randint(10_000, slow), reset)
 
 
-def _give_weather(simulation: Simulation, links: list[Pair], weather: Weather, rng: random.Random) -> None:
-    simulation.network.give_weather(links, weather)
-    simulation.later(a_while_us(rng), simulation.network.give_weather, links, None)
+def _set_conditions(
+    simulation: Simulation, links: list[Pair], link_conditions: LinkConditions, rng: random.Random
+) -> None:
+    simulation.network.set_conditions(links, link_conditions)
+    simulation.later(a_while_us(rng), simulation.network.set_conditions, links, None)
 
 
 def _some_links(simulation: Simulation, rng: random.Random) -> list[Pair]:
@@ -103,17 +105,19 @@ def _some_links(simulation: Simulation, rng: random.Random) -> list[Pair]:
 
 def _flaky(simulation: Simulation, rng: random.Random) -> None:
     """Make some links stall and break repeatedly."""
-    weather = Weather(delay_us=(100, 5_000), straggle=rng.choice((0.0, 0.05)), lose=rng.choice((0.01, 0.1)))
-    _give_weather(simulation, _some_links(simulation, rng), weather, rng)
+    link_conditions = LinkConditions(
+        delay_us=(100, 5_000), straggle=rng.choice((0.0, 0.05)), lose=rng.choice((0.01, 0.1))
+    )
+    _set_conditions(simulation, _some_links(simulation, rng), link_conditions, rng)
 
 
 def _slow(simulation: Simulation, rng: random.Random) -> None:
     """Make some links slow."""
     delay_us = rng.choice(((10_000, 50_000), (50_000, 300_000)))
-    _give_weather(simulation, _some_links(simulation, rng), Weather(delay_us=delay_us), rng)
+    _set_conditions(simulation, _some_links(simulation, rng), LinkConditions(delay_us=delay_us), rng)
 
 
-STRIKES: dict[str, tuple[float, Strike]] = {
+INJECTORS: dict[str, tuple[float, Injector]] = {
     "cut": (2.0, _cut),
     "cut one way": (1.0, _cut_one_way),
     "ring": (0.7, _ring),

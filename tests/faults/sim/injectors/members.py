@@ -11,30 +11,30 @@ import random
 from typing import TYPE_CHECKING
 
 from tests.faults.sim.core.host import POINTS, SYNC_US, Armed
-from tests.faults.sim.core.network import Ambush
-from tests.faults.sim.injectors.common import Strike, a_while_us, crash, down_us, silence
+from tests.faults.sim.core.network import Trigger
+from tests.faults.sim.injectors.common import Injector, a_while_us, crash, down_us, silence
 
 if TYPE_CHECKING:
     from collections.abc import Callable
 
     from tests.faults.sim.core.host import Host
     from tests.faults.sim.group.simulation import Simulation
-    from tests.faults.sim.scenarios.membership import MovingSimulation
+    from tests.faults.sim.scenarios.membership import MembershipSimulation
 
-__all__ = ["STRIKES"]
+__all__ = ["INJECTORS"]
 
 PATIENCE_US = 6_000_000
 """How long a fault waits for a membership change."""
 SLOW_US = (20_000, 400_000)
 
 
-def _at_next_change(simulation: Simulation, strike: Callable[[MovingSimulation, Host], None]) -> None:
+def _at_next_change(simulation: Simulation, strike: Callable[[MembershipSimulation, Host], None]) -> None:
     """Inject a fault when a leader next proposes a membership change, in the same loop iteration."""
     until_us = simulation.kernel.now_us + PATIENCE_US
 
     def struck(node: int) -> None:
         host = simulation.hosts[node]
-        if simulation.kernel.now_us <= until_us and host in simulation.fair_game:
+        if simulation.kernel.now_us <= until_us and host in simulation.fault_targets:
             simulation.kernel.note(f"struck in a change {node}")
             simulation.kernel.seen["members: struck in a change"] += 1
             strike(simulation, host)  # type: ignore[arg-type]
@@ -47,7 +47,7 @@ def _leader_falls(simulation: Simulation, rng: random.Random) -> None:
     if rng.random() < 0.5:
         armed = Armed(rng.choice(POINTS), rng.randrange(6))
 
-        def arm(_: MovingSimulation, host: Host) -> None:
+        def arm(_: MembershipSimulation, host: Host) -> None:
             host.down_us = down_us(rng)
             host.armed = armed
 
@@ -57,12 +57,12 @@ def _leader_falls(simulation: Simulation, rng: random.Random) -> None:
         _at_next_change(simulation, lambda simulation, host: simulation.later(after_us, crash, simulation, host, rng))
 
 
-def _one_hears_of_it(simulation: Simulation, rng: random.Random) -> None:
+def _isolate_proposal(simulation: Simulation, rng: random.Random) -> None:
     """Let the proposal reach at most one follower, and remove its leader for a while. A successor may find it."""
     reached, span_us = rng.choice((0, 1, 1)), a_while_us(rng)
     falls = rng.random() < 0.5
 
-    def strike(simulation: MovingSimulation, host: Host) -> None:
+    def strike(simulation: MembershipSimulation, host: Host) -> None:
         others = [number for number in simulation.hosts if number != host.number]
         silence(simulation, [host.number], rng.sample(others, max(0, len(others) - reached)), span_us)
         if falls:
@@ -81,15 +81,15 @@ def _disks_are_slow(simulation: Simulation, rng: random.Random) -> None:
     """Slow down some disks during a change."""
     span_us = a_while_us(rng)
 
-    def strike(simulation: MovingSimulation, _: Host) -> None:
-        for host in simulation.fair_game:
+    def strike(simulation: MembershipSimulation, _: Host) -> None:
+        for host in simulation.fault_targets:
             if rng.random() < 0.6:
                 host.sync_us = SLOW_US
                 simulation.later(span_us, recover, host)
 
     def recover(host: Host) -> None:
         host.sync_us = SYNC_US
-        host.troubled_us = max(host.troubled_us, simulation.kernel.now_us)
+        host.last_fault_us = max(host.last_fault_us, simulation.kernel.now_us)
 
     _at_next_change(simulation, strike)
 
@@ -98,8 +98,8 @@ def _all_fall(simulation: Simulation, rng: random.Random) -> None:
     """Cut the power of all replicas in the middle of a change."""
     after_us = rng.choice((0, rng.randint(0, 5_000)))
 
-    def strike(simulation: MovingSimulation, _: Host) -> None:
-        for host in [*simulation.fair_game]:
+    def strike(simulation: MembershipSimulation, _: Host) -> None:
+        for host in [*simulation.fault_targets]:
             simulation.later(after_us, crash, simulation, host, rng)
 
     _at_next_change(simulation, strike)
@@ -107,30 +107,30 @@ def _all_fall(simulation: Simulation, rng: random.Random) -> None:
 
 def _member_is_away(simulation: Simulation, rng: random.Random) -> None:
     """Cut one member off during a change and for a while afterwards."""
-    host, span_us = rng.choice(simulation.fair_game), rng.randint(1_000_000, 12_000_000)
+    host, span_us = rng.choice(simulation.fault_targets), rng.randint(1_000_000, 12_000_000)
     others = [number for number in simulation.hosts if number != host.number]
     _at_next_change(simulation, lambda simulation, _: silence(simulation, [host.number], others, span_us))
 
 
-def _word_is_caught(simulation: Simulation, rng: random.Random) -> None:
+def _hit_query(simulation: Simulation, rng: random.Random) -> None:
     """Lose a forwarded query, its answer or a learner's report, or crash its sender or receiver."""
     kind = rng.choice(("MemberQuery", "MemberReply", "Learning", "Objected", "Knock"))
     strikes, writer = rng.random() < 0.7, rng.random() < 0.5
 
     def strike(source: int, target: int) -> None:
         host = simulation.hosts.get(source if writer else target)
-        if strikes and host in simulation.fair_game:
+        if strikes and host in simulation.fault_targets:
             crash(simulation, host, rng)
 
-    nodes = frozenset(host.number for host in simulation.fair_game)
-    simulation.network.lie_in_wait(
-        Ambush(kind, nodes, rng.random() < 0.5, simulation.kernel.now_us + PATIENCE_US, strike)
+    nodes = frozenset(host.number for host in simulation.fault_targets)
+    simulation.network.add_trigger(
+        Trigger(kind, nodes, rng.random() < 0.5, simulation.kernel.now_us + PATIENCE_US, strike)
     )
 
 
 def _come_back(simulation: Simulation, rng: random.Random) -> None:
     """Restart a removed machine on its old disk."""
-    former = [host for host in simulation.hosts.values() if host.gone and not host.program.spoilt]
+    former = [host for host in simulation.hosts.values() if host.gone and not host.program.damaged]
     if former:
         host = rng.choice(former)
         host.gone = ""
@@ -139,19 +139,19 @@ def _come_back(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _learner_falls(simulation: Simulation, rng: random.Random) -> None:
-    coming = [host for host in simulation.fair_game if simulation.is_learner(host)]  # type: ignore[attr-defined]
+    coming = [host for host in simulation.fault_targets if simulation.is_learner(host)]  # type: ignore[attr-defined]
     for host in coming:
         crash(simulation, host, rng)
 
 
-STRIKES: dict[str, tuple[float, Strike]] = {
+INJECTORS: dict[str, tuple[float, Injector]] = {
     "leader falls in a change": (3.0, _leader_falls),
-    "one hears of a change": (3.0, _one_hears_of_it),
+    "one hears of a change": (3.0, _isolate_proposal),
     "leader stops in a change": (1.0, _leader_stops),
     "slow disks in a change": (1.0, _disks_are_slow),
     "all fall in a change": (1.0, _all_fall),
     "member away in a change": (1.5, _member_is_away),
-    "word about members is caught": (1.5, _word_is_caught),
+    "word about members is caught": (1.5, _hit_query),
     "removed replica comes back": (1.5, _come_back),
     "newcomer falls": (1.0, _learner_falls),
 }

@@ -11,15 +11,15 @@ import random
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from tests.faults.sim.core.network import Ambush, Weather
-from tests.faults.sim.injectors.common import Strike, a_while_us, any_client, crash, silence, silence_client
+from tests.faults.sim.core.network import LinkConditions, Trigger
+from tests.faults.sim.injectors.common import Injector, a_while_us, any_client, crash, silence, silence_client
 
 if TYPE_CHECKING:
     from tests.faults.sim.clients.client import SimulatedClient
     from tests.faults.sim.core.host import Host
     from tests.faults.sim.group.simulation import Simulation
 
-__all__ = ["STRIKES"]
+__all__ = ["INJECTORS"]
 
 CLIENTS_WORDS = {
     "Acknowledge": 3.0,
@@ -65,7 +65,7 @@ def _client_of(simulation: Simulation, nodes: tuple[int, int]) -> SimulatedClien
 
 
 def _host_of(simulation: Simulation, nodes: tuple[int, int], rng: random.Random) -> Host | None:
-    hosts = [simulation.hosts[node] for node in nodes if simulation.hosts.get(node) in simulation.fair_game]
+    hosts = [simulation.hosts[node] for node in nodes if simulation.hosts.get(node) in simulation.fault_targets]
     return rng.choice(hosts) if hosts else None
 
 
@@ -136,7 +136,7 @@ _AT_CLIENTS: dict[_Blow, float] = {
 _AT_REPLICAS: dict[_Blow, float] = {_cut: 2.0, _crash: 1.0, _kill: 1.0, _pause: 1.0, _nothing: 3.0}
 
 
-def _lie_in_wait(
+def _add_trigger(
     simulation: Simulation, rng: random.Random, words: dict[str, float], blows: dict[_Blow, float], nodes: list[int]
 ) -> None:
     for _ in range(rng.randint(1, AT_ONCE_MAX)):
@@ -146,19 +146,19 @@ def _lie_in_wait(
         until_us = simulation.kernel.now_us + PATIENCE_US
 
         def strike(source: int, target: int, blow: _Blow = blow) -> None:
-            if not simulation.scene.peace:
+            if not simulation.scene.recovering:
                 blow(simulation, (source, target), rng)
 
-        simulation.network.lie_in_wait(Ambush(kind, frozenset(nodes), loses, until_us, strike))
+        simulation.network.add_trigger(Trigger(kind, frozenset(nodes), loses, until_us, strike))
 
 
 def _at_clients(simulation: Simulation, rng: random.Random) -> None:
     nodes = [client.node for client in simulation.clients]
-    _lie_in_wait(simulation, rng, CLIENTS_WORDS, _AT_CLIENTS, nodes)
+    _add_trigger(simulation, rng, CLIENTS_WORDS, _AT_CLIENTS, nodes)
 
 
 def _at_replicas(simulation: Simulation, rng: random.Random) -> None:
-    _lie_in_wait(simulation, rng, REPLICAS_WORDS, _AT_REPLICAS, [*simulation.hosts])
+    _add_trigger(simulation, rng, REPLICAS_WORDS, _AT_REPLICAS, [*simulation.hosts])
 
 
 def _fading(simulation: Simulation, rng: random.Random) -> None:
@@ -180,22 +180,22 @@ def _fading(simulation: Simulation, rng: random.Random) -> None:
     ways = [(host, client.node) for host in simulation.hosts]
     if last != "Opened" and rng.random() < 0.7:
         ways += [(client.node, host) for host in simulation.hosts]
-    simulation.network.give_weather(ways, Weather(delay_us=(slow * 3 // 4, slow)))
+    simulation.network.set_conditions(ways, LinkConditions(delay_us=(slow * 3 // 4, slow)))
 
     def fall_silent(*_: int) -> None:
-        if not simulation.scene.peace:
+        if not simulation.scene.recovering:
             silence(simulation, [faded.node], [*simulation.hosts], int(rng.uniform(1.05, 1.8) * simulation.ttl_us))
-            simulation.network.give_weather(ways, None)
+            simulation.network.set_conditions(ways, None)
 
     if last:
-        ambush = Ambush(last, frozenset([client.node]), False, simulation.kernel.now_us + PATIENCE_US, fall_silent)
-        simulation.later(fades_us if last == "Alive" else 0, simulation.network.lie_in_wait, ambush)
-        simulation.later(PATIENCE_US, simulation.network.give_weather, ways, None)
+        trigger = Trigger(last, frozenset([client.node]), False, simulation.kernel.now_us + PATIENCE_US, fall_silent)
+        simulation.later(fades_us if last == "Alive" else 0, simulation.network.add_trigger, trigger)
+        simulation.later(PATIENCE_US, simulation.network.set_conditions, ways, None)
     else:
         simulation.later(fades_us, fall_silent)
 
 
-STRIKES: dict[str, tuple[float, Strike]] = {
+INJECTORS: dict[str, tuple[float, Injector]] = {
     "ambush of clients": (3.0, _at_clients),
     "ambush of replicas": (2.0, _at_replicas),
     "fading client": (2.0, _fading),

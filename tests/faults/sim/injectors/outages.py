@@ -6,12 +6,12 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING
 
-from tests.faults.sim.injectors.common import Strike, any_client, silence
+from tests.faults.sim.injectors.common import Injector, any_client, silence
 
 if TYPE_CHECKING:
     from tests.faults.sim.group.simulation import Simulation
 
-__all__ = ["STRIKES"]
+__all__ = ["INJECTORS"]
 
 
 def _span_us(simulation: Simulation, rng: random.Random) -> int:
@@ -38,7 +38,7 @@ def _both_away(simulation: Simulation, rng: random.Random) -> None:
             client.pause(_span_us(simulation, rng))
 
 
-def _lid(simulation: Simulation, rng: random.Random) -> None:
+def _close_laptop(simulation: Simulation, rng: random.Random) -> None:
     """Cut a client off, and soon afterwards pause it for about its lease or longer, like a closed laptop."""
     client = any_client(simulation, rng)
     after_us, span_us = rng.randint(100_000, 500_000), int(rng.uniform(0.8, 1.5) * simulation.ttl_us)
@@ -49,9 +49,9 @@ def _lid(simulation: Simulation, rng: random.Random) -> None:
     simulation.later(after_us, client.pause, span_us)
 
 
-STRIKES: dict[str, tuple[float, Strike]] = {
+INJECTORS: dict[str, tuple[float, Injector]] = {
     "out of reach": (2.0, _out_of_reach),
     "group away": (1.0, _away),
     "both away": (1.5, _both_away),
-    "lid": (2.0, _lid),
+    "lid": (2.0, _close_laptop),
 }

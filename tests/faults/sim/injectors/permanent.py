@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING
 
 from tests.faults.sim import injectors
-from tests.faults.sim.core.network import Weather
+from tests.faults.sim.core.network import LinkConditions
 from tests.faults.sim.injectors.disks import HANGING_US, SLOW_US
 
 if TYPE_CHECKING:
@@ -30,7 +30,7 @@ EVERY_US = 1_500_000
 
 def core_of(simulation: Simulation, rng: random.Random) -> list[Host]:
     """Choose a quorum among the replicas whose data is intact."""
-    sound = [host for host in simulation.hosts.values() if not host.gone and not host.program.spoilt]
+    sound = [host for host in simulation.hosts.values() if not host.gone and not host.program.damaged]
     quorum = len(simulation.hosts) // 2 + 1
     chosen = rng.sample(sound, quorum)
     return [host for host in simulation.hosts.values() if host in chosen]
@@ -38,7 +38,7 @@ def core_of(simulation: Simulation, rng: random.Random) -> list[Host]:
 
 def break_for_ever(simulation: Simulation, rng: random.Random) -> None:
     """Give each replica outside the core a permanent fault, and keep injecting further faults into them."""
-    for host in simulation.fair_game:
+    for host in simulation.fault_targets:
         name = rng.choice([*_FAULTS])
         simulation.kernel.note(f"for ever {name} {host.number}")
         simulation.kernel.seen[f"for ever: {name}"] += 1
@@ -96,7 +96,7 @@ def _mute(simulation: Simulation, host: Host, rng: random.Random) -> None:
 def _slow(simulation: Simulation, host: Host, rng: random.Random) -> None:
     links = [pair for pair in simulation.network.links if host.number in pair]
     slow = rng.randint(10_000, 200_000)
-    simulation.network.give_weather(links, Weather(delay_us=(slow // 4, slow)))
+    simulation.network.set_conditions(links, LinkConditions(delay_us=(slow // 4, slow)))
     host.lag_us = (1_000, rng.randint(2_000, 100_000))
     host.sync_us = SLOW_US
 

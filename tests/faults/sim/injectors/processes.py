@@ -6,14 +6,14 @@ from __future__ import annotations
 import random
 from typing import TYPE_CHECKING
 
-from tests.faults.sim.core.network import Weather
-from tests.faults.sim.injectors.common import Strike, any_client
+from tests.faults.sim.core.network import LinkConditions
+from tests.faults.sim.injectors.common import Injector, any_client
 
 if TYPE_CHECKING:
     from tests.faults.sim.clients.client import SimulatedClient
     from tests.faults.sim.group.simulation import Simulation
 
-__all__ = ["STRIKES"]
+__all__ = ["INJECTORS"]
 
 
 def _kill(simulation: Simulation, rng: random.Random) -> None:
@@ -59,19 +59,19 @@ def _half_open(simulation: Simulation, rng: random.Random) -> None:
         client.disconnect(silently=True)
 
 
-def _two_roads(simulation: Simulation, rng: random.Random) -> None:
+def _resend_elsewhere(simulation: Simulation, rng: random.Random) -> None:
     """Make a client resend its messages to another replica while the originals are still in flight."""
     client = any_client(simulation, rng)
     slow = rng.randint(20_000, 1_500_000)
-    after_us, mended_us = rng.randint(5_000, slow), rng.randint(slow, 3_000_000)
+    after_us, healed_us = rng.randint(5_000, slow), rng.randint(slow, 3_000_000)
     if client is None or not client.line.connection:
         return
     way = [(client.node, client.line.replica)]
     if way[0] not in simulation.network.links:
         return
-    simulation.network.give_weather(way, Weather(delay_us=(slow // 2, slow)))
+    simulation.network.set_conditions(way, LinkConditions(delay_us=(slow // 2, slow)))
     simulation.later(after_us, _leave, client)
-    simulation.later(mended_us, simulation.network.give_weather, way, None)
+    simulation.later(healed_us, simulation.network.set_conditions, way, None)
 
 
 def _leave(client: SimulatedClient) -> None:
@@ -97,14 +97,14 @@ def _fork(simulation: Simulation, rng: random.Random) -> None:
         simulation.fork(client)
 
 
-STRIKES: dict[str, tuple[float, Strike]] = {
+INJECTORS: dict[str, tuple[float, Injector]] = {
     "kill client": (0.7, _kill),
     "end client": (0.7, _close),
     "pause client": (1.0, _pause),
     "jump of a client's clock": (0.3, _jump),
     "hang up": (1.0, _disconnect),
     "half open": (1.0, _half_open),
-    "two roads": (1.0, _two_roads),
+    "two roads": (1.0, _resend_elsewhere),
     "interrupt": (2.0, _interrupt),
     "fork": (0.3, _fork),
 }

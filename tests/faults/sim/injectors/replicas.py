@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING
 from tests.faults.sim.core.host import LAG_US, POINTS, Armed, Killed
 from tests.faults.sim.group.replica import PLACES
 from tests.faults.sim.injectors.common import (
-    Strike,
+    Injector,
     a_while_us,
     any_host,
     crash,
@@ -22,7 +22,7 @@ from tests.faults.sim.injectors.common import (
 if TYPE_CHECKING:
     from tests.faults.sim.group.simulation import Simulation
 
-__all__ = ["STRIKES", "UNDEFENDED"]
+__all__ = ["INJECTORS", "UNSUPPORTED"]
 
 
 def _crash_one(simulation: Simulation, rng: random.Random) -> None:
@@ -30,7 +30,7 @@ def _crash_one(simulation: Simulation, rng: random.Random) -> None:
 
 
 def _crash_all(simulation: Simulation, rng: random.Random) -> None:
-    for host in simulation.fair_game:
+    for host in simulation.fault_targets:
         crash(simulation, host, rng)
 
 
@@ -94,7 +94,7 @@ def _crash_twice(simulation: Simulation, rng: random.Random) -> None:
 
 def _strand(simulation: Simulation, rng: random.Random) -> None:
     """Partition a leader, paused or not, together with its clients from the replicas that elect its successor."""
-    leaders = [host for host in simulation.fair_game if leads(host)]
+    leaders = [host for host in simulation.fault_targets if leads(host)]
     if not leaders:
         return
     leader = leaders[-1]
@@ -139,7 +139,7 @@ def _slow(simulation: Simulation, rng: random.Random) -> None:
 
     def recover() -> None:
         host.lag_us = LAG_US
-        host.troubled_us = max(host.troubled_us, simulation.kernel.now_us)
+        host.last_fault_us = max(host.last_fault_us, simulation.kernel.now_us)
 
     simulation.later(a_while_us(rng), recover)
 
@@ -155,7 +155,7 @@ def _jump(simulation: Simulation, rng: random.Random) -> None:
     any_host(simulation, rng).suspend(-rng.randint(10_000, simulation.ttl_us))
 
 
-STRIKES: dict[str, tuple[float, Strike]] = {
+INJECTORS: dict[str, tuple[float, Injector]] = {
     "crash": (1.5, _crash_one),
     "crash all": (0.2, _crash_all),
     "kill replica": (0.7, _kill),
@@ -171,4 +171,4 @@ STRIKES: dict[str, tuple[float, Strike]] = {
     "hand over": (1.0, _hand_over),
 }
 
-UNDEFENDED: dict[str, Strike] = {"jump of a replica's clock": _jump}
+UNSUPPORTED: dict[str, Injector] = {"jump of a replica's clock": _jump}

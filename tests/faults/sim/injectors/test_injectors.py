@@ -12,7 +12,7 @@ import pytest
 
 from tests.faults.sim import injectors
 from tests.faults.sim.core.host import POINTS
-from tests.faults.sim.group.plan import Menu, Mishap, Plan, drawn
+from tests.faults.sim.group.plan import Fault, Menu, Plan, drawn
 from tests.faults.sim.group.replica import PLACES
 from tests.faults.sim.group.simulation import Simulation
 from tests.faults.sim.injectors import permanent
@@ -31,13 +31,13 @@ OBJECTS = {"lock:a": 1.0, "semaphore:s": 1.0, "goods:g": 1.0, "meeting:m": 1.0}
 
 def _plan(kind: str, seed: int, every_us: int, *, replicas: int = 3, core_only: bool = False) -> Plan:
     plan = drawn(
-        seed, Menu(MENU.mishaps, OBJECTS), replicas=replicas, clients=4, trouble_us=FAULTS_US, core_only=core_only
+        seed, Menu(MENU.faults, OBJECTS), replicas=replicas, clients=4, faults_us=FAULTS_US, core_only=core_only
     )
     moments = range(1_000_000, FAULTS_US, every_us)
-    only = tuple(Mishap(f"m{number}", at_us, kind, number + 1000 * seed) for number, at_us in enumerate(moments))
+    only = tuple(Fault(f"m{number}", at_us, kind, number + 1000 * seed) for number, at_us in enumerate(moments))
     clients = tuple(part._replace(think_s=0.5) for part in plan.clients)
     return plan._replace(
-        mishaps=only, clients=clients, snapshot_every=40, delay_us=(100, 1_000), straggle=0.0, trouble_us=FAULTS_US
+        faults=only, clients=clients, snapshot_every=40, delay_us=(100, 1_000), straggle=0.0, faults_us=FAULTS_US
     )
 
 
@@ -78,9 +78,9 @@ BITES = {
     "stranded leader": ["PreVote", "client: gave up a replica that acknowledged no keepalive"],
     "lost touch": ["a fetched snapshot is installed"],
     "damaged end": ["disk: slots in doubt after a restart", "disk: sound again after its last batch was damaged"],
-    "fading client": ["session ended while it held", "ambush: Alive", "ambush: Opened"],
-    "ambush of clients": ["ambush: Withdraw", "ambush: Reply", "copy of a call"],
-    "ambush of replicas": ["ambush: Forward", "ambush: Accept"],
+    "fading client": ["session ended while it held", "trigger: Alive", "trigger: Opened"],
+    "ambush of clients": ["trigger: Withdraw", "trigger: Reply", "copy of a call"],
+    "ambush of replicas": ["trigger: Forward", "trigger: Accept"],
 }
 
 
@@ -92,7 +92,7 @@ def test_each_fault_takes_effect(kind: str) -> None:
         seen += _seen(kind, seeds=range(seed, seed + 1))
         if seed and all(seen[what] for what in BITES[kind]):
             break
-    assert seen[f"mishap: {kind}"] > 10
+    assert seen[f"fault: {kind}"] > 10
     assert not [what for what in BITES[kind] if not seen[what]]
 
 
@@ -112,7 +112,7 @@ def test_power_cuts_hit_every_disk_operation() -> None:
 def test_interrupts_hit_every_stage_of_a_call() -> None:
     """The stages are waiting, waiting for the outcome, holding the answer, and releasing."""
     seen = _seen("interrupt", seeds=range(2), every_us=50_000)
-    for what in ("and undone", "and kept to its verdict", "with the answer in its hands"):
+    for what in ("and undone", "and kept to its outcome", "with the answer in its hands"):
         assert seen[f"client: interrupted{' ' if what.startswith('with') else ', '}{what}"]
 
 
@@ -187,19 +187,19 @@ def test_quorum_progresses_despite_permanent_fault(fault: str, replicas: int, mo
 
 def test_unsupported_faults_are_never_drawn() -> None:
     """The protocol does not tolerate a restored directory or a jump of a replica's clock."""
-    assert injectors.UNDEFENDED
-    assert not injectors.UNDEFENDED.keys() & MENU.mishaps.keys()
+    assert injectors.UNSUPPORTED
+    assert not injectors.UNSUPPORTED.keys() & MENU.faults.keys()
 
 
 def test_same_seed_gives_same_trace_with_all_faults() -> None:
     """One simulation with all kinds of faults is run twice."""
     plan = _plan("mend", 7, 5_000_000, replicas=5)
-    kinds = [*injectors.MISHAPS]
-    all_of_them = tuple(Mishap(f"m{at}", 500_000 + at * 250_000, kind, at) for at, kind in enumerate(kinds))
+    kinds = [*injectors.FAULT_WEIGHTS]
+    all_of_them = tuple(Fault(f"m{at}", 500_000 + at * 250_000, kind, at) for at, kind in enumerate(kinds))
     traces = []
     for _ in range(2):
-        simulation = Simulation(plan._replace(mishaps=all_of_them, core_only=True))
+        simulation = Simulation(plan._replace(faults=all_of_them, core_only=True))
         simulation.run()
         traces.append(simulation.kernel.trace)
-        assert not [kind for kind in kinds if not simulation.kernel.seen[f"mishap: {kind}"]]
+        assert not [kind for kind in kinds if not simulation.kernel.seen[f"fault: {kind}"]]
     assert traces[0] == traces[1]

@@ -18,7 +18,7 @@ import pytest
 from replicas.replica.core import Replica
 from replicas.replica.leases.local_sessions import ELSEWHERE_MS
 from tests.faults.sim.clients.client import SimulatedClient
-from tests.faults.sim.group.plan import Mishap, Part, Plan, drawn
+from tests.faults.sim.group.plan import Fault, Part, Plan, drawn
 from tests.faults.sim.group.simulation import TTL_MS, Simulation
 from tests.faults.sim.runner import MENU
 
@@ -68,10 +68,10 @@ def plan_of(seed: int) -> Plan:
     """Return a drawn plan with additional client kills."""
     rng = random.Random(f"{seed}/deaths")
     deaths = [
-        Mishap(f"k{number}", rng.randrange(FAULTS_US), "kill client", rng.getrandbits(32)) for number in range(DEATHS)
+        Fault(f"k{number}", rng.randrange(FAULTS_US), "kill client", rng.getrandbits(32)) for number in range(DEATHS)
     ]
-    plan = drawn(seed, MENU._replace(actions={}, guests=(), classes=()), trouble_us=FAULTS_US, core_only=False)
-    return plan._replace(mishaps=(*plan.mishaps, *deaths))
+    plan = drawn(seed, MENU._replace(actions={}, guests=(), classes=()), faults_us=FAULTS_US, core_only=False)
+    return plan._replace(faults=(*plan.faults, *deaths))
 
 
 @pytest.mark.parametrize("seed", SEEDS)

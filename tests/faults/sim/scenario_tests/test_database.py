@@ -12,7 +12,7 @@ MET = (
     "database: a snapshot is saved",
     "database: a snapshot is loaded",
     "database: a snapshot is given back",
-    "database: a question came after its connection had ended",
+    "database: a request came after its connection had ended",
 )
 
 

@@ -14,29 +14,29 @@ from tests.faults.sim import injectors
 from tests.faults.sim.checkers.invariants.members import MembersWatch
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.group.operator_actions import ACTIONS
-from tests.faults.sim.group.plan import Action, Menu, Mishap, Plan, drawn
+from tests.faults.sim.group.plan import Action, Fault, Menu, Plan, drawn
 from tests.faults.sim.runner import MENU, Options, simulation_of
-from tests.faults.sim.scenarios.membership import MovingSimulation
+from tests.faults.sim.scenarios.membership import MembershipSimulation
 
 FAULTS_US = 12_000_000
 OBJECTS = {"lock:a": 1.0, "goods:g": 1.0}
 
 
 def _plan(seed: int, actions: list[str], upsets: tuple[str, ...] = (), *, replicas: int = 3) -> Plan:
-    plan = drawn(seed, Menu({}, OBJECTS), replicas=replicas, clients=2, trouble_us=FAULTS_US, core_only=False)
+    plan = drawn(seed, Menu({}, OBJECTS), replicas=replicas, clients=2, faults_us=FAULTS_US, core_only=False)
     moments = range(1_000_000, FAULTS_US, FAULTS_US // len(actions))
     return plan._replace(
         actions=tuple(Action(f"w{n}", at, kind, n) for n, (at, kind) in enumerate(zip(moments, actions, strict=False))),
-        mishaps=tuple(Mishap(f"u{n}", 500_000 * (n + 1), kind, n) for n, kind in enumerate(upsets)),
+        faults=tuple(Fault(f"u{n}", 500_000 * (n + 1), kind, n) for n, kind in enumerate(upsets)),
         delay_us=(100, 1_000),
         straggle=0.0,
         snapshot_every=40,
     )
 
 
-def _ran(plan: Plan) -> MovingSimulation:
+def _ran(plan: Plan) -> MembershipSimulation:
     simulation = simulation_of(plan)
-    assert isinstance(simulation, MovingSimulation)
+    assert isinstance(simulation, MembershipSimulation)
     simulation.run()
     return simulation
 
@@ -46,7 +46,7 @@ def test_operator_action_completes(kind: str) -> None:
     """Without faults each action gets an outcome, and most change the members."""
     simulation = _ran(_plan(2, [kind, kind], replicas=5 if kind in {"shrink", "remove the leader"} else 3))
     assert simulation.kernel.seen[f"action: {kind}"] >= 2
-    assert all(async_call.over for async_call in simulation.errands)
+    assert all(async_call.over for async_call in simulation.operator_tasks)
     changed = simulation.watch.members.configuration.epoch > 1
     assert changed or kind in {"transfer", "blunder", "two at once"}
 
@@ -58,11 +58,11 @@ def test_clients_follow_replacement_of_all_members() -> None:
     assert simulation.kernel.seen["Servers"]
 
 
-@pytest.mark.parametrize("kind", injectors.UPSETS)
+@pytest.mark.parametrize("kind", injectors.MEMBERSHIP_FAULTS)
 def test_membership_fault_takes_effect(kind: str) -> None:
     """The event that each fault waits for does occur."""
     simulation = _ran(_plan(1, ["replace one", "grow", "replace the leader", "shrink"], (kind,) * 20))
-    assert simulation.kernel.seen[f"mishap: {kind}"] == 20
+    assert simulation.kernel.seen[f"fault: {kind}"] == 20
     seen = simulation.kernel.seen
     if "change" in kind:
         assert seen["members: struck in a change"]
@@ -89,11 +89,11 @@ def test_membership_actions_leave_rest_of_plan_unchanged() -> None:
 def test_same_seed_gives_same_trace() -> None:
     """Otherwise a failure could not be replayed."""
     seed = next(seed for seed in range(100) if Options().plan(seed).actions)
-    plan = Options(trouble_s=10).plan(seed)
+    plan = Options(faults_s=10).plan(seed)
     assert _ran(plan).kernel.trace == _ran(plan).kernel.trace
 
 
-# --- the judge
+# --- checks
 
 
 class _Log:

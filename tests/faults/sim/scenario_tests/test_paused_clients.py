@@ -24,7 +24,7 @@ from dthreading.errors import LockLost
 from replicas.replica.core import Replica
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import LOSSES, PROGRAMS, Program
-from tests.faults.sim.group.plan import Mishap, Part, Plan
+from tests.faults.sim.group.plan import Fault, Part, Plan
 from tests.faults.sim.scenarios.user_programs import FAULTS_US, ProgramsSimulation, plan_of
 
 SEEDS = range(int(os.environ.get("STANDING_SEEDS") or 4))
@@ -106,12 +106,12 @@ def _programs(monkeypatch: pytest.MonkeyPatch) -> None:
 def _plan(seed: int) -> Plan:
     rng, plan = random.Random(f"{seed}/standing"), plan_of(seed)
     more = [
-        Mishap(f"s{number}", rng.randrange(FAULTS_US), kind, rng.getrandbits(32))
+        Fault(f"s{number}", rng.randrange(FAULTS_US), kind, rng.getrandbits(32))
         for number, kind in enumerate(["breakpoint"] * 8 + ["kill client"] * 3)
     ]
     uses = ("keeping", *rng.sample(("nested", "leaving", "changing"), seed % 2))
     return plan._replace(
-        mishaps=(*plan.mishaps[::2], *more), clients=tuple(part._replace(uses=uses) for part in plan.clients)
+        faults=(*plan.faults[::2], *more), clients=tuple(part._replace(uses=uses) for part in plan.clients)
     )
 
 
@@ -121,7 +121,7 @@ def _simulations() -> Iterator[Counter[str]]:
         try:
             simulation.run()
         except AssertionError as error:
-            error.add_note(f"in the world of seed {seed}")
+            error.add_note(f"in the simulation of seed {seed}")
             raise
         yield simulation.kernel.seen
 

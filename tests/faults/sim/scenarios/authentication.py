@@ -15,7 +15,7 @@ from unittest import mock
 from dthreading._client.connection import dialer
 from dthreading.wire.auth.keys import Keys
 from replicas.daemon.sockets import clients, revocation
-from tests.faults.sim.checkers.invariants.access_rights import SERVED_ON_US, GuardedWatch, Rightful
+from tests.faults.sim.checkers.invariants.access_rights import SERVED_ON_US, AccessRights, GuardedWatch
 from tests.faults.sim.clients.network_clients import EPOCH_S, Guest
 from tests.faults.sim.group.authenticating_replica import GUESTS, Clock, GuardedProgram
 from tests.faults.sim.group.simulation import TTL_MS, Simulation
@@ -38,7 +38,7 @@ class GuardedSimulation(Simulation):
         return GuardedWatch(self.kernel)
 
     def _make_program(self, number: int, rng: random.Random) -> GuardedProgram:
-        program = GuardedProgram(self.watch, number, self.configuration, rng, **self._habits())
+        program = GuardedProgram(self.watch, number, self.configuration, rng, **self._replica_settings())
         program.kernel, program.clock = self.kernel, self.clock
         return program
 
@@ -51,20 +51,24 @@ class GuardedSimulation(Simulation):
     def run(self) -> None:
         """Run with the daemon's clock and randomness replaced by the simulation's."""
         rng = self._rng = self.kernel.rng("guard")
-        trouble_us = self.plan.trouble_us
-        ends_s = EPOCH_S + rng.randint(trouble_us // 4, trouble_us) // 1_000_000
-        self.rightful = self.watch.rightful = Rightful(self.kernel, self.hosts, rng, ends_s)
+        faults_us = self.plan.faults_us
+        ends_s = EPOCH_S + rng.randint(faults_us // 4, faults_us) // 1_000_000
+        self.access_rights = self.watch.access_rights = AccessRights(self.kernel, self.hosts, rng, ends_s)
         for program in self.programs.values():
             assert isinstance(program, GuardedProgram)
-            program.rightful = self.rightful
+            program.access_rights = self.access_rights
         self.guests = [self._guest(number) for number in range(len(self.plan.visits))]
         self._revoked: frozenset[str] = frozenset()
         self._settled_us: int | None = None
-        rightful = self.rightful
-        self._steps = [(rightful.first, rightful.second), (rightful.second, rightful.first), (rightful.second,)]
-        self._secrets: tuple[bytes, ...] = (rightful.first,)
-        self.kernel.at(rng.randint(1_000_000, trouble_us // 2), self._change_secret)
-        self.kernel.at(rng.randint(1_000_000, trouble_us), self._revoke)
+        access_rights = self.access_rights
+        self._steps = [
+            (access_rights.first, access_rights.second),
+            (access_rights.second, access_rights.first),
+            (access_rights.second,),
+        ]
+        self._secrets: tuple[bytes, ...] = (access_rights.first,)
+        self.kernel.at(rng.randint(1_000_000, faults_us // 2), self._change_secret)
+        self.kernel.at(rng.randint(1_000_000, faults_us), self._revoke)
         chance = SimpleNamespace(urandom=self.kernel.rng("nonces").randbytes)
         with (
             mock.patch.object(clients, "time", self.clock),
@@ -78,7 +82,7 @@ class GuardedSimulation(Simulation):
         name, kind, seed = self.plan.visits[number]
         network: Any = self.network
         return Guest(
-            kind, seed, self.rightful, self._is_settled, self.kernel, network, GUESTS + number, [*self.hosts],
+            kind, seed, self.access_rights, self._is_settled, self.kernel, network, GUESTS + number, [*self.hosts],
             ttl_ms=TTL_MS, name=name,
         )  # fmt: skip
 
@@ -93,7 +97,7 @@ class GuardedSimulation(Simulation):
         keys = Keys.of(*self._secrets)._replace(revoked=self._revoked)
         delay_us = 0
         for replica in self.hosts:
-            self.kernel.at(delay_us, self.rightful.write, replica, keys)
+            self.kernel.at(delay_us, self.access_rights.write, replica, keys)
             delay_us += self._rng.randint(0, 100_000)
         self._written_us = self.kernel.now_us + delay_us
 
@@ -121,19 +125,19 @@ class GuardedSimulation(Simulation):
         if self.kernel.now_us < self._written_us or not has_read:
             self.kernel.at(LOOK_US, self._look)
             return
-        self.rightful.present = self._secrets[0]
+        self.access_rights.present = self._secrets[0]
         self.kernel.at(self._rng.randint(LOOK_US, 3_000_000), self._change_secret)
 
-    # --- peace
+    # --- recovery
 
     def _is_settled(self) -> bool:
         """Whether all access rights are final, and have been for a while."""
-        since_us = max(self._settled_us or 0, int((self.rightful.ends_s - EPOCH_S) * 1e6))
+        since_us = max(self._settled_us or 0, int((self.access_rights.ends_s - EPOCH_S) * 1e6))
         settled = self._settled_us is not None and self.kernel.now_us > since_us + 2 * SERVED_ON_US
-        return self.scene.peace and settled
+        return self.scene.recovering and settled
 
-    def _all_is_well(self) -> bool:
-        return all(guest.finished for guest in self.guests) and super()._all_is_well()
+    def _has_recovered(self) -> bool:
+        return all(guest.finished for guest in self.guests) and super()._has_recovered()
 
     def describe(self) -> str:
         """Describe the simulation and its guests."""

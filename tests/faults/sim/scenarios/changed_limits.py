@@ -35,12 +35,12 @@ LIMITS: Final = (1, 2, 3, 4)
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed. Odd seeds have no faults."""
     plan = user_programs.plan_of(seed)
-    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < FAULTS_US and seed % 2 == 0)
+    strikes = tuple(strike for strike in plan.faults if strike.at_us < FAULTS_US and seed % 2 == 0)
     return plan._replace(
-        trouble_us=FAULTS_US,
+        faults_us=FAULTS_US,
         delay_us=(100, 3_000),
         clients=tuple(Part(name, ("semaphores", "queues"), 0.1) for name in kept_locks.PARTS),
-        mishaps=strikes,
+        faults=strikes,
         moments=tuple(strike.at_us for strike in strikes),
         keeping=True,
     )
@@ -122,9 +122,9 @@ class LimitsSimulation(kept_locks.KeepingSimulation):
 
     kinds: ClassVar[Mapping[str, type[Program]]] = {"semaphores": Semaphores, "queues": Queues}
 
-    def _all_is_well(self) -> bool:
+    def _has_recovered(self) -> bool:
         """Also require that every permit is free again, whatever the limit is now."""
         semaphores = [model for model in self.watch.reference.objects.values() if isinstance(model, Semaphore)]
         assert not any(model.counts_things for model in semaphores), "one permit too many"
-        is_well = user_programs.ProgramsSimulation._all_is_well(self)
+        is_well = user_programs.ProgramsSimulation._has_recovered(self)
         return is_well and all(model.free == model.limit for model in semaphores)

@@ -99,7 +99,7 @@ class Logging(Program):
                 jobs.pop(rng.randrange(4), None)
             else:
                 job = jobs["job"]
-                process.sleep(self.scene.until_trouble(rng) / 10)
+                process.sleep(self.scene.until_fault(rng) / 10)
                 job["log"].append(token)
                 self._logged.add(token)
 
@@ -145,7 +145,7 @@ class Depositing(Program):
     def _turn(self, process: Process, rng: random.Random, balance: dthreading.Value[int]) -> None:
         with suppress(*LOSSES), balance.get_lock():
             amount = balance.value + 1
-            process.sleep(self.scene.until_trouble(rng))
+            process.sleep(self.scene.until_fault(rng))
             balance.value = amount
             assert amount not in self._balances, f"two deposits have made {amount}"
             self._balances.add(amount)

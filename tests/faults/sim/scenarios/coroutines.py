@@ -23,7 +23,7 @@ from tests.dthreading.asyncio.random_cancellation import Rounds
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import Program
 from tests.faults.sim.core.virtual_threads import Gone
-from tests.faults.sim.group.plan import Mishap, Part, Plan
+from tests.faults.sim.group.plan import Fault, Part, Plan
 from tests.faults.sim.scenarios import user_programs
 from tests.faults.sim.scenarios.user_programs import ProgramsSimulation
 
@@ -38,16 +38,16 @@ BRIEF: Final = ("hang up", "hang up", "hang up", "hand over")
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: that of user programs, but shorter and with more disconnections."""
     plan, rng = user_programs.plan_of(seed), random.Random(f"{seed}/coroutines")
-    strikes = [strike for strike in plan.mishaps if strike.at_us < FAULTS_US and seed % 2]
+    strikes = [strike for strike in plan.faults if strike.at_us < FAULTS_US and seed % 2]
     strikes += [
-        Mishap(f"m{100 + number}", rng.randrange(FAULTS_US), rng.choice(BRIEF), rng.getrandbits(32))
+        Fault(f"m{100 + number}", rng.randrange(FAULTS_US), rng.choice(BRIEF), rng.getrandbits(32))
         for number in range(20)
     ]
     return plan._replace(
-        trouble_us=FAULTS_US,
+        faults_us=FAULTS_US,
         delay_us=rng.choice(((100, 3_000), (1_000, 10_000))),
         clients=tuple(Part(f"c{number}", ("cancelling",), 0.0) for number in (1, 2)),
-        mishaps=tuple(strikes),
+        faults=tuple(strikes),
         coroutines=True,
     )
 

@@ -42,17 +42,19 @@ LAG_MAX: Final = 40
 
 
 def plan_of(seed: int) -> Plan:
-    weights = {kind: injectors.MISHAPS[kind] for kind in OF_ALL_SIMULATIONS} | OWN
+    weights = {kind: injectors.FAULT_WEIGHTS[kind] for kind in OF_ALL_SIMULATIONS} | OWN
     menu = Menu(weights, workloads.OBJECTS, classes=workloads.CLASSES, versions=len(VERSIONS))
-    plan = drawn(seed, menu, replicas=(2, 3, 2, 1)[seed % 4], trouble_us=FAULTS_US, core_only=False)
+    plan = drawn(seed, menu, replicas=(2, 3, 2, 1)[seed % 4], faults_us=FAULTS_US, core_only=False)
     return plan._replace(database=True)
 
 
 class Server(GroupProgram):
     """A simulated `DatabaseDaemon` with its `Link`. Each start is a new replica."""
 
-    def __init__(self, simulation: DatabaseSimulation, number: int, rng: random.Random, **habits: Any) -> None:
-        super().__init__(number, simulation.configuration, rng, **habits)
+    def __init__(
+        self, simulation: DatabaseSimulation, number: int, rng: random.Random, **replica_settings: Any
+    ) -> None:
+        super().__init__(number, simulation.configuration, rng, **replica_settings)
         self._simulation = simulation
         self.id = 0
         self._connection = 0
@@ -114,7 +116,7 @@ class Server(GroupProgram):
             # A request in flight may still arrive, but not at a new primary.
             if connection >= simulation.born and self._rng.random() < 0.5:
                 simulation.database.answer(replica, request)
-                self._seen["database: a question came after its connection had ended"] += 1
+                self._seen["database: a request came after its connection had ended"] += 1
         elif self._broken or simulation.kernel.now_us < simulation.away_until_us:
             self.cut()
         else:
@@ -181,15 +183,15 @@ class DatabaseSimulation(ClassesSimulation):
         self._rng = self.kernel.rng("database")
 
     def _make_program(self, number: int, rng: random.Random) -> GroupProgram:
-        return Server(self, number, rng, **self._habits())
+        return Server(self, number, rng, **self._replica_settings())
 
     def delay_us(self) -> int:
         is_late = self.kernel.now_us < self._late_until_us and self._rng.random() < 0.3
         return self._rng.randint(100, 900_000 if is_late else 3_000)
 
-    def _troubled(self, span_us: int) -> None:
+    def _with_faults(self, span_us: int) -> None:
         for host in self.hosts.values():
-            host.troubled_us = max(host.troubled_us, self.kernel.now_us + span_us)
+            host.last_fault_us = max(host.last_fault_us, self.kernel.now_us + span_us)
 
     def _strike(self, kind: str, rng: random.Random) -> None:
         if self._awaited is not None:
@@ -197,20 +199,20 @@ class DatabaseSimulation(ClassesSimulation):
             if not log.ready or log.ballot.round == term:
                 return  # only that leader has all entries
             self._awaited = None
-        if self.scene.peace or kind not in OWN:
+        if self.scene.recovering or kind not in OWN:
             super()._strike(kind, rng)
             return
         self.kernel.note(f"mishap {kind}")
         span_us = rng.randint(0, 3_000_000)
         match kind:
             case "cut connection":
-                self._troubled(0)
+                self._with_faults(0)
                 rng.choice([*self.programs.values()]).cut()
             case "late answers":
-                self._troubled(span_us + 5_000_000)
+                self._with_faults(span_us + 5_000_000)
                 self._late_until_us = self.kernel.now_us + span_us
             case "restart database":
-                self._troubled(span_us)
+                self._with_faults(span_us)
                 self.away_until_us = self.kernel.now_us + span_us
                 self._replace_primary()
             case _:
@@ -223,7 +225,7 @@ class DatabaseSimulation(ClassesSimulation):
             if is_well and leads(host) and host.core.paxos.ballot == (rows.term, rows.leader):
                 if host.core.paxos.hands_over or host._inbox:
                     return
-                self._troubled(0)
+                self._with_faults(0)
                 self._awaited = host.core.paxos, rows.term
                 self.database.fail_over(rng.choice([rows, *(past for past in self.past if past.term == rows.term)]))
                 self.past.clear()

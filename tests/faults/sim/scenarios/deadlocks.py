@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 from unittest import mock
 
 import dthreading
-import dthreading._client.process.task_waits  # which a process loads late, and a bug may be planted in
+import dthreading._client.process.task_waits  # loaded lazily otherwise, but a mutant may target it
 import dthreading.asyncio
 from dthreading._client.calls import runtime
 from dthreading._client.connection import deadlock_reports, long_waits
@@ -57,11 +57,11 @@ THREADS_FROM: Final = 10**9
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: without faults, with disconnections and hand-overs, or with outages."""
     plan = user_programs.plan_of(seed)
-    brief = tuple(one._replace(at_us=3 * one.at_us) for one in coroutines.plan_of(2 * seed).mishaps)
+    brief = tuple(one._replace(at_us=3 * one.at_us) for one in coroutines.plan_of(2 * seed).faults)
     return plan._replace(
         delay_us=(100, 3_000),
         clients=tuple(Part(f"c{number}", (), 0.0) for number in (1, 2, 3)),
-        mishaps=((), brief, plan.mishaps)[seed % 3],
+        faults=((), brief, plan.faults)[seed % 3],
         deadlocks=True,
     )
 
@@ -92,7 +92,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
         self._last: dict[Party, tuple[int, int]] = {}
         """When each party was last in a deadlock, and when that deadlock's newest wait began."""
         self._losses, self._lost_us = 0, -STALE_US
-        self._slack_us = STALE_US if plan.mishaps else MOMENT_US
+        self._slack_us = STALE_US if plan.faults else MOMENT_US
         self._current: Process | None = None
         """The process that is currently handling a message."""
 
@@ -131,7 +131,7 @@ class DeadlocksSimulation(CoroutinesSimulation):
 
     def _names(self, rng: random.Random) -> list[str]:
         """Draw two names. They may be equal unless holds can be lost, when a second release could free another's."""
-        return rng.sample([*ROOM], 2) if self.plan.mishaps else rng.choices([*ROOM], [*ROOM.values()], k=2)
+        return rng.sample([*ROOM], 2) if self.plan.faults else rng.choices([*ROOM], [*ROOM.values()], k=2)
 
     def _thread(self, me: Party, rng: random.Random) -> None:
         objects = _objects(dthreading)
@@ -198,9 +198,9 @@ class DeadlocksSimulation(CoroutinesSimulation):
             process.sleep(2 * LATE_US / 1e6)
             dthreading.Lock(name=process.name).release()
 
-        return () if self.plan.mishaps else (waits, releases)
+        return () if self.plan.faults else (waits, releases)
 
-    # --- the book
+    # --- the record of holds and waits
 
     @contextlib.contextmanager
     def _wanting(self, me: Party, name: str) -> Iterator[None]:
@@ -209,8 +209,8 @@ class DeadlocksSimulation(CoroutinesSimulation):
             self._note()
             yield
         except dthreading.Deadlock:
-            self._judge([me], "raises")
-            if not self.plan.mishaps:
+            self._check_result([me], "raises")
+            if not self.plan.faults:
                 assert want.since_us + MOMENT_US > self._last[me][1], "a party other than the newest waiter raised"
             raise
         finally:
@@ -247,9 +247,9 @@ class DeadlocksSimulation(CoroutinesSimulation):
         if losses != self._losses:
             self._losses, self._lost_us = losses, now_us
 
-    # --- the judge
+    # --- checks
 
-    def _judge(self, parties: Iterable[Party], what: str, behind_us: int = 0) -> None:
+    def _check_result(self, parties: Iterable[Party], what: str, behind_us: int = 0) -> None:
         """Check a report that one of these parties is deadlocked."""
         parties = list(parties)
         self._note()
@@ -261,15 +261,17 @@ class DeadlocksSimulation(CoroutinesSimulation):
 
     def _warned(self, text: str, *arguments: object) -> None:
         self._told(text, *arguments)
-        self._judge((party for party in self._wants if party.process is self._current), "warns")
+        self._check_result((party for party in self._wants if party.process is self._current), "warns")
 
     def _look(self) -> None:
         self._note()
         for host in self.hosts.values():
             for deadlock in host.core.deadlocks.shown() if isinstance(host.core, Replica) else ():
                 for label in (one["label"] for one in deadlock["waits"]):
-                    self._judge((party for party in self._last if party.process.name == label), "shown", HEARTBEAT_US)
-        if not self.plan.mishaps:
+                    self._check_result(
+                        (party for party in self._last if party.process.name == label), "shown", HEARTBEAT_US
+                    )
+        if not self.plan.faults:
             assert all(self.kernel.now_us < at + LATE_US for at in self._since_us.values()), "a deadlock is missed"
         self.kernel.at(LOOK_US, self._look)
 

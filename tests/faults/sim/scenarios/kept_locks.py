@@ -48,12 +48,12 @@ PARTS: Final = ("c1", "c2")
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed. Every third has no replica or process faults, and half use semaphores."""
     plan = user_programs.plan_of(seed)
-    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < FAULTS_US and seed % 3)
+    strikes = tuple(strike for strike in plan.faults if strike.at_us < FAULTS_US and seed % 3)
     return plan._replace(
-        trouble_us=FAULTS_US,
+        faults_us=FAULTS_US,
         delay_us=(50, 300) if seed % 2 else (100, 3_000),
         clients=tuple(Part(name, ("permits" if seed % 4 > 1 else "locks",), 0.02) for name in PARTS),
-        mishaps=strikes,
+        faults=strikes,
         moments=tuple(strike.at_us for strike in strikes),
         keeping=True,
     )
@@ -300,8 +300,8 @@ class KeepingSimulation(user_programs.ProgramsSimulation):
         ):
             super().run()
 
-    def _all_is_well(self) -> bool:
+    def _has_recovered(self) -> bool:
         """Also require that nothing is held or kept, and that no permit was released twice."""
         models = self.watch.reference.objects.values()
         assert not any(isinstance(model, Semaphore) and model.counts_things for model in models), "one permit too many"
-        return super()._all_is_well() and all(one.initial() for one in models if isinstance(one, Lock | Semaphore))
+        return super()._has_recovered() and all(one.initial() for one in models if isinstance(one, Lock | Semaphore))

@@ -47,12 +47,12 @@ def plan_of(seed: int, program: str) -> Plan:
     """
     plan = user_programs.plan_of(seed)
     is_calm = program == "signalled" and seed // len(MAKERS) % 2 == 0
-    strikes = tuple(strike for strike in plan.mishaps if strike.at_us < FAULTS_US and not is_calm)
+    strikes = tuple(strike for strike in plan.faults if strike.at_us < FAULTS_US and not is_calm)
     return plan._replace(
-        trouble_us=CALM_US if is_calm else FAULTS_US,
+        faults_us=CALM_US if is_calm else FAULTS_US,
         delay_us=(100, 3_000),
         clients=tuple(Part(name, (program,), 0.05) for name in kept_locks.PARTS),
-        mishaps=strikes,
+        faults=strikes,
         moments=tuple(strike.at_us for strike in strikes),
         keeping=True,
     )
@@ -76,7 +76,7 @@ class Fenced(Program):
         with suppress(*LOSSES), lock:
             session = process.session.id if process.losses == losses else 0
             if rng.random() < 0.2:
-                process.sleep(self.scene.until_trouble(rng))
+                process.sleep(self.scene.until_fault(rng))
             for _ in range(2):
                 self._change(process, rng.choice(changes), session)
         if rng.random() < 0.2:

@@ -17,9 +17,9 @@ from replicas.replica.members import reconfiguration
 from tests.faults.sim.checkers.invariants.members import MEMBERS_MAX, NEAR_ENTRIES, Learner, MembersWatch
 from tests.faults.sim.core.disk import SimulatedDisk
 from tests.faults.sim.group.join_requests import Asking, node_of
-from tests.faults.sim.group.membership_replica import Join, MovingProgram, Neighbourhood
+from tests.faults.sim.group.membership_replica import Join, MembershipProgram, Neighbourhood
 from tests.faults.sim.group.operator_actions import steps_of
-from tests.faults.sim.group.operators import Errand
+from tests.faults.sim.group.operators import OperatorTask
 from tests.faults.sim.group.simulation import NOBODY, Simulation
 from tests.faults.sim.injectors.common import leads
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from tests.faults.sim.core.host import Host
     from tests.faults.sim.group.replica import GroupProgram
 
-__all__ = ["MovingSimulation"]
+__all__ = ["MembershipSimulation"]
 
 OPERATORS = 5_000
 """The first network node of the operators."""
@@ -36,26 +36,28 @@ CALM_US = 3_000_000
 OFF = "switched off by its operator"
 
 
-class MovingSimulation(Simulation):
+class MembershipSimulation(Simulation):
     """A simulation in which operators change the members."""
 
     watch: MembersWatch
     hosts: dict[int, Host]
-    programs: dict[int, MovingProgram]  # type: ignore[assignment]
+    programs: dict[int, MembershipProgram]  # type: ignore[assignment]
 
     # --- machines
 
     def _make_watch(self) -> MembersWatch:
-        self.errands: list[Errand] = []
+        self.operator_tasks: list[OperatorTask] = []
         return MembersWatch(self.kernel, self.configuration)
 
-    def _make_program(self, number: int, rng: random.Random, join: Join | None = None) -> MovingProgram:
+    def _make_program(self, number: int, rng: random.Random, join: Join | None = None) -> MembershipProgram:
         around = Neighbourhood(self.kernel, self.programs, self._redial)
-        return MovingProgram(self.watch, number, self.configuration, rng, around=around, join=join, **self._habits())
+        return MembershipProgram(
+            self.watch, number, self.configuration, rng, around=around, join=join, **self._replica_settings()
+        )
 
     def _install(self, number: int, program: GroupProgram, rng: random.Random) -> Host:
         host = super()._install(number, program, rng)
-        assert isinstance(program, MovingProgram)
+        assert isinstance(program, MembershipProgram)
 
         def became(core: Any) -> None:
             host.core = core
@@ -72,7 +74,7 @@ class MovingSimulation(Simulation):
         number = max(self.hosts) + 1
         own_rng = self.kernel.rng(f"replica {number}")
         host = self._install(number, self._make_program(number, own_rng, self._join("", rng, replaces)), own_rng)
-        self.fair_game.append(host)
+        self.fault_targets.append(host)
         self.kernel.note(f"machine {number} joins")
         host.start()
         return host
@@ -80,7 +82,7 @@ class MovingSimulation(Simulation):
     def move_to_new_group(self, host: Host, rng: random.Random, replaces: str = "") -> bool:
         """Restart a machine that has lost its data on an empty disk. Return False if that was already done."""
         program = self.programs[host.number]
-        if not program.spoilt:
+        if not program.damaged:
             return False
         self.kernel.note(f"machine {host.number} begins anew")
         host.crash()
@@ -108,7 +110,7 @@ class MovingSimulation(Simulation):
 
     def put_away(self, host: Host | None, span_us: int) -> None:
         """Take a machine down for that long, whatever happens meanwhile."""
-        if host is not None and host.alive and not self.scene.peace:
+        if host is not None and host.alive and not self.scene.recovering:
             self.kernel.note(f"away {host.number} {span_us}")
             self.kernel.seen["members: one was away while others came or went"] += 1
             host.crash()
@@ -141,7 +143,7 @@ class MovingSimulation(Simulation):
             and not self._are_members(join_request.servers, program.address)
         ):
             # All the members that it knew have been replaced. It logs that, and its operator restarts it.
-            self.kernel.seen["members: a newcomer knew nobody any more"] += 1
+            self.kernel.seen["members: a learner knew nobody any more"] += 1
             host.crash()
             assert program.join is not None
             program.join = program.join._replace(servers=self._member_addresses)
@@ -181,17 +183,17 @@ class MovingSimulation(Simulation):
     def lost(self) -> set[int]:
         """The ids of the replicas whose data is gone."""
         lost = {replica for program in self.programs.values() for replica in program.former}
-        return lost | {program.replica for program in self.programs.values() if program.spoilt}
+        return lost | {program.replica for program in self.programs.values() if program.damaged}
 
     @property
     def calm(self) -> bool:
         """Whether enough time has passed for a leader to know which replicas are permanently gone."""
-        return self.kernel.now_us - max(program.spoilt_us for program in self.programs.values()) > CALM_US
+        return self.kernel.now_us - max(program.damaged_us for program in self.programs.values()) > CALM_US
 
     def may_lose(self, host: Host) -> bool:
         """Return whether a majority of the members would remain, whatever change is in progress."""
         replica = self.programs[host.number].replica
-        if replica not in self.members or any(async_call.removes for async_call in self.errands):
+        if replica not in self.members or any(async_call.removes for async_call in self.operator_tasks):
             return False
         if any(one.core.paxos.changing for one in self.hosts.values() if isinstance(one.core, Replica)):
             return False
@@ -204,7 +206,7 @@ class MovingSimulation(Simulation):
         """Destroy a machine's data and crash its process."""
         self.kernel.note(f"lose {host.number}")
         program = self.programs[host.number]
-        program.spoilt = True
+        program.damaged = True
         host.crash()
         program.lose_disk()
 
@@ -221,14 +223,14 @@ class MovingSimulation(Simulation):
 
     def act(self, kind: str, rng: random.Random) -> None:
         """Start an operator action of that kind."""
-        if self.scene.peace:
+        if self.scene.recovering:
             return
         self.kernel.note(f"action {kind}")
         self.kernel.seen[f"action: {kind}"] += 1
-        number = len(self.errands)
+        number = len(self.operator_tasks)
         steps = steps_of(self, kind, rng)
-        self.errands.append(
-            Errand(
+        self.operator_tasks.append(
+            OperatorTask(
                 self.kernel,
                 self.network,
                 OPERATORS + number,
@@ -247,11 +249,11 @@ class MovingSimulation(Simulation):
             return [rng.choice(nodes), *rng.sample(former, min(len(former), 2)), NOBODY]
         return [*nodes, *former]
 
-    # --- peace
+    # --- recovery
 
-    def _make_peace(self) -> None:
-        super()._make_peace()
-        for async_call in self.errands:
+    def _start_recovery(self) -> None:
+        super()._start_recovery()
+        for async_call in self.operator_tasks:
             async_call.finish()
 
     def _machines(self) -> list[Machine | None]:
@@ -264,14 +266,14 @@ class MovingSimulation(Simulation):
             for core in cores
         ]
 
-    def _all_is_well(self) -> bool:
+    def _has_recovered(self) -> bool:
         self._replace_the_stranded()
         return (
-            all(async_call.over for async_call in self.errands)
+            all(async_call.over for async_call in self.operator_tasks)
             and not any(self._is_coming(learner) for learner in self.watch.members.learners)
             and not any(self._lingers(program) for program in self.programs.values())
             and all(self._has_followed(client) for client in self.clients)
-            and super()._all_is_well()
+            and super()._has_recovered()
         )
 
     def _is_coming(self, learner: int) -> bool:
@@ -279,7 +281,7 @@ class MovingSimulation(Simulation):
         host = self.host_of(learner)
         return host is not None and host.alive and self._has_place(self.watch.members.learners[learner])
 
-    def _lingers(self, program: MovingProgram) -> bool:
+    def _lingers(self, program: MembershipProgram) -> bool:
         """Return whether a removed replica is still serving although a member could tell it to stop."""
         known = self.watch.members
         replica = program.replica
@@ -314,8 +316,8 @@ class MovingSimulation(Simulation):
     def describe(self) -> str:
         """Describe the members, machines and operators too, for a failure message."""
         known = self.watch.members
-        lines = [f"members {known.configuration.ids}, newcomers {known.learners}, lost {self.lost}"]
+        lines = [f"members {known.configuration.ids}, learners {known.learners}, lost {self.lost}"]
         lines += [f"machine {node} lingers" for node, program in self.programs.items() if self._lingers(program)]
         lines += [f"{client.name} lags" for client in self.clients if not self._has_followed(client)]
         lines += [f"machine {node} is replica {program.replica}" for node, program in self.programs.items()]
-        return "\n".join([*lines, *map(str, self.errands), super().describe()])
+        return "\n".join([*lines, *map(str, self.operator_tasks), super().describe()])

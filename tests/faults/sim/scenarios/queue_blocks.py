@@ -13,7 +13,7 @@ __all__ = ["QueuesSimulation", "plan_of"]
 
 def plan_of(seed: int) -> Plan:
     """Return the plan of a seed: a group with fixed members and only this workload."""
-    plan = drawn(seed, Menu(injectors.MISHAPS, {"jobs:j": 1.0}), replicas=3, clients=3)
+    plan = drawn(seed, Menu(injectors.FAULT_WEIGHTS, {"jobs:j": 1.0}), replicas=3, clients=3)
     clients = tuple(part._replace(uses=("jobs:j",), think_s=1.0) for part in plan.clients)
     return plan._replace(clients=clients, actions=(), visits=(), brings=(), queues=True)
 

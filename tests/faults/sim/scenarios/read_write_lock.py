@@ -76,7 +76,7 @@ class Sharing(Program):
         assert not (others if writes else any(others)), f"{process.name} enters, and others are inside: {others}"
         self.scene.saw("read-write: readers met", bool(others))
         self._inside[side] = process, process.session, writes
-        process.sleep(self.scene.until_trouble(rng) / rng.choice((1, 10)))
+        process.sleep(self.scene.until_fault(rng) / rng.choice((1, 10)))
         del self._inside[side]
 
 

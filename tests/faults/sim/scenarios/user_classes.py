@@ -18,13 +18,13 @@ if TYPE_CHECKING:
 
 __all__ = ["ClassesSimulation"]
 
-BRINGERS: Final = 7_000
+INSTALLERS: Final = 7_000
 """The first network node of the operators that install classes."""
 AGAIN_US: Final = 100_000
 """The minimum delay before the next replica is asked, whatever the last one answered."""
 
 
-class Bringer:
+class ClassInstaller:
     """Asks random replicas to install a class until one confirms it."""
 
     def __init__(self, simulation: ClassesSimulation, node: int, version: Version, seed: int) -> None:
@@ -62,17 +62,19 @@ class ClassesSimulation(Simulation):
         """Run, installing each class at its planned time."""
         for number, program in self.programs.items():
             program.class_workers = ClassWorkers(self, number)
-        self.bringers = [self._bringer(node, bring) for node, bring in enumerate(self.plan.brings, BRINGERS)]
+        self.installers = [self._installer(node, bring) for node, bring in enumerate(self.plan.brings, INSTALLERS)]
         super().run()
 
-    def _bringer(self, node: int, bring: Bring) -> Bringer:
-        bringer = Bringer(self, node, VERSIONS[bring.number], bring.seed)
-        self.kernel.at(bring.at_us, bringer.ask)
-        return bringer
+    def _installer(self, node: int, bring: Bring) -> ClassInstaller:
+        installer = ClassInstaller(self, node, VERSIONS[bring.number], bring.seed)
+        self.kernel.at(bring.at_us, installer.ask)
+        return installer
 
-    def _all_is_well(self) -> bool:
-        return all(bringer.over for bringer in self.bringers) and super()._all_is_well()
+    def _has_recovered(self) -> bool:
+        return all(installer.over for installer in self.installers) and super()._has_recovered()
 
     def describe(self) -> str:
         """Describe the simulation and the answers to the class installations."""
-        return "\n".join([super().describe(), *(f"a class is brought: {bringer.said}" for bringer in self.bringers)])
+        return "\n".join(
+            [super().describe(), *(f"a class is brought: {installer.said}" for installer in self.installers)]
+        )

@@ -12,7 +12,7 @@ from dthreading._client.connection import dialer, session_events
 from tests.faults.sim import injectors
 from tests.faults.sim.clients.processes import Process
 from tests.faults.sim.clients.programs import PROGRAMS, Program
-from tests.faults.sim.group.plan import Mishap, Part, Plan
+from tests.faults.sim.group.plan import Fault, Part, Plan
 from tests.faults.sim.group.simulation import RATES, TTL_MS, Simulation
 
 if TYPE_CHECKING:
@@ -31,17 +31,17 @@ def plan_of(seed: int) -> Plan:
     now_us, strikes = 0, []
     while (now_us := now_us + rng.randint(200_000, EVERY_US)) < FAULTS_US:
         (kind,) = rng.choices([*injectors.OUTAGES], [*injectors.OUTAGES.values()])
-        strikes.append(Mishap(f"m{len(strikes)}", now_us, kind, rng.getrandbits(32)))
+        strikes.append(Fault(f"m{len(strikes)}", now_us, kind, rng.getrandbits(32)))
     return Plan(
         seed=seed,
         replicas=rng.choice((1, 3, 3)),
-        trouble_us=FAULTS_US,
+        faults_us=FAULTS_US,
         core_only=False,
         delay_us=rng.choice(((50, 300), (100, 3_000), (1_000, 20_000))),
         straggle=0.0,
         snapshot_every=rng.choice((50, 1_000_000)),
         clients=tuple(Part(f"c{number}", tuple(PROGRAMS), rng.choice((0.1, 0.5))) for number in range(1, 4)),
-        mishaps=tuple(strikes),
+        faults=tuple(strikes),
         moments=tuple(strike.at_us for strike in strikes),
         programs=True,
     )

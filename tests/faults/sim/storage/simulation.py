@@ -82,23 +82,23 @@ class Directory:
             except PowerCut:
                 self._story.append("fell while it recovered")
             self._fall(crash=rng.random() < 0.5)
-        return self._begin(spoilt=damage is not None)
+        return self._begin(damaged=damage is not None)
 
     def _fall(self, *, crash: bool) -> None:
         self._story.append("crash" if crash else "kill")
         (self.disk.crash if crash else self.disk.kill)()
 
-    def _begin(self, *, spoilt: bool) -> bool:
+    def _begin(self, *, damaged: bool) -> bool:
         try:
             self._storage = storage = Storage.open(self.disk, segment_bytes=self._segment_bytes)
         except StorageRefused:
-            assert spoilt
+            assert damaged
             return False
         if storage.recovered.rot is not None:
-            assert spoilt, storage.recovered.rot
+            assert damaged, storage.recovered.rot
             return False
         durable, self._unwritten = storage.recovered.durable, ()
-        self.kept.found(durable, spoilt=spoilt or bool(self.kept.doubted))
+        self.kept.found(durable, damaged=damaged or bool(self.kept.doubted))
         self._promised, self._floor, self._chosen = durable.promised, durable.snapshot_slot, durable.chosen
         self._last = durable.entries[-1].slot if durable.entries else self._floor
         self._story.append(f"found {self._floor}..{self._last}, doubts {sorted(durable.doubtful)}")
@@ -181,7 +181,7 @@ class Directory:
         self._floor, self._last = header.slot, max(self._last, header.slot)
         self._chosen = max(self._chosen, header.slot)
 
-    # --- what becomes of a disk
+    # --- disk faults
 
     def _last_batch(self) -> tuple[str, int, int] | None:
         if self.disk.last_durable is None:

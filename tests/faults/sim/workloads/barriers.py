@@ -9,7 +9,7 @@ from collections.abc import Iterable
 from dthreading._client.primitives.signals import CHANGE_IN_ORDER
 from dthreading._client.session import calls
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
-from tests.faults.sim.workloads.base import Scene, Workload, insist, lives, target
+from tests.faults.sim.workloads.base import Scene, Workload, lives, repeat_until_done, target
 
 
 class Gathering(Workload):
@@ -60,14 +60,14 @@ class Gathering(Workload):
                 yield Ask(barrier, "abort", (), CHANGE_IN_ORDER, None)
             elif rng.random() < 0.2:
                 yield Ask(barrier, "state", (), calls.READ)
-        yield from insist(Ask(barrier, "abort", (), CHANGE_IN_ORDER))
+        yield from repeat_until_done(Ask(barrier, "abort", (), CHANGE_IN_ORDER))
 
     def _closer(self, client: SimulatedClient) -> Thread:
         """Abort the barrier at the end, or the only two parties of a small simulation would wait for a third."""
         barrier = target("Barrier", f"barrier {self.name}", self.parties)
         while self.scene.busy():
             yield Sleep(1.0)
-        yield from insist(Ask(barrier, "abort", (), CHANGE_IN_ORDER))
+        yield from repeat_until_done(Ask(barrier, "abort", (), CHANGE_IN_ORDER))
 
     def _act(self, client: SimulatedClient, barrier: calls.Target, outcome: object, rng: random.Random) -> Thread:
         """Run the barrier's action, and check that no other party with a live session is running it."""

@@ -35,7 +35,7 @@ def lives(client: SimulatedClient, outcome: Outcome) -> bool:
     return session is not None and session is client.session and session.holds(client.now())
 
 
-def insist(*asks: Ask) -> Generator[Ask, Outcome, None]:
+def repeat_until_done(*asks: Ask) -> Generator[Ask, Outcome, None]:
     """Make calls in sequence, repeating each until it is neither lost nor interrupted."""
     for ask in asks:
         while (yield ask).how in {"lost", "interrupted"}:
@@ -54,7 +54,7 @@ class Scene:
 
     def __init__(self, kernel: Kernel, *, whole: bool = True, moments: Iterable[int] = ()) -> None:
         self.kernel = kernel
-        self.peace = False
+        self.recovering = False
         self.whole = whole
         """Whether recovery heals everything. Otherwise some threads never return, and no workload may rely on them."""
         self.clients: list[SimulatedClient] = []
@@ -65,7 +65,7 @@ class Scene:
 
     def busy(self) -> bool:
         """Return whether threads should start new work."""
-        return not self.peace
+        return not self.recovering
 
     def saw(self, what: str, times: int = 1) -> None:
         """Count a coverage event."""
@@ -97,7 +97,7 @@ class Scene:
                 return Sleep(min(THINK_S_MAX, 2 * think_s, (moment_us - now_us) / 1e6))
         return Sleep(min(THINK_S_MAX, rng.expovariate(1 / (1.4 * think_s))))
 
-    def until_trouble(self, rng: random.Random) -> float:
+    def until_fault(self, rng: random.Random) -> float:
         """Return the seconds until just after the next fault if one is near, or else a short time."""
         now_us = self.kernel.now_us
         index = bisect_right(self._moments, now_us)
@@ -105,7 +105,7 @@ class Scene:
             return (self._moments[index] - now_us + rng.randint(0, 300_000)) / 1e6
         return rng.choice((0.0, 0.1, 0.5))
 
-    def pass_the_word(
+    def tell_another(
         self, rng: random.Random, client: SimulatedClient, done: calls.Target, *reads: str, asks: tuple[Any, ...] = ()
     ) -> None:
         """Sometimes make another process read the object at once, as if it had been told outside the group."""
@@ -191,7 +191,7 @@ class Resource:
         self.name = name
         self.stale_refused = 0
         self.stale_accepted = 0
-        self.spoilt = 0
+        self.lost_updates = 0
         """The number of lost updates in the unfenced counterpart."""
         self._scene = scene
         self._granted: set[int] = set()
@@ -222,6 +222,6 @@ class Resource:
             self.stale_accepted += 1
             self._scene.saw("resource: its unfenced twin took a stale write")
         if read[1] != self._unfenced:
-            self.spoilt += 1
+            self.lost_updates += 1
         self._unfenced_fence = fence
         self._unfenced = read[1] + 1

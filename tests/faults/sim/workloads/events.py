@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from dthreading._client.session import calls
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
-from tests.faults.sim.workloads.base import Workload, insist, target
+from tests.faults.sim.workloads.base import Workload, repeat_until_done, target
 
 
 class Signal(Workload):
@@ -23,11 +23,11 @@ class Signal(Workload):
         while self.scene.busy():
             yield self.scene.thinks(rng, think_s)
             yield Ask(event, "set", (), calls.CHANGE)
-            self.scene.pass_the_word(rng, client, event, "is_set")
+            self.scene.tell_another(rng, client, event, "is_set")
             yield Sleep(rng.choice((0.0, 0.0, 0.1, 1.0)))
             yield Ask(event, "clear", (), calls.CHANGE)
-            self.scene.pass_the_word(rng, client, event, "is_set")
-        yield from insist(Ask(event, "set", (), calls.CHANGE))
+            self.scene.tell_another(rng, client, event, "is_set")
+        yield from repeat_until_done(Ask(event, "set", (), calls.CHANGE))
 
     def _waiter(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()

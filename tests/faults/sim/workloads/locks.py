@@ -37,7 +37,7 @@ class LockUse(Workload):
                 assert outcome.how in {"ok", "interrupted"}, outcome
                 continue
             fence = outcome.value
-            self.scene.pass_the_word(rng, client, lock, "locked", "holder")
+            self.scene.tell_another(rng, client, lock, "locked", "holder")
             self.resource.granted(fence)
             self.inside.enter(me, client, outcome)
             read = self.resource.read(fence)
@@ -48,7 +48,7 @@ class LockUse(Workload):
             if lives(client, outcome):
                 released = yield Ask(lock, "release", (fence,), calls.RELEASE)
                 assert released.how in {"ok", "lost", "interrupted"} or released.value == "lock_lost", released
-                self.scene.pass_the_word(rng, client, lock, "locked", "holder")
+                self.scene.tell_another(rng, client, lock, "locked", "holder")
                 continue
             self.scene.saw("lock: lost while it was held")
             if rng.random() < 0.5:
@@ -80,7 +80,7 @@ class NestedUse(Workload):
             outcome = yield acquire
             if outcome.how != "ok" or outcome.value is False:
                 continue
-            self.scene.pass_the_word(rng, client, lock, "holder")
+            self.scene.tell_another(rng, client, lock, "holder")
             depth = 1
             nested = acquire._replace(policy=calls.REENTER if blocking else calls.TRY_REENTER)
             for _ in range(rng.choice((0, 0, 1, 2))):

@@ -32,7 +32,7 @@ class Shared(Workload):
                 outcome = yield from self._use(shared, rng)
                 if outcome.value == "class_mismatch":
                     break
-                self.scene.pass_the_word(rng, client, shared, "look", asks=SIGHT)
+                self.scene.tell_another(rng, client, shared, "look", asks=SIGHT)
             client.session.detach(shared)
             version = (version + 1) % len(self.versions)
 

@@ -14,7 +14,7 @@ from typing import ClassVar
 
 from dthreading._client.session import calls
 from tests.faults.sim.clients.client import Ask, Outcome, SimulatedClient, Sleep, Thread
-from tests.faults.sim.workloads.base import Scene, Workload, insist, padded, target
+from tests.faults.sim.workloads.base import Scene, Workload, padded, repeat_until_done, target
 
 CAPACITY = 2
 
@@ -64,8 +64,8 @@ class Parcels(Workload):
             policy, patience = (calls.PUT, rng.choice((None, 0.2))) if waits else (calls.PUT_NOWAIT, None)
             arguments = (waits, item, rng.randrange(4) if self.kind == "PriorityQueue" else None, number)
             outcome = yield Ask(queue, "put", arguments, policy, patience)
-            self._judge(outcome, "full", generation)
-            self.scene.pass_the_word(rng, client, queue, "qsize", "state")
+            self._check_result(outcome, "full", generation)
+            self.scene.tell_another(rng, client, queue, "qsize", "state")
         yield from self._close()
 
     def _closer(self) -> Thread:
@@ -77,7 +77,7 @@ class Parcels(Workload):
     def _close(self) -> Generator[Ask, Outcome, None]:
         """Shut down all queues immediately, which wakes their waiters and discards any requeued items."""
         every = [Ask(self._queue(each), "shutdown", (True,), calls.CHANGE) for each in range(self.generation + 1)]
-        yield from insist(*every)
+        yield from repeat_until_done(*every)
 
     def _consumer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
@@ -89,7 +89,7 @@ class Parcels(Workload):
             waits = rng.random() < 0.9
             policy, patience = (calls.GET, rng.choice((None, 0.3, think_s))) if waits else (calls.GET_NOWAIT, None)
             outcome = yield Ask(queue, "get", (waits, number), policy, patience)
-            self._judge(outcome, "empty", generation)
+            self._check_result(outcome, "empty", generation)
             if outcome.how != "ok":
                 yield Sleep(0.05 if waits else 1.0)
                 continue
@@ -97,7 +97,7 @@ class Parcels(Workload):
             held = [outcome]
             while len(held) < 3 and rng.random() < 0.3:
                 more = yield Ask(queue, "get", (False, number), calls.GET_NOWAIT)
-                self._judge(more, "empty", generation)
+                self._check_result(more, "empty", generation)
                 if more.how != "ok":
                     break
                 self._take(more.value)
@@ -120,7 +120,7 @@ class Parcels(Workload):
             joined = yield Ask(self._queue(), "join", (number,), calls.JOIN)
             assert joined.how in {"ok", "interrupted"} or joined.value == "tasks_lost", joined
 
-    def _judge(self, outcome: Outcome, code: str, generation: int) -> None:
+    def _check_result(self, outcome: Outcome, code: str, generation: int) -> None:
         if outcome.how != "error":
             return
         assert outcome.value in {code, "shutdown"}, outcome
@@ -170,7 +170,7 @@ class SimpleParcels(Workload):
             yield self.scene.thinks(rng, think_s)
             self._made += 1
             yield self._put(b"%d" % self._made, number)
-        yield from insist(self._put(PILL, number))
+        yield from repeat_until_done(self._put(PILL, number))
 
     def _consumer(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()
@@ -182,4 +182,4 @@ class SimpleParcels(Workload):
             outcome = yield Ask(queue, "get", (True, number), calls.GET, patience)
             if outcome.how == "ok" and outcome.value == PILL:
                 break
-        yield from insist(self._put(PILL, number))
+        yield from repeat_until_done(self._put(PILL, number))

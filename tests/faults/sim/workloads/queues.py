@@ -56,7 +56,7 @@ class Goods(Workload):
             if outcome.how == "ok":
                 self.unknown.discard(item)
                 self.put.add(item)
-                self.scene.pass_the_word(rng, client, queue, "qsize", "state")
+                self.scene.tell_another(rng, client, queue, "qsize", "state")
             elif outcome.how == "error":
                 assert outcome.value == "full", outcome
                 self.unknown.discard(item)
@@ -77,7 +77,7 @@ class Goods(Workload):
             self._take(item)
             # Until task_done is applied, the item is redelivered if this session ends.
             self.may_repeat[item] += 1
-            self.scene.pass_the_word(rng, client, queue, "qsize", "state")
+            self.scene.tell_another(rng, client, queue, "qsize", "state")
             yield Sleep(rng.choice((0.0, 0.01, 0.3, 1.0)))
             looks = rng.random() < 0.5
             if looks and not lives(client, outcome):

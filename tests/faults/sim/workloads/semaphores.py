@@ -8,7 +8,7 @@ from collections.abc import Iterable
 
 from dthreading._client.session import calls
 from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
-from tests.faults.sim.workloads.base import Inside, Scene, Workload, insist, target
+from tests.faults.sim.workloads.base import Inside, Scene, Workload, repeat_until_done, target
 
 LIMIT = 2
 MANY = 1_000_000
@@ -45,7 +45,7 @@ class SemaphoreUse(Workload):
             if outcome.how != "ok" or outcome.value is not True:
                 continue
             self.inside.enter(me, client, outcome)
-            self.scene.pass_the_word(rng, client, semaphore, "value")
+            self.scene.tell_another(rng, client, semaphore, "value")
             yield Sleep(rng.choice((0.0, 0.02, 0.3, 0.8)))
             self.inside.leave(me)
             given = yield Ask(semaphore, "release", (1, outcome.session.id), calls.RELEASE_PERMITS)
@@ -78,9 +78,9 @@ class Tickets(Workload):
             self.perhaps_made += n
             made = yield Ask(tickets, "release", (n,), calls.CHANGE)
             self.made += n * (made.how == "ok")
-            self.scene.pass_the_word(rng, client, tickets, "value")
+            self.scene.tell_another(rng, client, tickets, "value")
         self.perhaps_made = self.made = MANY
-        yield from insist(Ask(tickets, "release", (MANY,), calls.CHANGE))
+        yield from repeat_until_done(Ask(tickets, "release", (MANY,), calls.CHANGE))
 
     def _user(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Thread:
         number = self.scene.thread_number()

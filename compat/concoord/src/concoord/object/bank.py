@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Accounts by number. One that is not open is a KeyError."""
+"""Bank accounts by number. Using one that is not open raises KeyError."""
 
 from typing import Any
 

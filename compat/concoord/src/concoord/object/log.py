@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Entries in their order, which are read as one text."""
+"""A sequence of entries that is read as one text."""
 
 from typing import Any
 

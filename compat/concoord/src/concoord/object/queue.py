@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""First in, first out. Nobody waits: `put` raises `queue.Full`, and `get` raises `queue.Empty`."""
+"""A non-blocking FIFO queue: `put` raises `queue.Full`, and `get` raises `queue.Empty`."""
 
 import queue
 from collections import deque

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Items of which the last one in is the first one out."""
+"""A last-in, first-out stack."""
 
 from typing import Any
 

@@ -28,7 +28,7 @@ SKEW_S: Final = 0.5
 """The maximum error of the replicas' clocks."""
 
 
-class Rightful:
+class AccessRights:
     """The simulation's secrets and secret files, and the checks of how they are used.
 
     Args:
@@ -80,7 +80,7 @@ class Rightful:
         text = str(Grant(whole.group, guest.name, kind.granted, kind.patterns, end, certificate))
         return Key(key_of(text, secret), whole.group, text)
 
-    # --- the judge
+    # --- checks
 
     def dialed(self, connection: int, guest: Guest, key: Key) -> None:
         """Record that a guest has opened a connection with that key."""
@@ -145,8 +145,8 @@ class Rightful:
 class GuardedWatch(Watch):
     """A log monitor that also passes each command to the access checks."""
 
-    rightful: Rightful
+    access_rights: AccessRights
 
     def _witness(self, entry: Any, command: Any, effects: Any) -> None:
         super()._witness(entry, command, effects)
-        self.rightful.logged(command, [session for session, _ in effects.opened])
+        self.access_rights.logged(command, [session for session, _ in effects.opened])

@@ -57,7 +57,7 @@ def heard(process: Process, call: str, *, within_s: float | None = None, waits: 
     try:
         yield
     except (DThreadingError, BrokenBarrierError) as error:
-        _judge(process, call, error, lost, waits=waits)
+        _check_result(process, call, error, lost, waits=waits)
         raise
     finally:
         if within_s is not None and process.stood_still_s == still_s:
@@ -67,7 +67,7 @@ def heard(process: Process, call: str, *, within_s: float | None = None, waits: 
             )
 
 
-def _judge(process: Process, call: str, error: Exception, lost: int, *, waits: bool) -> None:
+def _check_result(process: Process, call: str, error: Exception, lost: int, *, waits: bool) -> None:
     """Check that `call` may raise this error. `lost` is how many sessions the process had lost when it began."""
     told, promised = type(error).__name__, promises()[call]
     assert told == promised or (type(error) is GroupUnreachable and not waits), (

@@ -61,16 +61,16 @@ class Kept:
         """Record that a snapshot of that slot was stored."""
         self._snapshot_slot = max(self._snapshot_slot, slot)
 
-    def found(self, durable: Durable, *, spoilt: bool) -> None:
+    def found(self, durable: Durable, *, damaged: bool) -> None:
         """Check what a restarted replica has recovered.
 
         Args:
             durable: what storage has recovered.
-            spoilt: whether the simulation has damaged this disk.
+            damaged: whether the simulation has damaged this disk.
 
         """
         assert durable.promised >= self.promised, f"went back to promise {durable.promised} from {self.promised}"
-        assert spoilt or not durable.doubtful, f"an undamaged disk doubts {sorted(durable.doubtful)}"
+        assert damaged or not durable.doubtful, f"an undamaged disk doubts {sorted(durable.doubtful)}"
         assert durable.snapshot_slot >= self._snapshot_slot, f"the snapshot of {self._snapshot_slot} is gone"
         assert durable.chosen < min(durable.doubtful, default=durable.chosen + 1), "what is in doubt is called chosen"
         entries = {entry.slot: entry for entry in durable.entries}

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from tests.faults.sim.checkers.log_monitor import Watch
     from tests.faults.sim.core.host import Host
 
-__all__ = ["Promptness"]
+__all__ = ["LatencyChecker"]
 
 CallName = tuple[int, int, int]
 
@@ -31,7 +31,7 @@ BEHIND_MAX = 20
 """A replica that is this many entries behind is considered to be catching up."""
 
 
-class Promptness:
+class LatencyChecker:
     """Periodically checks the latency of all calls in progress."""
 
     def __init__(self, watch: Watch) -> None:
@@ -54,9 +54,9 @@ class Promptness:
         """
         watch = self._watch
         assert watch.network is not None
-        now_us, weather = watch.kernel.now_us, watch.network.weather
-        if weather.straggle:
-            self._straggled_us = (400 * weather.delay_us[1], now_us)
+        now_us, link_conditions = watch.kernel.now_us, watch.network.link_conditions
+        if link_conditions.straggle:
+            self._straggled_us = (400 * link_conditions.delay_us[1], now_us)
         late_us, seen_us = self._straggled_us
         return late_us if now_us <= seen_us + late_us else 0
 
@@ -70,7 +70,7 @@ class Promptness:
                 if client.alive and client.words.ready_us >= 0:
                     self._look(client)
             self._goodbyes = [goodbye for goodbye in self._goodbyes if not self._is_over(*goodbye)]
-            self._look_at_the_silent()
+            self._check_silent_sessions()
 
     def gave_up(self, client: WatchedClient) -> None:
         """Check that a client which gives up on an unresponsive replica had a reason to."""
@@ -92,7 +92,7 @@ class Promptness:
         watch = self._watch
         assert watch.network is not None
         host = watch.hosts[replica]
-        if session not in watch.reference.sessions or watch.network.troubled_us(client.node, replica) >= said_us:
+        if session not in watch.reference.sessions or watch.network.last_fault_us(client.node, replica) >= said_us:
             return True
         if host.well_since_us is None or host.well_since_us >= said_us:
             return True
@@ -102,7 +102,7 @@ class Promptness:
         ), f"{client.name} said goodbye at {said_us / 1e6:.3f}, and session {session} lives on"
         return False
 
-    def _look_at_the_silent(self) -> None:
+    def _check_silent_sessions(self) -> None:
         """Check that a session that is silent for a lease plus a margin expires, however often the leader changes."""
         watch, leader = self._watch, self._leader()
         if leader is None or watch.network is None or self.straggling_us():
@@ -113,14 +113,15 @@ class Promptness:
             return
         steady_us = max(moment for moment in well_us if moment is not None)
         # A replica that was cut off learned late of the ballots before its own.
-        ways = [watch.network.troubled_us(leader.number, other) for other in watch.hosts if other != leader.number]
+        ways = [watch.network.last_fault_us(leader.number, other) for other in watch.hosts if other != leader.number]
         known_us = max(ways, default=0)
         for session, (heard_us, ttl_us) in list(watch.streams.heard.items()):
             if session not in watch.reference.sessions:
                 del watch.streams.heard[session]
                 continue
             silent_us = min(
-                watch.reign_us, max(known_us, watch.ballots_in_force.silent_us.get(session, watch.reign_us))
+                watch.leader_since_us,
+                max(known_us, watch.ballots_in_force.silent_us.get(session, watch.leader_since_us)),
             )
             assert self._freshest_us < max(steady_us, heard_us, silent_us) + 1.01 * ttl_us + REPAIR_US, (
                 f"session {session} was heard of at {heard_us / 1e6:.3f}, and has not ended"
@@ -177,10 +178,10 @@ class Promptness:
             return None
         if host.well_since_us is None or watch.top - watch.applied_by(replica) > BEHIND_MAX:
             return None
-        moments = [least_us, host.well_since_us, leader.well_since_us, watch.reign_us, client._paused_until_us]
-        moments.append(watch.network.troubled_us(client.node, replica))
+        moments = [least_us, host.well_since_us, leader.well_since_us, watch.leader_since_us, client._paused_until_us]
+        moments.append(watch.network.last_fault_us(client.node, replica))
         if host is not leader:
-            moments.append(watch.network.troubled_us(replica, leader.number))
+            moments.append(watch.network.last_fault_us(replica, leader.number))
         return max(moment for moment in moments if moment is not None) if None not in moments else None
 
     def _leader(self) -> Host | None:

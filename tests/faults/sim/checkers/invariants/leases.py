@@ -17,14 +17,14 @@ if TYPE_CHECKING:
 
     from dthreading._client.session.core import ClientSession
 
-__all__ = ["LeaseSeen"]
+__all__ = ["LeaseChecker"]
 
 _TAG_OF: Final = {kind: tag for tag, kind in TAGS.items()}
 _LOOKED_AT: Final = {_TAG_OF[kind] for kind in (wire.Keepalive, wire.Open, wire.Detach)}
 _CALL: Final = _TAG_OF[wire.Call]
 
 
-class LeaseSeen:
+class LeaseChecker:
     """The lease of one client, across all its sessions."""
 
     def __init__(self) -> None:

@@ -21,15 +21,15 @@ if TYPE_CHECKING:
     from replicas.machine.core import Effects, Machine
     from replicas.replica.core import Replica
     from tests.faults.sim.core.kernel import Kernel
-    from tests.faults.sim.group.membership_replica import MovingProgram
+    from tests.faults.sim.group.membership_replica import MembershipProgram
 
 __all__ = ["MEMBERS_SOMETIMES", "Members", "MembersWatch"]
 
 MEMBERS_SOMETIMES: Final = (
     "members: a change of the members was chosen",
     "members: a leader was elected in another configuration",
-    "members: a newcomer was admitted",
-    "members: a newcomer was dismissed",
+    "members: a learner was admitted",
+    "members: a learner was dismissed",
     "members: a removed replica was told",
     "members: objected, later",
     "members: objected, removed",
@@ -41,7 +41,7 @@ MEMBERS_SOMETIMES: Final = (
     "members: refused",
     "members: 2 came at once",
     "members: a lost disk's replica was replaced at its own address",
-    "members: a newcomer knew nobody any more",
+    "members: a learner knew nobody any more",
     "members: a removed replica came back",
     "members: an operator was interrupted",
     "members: a successor carried a change through",
@@ -179,7 +179,7 @@ class Members:
             learner = self.learners.pop(command.replica, None)
             if learner is not None:
                 self.left[command.replica] = learner.address
-                self._watch.kernel.seen["members: a newcomer was dismissed"] += 1
+                self._watch.kernel.seen["members: a learner was dismissed"] += 1
 
     def _admit(self, request: Learner) -> None:
         if any(member.incarnation == request.incarnation for member in self.configuration.members):
@@ -213,14 +213,14 @@ class Members:
         """Check the roster of a replica that starts from a snapshot."""
         self.followed(machine, max((slot for slot in self._dumps if slot <= machine.applied), default=0))
 
-    # --- who meets whom
+    # --- which processes share objects
 
     def listens(self, listener: int, replica: int, incarnation: bytes) -> None:
         """Check that an accepted peer has the incarnation that belongs to its id, however far the listener has read."""
         known = self.directories.get(replica, incarnation)
         assert known == incarnation, f"replica {listener} listens to {incarnation!r} as {replica}, which is {known!r}"
 
-    def tells_it_that_it_was_removed(self, teller: int, replica: int, chosen: int) -> None:
+    def check_removal_notice(self, teller: int, replica: int, chosen: int) -> None:
         """Check that a replica is told of its removal only when its disk is no longer needed, since it then exits for
         good.
 
@@ -238,7 +238,7 @@ class Members:
 
     # --- what leaders do and say
 
-    def overhear(self, program: MovingProgram, core: Replica) -> None:
+    def overhear(self, program: MembershipProgram, core: Replica) -> None:
         """Intercept this replica's answers to operators, and the changes that it proposes for them."""
         members = core._members
         ballot_in_force, reconfigure = members.start_leading, core.paxos.reconfigure
@@ -291,7 +291,7 @@ class Members:
         if verb in {"remove", "replace"} and arguments[0].isdecimal():
             assert int(arguments[0]) not in configuration.ids, f"{verb}{arguments} is reported in {configuration}"
 
-    def _proposed(self, program: MovingProgram, core: Replica, new: Configuration) -> None:
+    def _proposed(self, program: MembershipProgram, core: Replica, new: Configuration) -> None:
         self._proposers[new] = core.paxos.replica
         old, now_ms = core.paxos.configuration, program.now_ms()
         if len(old.members) > 1:

@@ -36,7 +36,7 @@ _KEPT: Final = {_TAG_OF[kind] for kind in (wire.Withdraw, wire.Detach)}
 Answered = dict[tuple[int, int, int], tuple[int, int]]
 
 
-def _is_for_a_host(body: bytes) -> bool:
+def _is_method_call(body: bytes) -> bool:
     """Return whether this calls a user's method, which is logged only after it ran, so later messages may pass it."""
     return getattr(decode(body), "operation", "") == "call"
 
@@ -110,7 +110,7 @@ class Streams:
             applied = self._applied(words.client.line.replica)
             if words.ready_us < 0:
                 words.ready_us, words.taken_up = now_us, applied
-                self._all_is_said_again(words)
+                self._check_all_resent(words)
             words.beats[decode(body).beat] = applied, words.count  # type: ignore[union-attr]
         elif tag not in _ORDERED:
             return
@@ -145,7 +145,7 @@ class Streams:
         for body in bodies:
             self._words.pop(body, None)
 
-    def _all_is_said_again(self, words: Words) -> None:
+    def _check_all_resent(self, words: Words) -> None:
         """Check that a session which has resumed on a new connection has resent everything it must."""
         session, owed = words.client.session, words.owed
         words.owed = {}
@@ -167,7 +167,7 @@ class Streams:
             return
         if words.owed.pop(value, None) is not None or words.again.pop(value, None) is not None:
             return
-        first = next(word for word in words.said if word == value or not _is_for_a_host(word))
+        first = next(word for word in words.said if word == value or not _is_method_call(word))
         del words.said[value]
         if words.client.line.connection == words.connection:
             assert first == value, f"{words.client.name}: {decode(value)} has overtaken {decode(first)}"
@@ -177,7 +177,7 @@ class Streams:
         before = words.reads.pop(call.frame[4:], None)
         if before is None or words.client.line.connection != words.connection:
             return
-        first = next((said for said in words.said.items() if not _is_for_a_host(said[0])), None)
+        first = next((said for said in words.said.items() if not _is_method_call(said[0])), None)
         assert first is None or first[1] > before, (
             f"{words.client.name} was answered {ask} before it had done {decode(first[0])}, which it said first"
         )

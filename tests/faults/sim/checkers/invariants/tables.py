@@ -49,10 +49,10 @@ class Tables:
         for connection, link in hosting._links.items():
             if link.session is not None and link.session in sessions:
                 assert link.session in hosting._connection_of_session, f"nobody speaks to session {link.session}"
-        self._the_ended_are_told(to_clients)
+        self._check_ended_sessions(to_clients)
         if links is not None:
             self._links = frozenset(links)
-        self._knows_who_is_who()
+        self._check_known_peers()
         self._bound = dict(hosting._connection_of_session)
         # It has just handed over, and notices in its next iteration.
         if core._leadership is None or not core.paxos.leads:
@@ -60,7 +60,7 @@ class Tables:
         else:
             self._leadership_is_sound(core._leadership)
 
-    def _the_ended_are_told(self, to_clients: list[tuple[int, Any]]) -> None:
+    def _check_ended_sessions(self, to_clients: list[tuple[int, Any]]) -> None:
         core = self._core
         to_clients = to_clients + core._output.to_clients  # the output of a snapshot that was just installed
         for session, connection in self._bound.items():
@@ -68,7 +68,7 @@ class Tables:
                 told = any(type(said) is Ended and said.session == session for _, said in to_clients)
                 assert told, f"session {session} has ended, and its client at {connection} is not told"
 
-    def _knows_who_is_who(self) -> None:
+    def _check_known_peers(self) -> None:
         core, paxos, roster = self._core, self._core.paxos, self._core.machine.roster
         learns = paxos.role is Role.LEARNER
         if core._epoch == paxos.configuration.epoch:  # otherwise it notices in its next iteration

@@ -129,7 +129,7 @@ class Model:
         """Complete a waiting call with an error."""
         self.reference.settle(waiting, 1, code)
 
-    # --- what time and death do
+    # --- timeouts and ended sessions
 
     def timed_out(self, waiting: Waiting) -> None:
         """Handle the timeout of a waiting call, whose caller expects the outcome."""
