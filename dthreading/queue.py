@@ -312,14 +312,16 @@ class Queue(Taking, standard_types.Queue[T]):
     @property
     def unfinished_tasks(self) -> int:  # type: ignore[override]
         """How many items were put and not marked as done."""
-        return int(self._proxy_status()[2])
+        _, _, unfinished, _ = self._proxy_status()
+        return int(unfinished)
 
     # --- size
 
     @property
     def maxsize(self) -> int:
         """The most items it holds; 0 or less for no limit. Raising it wakes waiting putters."""
-        return int(self._proxy_status()[1])
+        _, maxsize, _, _ = self._proxy_status()
+        return int(maxsize)
 
     @maxsize.setter
     def maxsize(self, value: float) -> None:
@@ -361,7 +363,8 @@ class Queue(Taking, standard_types.Queue[T]):
     @property
     def is_shutdown(self) -> bool:  # type: ignore[override, unused-ignore]  # writable in the stubs of 3.13
         """Whether it was shut down."""
-        return bool(self._proxy_status()[3])
+        _, _, _, is_shutdown = self._proxy_status()
+        return bool(is_shutdown)
 
     # --- what subclasses may override
 
@@ -457,9 +460,11 @@ class Queue(Taking, standard_types.Queue[T]):
         if not isinstance(self, Local) and not self._proxy_resolved:
             self._proxy_resolve()
         origin = None if isinstance(self, Local) else self._proxy_target
-        if self._proxy_failed is None or self._proxy_failed[0] is not origin:  # tests give a proxy new targets
-            self._proxy_failed = origin, Queue(private=True) if origin is None else _failed_of(origin, self._serializer)
-        return self._proxy_failed[1]
+        made_for, failed = self._proxy_failed or (None, None)
+        if failed is None or made_for is not origin:  # tests give a proxy new targets
+            failed = Queue(private=True) if origin is None else _failed_of(origin, self._serializer)
+            self._proxy_failed = origin, failed
+        return failed
 
     def _proxy_state(self) -> dict[str, Any]:
         state = super()._proxy_state()

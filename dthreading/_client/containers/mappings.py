@@ -264,7 +264,8 @@ class _Prefetch(_thread._local):
 
     def take(self, owner: object, key: object, frame: Any) -> Row | None:
         if self.rows and self.rows[0][0] is key and self.reader == (id(owner), _site_of(frame)):
-            return self.rows.popleft()[1]
+            _, row = self.rows.popleft()
+            return row
         self.rows = None
         return None
 

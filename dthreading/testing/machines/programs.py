@@ -131,7 +131,8 @@ class Program:
                 fresh = list(itertools.islice(reversed(self._lines), self._printed - scanned))
                 scanned = self._printed
                 while fresh:
-                    if text in (line := fresh.pop()[2]):
+                    _, _, line = fresh.pop()
+                    if text in line:
                         self._consumed = self._printed - len(fresh)
                         return line.rstrip("\n")
                 if self._is_over():
