@@ -115,7 +115,7 @@ def test_demo_reports_failed_step_and_cleans_up(tmp_path: Path) -> None:
         check=False,
     )
     assert done.returncode == 1
-    assert "FAILED: plain ended with code 1" in done.stdout
+    assert "FAILED: plain exited with code 1" in done.stdout
     assert "no library here" in done.stdout
     assert "Traceback" not in done.stderr
     assert not list(folder.iterdir())
