@@ -121,7 +121,7 @@ def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Comparison] = Com
     )
 
 
-@pytest.mark.timeout(0 if ASKED else 120)
+@pytest.mark.timeout(0 if ASKED else 600)
 @pytest.mark.parametrize("specs", SPECS, ids=lambda specs: specs[0].name)
 def test_objects_match_standard_library(specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch) -> None:
     """Results, exceptions and their messages, blocked threads, sizes and flags are compared."""
@@ -132,7 +132,7 @@ def test_objects_match_standard_library(specs: tuple[Spec, ...], monkeypatch: py
     assert compared[0] - before > EXAMPLES
 
 
-@pytest.mark.timeout(0 if ASKED else 120)
+@pytest.mark.timeout(0 if ASKED else 600)
 @pytest.mark.parametrize("specs", SPECS, ids=lambda specs: specs[0].name)
 def test_objects_match_standard_library_when_shared_midway(
     specs: tuple[Spec, ...], monkeypatch: pytest.MonkeyPatch

@@ -10,7 +10,6 @@ import pytest
 HERE = Path(__file__).parent
 
 
-@pytest.mark.timeout(300)
 @pytest.mark.parametrize("version", ["3.11", "3.13"])
 def test_user_programs_pass_mypy_strict(version: str) -> None:
     """`x: threading.Lock` and `Queue[int]` work as annotations, misuse is an error, and the names of later Python

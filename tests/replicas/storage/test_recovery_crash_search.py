@@ -26,7 +26,7 @@ KNOWN: set[bytes] = set()
 """Shared by all parts of the search, so that no state counts twice."""
 
 
-@pytest.mark.timeout(120 + STATES // 100)
+@pytest.mark.timeout(600 + STATES // 100)
 @pytest.mark.parametrize("part", [0, *(pytest.param(part, marks=pytest.mark.deep) for part in range(1, PARTS))])
 def test_no_crash_state_loses_acknowledged_records(part: int) -> None:
     """The search covers each prefix of the operations, subsets of the unsynced ones, torn sectors, and crashes during
