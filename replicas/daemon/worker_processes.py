@@ -218,9 +218,8 @@ class _Process:
                 Failed(run, tuple(key), "runtime" if run else "", f"has ended its worker {how}, and changed nothing")
             )
         else:
-            self._on_message(
-                Failed(0, MAKING, "internal", f"has no worker: that has ended {how}; see the leader's log")
-            )
+            why = f"has no worker: that has ended {how}; see the leader's log"
+            self._on_message(Failed(0, MAKING, "internal", why))
 
     def kill(self) -> None:
         """Kills the worker and its process group."""

@@ -355,9 +355,8 @@ class _Loader:
                 call_slot = session.call_slots[number] = CallSlot(last)
                 owner = self._objects.get(subject)
                 if reply is not None:
-                    call_slot.complete(
-                        Reply(number, last, *reply), owner, owner.operations[operation] if owner else None
-                    )
+                    performed = owner.operations[operation] if owner else None
+                    call_slot.complete(Reply(number, last, *reply), owner, performed)
             case _Record.WAIT, [number, last, owner_number, operation, thread, payload]:
                 owner = self._objects[owner_number]
                 waiter = Waiter(owner, owner.operations[operation], session.id, number, last, thread, payload)

@@ -351,9 +351,8 @@ class Executor:
         self._send(run, Tag.DROP)
         del worker.runs[run.number]
         self._detach(run)
-        if not worker.runs and (
-            self._open.get(worker.environment) is not worker or self.now_ms >= run.used_ms + IDLE_MS
-        ):
+        is_open = self._open.get(worker.environment) is worker
+        if not worker.runs and (not is_open or self.now_ms >= run.used_ms + IDLE_MS):
             self._end(worker)
 
     def _detach(self, run: _Run) -> None:

@@ -108,7 +108,5 @@ class CallSlots:
         then the others in the order of `PendingCall.sequence`.
         """
         undone = [call_slot for call_slot in self.all() if call_slot.undo is not None]
-        sequences = {
-            call_slot: call.sequence for call_slot in self.all() if (call := call_slot.pending) and call.sequence
-        }
-        return undone + sorted(sequences, key=sequences.__getitem__)
+        order = {call_slot: call.sequence for call_slot in self.all() if (call := call_slot.pending) and call.sequence}
+        return undone + sorted(order, key=order.__getitem__)

@@ -11,16 +11,8 @@ from dthreading._client.session.endings import ACTS, CHANGES, GATHERS, TAKES, US
 from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
 __all__ = [
-    "Answer",
-    "CallPolicy",
-    "CallSession",
-    "CallSlot",
-    "OneWay",
-    "PendingCall",
-    "Request",
-    "Target",
-    "sequence_numbers",
-]
+    "Answer", "CallPolicy", "CallSession", "CallSlot", "OneWay", "PendingCall", "Request", "Target", "sequence_numbers",
+]  # fmt: skip
 
 _NONE: Final = -1
 _ERROR: Final = int(Status.ERROR)
@@ -190,40 +182,10 @@ class PendingCall:
     """
 
     __slots__ = (
-        "abandoned",
-        "arguments",
-        "call_slot",
-        "completed",
-        "due",
-        "error",
-        "expired",
-        "finished",
-        "frame",
-        "is_copy",
-        "is_deadlocked",
-        "is_long",
-        "lost",
-        "noted",
-        "number",
-        "operation",
-        "others",
-        "parked_at",
-        "policy",
-        "read_until",
-        "reading",
-        "sent",
-        "sequence",
-        "session",
-        "status",
-        "taking",
-        "target",
-        "tell",
-        "unconfirmed",
-        "unwaited",
-        "value",
-        "wake",
-        "withdrawn",
-        "within",
+        "abandoned", "arguments", "call_slot", "completed", "due", "error", "expired", "finished", "frame", "is_copy",
+        "is_deadlocked", "is_long", "lost", "noted", "number", "operation", "others", "parked_at", "policy",
+        "read_until", "reading", "sent", "sequence", "session", "status", "taking", "target", "tell", "unconfirmed",
+        "unwaited", "value", "wake", "withdrawn", "within",
     )  # fmt: skip
 
     def __init__(

@@ -1,6 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The base of all connections: splits input into frames, and joins an iteration's frames into one write. Knows no
-messages.
+"""The base of all connections: splits input into frames, and writes an iteration's frames at once. Knows no messages.
 
 Every connection reads into one buffer that all share, since each read is consumed before the next begins; so ten
 thousand idle connections cost no read buffers, and a read never asks the allocator for a quarter of a megabyte.
@@ -34,8 +33,7 @@ shared_buffer: Final = memoryview(bytearray(READ_BYTES))
 class Outgoing:
     """The connections that have frames to send; `flush` writes each of them once.
 
-    An iteration of the daemon sets `held` and flushes explicitly. Outside of iterations, a flush is scheduled
-    automatically.
+    An iteration of the daemon sets `held` and flushes explicitly. At other times a flush is scheduled.
     """
 
     __slots__ = ("_soon", "_waiting", "held")
