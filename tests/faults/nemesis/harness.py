@@ -35,7 +35,7 @@ LINKS: Final = frozenset({"partition-leader", "one-way-cuts"})
 """The nemeses that need separate machines."""
 
 
-class Here:
+class LocalHost:
     """A stand-in for a client's machine that runs processes locally."""
 
     def __init__(self, group: Group, name: str) -> None:
@@ -54,7 +54,7 @@ class Here:
 class Client:
     """A client machine and its process, which is restarted repeatedly."""
 
-    def __init__(self, fire: Fire, host: Host | Here) -> None:
+    def __init__(self, fire: Fire, host: Host | LocalHost) -> None:
         self.fire = fire
         self.host = host
         self.lives = 0
@@ -136,9 +136,9 @@ class Fire:
     def make_nemesis(self) -> Striker:
         return Nemesis(self.group, *self.kinds, every=LEASE_S, lasts=3 * LEASE_S, seed=int(self.seed))
 
-    def machine(self, name: str) -> Host | Here:
+    def machine(self, name: str) -> Host | LocalHost:
         """Return a machine for a client."""
-        return self.group.machine(name) if isinstance(self.group, MachineGroup) else Here(self.group, name)
+        return self.group.machine(name) if isinstance(self.group, MachineGroup) else LocalHost(self.group, name)
 
     def install_classes(self) -> None:
         """Add the user classes with the operator's command."""

@@ -66,7 +66,7 @@ class _Leaving:
         saved = self._release_save()
         scheduler, passes_on = waiter._scheduler, False
         hands_on = scheduler.is_local or isinstance(self._lock, FreeLock)
-        scheduler.strike()  # a deferred interrupt is raised before waiting again
+        scheduler.raise_interrupt()  # a deferred interrupt is raised before waiting again
         try:
             # Even with a zero timeout, a thread that has just got the lock runs first, as the real scheduler allows.
             return waiter.acquire_within(None if timeout is None else max(0.0, timeout))
@@ -87,7 +87,7 @@ class _Leaving:
             ):
                 self.notify()
             if not self._goes_on(scheduler):
-                scheduler.strike()
+                scheduler.raise_interrupt()
 
 
 class _Breaking:
@@ -115,7 +115,7 @@ class _Putting:
         try:
             super().put(item, block, timeout)
         finally:
-            self.scheduler.strike()
+            self.scheduler.raise_interrupt()
 
 
 class ShutDown(Exception):

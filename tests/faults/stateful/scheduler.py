@@ -185,10 +185,10 @@ class Scheduler:
         woken = worker in self._woken
         self._woken.discard(worker)
         if worker not in self._shielded:
-            self.strike()
+            self.raise_interrupt()
         return woken
 
-    def strike(self) -> None:
+    def raise_interrupt(self) -> None:
         """Raise KeyboardInterrupt if one is pending for the calling worker."""
         worker = current()
         if worker in self._struck:

@@ -70,7 +70,7 @@ class Belief(NamedTuple):
     call: PendingCall
 
 
-class Told:
+class CallChecker:
     """The checks on the client side."""
 
     def __init__(self, kernel: Kernel, reference: Reference) -> None:

@@ -12,9 +12,9 @@ from replicas.paxos.messages import Accept, Accepted, Prepare, Promise
 from replicas.replica.core import Replica
 from replicas.replica.output import BeginSnapshot
 from tests.faults.sim.checkers.invariants.leases import LeaseChecker
-from tests.faults.sim.checkers.invariants.message_order import Words
-from tests.faults.sim.checkers.invariants.rounds import Rounds
-from tests.faults.sim.checkers.invariants.tables import Tables
+from tests.faults.sim.checkers.invariants.message_order import SentMessages
+from tests.faults.sim.checkers.invariants.rounds import RoundChecker
+from tests.faults.sim.checkers.invariants.tables import TableChecker
 from tests.faults.sim.clients.client import SimulatedClient
 from tests.faults.sim.consensus.invariants import consensus_is_sound, nothing_above_is_lost, snapshot_is_sound
 from tests.faults.sim.group.replica import GroupProgram, ToReplica
@@ -22,20 +22,20 @@ from tests.faults.sim.group.replica import GroupProgram, ToReplica
 if TYPE_CHECKING:
     from dthreading._client.session.calls import PendingCall
     from replicas.machine.core import Machine
-    from tests.faults.sim.checkers.log_monitor import Watch
+    from tests.faults.sim.checkers.log_monitor import LogMonitor
 
 
 _SAY_A_BALLOT = frozenset({Promise, Accepted, Prepare, Accept})
 
 
-class WatchedProgram(GroupProgram):
+class MonitoredProgram(GroupProgram):
     """A replica whose state machines report every entry that they apply."""
 
-    def __init__(self, watch: Watch, *arguments: Any, **named: Any) -> None:
+    def __init__(self, watch: LogMonitor, *arguments: Any, **named: Any) -> None:
         super().__init__(*arguments, **named)
         self._watch = watch
-        self._tables: Tables | None = None
-        self._rounds: Rounds | None = None
+        self._tables: TableChecker | None = None
+        self._rounds: RoundChecker | None = None
         self._streams: set[int] = set()
         """The streams that it has started, across restarts."""
 
@@ -50,8 +50,8 @@ class WatchedProgram(GroupProgram):
         assert self._storage is not None
         self._watch.kept[self.replica].found(self._storage.recovered.durable, damaged=self.damaged)
         self._watch.machine(self.replica, core.machine)
-        self._tables = Tables(core)
-        self._rounds = Rounds(core, self._watch.told.answered.__contains__, self._streams)
+        self._tables = TableChecker(core)
+        self._rounds = RoundChecker(core, self._watch.told.answered.__contains__, self._streams)
         install = core.snapshot_installed
 
         def installed(slot: int, configuration: Any, chain: int, promised: Any, machine: Machine) -> None:
@@ -102,10 +102,10 @@ class WatchedProgram(GroupProgram):
             self._watch.kept[self.replica].said(message.ballot)
 
 
-class WatchedClient(SimulatedClient):
+class MonitoredClient(SimulatedClient):
     """A client that reports the start and the end of each call."""
 
-    def __init__(self, watch: Watch, *arguments: Any, **named: Any) -> None:
+    def __init__(self, watch: LogMonitor, *arguments: Any, **named: Any) -> None:
         self._watch = watch
         self._since: dict[int, tuple[int, int, list[PendingCall]]] = {}
         """For each running thread: the highest slot seen when its call began, that time, and the earlier early answers.
@@ -115,7 +115,7 @@ class WatchedClient(SimulatedClient):
         self._numbers: dict[Any, int] = {}
         """The number of each thread in the black-box history."""
         super().__init__(*arguments, **named)
-        self.words = Words(self)
+        self.words = SentMessages(self)
         self._overhear()
         watch.clients.append(self)
 

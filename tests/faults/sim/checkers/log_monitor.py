@@ -19,21 +19,21 @@ from replicas.machine.core import Effects, Machine
 from replicas.paxos.values import Entry, EntryKind
 from replicas.replica.core import Replica
 from tests.faults.sim.checkers.blackbox import BlackBox
-from tests.faults.sim.checkers.call_outcomes import Told
+from tests.faults.sim.checkers.call_outcomes import CallChecker
 from tests.faults.sim.checkers.compare_entry import judged, same_lines, shows
-from tests.faults.sim.checkers.invariants.durability import Kept
-from tests.faults.sim.checkers.invariants.early_replies import Early
+from tests.faults.sim.checkers.invariants.durability import DurabilityChecker
+from tests.faults.sim.checkers.invariants.early_replies import EarlyReplyChecker
 from tests.faults.sim.checkers.invariants.keepalive_bounds import BallotsInForce
 from tests.faults.sim.checkers.invariants.latency import LatencyChecker
-from tests.faults.sim.checkers.invariants.message_order import Streams
-from tests.faults.sim.checkers.invariants.redelivery import Arrivals
+from tests.faults.sim.checkers.invariants.message_order import OrderChecker
+from tests.faults.sim.checkers.invariants.redelivery import RedeliveryChecker
 from tests.faults.sim.checkers.models.reference import Reference
 from tests.faults.sim.checkers.probe import Probe
 from tests.faults.sim.core.kernel import Kernel
 from tests.replicas.machine.random_log import check as sound
 
 if TYPE_CHECKING:
-    from tests.faults.sim.checkers.instrumented import WatchedClient
+    from tests.faults.sim.checkers.instrumented import MonitoredClient
     from tests.faults.sim.core.host import Host
     from tests.faults.sim.core.network import Network
 
@@ -62,31 +62,31 @@ class Mark(NamedTuple):
     state: int
 
 
-class Watch:
+class LogMonitor:
     """The checks on the log side."""
 
     def __init__(self, kernel: Kernel) -> None:
         self.kernel = kernel
         self.reference = Reference()
         self.reference.invented = False
-        self.told = Told(kernel, self.reference)
-        self.early = Early(self.told)
+        self.told = CallChecker(kernel, self.reference)
+        self.early = EarlyReplyChecker(self.told)
         self.probe = Probe(kernel, self.reference)
-        self.streams = Streams(self.applied_by, self.told.stands)
+        self.streams = OrderChecker(self.applied_by, self.told.stands)
         self.promptness = LatencyChecker(self)
-        self.arrivals = Arrivals(self)
+        self.arrivals = RedeliveryChecker(self)
         self.black_box = BlackBox(kernel)
         self.log: list[Mark] = []
         self.snapshots: dict[int, bytes] = {}
         """The whole state at each slot where a replica started a snapshot."""
-        self.clients: list[WatchedClient] = []
+        self.clients: list[MonitoredClient] = []
         self.hosts: dict[int, Host] = {}
         """Set by the simulation once it exists."""
         self.network: Network | None = None
         self.leader_since_us = 0
         """When the latest leader began to serve."""
         self.ballots_in_force = BallotsInForce()
-        self.kept: dict[int, Kept] = defaultdict(Kept)
+        self.kept: dict[int, DurabilityChecker] = defaultdict(DurabilityChecker)
         """What each replica's disk must contain."""
 
     @property

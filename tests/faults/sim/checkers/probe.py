@@ -46,10 +46,10 @@ class Probe:
         if machine.applied >= self._next:
             self._next = machine.applied + self._rng.randint(1, 2 * EVERY)
             self._kernel.seen["state: a copy of it was questioned"] += 1
-            Examination(machine, self._reference, self._rng).run()
+            ProbeRun(machine, self._reference, self._rng).run()
 
 
-class Examination:
+class ProbeRun:
     """A copy of the state, and the commands run on it."""
 
     def __init__(self, machine: Machine, reference: Reference, rng: random.Random) -> None:

@@ -22,8 +22,8 @@ from replicas.objects.kinds.deliveries import Deliveries
 from replicas.objects.kinds.lock import Ownable
 from replicas.objects.wait_queue import WaitQueue
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, encode_ballot
-from tests.faults.sim.checkers import Watch
-from tests.faults.sim.checkers.invariants.durability import Kept
+from tests.faults.sim.checkers import LogMonitor
+from tests.faults.sim.checkers.invariants.durability import DurabilityChecker
 from tests.faults.sim.checkers.log_monitor import check_no_lost_wake_up
 from tests.faults.sim.clients.client import Ask
 from tests.faults.sim.core.kernel import Kernel
@@ -37,7 +37,7 @@ class Group:
     """Monitored state machines with a hand-written log. Sessions 2 and 3 belong to two clients."""
 
     def __init__(self, machines: int = 1) -> None:
-        self.watch = Watch(Kernel(0))
+        self.watch = LogMonitor(Kernel(0))
         self.machines = [Machine() for _ in range(machines)]
         for replica, machine in enumerate(self.machines, 1):
             self.watch.machine(replica, machine)
@@ -203,7 +203,7 @@ def test_detects_object_divergence_without_a_reply() -> None:
 
 def test_detects_promised_ballot_decreasing_after_restart() -> None:
     """A promise must survive a restart."""
-    kept = Kept()
+    kept = DurabilityChecker()
     kept.said(Ballot(5, 2))
     kept.found(Durable(promised=Ballot(5, 2)), damaged=False)
     with pytest.raises(AssertionError, match="went back"):
@@ -301,7 +301,7 @@ def test_detects_stale_read(client: Any) -> None:
 
 def test_black_box_detects_two_lock_holders(client: Any) -> None:
     """The checker does not use the log."""
-    black_box = Watch(Kernel(0)).black_box
+    black_box = LogMonitor(Kernel(0)).black_box
     first, second = FakeClient(2), FakeClient(3)
     for one, fence in ((first, 1), (second, 2)):
         call = told(one, ACQUIRE, 1, 0, fence)

@@ -13,9 +13,9 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.messages import Lifetime
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, Promised
-from tests.faults.sim.checkers.invariants.durability import Kept
+from tests.faults.sim.checkers.invariants.durability import DurabilityChecker
 from tests.faults.sim.checkers.invariants.latency import GRACE_US, REPAIR_US
-from tests.faults.sim.checkers.invariants.message_order import Streams, Words
+from tests.faults.sim.checkers.invariants.message_order import OrderChecker, SentMessages
 from tests.faults.sim.group.plan import Menu, drawn
 from tests.faults.sim.group.simulation import Simulation
 
@@ -41,8 +41,8 @@ class _Line:
         line = SimpleNamespace(connection=1, replica=1)
         client: Any = SimpleNamespace(name="c1.0", session=session, line=line, _ttl_ms=2000)
         self.client = client
-        self.words = Words(client)
-        self.streams = Streams(lambda _: self.at, lambda _: self.stands)
+        self.words = SentMessages(client)
+        self.streams = OrderChecker(lambda _: self.at, lambda _: self.stands)
         self.says(wire.Keepalive(2, 1))
 
     def says(self, *said: Any) -> None:
@@ -135,7 +135,7 @@ def _entry(slot: int, value: bytes) -> Entry:
 )
 def test_detects_loss_of_synced_records(found: Durable, what: str) -> None:
     """Durable records must be unchanged after a restart."""
-    kept = Kept()
+    kept = DurabilityChecker()
     records = [Promised(BALLOT), _entry(1, b"x")]
     kept.wrote(records)
     kept.synced(records)
@@ -145,7 +145,7 @@ def test_detects_loss_of_synced_records(found: Durable, what: str) -> None:
 
 def test_unsynced_overwrite_may_survive_restart() -> None:
     """An unsynced write may or may not have reached the disk."""
-    kept = Kept()
+    kept = DurabilityChecker()
     kept.wrote([_entry(1, b"x")])
     kept.synced([_entry(1, b"x")])
     kept.wrote([_entry(1, b"y")])

@@ -16,8 +16,8 @@ from replicas.paxos.values import Ballot
 from replicas.replica.core import Replica
 from replicas.replica.peer_messages import Forward, KeepaliveConfirmed
 from tests.faults.sim.checkers.invariants.leases import LeaseChecker
-from tests.faults.sim.checkers.invariants.rounds import Rounds
-from tests.faults.sim.checkers.invariants.tables import Tables
+from tests.faults.sim.checkers.invariants.rounds import RoundChecker
+from tests.faults.sim.checkers.invariants.tables import TableChecker
 from tests.faults.sim.consensus.invariants import consensus_is_sound, snapshot_is_sound
 from tests.replicas.replica.harness import Group
 
@@ -35,7 +35,7 @@ def leader_with_clients() -> tuple[Group, Replica, int]:
 def _is_sound(core: Replica) -> None:
     disk = {entry.slot: entry for entry in core.paxos._log.span(core.paxos._log.first, core.paxos._log.last)}
     consensus_is_sound(core.paxos, disk, core.paxos.promised)
-    Tables(core).are_sound([], {5: None, 6: None})
+    TableChecker(core).are_sound([], {5: None, 6: None})
 
 
 def _is_barred(core: Replica) -> None:
@@ -105,7 +105,7 @@ def test_detects_snapshot_promise_below_chosen_ballot() -> None:
 def test_detects_client_not_notified_of_session_end() -> None:
     """The session was connected in the previous iteration."""
     _, core, session = leader_with_clients()
-    tables = Tables(core)
+    tables = TableChecker(core)
     tables.are_sound([], {5: None, 6: None})
     core.machine.sessions.drop(core.machine.sessions[session])
     core.clients.ended(session)
@@ -120,7 +120,7 @@ def test_detects_learner_forgetting_known_peers() -> None:
     group.leader()
     core = group.replicas[group.join("r2")]
     group.take(2)
-    tables = Tables(core)
+    tables = TableChecker(core)
     tables.are_sound([], {}, core.known_peers.links(core.machine))
     core.known_peers.met(3, "r3", core.machine)
     core.known_peers._seen = core.machine.roster.changes
@@ -151,12 +151,12 @@ class Quiet:
         """Ignore the message."""
 
 
-def _quiet() -> tuple[Any, Rounds]:
+def _quiet() -> tuple[Any, RoundChecker]:
     core: Any = Quiet()
-    return core, Rounds(core, lambda name: name == (9, 1, 1), {3})
+    return core, RoundChecker(core, lambda name: name == (9, 1, 1), {3})
 
 
-def _beats(core: Any, rounds: Rounds, beat: int, *members: int) -> None:
+def _beats(core: Any, rounds: RoundChecker, beat: int, *members: int) -> None:
     rounds.sent(Accept(core.paxos.ballot, 1, 1, b"", (), 0, 0, beat))
     for member in members:
         core.on_peer_message(member, Accepted(core.paxos.ballot, 0, 0, beat))

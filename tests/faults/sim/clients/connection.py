@@ -35,7 +35,7 @@ SEEN = {
 }
 
 
-class Way:
+class SimulatedFinder:
     """A stand-in for a Dialer's Finder, which resolves every name to a replica immediately."""
 
     hint = ""
@@ -148,7 +148,7 @@ class Line:
         """The machine of its process; see `nonces`."""
         self.dialer = RecordingDialer(
             kernel,
-            Way(self._route),
+            SimulatedFinder(self._route),
             ttl_ms / 1000,
             connect=self._connect,
             fresh=lambda: nonce(rng.randbytes(RANDOM_BYTES), self.machine_id, node),

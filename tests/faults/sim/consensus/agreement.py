@@ -17,13 +17,13 @@ from replicas.paxos.values import (
     decode_ballot,
     decode_configuration,
 )
-from tests.faults.sim.consensus.paxos_lemmas import Evidence
+from tests.faults.sim.consensus.paxos_lemmas import LemmaChecker
 
 
 class Agreement:
     """Checks every entry that any replica delivers as chosen, across restarts."""
 
-    def __init__(self, configuration: Configuration, evidence: Evidence) -> None:
+    def __init__(self, configuration: Configuration, evidence: LemmaChecker) -> None:
         self.evidence = evidence
         self.log: dict[int, tuple[int, bytes]] = {}
         self.configuration = configuration

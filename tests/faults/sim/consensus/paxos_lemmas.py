@@ -51,7 +51,7 @@ class Held:
         self.holders = 0  # a bit for each replica
 
 
-class Evidence:
+class LemmaChecker:
     """Checks every record when it is written and when it is durable, and every message when it is sent."""
 
     def __init__(self, limits: Limits) -> None:

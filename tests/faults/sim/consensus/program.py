@@ -80,7 +80,7 @@ class ConsensusProgram:
         self._installing = False
         self._asked: set[Read] = set()
         self._queries = 0
-        self._flow = Flow(agreement)
+        self._flow = FlowChecker(agreement)
         self._writing: deque[int] = deque()  # the lowest slot of each batch that is not synced
         agreement.evidence.disks[replica] = self.disk
 
@@ -95,7 +95,7 @@ class ConsensusProgram:
         self.applied = self._cut = durable.snapshot_slot
         self._proposed, self._asked, self._to_send = set(), set(), []
         self._installing = False
-        self._flow = Flow(self._agreement)
+        self._flow = FlowChecker(self._agreement)
         self._writing.clear()
         self.core = CheckedPaxos(
             replica=self.replica,
@@ -289,7 +289,7 @@ class CheckedPaxos(Paxos):
         return output
 
 
-class Flow:
+class FlowChecker:
     """Checks flow control: a leader's window of proposals, and the pages in flight to each follower."""
 
     def __init__(self, agreement: Agreement) -> None:

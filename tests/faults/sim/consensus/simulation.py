@@ -19,7 +19,7 @@ from tests.faults.sim.consensus.agreement import Agreement
 from tests.faults.sim.consensus.fault_injection import FaultInjector
 from tests.faults.sim.consensus.fault_plan import Faults, draw_conditions
 from tests.faults.sim.consensus.liveness import Recovery
-from tests.faults.sim.consensus.paxos_lemmas import ROOMY, Evidence, Limits
+from tests.faults.sim.consensus.paxos_lemmas import ROOMY, LemmaChecker, Limits
 from tests.faults.sim.consensus.program import ConsensusProgram, ReplicaSettings
 from tests.faults.sim.core.host import Host
 from tests.faults.sim.core.kernel import Kernel
@@ -54,7 +54,7 @@ class ConsensusSimulation:
         if faults.membership:
             self.fewest_members = min(replicas, 3 if faults.doubt else 1)
         configuration = Configuration("simulated", 1, tuple(self.members[:replicas]), b"")
-        self.agreement = Agreement(configuration, Evidence(self.limits))
+        self.agreement = Agreement(configuration, LemmaChecker(self.limits))
         self.replica_settings = ReplicaSettings(
             timing=faults.timing,
             snapshot_every=rng.choice((5, 20, 200, 1_000_000)),

@@ -15,7 +15,7 @@ from tests.faults.sim.consensus.agreement import Agreement
 from tests.faults.sim.consensus.concurrent_candidates import ConcurrentCandidates
 from tests.faults.sim.consensus.fault_plan import Faults
 from tests.faults.sim.consensus.liveness import references
-from tests.faults.sim.consensus.paxos_lemmas import ROOMY, Evidence
+from tests.faults.sim.consensus.paxos_lemmas import ROOMY, LemmaChecker
 from tests.faults.sim.consensus.simulation import SIZES, ConsensusSimulation
 from tests.faults.sim.core.record_disk import RecordDisk
 
@@ -117,7 +117,7 @@ class Scene:
     """Three disks and the checkers that watch them."""
 
     def __init__(self) -> None:
-        self.evidence = Evidence(ROOMY)
+        self.evidence = LemmaChecker(ROOMY)
         self.agreement = Agreement(CONFIGURATION, self.evidence)
         rng = ConsensusSimulation(1, replicas=1, faults=CALM).kernel.random
         for member in CONFIGURATION.ids:

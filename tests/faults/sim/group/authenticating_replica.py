@@ -20,7 +20,7 @@ from replicas.daemon.sockets.connections import Outgoing, shared_buffer
 from replicas.daemon.sockets.credentials import Credentials
 from replicas.daemon.sockets.revocation import Revocation
 from replicas.replica.core import Replica
-from tests.faults.sim.checkers import WatchedProgram
+from tests.faults.sim.checkers import MonitoredProgram
 from tests.faults.sim.clients.network_clients import (
     EPOCH_S,
     AsksForCertificate,
@@ -176,7 +176,7 @@ class Guard:
         raise AssertionError("a guest was let in as a replica")
 
 
-class GuardedProgram(WatchedProgram):
+class GuardedProgram(MonitoredProgram):
     """A replica that authenticates the connections from guest nodes."""
 
     host: Host

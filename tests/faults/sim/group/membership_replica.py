@@ -19,7 +19,7 @@ from replicas.replica.formation import FormationStatus
 from replicas.replica.members.admission import Admission
 from replicas.replica.members.known_peers import LATER, REMOVED
 from replicas.replica.peer_messages import Learning
-from tests.faults.sim.checkers.instrumented import WatchedProgram
+from tests.faults.sim.checkers.instrumented import MonitoredProgram
 from tests.faults.sim.core.host import Gone
 from tests.faults.sim.group.formation import Forming
 from tests.faults.sim.group.join_requests import Asking, JoinRequest, Queries, node_of
@@ -29,7 +29,7 @@ if TYPE_CHECKING:
     from replicas.paxos.values import Configuration
     from replicas.replica.output import ReplicaOutput
     from replicas.storage import Storage
-    from tests.faults.sim.checkers.invariants.members import MembersWatch
+    from tests.faults.sim.checkers.invariants.members import MembersMonitor
     from tests.faults.sim.core.disk import SimulatedDisk
     from tests.faults.sim.core.kernel import Kernel
 
@@ -72,7 +72,7 @@ class Neighbourhood(NamedTuple):
     """Replaces the connection from one node to another with a new one."""
 
 
-class MembershipProgram(WatchedProgram):
+class MembershipProgram(MonitoredProgram):
     """A replica that may join, move or be removed. `replica` is its id, or 0 until it has one.
 
     Args:
@@ -85,7 +85,7 @@ class MembershipProgram(WatchedProgram):
 
     def __init__(
         self,
-        watch: MembersWatch,
+        watch: MembersMonitor,
         node: int,
         configuration: Configuration,
         rng: random.Random,

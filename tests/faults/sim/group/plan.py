@@ -59,7 +59,7 @@ class Part(NamedTuple):
     think_s: float
 
 
-class Visit(NamedTuple):
+class GuestPlan(NamedTuple):
     """A client that must authenticate. `kind` gives its credentials and their outcome (see network_clients.py)."""
 
     name: str
@@ -67,7 +67,7 @@ class Visit(NamedTuple):
     seed: int
 
 
-class Bring(NamedTuple):
+class ClassInstall(NamedTuple):
     """A scheduled installation of a user class, given by its index in `classes.VERSIONS`."""
 
     name: str
@@ -93,9 +93,9 @@ class Plan(NamedTuple):
     """The times of all faults, including omitted ones. Threads prefer to be active at those times."""
     actions: tuple[Action, ...] = ()
     """The membership changes, if any."""
-    visits: tuple[Visit, ...] = ()
+    visits: tuple[GuestPlan, ...] = ()
     """The authenticating clients, if any. All other clients are trusted."""
-    brings: tuple[Bring, ...] = ()
+    brings: tuple[ClassInstall, ...] = ()
     """The installations of user classes, if any."""
     programs: bool = False
     """Whether its clients run user programs (see scenarios/user_programs.py)."""
@@ -252,7 +252,7 @@ def _with_guests(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
         replicas=min(plan.replicas, 5),
         clients=plan.clients[:4],
         faults=tuple(fault for fault in plan.faults if fault.at_us < faults_us),
-        visits=tuple(Visit(f"g{n}", kind, rng.getrandbits(32)) for n, kind in enumerate(menu.guests)),
+        visits=tuple(GuestPlan(f"g{n}", kind, rng.getrandbits(32)) for n, kind in enumerate(menu.guests)),
     )
 
 
@@ -270,7 +270,7 @@ def _with_classes(plan: Plan, menu: Menu, *, core_only: bool | None) -> Plan:
         replicas=min(plan.replicas, 5),
         clients=tuple(part._replace(uses=(*menu.classes, *part.uses[:2])) for part in plan.clients[:4]),
         faults=tuple(fault for fault in plan.faults if fault.at_us < faults_us),
-        brings=tuple(Bring(f"b{n}", at_us, n, rng.getrandbits(32)) for n, at_us in enumerate(moments)),
+        brings=tuple(ClassInstall(f"b{n}", at_us, n, rng.getrandbits(32)) for n, at_us in enumerate(moments)),
     )
 
 

@@ -17,7 +17,7 @@ from replicas.paxos.consensus import Timing
 from replicas.paxos.values import Configuration, Member
 from replicas.replica.core import Replica
 from tests.faults.sim import injectors, workloads
-from tests.faults.sim.checkers import Watch, WatchedClient, WatchedProgram
+from tests.faults.sim.checkers import LogMonitor, MonitoredClient, MonitoredProgram
 from tests.faults.sim.clients.client import SimulatedClient
 from tests.faults.sim.core.host import Host
 from tests.faults.sim.core.kernel import Kernel
@@ -78,11 +78,11 @@ class Simulation:
         """All clients, including those that were killed."""
         self._parts: dict[SimulatedClient, Part] = {}
 
-    def _make_watch(self) -> Watch:
-        return Watch(self.kernel)
+    def _make_watch(self) -> LogMonitor:
+        return LogMonitor(self.kernel)
 
     def _make_program(self, number: int, rng: random.Random) -> GroupProgram:
-        return WatchedProgram(self.watch, number, self.configuration, rng, **self._replica_settings())
+        return MonitoredProgram(self.watch, number, self.configuration, rng, **self._replica_settings())
 
     def _replica_settings(self) -> dict[str, Any]:
         """Return the settings common to all replicas."""
@@ -119,7 +119,7 @@ class Simulation:
 
     def _play(self, part: Part) -> None:
         life = sum(other.name.startswith(f"{part.name}.") for other in self.everyone)
-        client = WatchedClient(
+        client = MonitoredClient(
             self.watch,
             self.kernel,
             self.network,

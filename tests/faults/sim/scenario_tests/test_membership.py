@@ -11,7 +11,7 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.paxos.values import Ballot, Configuration, Entry, EntryKind, Member, encode_ballot, encode_configuration
 from tests.faults.sim import injectors
-from tests.faults.sim.checkers.invariants.members import MembersWatch
+from tests.faults.sim.checkers.invariants.members import MembersMonitor
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.group.operator_actions import ACTIONS
 from tests.faults.sim.group.plan import Action, Fault, Menu, Plan, drawn
@@ -102,7 +102,7 @@ class _Log:
     def __init__(self) -> None:
         members = tuple(Member(number, f"r{number}", bytes([number])) for number in (1, 2, 3))
         self.configuration = Configuration("simulated", 1, members, b"")
-        self.watch = MembersWatch(Kernel(1), self.configuration)
+        self.watch = MembersMonitor(Kernel(1), self.configuration)
         self.machine = Machine(self.configuration)
         self.slot = 0
 

@@ -15,7 +15,7 @@ from unittest import mock
 from dthreading._client.connection import dialer
 from dthreading.wire.auth.keys import Keys
 from replicas.daemon.sockets import clients, revocation
-from tests.faults.sim.checkers.invariants.access_rights import SERVED_ON_US, AccessRights, GuardedWatch
+from tests.faults.sim.checkers.invariants.access_rights import SERVED_ON_US, AccessMonitor, AccessRights
 from tests.faults.sim.clients.network_clients import EPOCH_S, Guest
 from tests.faults.sim.group.authenticating_replica import GUESTS, Clock, GuardedProgram
 from tests.faults.sim.group.simulation import TTL_MS, Simulation
@@ -31,11 +31,11 @@ LOOK_US: Final = 200_000
 class GuardedSimulation(Simulation):
     """A simulation with authenticating clients, whose secrets and grants change."""
 
-    watch: GuardedWatch
+    watch: AccessMonitor
 
-    def _make_watch(self) -> GuardedWatch:
+    def _make_watch(self) -> AccessMonitor:
         self.clock = Clock()
-        return GuardedWatch(self.kernel)
+        return AccessMonitor(self.kernel)
 
     def _make_program(self, number: int, rng: random.Random) -> GuardedProgram:
         program = GuardedProgram(self.watch, number, self.configuration, rng, **self._replica_settings())

@@ -59,7 +59,7 @@ def plan_of(seed: int) -> Plan:
     )
 
 
-class Stops:
+class Preempter:
     """Preempts or interrupts one thread between two lines."""
 
     def __init__(self, process: Process, rng: random.Random) -> None:
@@ -83,7 +83,7 @@ class Stops:
     def may_strike() -> bool:
         """Return whether a KeyboardInterrupt is still pending for the calling thread."""
         stops = getattr(sys.gettrace(), "__self__", None)
-        return isinstance(stops, Stops) and stops._lines_to_strike > 0
+        return isinstance(stops, Preempter) and stops._lines_to_strike > 0
 
     def _call(self, frame: FrameType, *_: object) -> Any:
         return self._line if frame.f_code.co_filename.partition(MUTANT_MARK)[0] in STOPPED_IN else None
@@ -165,7 +165,7 @@ class Locks(Program):
             process.forget(lock._proxy_target)
 
     def _turn(self, process: Process, rng: random.Random, lock: Any, told: Any) -> None:
-        guarded, stops = self._guarded[lock.name], Stops(process, rng)
+        guarded, stops = self._guarded[lock.name], Preempter(process, rng)
         is_quiet = guarded.quiet_us < self.scene.kernel.now_us and self._is_calm
         is_free = is_quiet and guarded.users < self._places(lock.name)
         guarded.users += 1
@@ -249,7 +249,7 @@ class Permits(Locks):
             way = rng.random()
             if way < 0.02:
                 assert lock._value < self._places(lock.name) or process.losses != losses
-            elif way < 0.15 and not Stops.may_strike():
+            elif way < 0.15 and not Preempter.may_strike():
                 self._take_another(process, rng, lock)
 
     def _take_another(self, process: Process, rng: random.Random, lock: Any) -> None:

@@ -14,7 +14,7 @@ from replicas.machine.core import Machine
 from replicas.paxos.values import Member
 from replicas.replica.core import Replica
 from replicas.replica.members import reconfiguration
-from tests.faults.sim.checkers.invariants.members import MEMBERS_MAX, NEAR_ENTRIES, Learner, MembersWatch
+from tests.faults.sim.checkers.invariants.members import MEMBERS_MAX, NEAR_ENTRIES, Learner, MembersMonitor
 from tests.faults.sim.core.disk import SimulatedDisk
 from tests.faults.sim.group.join_requests import Asking, node_of
 from tests.faults.sim.group.membership_replica import Join, MembershipProgram, Neighbourhood
@@ -39,15 +39,15 @@ OFF = "switched off by its operator"
 class MembershipSimulation(Simulation):
     """A simulation in which operators change the members."""
 
-    watch: MembersWatch
+    watch: MembersMonitor
     hosts: dict[int, Host]
     programs: dict[int, MembershipProgram]  # type: ignore[assignment]
 
     # --- machines
 
-    def _make_watch(self) -> MembersWatch:
+    def _make_watch(self) -> MembersMonitor:
         self.operator_tasks: list[OperatorTask] = []
-        return MembersWatch(self.kernel, self.configuration)
+        return MembersMonitor(self.kernel, self.configuration)
 
     def _make_program(self, number: int, rng: random.Random, join: Join | None = None) -> MembershipProgram:
         around = Neighbourhood(self.kernel, self.programs, self._redial)

@@ -14,7 +14,7 @@ from tests.faults.sim.group.replica import ConnectionEnded, ToClient
 from tests.faults.sim.group.simulation import Simulation
 
 if TYPE_CHECKING:
-    from tests.faults.sim.group.plan import Bring
+    from tests.faults.sim.group.plan import ClassInstall
 
 __all__ = ["ClassesSimulation"]
 
@@ -65,7 +65,7 @@ class ClassesSimulation(Simulation):
         self.installers = [self._installer(node, bring) for node, bring in enumerate(self.plan.brings, INSTALLERS)]
         super().run()
 
-    def _installer(self, node: int, bring: Bring) -> ClassInstaller:
+    def _installer(self, node: int, bring: ClassInstall) -> ClassInstaller:
         installer = ClassInstaller(self, node, VERSIONS[bring.number], bring.seed)
         self.kernel.at(bring.at_us, installer.ask)
         return installer

@@ -16,7 +16,7 @@ from replicas.paxos.values import Ballot, ChosenTo, Configuration, Entry, EntryK
 from replicas.storage import SnapshotHeader, Storage, StorageRefused
 from replicas.storage.files import SECTOR
 from replicas.storage.segments import SEGMENT_BYTES_MIN
-from tests.faults.sim.checkers.invariants.durability import Kept
+from tests.faults.sim.checkers.invariants.durability import DurabilityChecker
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
 
 __all__ = ["Directory"]
@@ -36,7 +36,7 @@ class Directory:
     def __init__(self, seed: int) -> None:
         self._rng = rng = random.Random(f"{seed}/directory")
         self.disk = SimulatedDisk(random.Random(rng.random()))
-        self.kept = Kept()
+        self.kept = DurabilityChecker()
         self._segment_bytes = rng.choice((1, 1, 2, 16)) * SEGMENT_BYTES_MIN
         self._storage = Storage.open(self.disk, segment_bytes=self._segment_bytes)
         self._storage.format(b"1")

@@ -7,18 +7,18 @@ simulations have four or five, so that clients contend for them.
 
 from __future__ import annotations
 
-from tests.faults.sim.workloads.barriers import Alone, Gathering, Pairs
+from tests.faults.sim.workloads.barriers import BarrierOfOne, BarrierOfTwo, BarrierUse
 from tests.faults.sim.workloads.base import Scene, Workload
 from tests.faults.sim.workloads.conditions import Buffer, Meeting, PingPong
-from tests.faults.sim.workloads.events import Signal
-from tests.faults.sim.workloads.lifetimes import Automatic, Crowd, Handed, Misfits
+from tests.faults.sim.workloads.events import EventUse
+from tests.faults.sim.workloads.lifetimes import Automatic, MismatchedNames, PrivateLocks, ShortLivedThreads
 from tests.faults.sim.workloads.locks import LockUse, NestedUse
 from tests.faults.sim.workloads.mixed import Philosophers, Pipeline
-from tests.faults.sim.workloads.objects import Sailing, Storing
+from tests.faults.sim.workloads.objects import CrewUse, DepotUse
 from tests.faults.sim.workloads.queue_blocks import Jobs
-from tests.faults.sim.workloads.queue_variants import LifoParcels, Parcels, PriorityParcels, SimpleParcels
-from tests.faults.sim.workloads.queues import Goods
-from tests.faults.sim.workloads.semaphores import Excess, PermitUse, SemaphoreUse, Tickets
+from tests.faults.sim.workloads.queue_variants import LifoQueueUse, PriorityQueueUse, QueueUse, SimpleQueueUse
+from tests.faults.sim.workloads.queues import RedeliveringQueueUse
+from tests.faults.sim.workloads.semaphores import ExcessReleases, PermitUse, SemaphoreUse, Tickets
 
 __all__ = ["CLASSES", "KINDS", "OBJECTS", "Scene", "Workload", "workload"]
 
@@ -31,25 +31,25 @@ KINDS: dict[str, type[Workload]] = {
     "semaphore": SemaphoreUse,
     "permits": PermitUse,
     "tickets": Tickets,
-    "excess": Excess,
-    "event": Signal,
-    "barrier": Gathering,
-    "pairs": Pairs,
-    "alone": Alone,
-    "goods": Goods,
-    "parcels": Parcels,
-    "lifo": LifoParcels,
-    "priority": PriorityParcels,
-    "simple": SimpleParcels,
+    "excess": ExcessReleases,
+    "event": EventUse,
+    "barrier": BarrierUse,
+    "pairs": BarrierOfTwo,
+    "alone": BarrierOfOne,
+    "goods": RedeliveringQueueUse,
+    "parcels": QueueUse,
+    "lifo": LifoQueueUse,
+    "priority": PriorityQueueUse,
+    "simple": SimpleQueueUse,
     "jobs": Jobs,
-    "private": Handed,
+    "private": PrivateLocks,
     "automatic": Automatic,
-    "misfits": Misfits,
-    "crowd": Crowd,
+    "misfits": MismatchedNames,
+    "crowd": ShortLivedThreads,
     "forks": Philosophers,
     "pipeline": Pipeline,
-    "depot": Storing,
-    "crew": Sailing,
+    "depot": DepotUse,
+    "crew": CrewUse,
 }
 
 OBJECTS = {

@@ -12,7 +12,7 @@ from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.workloads.base import Scene, Workload, lives, repeat_until_done, target
 
 
-class Gathering(Workload):
+class BarrierUse(Workload):
     """Uses a barrier. Every client finally aborts it, so that no thread is left waiting."""
 
     parties = 3
@@ -82,13 +82,13 @@ class Gathering(Workload):
             self.scene.saw("barrier: an action failed", int(done.how == "ok" and not well))
 
 
-class Pairs(Gathering):
+class BarrierOfTwo(BarrierUse):
     """A barrier of two parties."""
 
     parties = 2
 
 
-class Alone(Gathering):
+class BarrierOfOne(BarrierUse):
     """A barrier of one party, at which a thread waits only for another's action to end."""
 
     parties = 1

@@ -11,7 +11,7 @@ from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
 from tests.faults.sim.workloads.base import Workload, repeat_until_done, target
 
 
-class Signal(Workload):
+class EventUse(Workload):
     """Uses an Event. Every thread that clears it finally sets it, so that no thread is left waiting."""
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:

@@ -19,7 +19,7 @@ NAMESPACES = 5
 """Few enough that clients share namespaces, and enough that one is sometimes empty for a lease."""
 
 
-class Handed(Workload):
+class PrivateLocks(Workload):
     """Private locks. The creator passes a lock's name to others, as a pickle would, and drops it at any time."""
 
     def __init__(self, name: str, scene: Scene) -> None:
@@ -93,7 +93,7 @@ class Automatic(Workload):
                     client.session.detach(proxy)
 
 
-class Misfits(Workload):
+class MismatchedNames(Workload):
     """One name used for different kinds and arguments. A mismatch raises an error and affects no other client."""
 
     faces: tuple[tuple[str, tuple[int, ...]], ...] = (
@@ -125,7 +125,7 @@ class Misfits(Workload):
             client.session.detach(thing)
 
 
-class Crowd(Workload):
+class ShortLivedThreads(Workload):
     """Many short-lived threads with their own proxies, so that call slots are reused and handles grow."""
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:

@@ -50,7 +50,7 @@ class Shared(Workload):
         raise NotImplementedError
 
 
-class Storing(Shared):
+class DepotUse(Shared):
     """Checks that stored items are delivered once and in order."""
 
     versions = (DEPOT,)
@@ -70,7 +70,7 @@ class Storing(Shared):
         return ("put", [self._items], calls.CALL_GUARDED) if drawn < 0.55 else ("take", [], calls.CALL_GUARDED)
 
 
-class Sailing(Shared):
+class CrewUse(Shared):
     """Uses a gate and leases, some of which outlive their holders."""
 
     versions = CREWS

@@ -19,7 +19,7 @@ from tests.faults.sim.workloads.base import Scene, Workload, padded, repeat_unti
 CAPACITY = 2
 
 
-class Parcels(Workload):
+class QueueUse(Workload):
     """Producers, consumers and threads that join. A queue that was shut down is replaced by a new one."""
 
     kind: ClassVar = "Queue"
@@ -134,13 +134,13 @@ class Parcels(Workload):
         self.scene.saw("queue: came back with a lost session", int(self._taken[item] > 1))
 
 
-class LifoParcels(Parcels):
+class LifoQueueUse(QueueUse):
     """The same workload with a LifoQueue."""
 
     kind = "LifoQueue"
 
 
-class PriorityParcels(Parcels):
+class PriorityQueueUse(QueueUse):
     """The same workload with a PriorityQueue."""
 
     kind = "PriorityQueue"
@@ -149,7 +149,7 @@ class PriorityParcels(Parcels):
 PILL = b"pill"
 
 
-class SimpleParcels(Workload):
+class SimpleQueueUse(Workload):
     """Uses a SimpleQueue. At the end, the consumers pass a sentinel along."""
 
     def __init__(self, name: str, scene: Scene) -> None:

@@ -14,7 +14,7 @@ from tests.faults.sim.workloads.base import Scene, Workload, lives, padded, targ
 CAPACITY = 5
 
 
-class Goods(Workload):
+class RedeliveringQueueUse(Workload):
     """Producers and consumers. The consumers continue until no item is left."""
 
     def __init__(self, name: str, scene: Scene) -> None:

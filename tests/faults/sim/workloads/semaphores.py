@@ -94,7 +94,7 @@ class Tickets(Workload):
             assert self.used <= self.perhaps_made, f"{self.used} tickets were used of {self.perhaps_made}"
 
 
-class Excess(Workload):
+class ExcessReleases(Workload):
     """Threads acquire and release any number of permits at random.
 
     A bounded semaphore refuses an excess release, which changes nothing.

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 from dthreading.wire import messages
 from dthreading.wire.auth.grants import Grant, key_of
 from dthreading.wire.auth.keys import Key, Keys
-from tests.faults.sim.checkers.log_monitor import Watch
+from tests.faults.sim.checkers.log_monitor import LogMonitor
 from tests.faults.sim.clients.network_clients import EPOCH_S, Guest, certificate_of, until
 
 if TYPE_CHECKING:
@@ -142,7 +142,7 @@ class AccessRights:
             assert command.namespace == guest.kind.namespace, f"{guest.name} is in the log with {command}"
 
 
-class GuardedWatch(Watch):
+class AccessMonitor(LogMonitor):
     """A log monitor that also passes each command to the access checks."""
 
     access_rights: AccessRights

@@ -12,10 +12,10 @@ from collections.abc import Mapping
 
 from replicas.paxos.values import NO_BALLOT, Ballot, Durable, Entry, Promised, Record
 
-__all__ = ["Kept"]
+__all__ = ["DurabilityChecker"]
 
 
-class Kept:
+class DurabilityChecker:
     """What one replica's disk must contain, across restarts."""
 
     def __init__(self) -> None:

@@ -15,13 +15,13 @@ from dthreading.wire.messages import Call, Status
 if TYPE_CHECKING:
     from dthreading._client.session.calls import PendingCall
     from replicas.machine.core import Machine
-    from tests.faults.sim.checkers.call_outcomes import CallName, Key, Told
+    from tests.faults.sim.checkers.call_outcomes import CallChecker, CallName, Key
     from tests.faults.sim.checkers.models.reference import Said
 
-__all__ = ["Early"]
+__all__ = ["EarlyReplyChecker"]
 
 
-class Foreseen(NamedTuple):
+class Prediction(NamedTuple):
     """An answer predicted by a leader, under that ballot and from the state at that slot."""
 
     ballot: tuple[int, int]
@@ -35,13 +35,13 @@ def name_of(call: PendingCall) -> CallName:
     return call.session.id, call.call_slot.index, call.number
 
 
-class Early:
+class EarlyReplyChecker:
     """The early answers of a simulation."""
 
-    def __init__(self, told: Told) -> None:
+    def __init__(self, told: CallChecker) -> None:
         self._told = told
         self._seen = told.kernel.seen
-        self._foreseen: dict[CallName, list[Foreseen]] = {}
+        self._foreseen: dict[CallName, list[Prediction]] = {}
         self._touched: dict[Key, int] = {}
         """The last slot that touched each object."""
         self._heard: list[PendingCall] = []
@@ -56,14 +56,14 @@ class Early:
         def watched(call: Call) -> Any:
             found = predict_answer(call)
             if found is not None:
-                foreseen = Foreseen(machine.ballot_in_force, machine.applied, found[1][0])
+                foreseen = Prediction(machine.ballot_in_force, machine.applied, found[1][0])
                 self._foreseen.setdefault(call[:3], []).append(foreseen)
             return found
 
         machine.predict_answer = watched  # type: ignore[method-assign]
 
     def decided(self, slot: int, replies: list[Said]) -> None:
-        """Check the witness's replies against the predictions, after `Told` has recorded them."""
+        """Check the witness's replies against the predictions, after `CallChecker` has recorded them."""
         reference = self._told.reference
         for session, call_slot, number, status, value in replies:
             name = (session, call_slot, number)
@@ -116,7 +116,7 @@ class Early:
         return last
 
     def confirmed(self, copy: PendingCall) -> None:
-        """Check an early-answered call whose call slot the client has freed, and store its answer for `Told`."""
+        """Check an early-answered call whose call slot the client has freed, and store its answer for `CallChecker`."""
         if copy.lost:
             self._seen["early: lost with its session"] += 1
             return

@@ -14,8 +14,8 @@ from tests.faults.sim.injectors.common import leads
 
 if TYPE_CHECKING:
     from dthreading._client.session.calls import PendingCall
-    from tests.faults.sim.checkers.instrumented import WatchedClient
-    from tests.faults.sim.checkers.log_monitor import Watch
+    from tests.faults.sim.checkers.instrumented import MonitoredClient
+    from tests.faults.sim.checkers.log_monitor import LogMonitor
     from tests.faults.sim.core.host import Host
 
 __all__ = ["LatencyChecker"]
@@ -34,12 +34,12 @@ BEHIND_MAX = 20
 class LatencyChecker:
     """Periodically checks the latency of all calls in progress."""
 
-    def __init__(self, watch: Watch) -> None:
+    def __init__(self, watch: LogMonitor) -> None:
         self._watch = watch
         self._freshest_us = -1
         """The start time of the newest call whose answer from the log has arrived."""
         self._looked_us = 0
-        self._goodbyes: list[tuple[WatchedClient, int, int, int]] = []
+        self._goodbyes: list[tuple[MonitoredClient, int, int, int]] = []
         """For each closed session: its client, its id, the replica it was connected to, and when it was closed."""
         self._seen_us: dict[CallName, int] = {}
         """When each withdrawn or abandoned call was first seen to be unfinished."""
@@ -72,7 +72,7 @@ class LatencyChecker:
             self._goodbyes = [goodbye for goodbye in self._goodbyes if not self._is_over(*goodbye)]
             self._check_silent_sessions()
 
-    def gave_up(self, client: WatchedClient) -> None:
+    def gave_up(self, client: MonitoredClient) -> None:
         """Check that a client which gives up on an unresponsive replica had a reason to."""
         assert self._watch.network is not None
         began_us = client.words.began_us
@@ -83,11 +83,11 @@ class LatencyChecker:
                 f" {well_us / 1e6:.3f} and others are answered that began at {self._freshest_us / 1e6:.3f}"
             )
 
-    def said_goodbye(self, client: WatchedClient) -> None:
+    def said_goodbye(self, client: MonitoredClient) -> None:
         """Record that a client has closed its session cleanly, which its replica will learn."""
         self._goodbyes.append((client, client.session.id, client.line.replica, self._watch.kernel.now_us))
 
-    def _is_over(self, client: WatchedClient, session: int, replica: int, said_us: int) -> bool:
+    def _is_over(self, client: MonitoredClient, session: int, replica: int, said_us: int) -> bool:
         """Return whether a close needs no more checking, because the session has ended or a fault intervened."""
         watch = self._watch
         assert watch.network is not None
@@ -127,7 +127,7 @@ class LatencyChecker:
                 f"session {session} was heard of at {heard_us / 1e6:.3f}, and has not ended"
             )
 
-    def _look(self, client: WatchedClient) -> None:
+    def _look(self, client: MonitoredClient) -> None:
         pending = [(running, call) for running in client._threads if (call := running.call) and call.sent]
         if not pending or client.line.connection != client.words.connection or client.session.over:
             return
@@ -147,7 +147,7 @@ class LatencyChecker:
                 due_us = self._first_seen_us((session.id, call_slot.index, call_slot.undo.number))
                 self._check(client, f"the undo of {call_slot.undo.operation}", well_us, due_us + straggling_us)
 
-    def _check(self, client: WatchedClient, what: object, well_us: int, due_us: int) -> None:
+    def _check(self, client: MonitoredClient, what: object, well_us: int, due_us: int) -> None:
         self._watch.kernel.seen["calls that had to be answered promptly"] += 1
         assert self._freshest_us < max(well_us + REPAIR_US, due_us + GRACE_US), (
             f"{client.name} still waits for {what}, due since {due_us / 1e6:.3f}, though all is well since"
@@ -170,7 +170,7 @@ class LatencyChecker:
     def _first_seen_us(self, name: CallName) -> int:
         return self._seen_us.setdefault(name, self._watch.kernel.now_us)
 
-    def well_since_us(self, client: WatchedClient, replica: int, least_us: int) -> int | None:
+    def well_since_us(self, client: MonitoredClient, replica: int, least_us: int) -> int | None:
         """Return since when this client's path to the leader has been healthy."""
         watch = self._watch
         host, leader = watch.hosts.get(replica), self._leader()

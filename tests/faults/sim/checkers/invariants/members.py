@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from dthreading.errors import ProtocolError
 from replicas.machine import log_commands
 from replicas.paxos.values import Configuration, Entry, EntryKind, decode_ballot, decode_configuration
-from tests.faults.sim.checkers.log_monitor import Watch
+from tests.faults.sim.checkers.log_monitor import LogMonitor
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from tests.faults.sim.core.kernel import Kernel
     from tests.faults.sim.group.membership_replica import MembershipProgram
 
-__all__ = ["MEMBERS_SOMETIMES", "Members", "MembersWatch"]
+__all__ = ["MEMBERS_SOMETIMES", "Members", "MembersMonitor"]
 
 MEMBERS_SOMETIMES: Final = (
     "members: a change of the members was chosen",
@@ -75,7 +75,7 @@ class Learner(NamedTuple):
 class Members:
     """The membership according to the log, derived independently of the product."""
 
-    def __init__(self, watch: MembersWatch, configuration: Configuration) -> None:
+    def __init__(self, watch: MembersMonitor, configuration: Configuration) -> None:
         self.configuration = configuration
         self.slot = 0
         """The slot of the current configuration's entry."""
@@ -324,7 +324,7 @@ def _state(core: Replica) -> tuple[Any, ...]:
     return paxos.changing, paxos._transferring, len(core._to_propose), len(core.clients.pending), paxos._log.last
 
 
-class MembersWatch(Watch):
+class MembersMonitor(LogMonitor):
     """A log monitor that also checks membership."""
 
     def __init__(self, kernel: Kernel, configuration: Configuration) -> None:

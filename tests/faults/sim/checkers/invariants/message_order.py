@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from dthreading._client.session.core import ClientSession
     from tests.faults.sim.clients.client import Ask, SimulatedClient
 
-__all__ = ["Streams", "Words"]
+__all__ = ["OrderChecker", "SentMessages"]
 
 _TAG_OF: Final = {kind: tag for tag, kind in TAGS.items()}
 _KEEPALIVE: Final = _TAG_OF[wire.Keepalive]
@@ -41,7 +41,7 @@ def _is_method_call(body: bytes) -> bool:
     return getattr(decode(body), "operation", "") == "call"
 
 
-class Words:
+class SentMessages:
     """The messages that one client has sent on its current connection."""
 
     def __init__(self, client: SimulatedClient) -> None:
@@ -69,7 +69,7 @@ class Words:
         self.session: ClientSession | None = None
 
 
-class Streams:
+class OrderChecker:
     """The connections of all clients.
 
     Args:
@@ -81,7 +81,7 @@ class Streams:
     def __init__(self, applied: Callable[[int], int], stands: Callable[[tuple[int, int, int]], bool]) -> None:
         self._applied = applied
         self._stands = stands
-        self._words: dict[bytes, Words] = {}
+        self._words: dict[bytes, SentMessages] = {}
         """The connection of each message that is in some `said`."""
         self.heard: dict[int, tuple[int, int]] = {}
         """For each session: when its client last sent a keepalive, and its lease."""
@@ -95,7 +95,7 @@ class Streams:
         if call.policy is READ:
             self._unframed.append(call)
 
-    def says(self, words: Words, connection: int, body: bytes, now_us: int) -> None:
+    def says(self, words: SentMessages, connection: int, body: bytes, now_us: int) -> None:
         """Record a message that the client sends on that connection."""
         if connection != words.connection:
             self._begin(words, connection)
@@ -125,7 +125,7 @@ class Streams:
             words.said[body] = words.count
             self._words[body] = words
 
-    def _begin(self, words: Words, connection: int) -> None:
+    def _begin(self, words: SentMessages, connection: int) -> None:
         if words.session is not words.client.session:
             words.session = words.client.session
             for bodies in (words.owed, words.said, words.again):
@@ -145,7 +145,7 @@ class Streams:
         for body in bodies:
             self._words.pop(body, None)
 
-    def _check_all_resent(self, words: Words) -> None:
+    def _check_all_resent(self, words: SentMessages) -> None:
         """Check that a session which has resumed on a new connection has resent everything it must."""
         session, owed = words.client.session, words.owed
         words.owed = {}
@@ -172,7 +172,7 @@ class Streams:
         if words.client.line.connection == words.connection:
             assert first == value, f"{words.client.name}: {decode(value)} has overtaken {decode(first)}"
 
-    def read_answered(self, words: Words, ask: Ask, call: PendingCall) -> None:
+    def read_answered(self, words: SentMessages, ask: Ask, call: PendingCall) -> None:
         """Check that a read which bypassed the log has not overtaken an earlier message."""
         before = words.reads.pop(call.frame[4:], None)
         if before is None or words.client.line.connection != words.connection:
@@ -182,7 +182,7 @@ class Streams:
             f"{words.client.name} was answered {ask} before it had done {decode(first[0])}, which it said first"
         )
 
-    def acknowledged(self, words: Words, beat: int, answered: Answered) -> None:
+    def acknowledged(self, words: SentMessages, beat: int, answered: Answered) -> None:
         """Check an acknowledged keepalive. `answered` has the slot and time of the log's latest answer to each call."""
         session = words.client.session
         if words.client.line.connection != words.connection or beat not in words.beats:

@@ -17,25 +17,25 @@ from tests.faults.sim.checkers.invariants.latency import GRACE_US, REPAIR_US
 
 if TYPE_CHECKING:
     from dthreading._client.session.calls import PendingCall
-    from tests.faults.sim.checkers.instrumented import WatchedClient
-    from tests.faults.sim.checkers.log_monitor import Watch
+    from tests.faults.sim.checkers.instrumented import MonitoredClient
+    from tests.faults.sim.checkers.log_monitor import LogMonitor
 
-__all__ = ["Arrivals"]
+__all__ = ["RedeliveryChecker"]
 
 KNOWN_US: Final = 2 * HOLD_MS * 1000 + GRACE_US
 """The time from the use of an item until the log has recorded it."""
 
 
-class Arrivals:
+class RedeliveryChecker:
     """The most recently used answer of each call slot."""
 
-    def __init__(self, watch: Watch) -> None:
+    def __init__(self, watch: LogMonitor) -> None:
         self._watch = watch
-        self._used: dict[int, dict[int, tuple[int, int, WatchedClient, int]]] = {}
+        self._used: dict[int, dict[int, tuple[int, int, MonitoredClient, int]]] = {}
         """For each session and call slot: the call's number, when it was used, its client, and that client's replica.
         """
 
-    def used(self, client: WatchedClient, call: PendingCall) -> None:
+    def used(self, client: MonitoredClient, call: PendingCall) -> None:
         """Record that a thread has received an item."""
         session, call_slot = call.session, call.call_slot
         if session is client.session and client.session.ready and call_slot is not None:
@@ -61,7 +61,7 @@ class Arrivals:
                 )
         self._watch.kernel.seen["items that were used did not come back"] += len(used)
 
-    def _was_well(self, client: WatchedClient, replica: int, used_us: int) -> bool:
+    def _was_well(self, client: MonitoredClient, replica: int, used_us: int) -> bool:
         well_us = self._watch.promptness.well_since_us(client, replica, 0)
         late_us = self._watch.promptness.straggling_us()
         return well_us is not None and well_us + REPAIR_US <= used_us < self._watch.kernel.now_us - KNOWN_US - late_us

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
 
     from replicas.replica.core import Replica
 
-__all__ = ["Rounds"]
+__all__ = ["RoundChecker"]
 
 
-class Rounds:
+class RoundChecker:
     """The checks for one run of a replica, from start to crash.
 
     Args:

@@ -16,10 +16,10 @@ if TYPE_CHECKING:
     from replicas.replica.core import Replica
     from replicas.replica.leases.leader_tasks import LeaderTasks
 
-__all__ = ["Tables"]
+__all__ = ["TableChecker"]
 
 
-class Tables:
+class TableChecker:
     """Checks a running replica's tables of its clients and, while it leads, of all sessions."""
 
     def __init__(self, core: Replica) -> None:

@@ -33,7 +33,7 @@ WITHDRAWN = "runtime"
 
 
 @dataclass(eq=False, slots=True)
-class Pledge:
+class PendingFence:
     """A placeholder for the fence of a grant in the current entry."""
 
     lock: Any
@@ -406,9 +406,9 @@ class Reference:
 
     # --- fences
 
-    def pledge(self, lock: Any) -> Pledge:
+    def pledge(self, lock: Any) -> PendingFence:
         """Return a placeholder for the fence of a grant in this entry."""
-        return Pledge(lock)
+        return PendingFence(lock)
 
     def redeem(self, said: Said, value: Any) -> None:
         """Resolve the placeholders in an answer from the value that the group really returned."""
@@ -416,7 +416,7 @@ class Reference:
         fences = [
             (one, other)
             for one, other in zip(_flat(ours), _flat(value), strict=False)
-            if isinstance(one, Pledge) and one.lock.fence is one
+            if isinstance(one, PendingFence) and one.lock.fence is one
         ]
         for pledge, fence in fences:
             assert type(fence) is int
@@ -438,4 +438,4 @@ def _flat(value: Any) -> tuple[Any, ...]:
 
 def has_pledge(value: Any) -> bool:
     """Return whether a value contains a placeholder for a fence."""
-    return any(isinstance(one, Pledge) for one in _flat(value))
+    return any(isinstance(one, PendingFence) for one in _flat(value))
