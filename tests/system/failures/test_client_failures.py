@@ -297,7 +297,7 @@ def test_session_loss_is_reported_only_if_something_was_held(
     worker.hears("0")
     group.until_waiting("work", 1)
     worker.stop()
-    # Otherwise it gets a grace period.
+    # Without another client's calls, the stopped session would get a grace period.
     with start("while not queue.Queue(name='work').qsize(): time.sleep(0.02)", script="asker"):
         group.until(lambda: not group.row("work").get("waiting"))
     worker.go_on()

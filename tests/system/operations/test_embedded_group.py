@@ -140,7 +140,7 @@ def test_embedded_group_outlives_program_that_started_it(home: Path, start: Prog
 
 
 def test_killed_embedded_group_restarts_with_its_state(home: Path, start: Programs) -> None:
-    # So that no lease is in jeopardy on a busy machine.
+    # A long lease, so that it is not in jeopardy on a busy machine.
     named = {"DTHREADING_NAMESPACE": "ours", "DTHREADING_LEASE": "120"}
     holder = start(
         """

@@ -259,7 +259,7 @@ class MembershipProgram(MonitoredProgram):
         core = self.core if isinstance(self.core, Replica) else None
         objection = admit_peer(introduction, self.replica, core, is_founder=self._formation is not None)
         if objection is None:
-            # Otherwise it is only asking about formation, and nothing else is accepted from it.
+            # A peer without a cluster is only asking about formation, and nothing else is accepted from it.
             if introduction.cluster:
                 self._members_watch.members.listens(self.replica, introduction.replica, introduction.incarnation)
             self._came[introduction.replica] = known

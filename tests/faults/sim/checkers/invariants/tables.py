@@ -54,7 +54,7 @@ class TableChecker:
             self._links = frozenset(links)
         self._check_known_peers()
         self._bound = dict(hosting._connection_of_session)
-        # It has just handed over, and notices in its next iteration.
+        # A leader that has just handed over notices only in its next iteration.
         if core._leadership is None or not core.paxos.leads:
             self._expiring.clear()
         else:
