@@ -36,10 +36,9 @@ PLAIN_ELEMENTS_MAX: Final = 64
 
 _BIG_INT: Final = 1
 _TUPLE: Final = 2
+_ARRAY: Final = b"\xdd"
+"""msgpack's header of an array whose length follows in four bytes."""
 _SCALARS: Final = frozenset({type(None), bool, int, float, str, bytes})
-
-_kind: Final = itemgetter(slice(1))
-_rest: Final = itemgetter(slice(1, None))
 
 
 class Serializer(Protocol):
@@ -100,7 +99,7 @@ def decode_item(body: bytes, serializer: Serializer | None = None) -> Any:
 
 
 def encode_items(items: list[Any], serializer: Serializer | None = None) -> list[bytes]:
-    """`encode_item` of each item. A list of scalars takes no step of Python for each: see the benchmark `queues`."""
+    """`encode_item` of each item. Scalars are packed without a loop in Python: see the benchmark `queue_rates`."""
     if serializer is None and _SCALARS.issuperset(map(type, items)):
         with suppress(ValueError, OverflowError):  # lone surrogates, or an int beyond 64 bits
             bodies = list(map(PLAIN.__add__, map(msgpack.Packer().pack, items)))
@@ -110,10 +109,17 @@ def encode_items(items: list[Any], serializer: Serializer | None = None) -> list
 
 
 def decode_items(bodies: list[bytes], serializer: Serializer | None = None) -> list[Any]:
-    """`decode_item` of each body. Short plain values take no step of Python for each."""
-    if set(map(_kind, bodies)) == {PLAIN} and max(map(len, bodies)) <= SHORT_BYTES:
+    """`decode_item` of each body. Short plain values are unpacked together: see the benchmark `queue_rates`."""
+    count = len(bodies)
+    if count > 1 and max(map(len, bodies)) <= SHORT_BYTES:
         with suppress(Exception):  # damaged bytes, for which `decode_item` has the error
-            return list(map(_unpack_outermost, map(_rest, bodies)))
+            if bytes(map(itemgetter(0), bodies)) == PLAIN * count:
+                # To msgpack, PLAIN is a small int. So the bodies form an array in which every other value is an item.
+                data = b"".join([_ARRAY, (2 * count).to_bytes(4), *bodies])
+                longest, hook = max(2 * count, SHORT_BYTES), _HOOK_AT_DEPTH[NESTING_MAX]
+                found: list[Any] = msgpack.unpackb(data, strict_map_key=False, ext_hook=hook, max_array_len=longest)
+                if bytes(found[::2]) == PLAIN * count:
+                    return found[1::2]
     return [decode_item(body, serializer) for body in bodies]
 
 
@@ -184,7 +190,6 @@ def _unpack_extension(depth: int, code: int, inner: bytes) -> Any:
 
 
 _HOOK_AT_DEPTH: Final = [partial(_unpack_extension, depth) for depth in range(NESTING_MAX + 1)]
-_unpack_outermost: Final = partial(msgpack.unpackb, strict_map_key=False, ext_hook=_HOOK_AT_DEPTH[NESTING_MAX])
 
 
 def _unpack(data: bytes, depth: int) -> Any:

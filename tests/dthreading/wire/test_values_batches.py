@@ -45,7 +45,9 @@ def test_encode_items_refuses_oversized_item(monkeypatch: pytest.MonkeyPatch) ->
         encode_items([b"a", bytes(10)])
 
 
-@pytest.mark.parametrize("damaged", [b"", b"\xc1", b"\x01\x02", b"\x81\x90\x01"])
+@pytest.mark.parametrize("damaged", [b"", b"\xc1", b"\x01\x02", b"\x01\x92", b"\x92", b"\x81\x90\x01"])
 def test_decode_items_raises_protocol_error_for_damaged_bytes(damaged: bytes) -> None:
     with pytest.raises(ProtocolError):
         decode_items([encode_item(1), PLAIN + damaged])
+    with pytest.raises(ProtocolError):
+        decode_items([PLAIN + damaged, encode_item(1)])
