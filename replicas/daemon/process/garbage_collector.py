@@ -21,8 +21,10 @@ if TYPE_CHECKING:
 
 __all__ = ["GarbageCollector", "search"]
 
-THRESHOLDS: Final = (700, 10, 5)
-"""Python's defaults but for the last, so that a collection scans at most some 40,000 objects, in 10 ms."""
+THRESHOLDS: Final = (5000, 2, 1)
+"""A collection scans at most some 40,000 objects, in 10 ms. The first number is above `BATCH_ITEMS_MAX`, so that a
+batch that passes through a queue starts none: see the benchmark `queue_rates`.
+"""
 
 SLACK: Final = 50_000
 """A search begins when the frozen objects exceed twice the live ones of the last search by this many."""

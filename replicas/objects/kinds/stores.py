@@ -214,7 +214,7 @@ class Sorted:
     Not a heap: a heap may meet two priorities that cannot be compared while it *pops*, and then an innocent getter gets
     the error. Here all comparisons that can fail are made on insertion. While all priorities have one shape none can,
     so a block is sorted only when it is needed: searching it for each new entry would take ten times as long in a long
-    queue, whose blocks are not in the processor's cache (the benchmark `backlog`). The state is the same either way.
+    queue, whose blocks are not in the processor's cache (the benchmark `long_queue`). The state is the same either way.
     """
 
     def __init__(self) -> None:
