@@ -55,13 +55,9 @@ class _TaskCalls(Calls):
         request = self._shared._proxy_request(operation, policy, *arguments)
         if within:
             request = request._replace(within=within)
-        try:
-            if not self._suspends:
-                return event_loops.ask_now(request)
-            return await (event_loops.ask(request) if seconds is None else _ask_for(request, seconds))
-        except TypeError as error:
-            queue_items.check_arguments(self.queue, error)
-            raise
+        if not self._suspends:
+            return event_loops.ask_now(request)
+        return await (event_loops.ask(request) if seconds is None else _ask_for(request, seconds))
 
     def blocking(self) -> Calls:
         return _TaskCalls(self._shared, self._ticket, suspends=False)

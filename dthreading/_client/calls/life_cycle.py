@@ -16,6 +16,7 @@ import _thread
 import functools
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
+from dthreading._client.calls.refusals import explained
 from dthreading._client.process import outer_waits
 from dthreading._client.session.calls import (
     Answer,
@@ -27,7 +28,7 @@ from dthreading._client.session.calls import (
     sequence_numbers,
 )
 from dthreading._client.session.retry_policy import Deadline, NextStep, lost_error, when_lost
-from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone, from_wire
+from dthreading.errors import DThreadingError, GroupUnreachable, from_wire
 from dthreading.wire.messages import Status
 
 if TYPE_CHECKING:
@@ -283,9 +284,7 @@ class BaseClient:
             call.session.finish(call)
         if call.expired and deadline is None:  # nobody has asked for a timeout
             return AGAIN if call.sent else failure or self._unreachable(str(call))
-        if type(failure) is ObjectGone and call.target.name not in str(failure):
-            return ObjectGone(f"{call.target}: {failure}")  # a deleted object has no name any more, but ours has
-        return failure
+        return None if failure is None else explained(failure, call.target)
 
     def _lost(self, call: PendingCall, deadline: Deadline | None) -> Exception | None:
         """As `_failure`, for a call whose session has ended."""

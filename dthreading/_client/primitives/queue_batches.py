@@ -11,6 +11,7 @@ from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from dthreading._client.calls import runtime
+from dthreading._client.calls.refusals import needs_upgrade
 from dthreading._client.primitives import queue_items
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.session.calls import GET, GET_NOWAIT, GIVE_BACK, PUT, PUT_NOWAIT, Answer
@@ -134,7 +135,7 @@ async def get_many(calls: Calls, most: int, timer: Timer, block: Block | None = 
             block.took(calls.queue, session, len(items))
         return Answer(items, session)
     if block is not None:
-        raise queue_items.needs_upgrade(calls.queue, "task()")
+        raise needs_upgrade(calls.queue._proxy_target, "task()")  # noqa: SLF001 - proxies know each other
     return await _get_singly(calls, min(most, SINGLE_GETS_MAX), timer)
 
 

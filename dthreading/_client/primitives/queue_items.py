@@ -35,10 +35,7 @@ if TYPE_CHECKING:
     from dthreading._client.proxies.proxy import Proxy
     from dthreading.wire.values import Priority, Serializer
 
-__all__ = [
-    "GIVE_UP", "Calls", "Timer", "check_arguments", "decode", "get", "has_arrived", "needs_upgrade", "put", "receive",
-    "run", "send", "send_parts",
-]  # fmt: skip
+__all__ = ["GIVE_UP", "Calls", "Timer", "decode", "get", "has_arrived", "put", "receive", "run", "send", "send_parts"]
 
 T = TypeVar("T")
 
@@ -106,11 +103,7 @@ class Calls:
         within: int = 0,
     ) -> Answer:
         """As `Proxy._proxy_call`."""
-        try:
-            return self.queue._proxy_call(operation, arguments, policy, seconds, within=within)
-        except TypeError as error:
-            check_arguments(self.queue, error)
-            raise
+        return self.queue._proxy_call(operation, arguments, policy, seconds, within=within)
 
     def blocking(self) -> Calls:
         """The same, for calls that must not be cancelled."""
@@ -131,19 +124,6 @@ def run(steps: Coroutine[Any, Any, T]) -> T:
         result: T = stop.value
         return result
     raise AssertionError("a blocking call has suspended")
-
-
-def needs_upgrade(queue: Proxy, feature: str) -> TypeError:
-    """The error for a feature that the group is too old for."""
-    return TypeError(
-        f"{queue._proxy_target}: {feature} needs replicas that are newer than version 0.2.0; upgrade all of the group's"
-    )
-
-
-def check_arguments(queue: Proxy, refusal: TypeError) -> None:
-    """Raises a clearer error if the group has refused the queue itself, because it does not know `max_deliveries`."""
-    if queue._proxy_target.arguments[2:] and is_too_old(refusal, BATCHES_SINCE):
-        raise needs_upgrade(queue, "max_deliveries") from None
 
 
 async def put(

@@ -1,0 +1,41 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the client adds to the group's refusals."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading._client.calls.refusals import explained
+from dthreading._client.session.calls import Target
+from dthreading.errors import ObjectGone, from_wire
+
+
+def target(kind: str, *arguments: Any) -> Target:
+    return Target("shop", "jobs", kind, arguments, 0)
+
+
+def test_object_gone_gets_name_of_object() -> None:
+    error = explained(ObjectGone("it was deleted"), target("Lock"))
+    assert (type(error), str(error)) == (ObjectGone, "Lock 'jobs': it was deleted")
+
+
+def test_refusal_of_queue_with_max_deliveries_says_what_to_upgrade() -> None:
+    error = explained(from_wire("type", "two arguments"), target("LifoQueue", 0, False, 3))
+    assert type(error) is TypeError
+    assert str(error).startswith("LifoQueue 'jobs': max_deliveries needs replicas that are newer")
+
+
+@pytest.mark.parametrize(
+    ("refusal", "arguments"),
+    [
+        (from_wire("type", "no such operation"), (0, False)),
+        (from_wire("type", "no priority", (4,)), (0, False, 3)),
+        (from_wire("full", ""), (1, False, 3)),
+        (ObjectGone("'jobs' was deleted"), (0, False)),
+    ],
+    ids=["no max_deliveries", "current group", "other error", "named already"],
+)
+def test_other_refusal_is_unchanged(refusal: Exception, arguments: tuple[Any, ...]) -> None:
+    assert explained(refusal, target("Queue", *arguments)) is refusal
