@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 import gc
+import importlib.util
 import os
 import signal
 from collections.abc import Iterator
@@ -19,6 +20,19 @@ if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
 
 for name in [name for name in os.environ if name.startswith(("DTHREADING_", "XDG_")) and "_STORM_" not in name]:
     del os.environ[name]  # the user's own settings must not reach the programs that tests start
+
+if importlib.util.find_spec("hypothesis"):
+    from hypothesis import HealthCheck, settings
+    from hypothesis.internal.conjecture import providers
+
+    # Each property test gets the same examples in every run, however slow the machine is.
+    settings.register_profile(
+        "seeded", derandomize=True, database=None, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+    )
+    settings.load_profile("seeded")
+    if hasattr(providers, "_get_local_constants"):
+        # Otherwise Hypothesis mixes in the constants of whichever modules the earlier tests have imported.
+        providers._get_local_constants = lambda: providers._local_constants
 
 
 @pytest.fixture

@@ -6,12 +6,12 @@ They look harmless locally: the wrong end of a queue, one waiter too few, a wake
 
 from __future__ import annotations
 
+import random
 from collections.abc import Callable
 from dataclasses import replace
 from typing import Any
 
 import pytest
-from hypothesis import Phase
 
 import dthreading
 from dthreading._client.calls import runtime
@@ -26,10 +26,10 @@ from replicas.objects.kinds.semaphore import BoundedSemaphore, Semaphore
 from replicas.objects.kinds.stores import Sorted
 from replicas.objects.wait_queue import WaitQueue
 from tests.faults.stateful.specs import EVENT, LOCK, RLOCK, SIMPLE_QUEUE, Spec, barrier, conditions, queue, semaphore
-from tests.faults.stateful.test_stateful import try_all
+from tests.faults.stateful.test_stateful import STEPS, machine_for
 
 EXAMPLES = 400
-"""Most mutants are found in the first sixty examples. A wait that is granted and interrupted takes more."""
+"""The most programs for one mutant. Each is found in about forty or fewer."""
 
 InstallMutant = Callable[[pytest.MonkeyPatch], None]
 
@@ -190,41 +190,53 @@ honest_undo = ClientSession._undo
 
 
 FAULTS: tuple[tuple[str, Spec, InstallMutant], ...] = (
-    ("a lock goes to who came last", LOCK, method(WaitQueue, "unpark", unpark_last)),
-    ("who is notified is not let back to the lock", conditions("Lock"), method(Ownable, "readmit", forget_waiter)),
+    ("a lock goes to its last waiter", LOCK, method(WaitQueue, "unpark", unpark_last)),
+    ("a notified waiter is dropped", conditions("Lock"), method(Ownable, "readmit", forget_waiter)),
     ("an RLock is free at the first release", RLOCK, method(dthreading.RLock, "_leave_inner", leave_all_levels)),
     ("notify wakes one at most", conditions("Lock"), method(Condition, "_notify", notify_one)),
-    ("who timed out is not let go", conditions("RLock"), method(Condition, "withdrawn", notify_timed_out)),
+    ("a timed-out waiter stays", conditions("RLock"), method(Condition, "withdrawn", notify_timed_out)),
     ("a wait forgets how deep the lock was", conditions("RLock"), method(dthreading.Condition, "wait", forget_depth)),
     ("release(n) gives one", semaphore("Semaphore", 0), method(Semaphore, "_add", release_one)),
     ("a permit too many", semaphore("BoundedSemaphore", 1), method(BoundedSemaphore, "check_bound", unbounded)),
     ("set wakes one", EVENT, operation(Event, "set", set_first)),
-    ("reset leaves those who wait", barrier(2, action=False), operation(Barrier, "reset", reset_quietly)),
-    ("who came during the action is forgotten", barrier(2, action=True), method(Barrier, "_let_in", forget_entrance)),
+    ("reset leaves its waiters", barrier(2, action=False), operation(Barrier, "reset", reset_quietly)),
+    ("a party is lost during the action", barrier(2, action=True), method(Barrier, "_let_in", forget_entrance)),
     ("shutdown leaves the putters", queue("Queue", 1), operation(Queue, "shutdown", shutdown_getters_only)),
     ("the last task_done wakes no joiner", queue("Queue", 0), method(Queue, "_finish_tasks", lessen_quietly)),
     ("a get lets no putter in", queue("Queue", 1), method(Queue, "_admit_putters", let_in_nobody)),
     ("the largest comes first", queue("PriorityQueue", 0), method(Sorted, "pop", pop_largest)),
     ("a put wakes no getter", SIMPLE_QUEUE, method(SimpleQueue, "_enqueue", enter_quietly)),
     ("there is room for one more", queue("LifoQueue", 2), method(LifoQueue, "_is_full", one_more)),
-    ("who was interrupted keeps the lock", LOCK, method(Lock, "undo", keep_what_was_granted)),
-    ("who was interrupted keeps the RLock", RLOCK, method(RLock, "undo", keep_what_was_granted)),
+    ("an interrupted waiter keeps the lock", LOCK, method(Lock, "undo", keep_what_was_granted)),
+    ("an interrupted waiter keeps the RLock", RLOCK, method(RLock, "undo", keep_what_was_granted)),
     ("an interrupted permit is lost", semaphore("Semaphore", 1), method(Semaphore, "undo", keep_what_was_granted)),
     ("an interrupted getter's item is lost", queue("Queue", 0), method(SimpleQueue, "undo", lose_item)),
     ("a lost item of a SimpleQueue", SIMPLE_QUEUE, method(SimpleQueue, "undo", lose_item)),
     ("Ctrl-C leaves the barrier whole", barrier(2, action=False), method(Barrier, "abandoned", leave_quietly)),
     ("a late timeout takes a notification back", conditions("RLock"), method(Condition, "withdrawn", unnotify)),
     ("a timeout notifies the next", conditions("Lock"), method(Condition, "withdrawn", pass_on_once_more)),
-    ("the client does not ask back what it was granted", LOCK, method(ClientSession, "_undo", forget_the_undo)),
+    ("the client does not undo an interrupted grant", LOCK, method(ClientSession, "_undo", forget_the_undo)),
 )  # fmt: skip
+
+
+def run_random_programs(spec: Spec) -> None:
+    """Compare seeded programs. Those that Hypothesis generates change with its version, and may miss a rare mutant."""
+    machine: Any = machine_for((spec,))
+    for seed in range(EXAMPLES):
+        rng, program = random.Random(seed), machine()
+        program.begin(rng.randint(2, 4), rng.randint(1, 2), spec)
+        try:
+            for _ in range(STEPS):
+                program.step(rng.randrange(20), rng.randrange(4), rng.randrange(len(spec.operations)))
+        finally:
+            program.teardown()
 
 
 @pytest.mark.parametrize(
     ("spec", "install_mutant"), [fault[1:] for fault in FAULTS], ids=[fault[0] for fault in FAULTS]
 )
 def test_comparison_finds_mutant(spec: Spec, install_mutant: InstallMutant, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Each is found within the first examples. Shrinking is turned off, since only detection matters."""
     monkeypatch.setenv("DTHREADING_NAMING", "auto")
     install_mutant(monkeypatch)
     with pytest.raises(AssertionError):
-        try_all((spec,), EXAMPLES, phases=[Phase.generate])
+        run_random_programs(spec)

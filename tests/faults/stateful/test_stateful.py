@@ -12,7 +12,6 @@ intended differences.
 from __future__ import annotations
 
 import os
-from typing import Any
 
 import pytest
 from hypothesis import HealthCheck, settings
@@ -106,7 +105,7 @@ def machine_for(specs: tuple[Spec, ...], kind: type[Comparison] = Comparison) ->
     return Program
 
 
-def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Comparison] = Comparison, **how: Any) -> None:
+def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Comparison] = Comparison) -> None:
     run_state_machine_as_test(
         machine_for(specs, kind),
         settings=settings(
@@ -116,7 +115,6 @@ def try_all(specs: tuple[Spec, ...], examples: int, kind: type[Comparison] = Com
             database=None,
             deadline=None,
             suppress_health_check=list(HealthCheck),
-            **how,
         ),
     )
 
