@@ -302,7 +302,7 @@ def test_concurrent_replace_of_one_member_keeps_group_size(three: Cluster) -> No
     """One operator is told that the other was first. Either way the group keeps its size."""
     before = ids(three)
     victim = before[0]
-    first, second = three.add_learner(), three.learner()
+    first, second = three.add_learner(), three.add_learner()
     for node in (first, second):
         node.listen()
     commands = [members_command(three, "replace", str(victim), node.address) for node in (first, second)]
