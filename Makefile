@@ -41,7 +41,7 @@ STATES := 1000000
 # The plugin prints a line of progress every few seconds.
 PYTEST := $(PYTHON) -m pytest -p tests.progress
 
-.PHONY: demo test test-deep check format lint types unit deep docs sim nemesis mutants crashes compat compat-running compat-others bench clean help
+.PHONY: demo test test-deep check format lint types unit deep docs sim nemesis mutants crashes compat compat-running bench clean help
 
 help:
 	@echo "make demo       run one program with threads, on three replicas while processes are killed, and unconfigured"
@@ -123,13 +123,11 @@ crashes: $(READY)
 
 # The running interpreter's suites use durable replicas. Some suites of other interpreters start hundreds of threads, so
 # those use a group in their own process, and only the lock suites use replicas.
-compat: compat-running compat-others
+compat: $(READY)
+	@$(MAKE) --no-print-directory --jobs $(TESTERS) --output-sync compat-running $(OTHERS:%=compat-on-%)
 
 compat-running: $(READY)
 	$(PYTHON) -m pytest compat
-
-compat-others: $(READY)
-	@$(MAKE) --no-print-directory --jobs $(JOBS) --output-sync $(OTHERS:%=compat-on-%)
 
 compat-on-%: $(READY)
 	@if [ $* = $$($(PYTHON) -c "import sys; print('%d.%d%s' % (*sys.version_info[:2], sys.abiflags))") ]; then \

@@ -13,9 +13,9 @@ import os
 import pytest
 
 CONSENSUS_SEEDS = 250
-GROUP_SEEDS = 500
-"""These take about two minutes on two cores."""
-PROGRAM_SEEDS = 60
+GROUP_SEEDS = 150
+"""Each takes a few seconds, and continuous integration has an hour in all. `make sim` runs many more."""
+PROGRAM_SEEDS = 40
 """Fewer simulations of programs are run, since switching between their real threads is slow on a busy machine."""
 
 QUICK_SEEDS = 10
