@@ -107,7 +107,7 @@ unit: $(READY)
 	$(PYTEST) -n $(TESTERS) -m "not deep" $(addprefix --ignore=,$(QUICK)) tests
 
 deep: $(READY)
-	$(PYTEST) -n $(JOBS) -m deep tests
+	$(PYTEST) -n $(TESTERS) -m deep tests
 
 sim: $(READY)
 	$(PYTHON) -m tests.faults.sim --minutes $(MINUTES) --jobs $(JOBS)
