@@ -23,11 +23,10 @@ OF_INTERPRETERS := \
     tests/replicas/classes/test_idioms.py \
     tests/replicas/classes/test_tables.py \
     tests/system/objects/test_class_versions.py
-# What `make test` runs: the API, consensus, and real processes on real replicas. `make test-deep` runs all the rest.
+# What `make test` runs: the API, and real processes on real replicas. `make test-deep` runs all the rest.
 QUICK := \
     $(wildcard tests/dthreading/test_*.py) \
     $(addprefix tests/dthreading/,_client _system asyncio) \
-    $(addprefix tests/replicas/,objects paxos replica) \
     $(addprefix tests/system/,failures primitives processes)
 # How many processes run CPU-bound tests, and how many run tests that mostly wait for other processes.
 JOBS    := 2
