@@ -28,6 +28,8 @@ QUICK := \
     $(wildcard tests/dthreading/test_*.py) \
     $(addprefix tests/dthreading/,_client _system asyncio) \
     $(addprefix tests/system/,failures primitives processes)
+# The tests that `make check` runs.
+RULES := tests/project/test_architecture.py tests/project/test_code_style.py
 # How many processes run CPU-bound tests, and how many run tests that mostly wait for other processes.
 JOBS    := 2
 TESTERS := 3
@@ -83,10 +85,12 @@ demo: $(VENV)/.product
 test: $(VENV)/.with-test
 	@$(PYTEST) -n $(TESTERS) -m "not deep" $(QUICK)
 
-test-deep: check docs unit deep compat
+test-deep: $(READY) $(VENV)/.with-docs
+	@$(MAKE) --no-print-directory --jobs $(JOBS) --output-sync check docs
+	@$(MAKE) --no-print-directory unit deep compat
 
 check: format lint types
-	$(PYTHON) -m pytest -q tests/project/test_architecture.py tests/project/test_code_style.py
+	$(PYTHON) -m pytest -q $(RULES)
 
 # A warning is an error, and a broken link is a warning.
 docs: $(VENV)/.with-docs
@@ -103,7 +107,7 @@ types: $(READY)
 	$(PYTHON) -m mypy
 
 unit: $(READY)
-	$(PYTEST) -n $(TESTERS) -m "not deep" $(addprefix --ignore=,$(QUICK)) tests
+	$(PYTEST) -n $(TESTERS) -m "not deep" $(addprefix --ignore=,$(QUICK) $(RULES)) tests
 
 deep: $(READY)
 	$(PYTEST) -n $(TESTERS) -m deep tests
