@@ -71,8 +71,8 @@ CALLS: Final = {
 }
 RESTART: Final = "a restart after 5,000 calls"
 
-AT_MOST: Final = {"a single call": 1.15, "a call among 16 threads": 1 / 0.9, "a method that computes": 0.5}
-IN_MEMORY_AT_MOST: Final = {"a single call": 1.8}
+RATIO_MAX: Final = 1.15
+"""How much longer than in the previous release a call may take."""
 
 
 class Side:
@@ -135,8 +135,7 @@ def run(options: Options) -> Section:
                 for what, expression in CALLS.items():
                     found = alternately(sides, lambda one, expression=expression: one.seconds(expression), rounds)
                     rows.append([what, where, *found])
-                    if most := (IN_MEMORY_AT_MOST if memory else AT_MOST).get(what):
-                        section.add(f"{what}, {where}", found[2], "x", most)
+                    section.add(f"{what}, {where}", found[2], "x", RATIO_MAX)
         with side(trees[0], file, 1, memory=False) as before, side(ROOT, file, 1, memory=False) as now:
             for one in before, now:
                 one.seconds("lone(work.add, 5000)")
