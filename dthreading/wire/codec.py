@@ -15,7 +15,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final, Generic, TypeAlias, TypeVar
 
-from msgpack import ExtType, Packer, unpackb
+from msgpack import ExtType, Packer, Unpacker, unpackb
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import messages
@@ -99,6 +99,11 @@ pack_call: Final = packing(_pack_other_of_caller)
 """The same for what a caller hands us. Raises LimitExceeded for an int that no replica would take."""
 
 
+def pack_stream(values: list[Any]) -> bytes:
+    """The concatenated `pack_state` of each value, without a loop in Python."""
+    return pack_state(values)[len(Packer(buf_size=8).pack_array_header(len(values))) :]
+
+
 # --- bytes -> values ------------------------------------------------------------------------------------------------
 
 
@@ -127,6 +132,15 @@ def unpack(body: bytes) -> Any:
 def unpack_state(body: bytes) -> Any:
     """The inverse of `pack_state`; raises as `unpack`."""
     return _unpack(body, _unpack_extension, ELEMENTS_PER_FRAME_MAX + _WRAPPER_ELEMENTS, "surrogatepass")
+
+
+def unpack_stream(data: bytes | bytearray) -> list[Any]:
+    """The values whose `pack_state` bytes follow each other in `data`. It is not checked as a frame is."""
+    unpacker = Unpacker(
+        use_list=False, ext_hook=_unpack_extension, unicode_errors="surrogatepass", max_buffer_size=len(data)
+    )
+    unpacker.feed(data)
+    return list(unpacker)
 
 
 def _unpack(

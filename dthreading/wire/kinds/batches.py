@@ -38,8 +38,6 @@ def sizes_of(sizes: bytes, first: int = 0, count: int | None = None) -> tuple[in
     return struct.unpack_from(f"<{count}I", sizes, SIZE_BYTES * first)
 
 
-def cut(bodies: bytes, sizes: Sequence[int], offset: int = 0) -> list[bytes]:
-    """Returns the items of these sizes that begin at `offset`."""
-    stream = BytesIO(bodies)
-    stream.seek(offset)
-    return list(map(stream.read, sizes))
+def cut(bodies: bytes | memoryview, sizes: Sequence[int]) -> list[bytes]:
+    """Returns the items of these sizes."""
+    return list(map(BytesIO(bodies).read, sizes))

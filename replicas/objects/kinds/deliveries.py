@@ -14,7 +14,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, Final
 
-from replicas.objects.kinds.stores import ROW, Entry
+from replicas.objects.kinds.entries import ROW, Entries, concatenate, split
 
 __all__ = ["Deliveries", "Delivery"]
 
@@ -33,7 +33,7 @@ class Delivery:
     call_slot: int
     thread: int
     """The getter's token; for a `with task()` block, the token of that block."""
-    entries: list[Entry]
+    entries: Entries
     is_block: bool = False
     """Whether a `with task()` block has the items. No `task_done` ends such a delivery."""
     has_arrived: bool = False
@@ -69,17 +69,18 @@ class _Taker:
             del self.call_slots[delivery.call_slot]
         return delivery
 
-    def remove_oldest(self, thread: int, n: int) -> list[Entry]:
+    def remove_oldest(self, thread: int, n: int) -> Entries:
         """Removes up to `n` entries: the thread's oldest, and then the session's."""
-        removed: list[Entry] = []
-        while (left := n - len(removed)) and (ticket := self._oldest(thread)):
-            entries = self.items[ticket].entries
-            removed += entries[:left]
-            if left < len(entries):
-                del entries[:left]
+        parts: list[Entries] = []
+        while n and (ticket := self._oldest(thread)):
+            part, rest = split(self.items[ticket].entries, n)
+            if rest:
+                self.items[ticket].entries = rest
             else:
                 self.remove(ticket)
-        return removed
+            parts.append(part)
+            n -= len(part)
+        return concatenate(parts)
 
     def _oldest(self, thread: int) -> int:
         """The ticket that a `task_done` of that thread refers to; 0: none. The client cannot have a large item that it
@@ -163,20 +164,20 @@ class Deliveries:
         if self.mode == COUNT:
             taker.count += len(delivery.entries)
 
-    def kept(self) -> Iterator[Entry]:
-        """The entries that are stored until their tasks are done."""
+    def kept(self) -> Iterator[Entries]:
+        """The entries that are stored until their tasks are done, by delivery."""
         for taker in self.takers.values():
             for delivery in filter(self.keeps, taker.items.values()):
-                yield from delivery.entries
+                yield delivery.entries
 
-    def done(self, session: int, thread: int, n: int) -> list[Entry]:
+    def done(self, session: int, thread: int, n: int) -> Entries:
         """A `task_done` ends the thread's oldest `n` tasks, or else the session's. (One for another session's task
         cannot be attributed, and only lowers the queue's own count.)
 
         It also acknowledges the thread's earlier gets. Returns the entries that were stored for the tasks.
         """
         taker = self.takers[session]
-        kept: list[Entry] = []
+        kept: Entries = []
         if self.mode == KEEP:
             kept = taker.remove_oldest(thread, n)
         else:
@@ -185,17 +186,18 @@ class Deliveries:
                     self._received(taker, ticket)
             counted = min(n, taker.count)
             taker.count -= counted
-            taker.remove_oldest(thread, n - counted)
+            if counted < n:
+                taker.remove_oldest(thread, n - counted)
         self._drop_if_empty(session, taker)
         return kept
 
-    def end_block(self, session: int, block: int) -> list[Entry]:
+    def end_block(self, session: int, block: int) -> Entries:
         """Removes and returns the entries of the `with task()` block that has this token."""
         taker = self.takers.get(session)
         if taker is None:
             return []
         tickets = [ticket for ticket in taker.threads.get(block, ()) if taker.items[ticket].is_block]
-        entries = [entry for ticket in tickets for entry in taker.remove(ticket).entries]
+        entries = concatenate([taker.remove(ticket).entries for ticket in tickets])
         self.in_blocks -= len(entries)
         self._drop_if_empty(session, taker)
         return entries
@@ -246,5 +248,7 @@ class Deliveries:
         taker = self.takers[session]
         if ticket not in taker.items:
             taker.add(ticket, Delivery(call_slot, thread, [], bool(is_block), not unacknowledged))
-        taker.items[ticket].entries.append((priority, serial, item, 0))
+        entries = taker.items[ticket].entries
+        assert isinstance(entries, list)
+        entries.append((priority, serial, item, 0))
         self.in_blocks += bool(is_block)

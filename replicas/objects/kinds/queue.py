@@ -11,29 +11,22 @@ of a `with task()` block are always requeued. An item that keeps coming back goe
 from __future__ import annotations
 
 import math
-from bisect import bisect
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import accumulate, chain, count, groupby, repeat, takewhile
+from itertools import chain, repeat, takewhile
 from operator import itemgetter
 from typing import Any, ClassVar, Final, NamedTuple, cast
 
-from dthreading.wire.kinds.batches import (
-    BATCH_BYTES_MAX,
-    BATCH_ITEMS_MAX,
-    BATCHES_SINCE,
-    SIZE_BYTES,
-    cut,
-    joined,
-    sizes_of,
-)
+from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE, SIZE_BYTES, cut, sizes_of
 from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX, RETURNS_TO_TAIL
 from dthreading.wire.kinds.item_refs import ITEM_REF_BYTES, is_item_ref
 from dthreading.wire.limits import NESTING_MAX
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
 from replicas.objects.kinds.deliveries import COUNT, FORGET, KEEP, Deliveries, Delivery
+from replicas.objects.kinds.entries import RUNS_SINCE, Entries, Entry, Run, as_batch, bytes_by_putter, count_fitting
 from replicas.objects.kinds.large_items import LargeItems
-from replicas.objects.kinds.stores import RUNS_SINCE, Entry, Fifo, Lifo, Sorted, Store
+from replicas.objects.kinds.sorted_store import Sorted
+from replicas.objects.kinds.stores import Fifo, Lifo, Store
 from replicas.objects.resizable import Resizable
 from replicas.objects.usage import add_count
 from replicas.objects.wait_queue import Waiter, WaitQueue
@@ -49,7 +42,6 @@ _POSTPONED: Final = 5
 
 _serial: Final = itemgetter(1)
 _item: Final = itemgetter(2)
-_putter: Final = itemgetter(3)
 
 LARGE_ITEMS_SINCE: Final = 3
 """The machine version that added large items."""
@@ -71,6 +63,18 @@ class _Batch(NamedTuple):
     done: int = 0
     offset: int = 0
     """Where the next item begins in `bodies`."""
+
+    def size(self, n: int) -> int:
+        """The bytes of the next `n` items."""
+        if (self.done + n) * SIZE_BYTES == len(self.sizes):
+            return len(self.bodies) - self.offset
+        return sum(sizes_of(self.sizes, self.done, n))
+
+    def entries(self, n: int, first_serial: int, putter: int) -> Iterable[Entry]:
+        """The next `n` items as entries."""
+        sizes = self.sizes[self.done * SIZE_BYTES : (self.done + n) * SIZE_BYTES]
+        run = Run.of_batch(first_serial, sizes, self.bodies[self.offset : self.offset + self.size(n)], putter)
+        return run if self.priorities is None else run.with_priorities(self.priorities[self.done : self.done + n])
 
 
 class _Putters(WaitQueue):
@@ -224,13 +228,11 @@ class SimpleQueue(Replicated):
             if self._is_full():
                 return batch, "full"
             fitting = min(left, self.maxsize - self.size) if self.maxsize > 0 else left
-            lengths, before = sizes_of(batch.sizes, batch.done, fitting), len(self.store)
-            keys = repeat(None) if batch.priorities is None else batch.priorities[batch.done : batch.done + fitting]
-            items = cut(batch.bodies, lengths, batch.offset)
+            before = len(self.store)
             with suppress(TypeError):  # a priority cannot be compared; the items before it are in
-                self.store.extend(zip(keys, count(self.serial + 1), items, repeat(putter)))
+                self.store.extend(batch.entries(fitting, self.serial + 1, putter))
             added = len(self.store) - before
-            size = sum(lengths[:added])
+            size = batch.size(added)
             self.add_bytes(putter, size)
             self._count_puts(added)
             batch = batch._replace(done=batch.done + added, offset=batch.offset + size)
@@ -239,17 +241,15 @@ class SimpleQueue(Replicated):
                 return batch, "type"
         return batch, ""
 
-    def _pop(self, most: int) -> list[Entry]:
+    def _pop(self, most: int) -> Entries:
         """Removes the entries of one answer from a queue that is not empty."""
         source = self._source()
         if most == 1:
             return [source.pop()]
-        items: Iterable[bytes] = map(_item, source.peek(most))
         if self.large_items:
-            items = takewhile(lambda item: not is_item_ref(item), items)
-        sizes = list(map(len, items))
-        fitting = len(sizes) if sum(sizes) <= BATCH_BYTES_MAX else bisect(list(accumulate(sizes)), BATCH_BYTES_MAX)
-        return source.pop_many(max(1, fitting))
+            small = takewhile(lambda item: not is_item_ref(item), map(_item, source.peek(most)))
+            most = max(1, len(list(small)))
+        return source.pop_many(count_fitting(source.peek_sizes(most), BATCH_BYTES_MAX))
 
     def _source(self) -> Store:
         return self.store if len(self.store) else self.postponed
@@ -374,14 +374,14 @@ class SimpleQueue(Replicated):
             waiter.answer((batch.done, code))
 
     def _deliver(
-        self, session: int, call_slot: int, thread: int, wanted: tuple[int, int] | None, entries: list[Entry]
+        self, session: int, call_slot: int, thread: int, wanted: tuple[int, int] | None, entries: Entries
     ) -> Any:
         """Records the delivery, and returns the answer that carries it."""
         _, block = wanted or (1, 0)
-        first = _item(entries[0])
+        answer = as_batch(entries) if wanted else _item(next(iter(entries)))
         if session not in self.deliveries:
             self.machine.add_holder(session, self)
-        if self.large_items.find(first) is not None:
+        if self.large_items and self.large_items.find(first := _item(next(iter(entries)))) is not None:
             call_slot = _call_slot_of(first)
             self._set_holder(first, session)
         delivery = Delivery(call_slot, block or thread, entries, is_block=block != 0)
@@ -390,36 +390,36 @@ class SimpleQueue(Replicated):
             self._add_entries(entries, 1)
         else:
             self._forget_returns(entries)
-        return joined(list(map(_item, entries))) if wanted else first
+        return answer
 
-    def _answer_getter(self, waiter: Waiter, entries: list[Entry]) -> None:
+    def _answer_getter(self, waiter: Waiter, entries: Entries) -> None:
         waiter.answer(self._deliver(waiter.session, waiter.call_slot, waiter.thread, waiter.payload, entries))
 
     # --- items that come back
 
-    def _count_returns(self, entries: list[Entry]) -> None:
+    def _count_returns(self, entries: Entries) -> None:
         if self.machine.limits.machine_version >= BATCHES_SINCE:
             for serial in map(_serial, entries):
                 self.returns[serial] = self.returns.get(serial, 0) + 1
 
-    def _forget_returns(self, entries: list[Entry]) -> None:
+    def _forget_returns(self, entries: Entries) -> None:
         if self.returns:
             for serial in map(_serial, entries):
                 self.returns.pop(serial, None)
 
-    def _forget(self, entries: list[Entry]) -> None:
+    def _forget(self, entries: Entries) -> None:
         """These entries have left the queue for good."""
         self._forget_returns(entries)
         if self.large_items:
             self.large_items.drop(*map(_item, entries))
 
-    def _requeue(self, entries: list[Entry]) -> None:
+    def _requeue(self, entries: Entries) -> None:
         """Gives delivered items to waiting getters. The rest go to the head, or the tail if they keep coming back."""
         if self.discards:
             self._forget(entries)
             self._finish_tasks(len(entries))
             return
-        entries = self._remove_failed(entries)
+        entries = self._remove_failed(list(entries))
         head = [entry for entry in entries if self.returns.get(_serial(entry), 0) < RETURNS_TO_TAIL]
         tail = [entry for entry in entries if self.returns.get(_serial(entry), 0) >= RETURNS_TO_TAIL]
         served = 0
@@ -454,10 +454,14 @@ class SimpleQueue(Replicated):
         add_count(self.stored, putter, n)
         self.usage.add_bytes(putter, n)
 
-    def _add_entries(self, entries: Iterable[Entry], sign: int) -> None:
+    def _add_entries(self, entries: Entries, sign: int) -> None:
         """Counts the bytes of these entries as stored, or with a `sign` of -1 no longer."""
-        for putter, run in groupby(entries, _putter):
-            self.add_bytes(putter, sign * sum(map(len, map(_item, run))))
+        for putter, size in bytes_by_putter(entries):
+            self.add_bytes(putter, sign * size)
+
+    def _count_kept(self) -> None:
+        for entries in self.deliveries.kept():
+            self._add_entries(entries, 1)
 
     def _uncount_kept(self, delivery: Delivery) -> None:
         """Stops counting the entries of a delivery, if they were stored for redelivery."""
@@ -520,8 +524,9 @@ class SimpleQueue(Replicated):
             done_elsewhere -= done
             if delivery.has_arrived:
                 self._count_returns(delivery.entries)
-            self._forget_returns(delivery.entries[:done])
-            entries += delivery.entries[done:]
+            delivered_entries = list(delivery.entries)
+            self._forget_returns(delivered_entries[:done])
+            entries += delivered_entries[done:]
         self._requeue(entries)
         self.large_items.drop(*self.large_items.held_by(session))
         lost = min(lost, max(0, delivered - outside_blocks))
@@ -575,7 +580,7 @@ class SimpleQueue(Replicated):
             self.deliveries.load_row(value)
 
     def restored(self) -> None:
-        self._add_entries(self.deliveries.kept(), 1)
+        self._count_kept()
 
 
 class Queue(SimpleQueue, Resizable):
@@ -616,8 +621,9 @@ class Queue(SimpleQueue, Resizable):
             raise Refused("value", "task_done() called too many times")
         if owner in self.deliveries:
             kept = self.deliveries.done(owner, thread, n)
-            self._add_entries(kept, -1)
-            self._forget(kept)
+            if kept:
+                self._add_entries(kept, -1)
+                self._forget(kept)
             self._remove_if_done(owner)
         self._finish_tasks(n)
 
@@ -664,7 +670,7 @@ class Queue(SimpleQueue, Resizable):
         if immediate:
             for putter, size in tuple(self.stored.items()):
                 self.add_bytes(putter, -size)
-            self._add_entries(self.deliveries.kept(), 1)
+            self._count_kept()
             for large in self.large_items.values():
                 self.add_bytes(large.putter, sum(map(len, large.parts)))
 

@@ -112,3 +112,10 @@ def test_nested_messages_are_checked_and_rebuilt() -> None:
     for wrong in ((1, (1, 2), (), (4, b"")), (1, (1, "a"), ((1,),), (4, b"")), (1, (1, "a"), (), (4,))):
         with pytest.raises(ProtocolError):
             nested.decode(codec.pack(wrong))
+
+
+@pytest.mark.parametrize("count", [1, 15, 16, 70_000])
+def test_stream_is_the_concatenation_of_its_values(count: int) -> None:
+    values = [(2**70, "\ud800", 1.5)] * count
+    assert codec.pack_stream(values) == b"".join(map(codec.pack_state, values))
+    assert codec.unpack_stream(bytearray(codec.pack_stream(values))) == values

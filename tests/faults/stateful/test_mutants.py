@@ -23,7 +23,7 @@ from replicas.objects.kinds.event import Event
 from replicas.objects.kinds.lock import Lock, Ownable, RLock
 from replicas.objects.kinds.queue import LifoQueue, Queue, SimpleQueue
 from replicas.objects.kinds.semaphore import BoundedSemaphore, Semaphore
-from replicas.objects.kinds.stores import Sorted
+from replicas.objects.kinds.sorted_store import Sorted
 from replicas.objects.wait_queue import WaitQueue
 from tests.faults.stateful.specs import EVENT, LOCK, RLOCK, SIMPLE_QUEUE, Spec, barrier, conditions, queue, semaphore
 from tests.faults.stateful.test_stateful import STEPS, machine_for
@@ -127,11 +127,7 @@ def one_more(self: Queue) -> bool:
 
 def pop_largest(self: Sorted) -> Any:
     """Pop from the wrong end."""
-    self._length -= 1
-    entry = self._blocks[-1].pop()
-    if not self._blocks[-1]:
-        self._blocks.pop()
-    return entry
+    return self._remove(-1, len(self._unpack(-1)) - 1)
 
 
 def enter_quietly(self: SimpleQueue, priority: Any, item: bytes, putter: int) -> None:

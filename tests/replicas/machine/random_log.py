@@ -211,7 +211,7 @@ def _size(queue: SimpleQueue) -> int:
     """The bytes of queued items, of blocked puts, and of deliveries that may be requeued."""
     items = [item for _, _, item, _ in (*queue.store.peek(queue.size), *queue.postponed.peek(queue.size))]
     items += [waiter.payload[1] for waiter in queue.putters]
-    items += [item for _, _, item, _ in queue.deliveries.kept()]
+    items += [item for entries in queue.deliveries.kept() for _, _, item, _ in entries]
     items += [part for large in queue.large_items.values() for part in large.parts]
     return sum(map(len, items))
 

@@ -59,7 +59,7 @@ def corruptions(bench: Bench) -> dict[str, Any]:
     held, items = bench.object("lock"), bench.object("queue")
 
     def item() -> None:
-        entries = items.store._entries
+        entries = items.store._blocks[0]
         entries[4] = (*entries[4][:2], b"5", ann.id)
 
     return {
@@ -127,7 +127,8 @@ def test_digest_covers_last_item_waiter_and_handle() -> None:
     assert {key for key in before if before[key] != after[key]} == {line.number}
     line.waiting.park(last)
     assert whole(machine) == before
-    items.store._entries[-1] = (*items.store._entries[-1][:2], b"x", ann.id)
+    entries = items.store._blocks[-1]
+    entries[-1] = (*entries[-1][:2], b"x", ann.id)
     session.handles[max(session.handles)] = items
     after = whole(machine)
     assert {key for key in before if before[key] != after[key]} == {items.number, -ann.id}

@@ -4,7 +4,7 @@
 from __future__ import annotations
 
 from dthreading.wire import messages as wire
-from replicas.objects.kinds.stores import RUNS_SINCE
+from replicas.objects.kinds.entries import RUNS_SINCE
 from replicas.replica.peer_messages import AuditDigests, MemberQuery
 from tests.replicas.replica.harness import Group
 

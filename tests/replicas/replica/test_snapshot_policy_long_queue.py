@@ -6,8 +6,8 @@ from __future__ import annotations
 import pytest
 
 from replicas.machine.core import Machine
+from replicas.objects.kinds.entries import RUNS_SINCE
 from replicas.objects.kinds.queue import SimpleQueue
-from replicas.objects.kinds.stores import RUNS_SINCE
 from replicas.replica import snapshot_policy
 from replicas.replica.output import BeginSnapshot, SnapshotChunk
 from replicas.replica.snapshot_policy import ENTRIES, ENTRY_WEIGHT, LOG_BYTES, SnapshotTaker

@@ -18,4 +18,4 @@ def test_items_round_trip(items):
 def test_part_of_batch_is_read_from_its_offset(first, count):
     sizes, bodies = joined(ITEMS)
     offset = sum(sizes_of(sizes, 0, first))
-    assert cut(bodies, sizes_of(sizes, first, count), offset) == ITEMS[first:][:count]
+    assert cut(bodies[offset:], sizes_of(sizes, first, count)) == ITEMS[first:][:count]

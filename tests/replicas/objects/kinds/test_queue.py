@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 
 from dthreading.errors import LimitExceeded, ShutDown
 from replicas.machine.core import Machine
-from replicas.objects.kinds.stores import BLOCK_MAX, Sorted
+from replicas.objects.kinds.sorted_store import BLOCK_MAX, Sorted
 from tests.histories import histories
 from tests.replicas.machine.harness import PARKED, Bench, Client
 from tests.replicas.objects.kinds.harness import drain, put, queue_of
@@ -222,7 +222,7 @@ def test_sorted_store_keeps_order_across_blocks() -> None:
     store = Sorted()
     numbers = [n * 7919 % 10_007 for n in range(10_007)]
     for serial, number in enumerate(numbers):
-        store.append((number, serial, b""))
+        store.append((number, serial, b"", 0))
     assert len(store) == 10_007
     rows = list(store.dump_rows())
     assert sum(begins for _, begins in rows) > 10_007 // BLOCK_MAX

@@ -5,13 +5,13 @@ from __future__ import annotations
 
 import pytest
 
-from replicas.objects.kinds import stores
+from replicas.objects.kinds import sorted_store
 from tests.replicas.machine.harness import client_of
 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
 def test_undo_of_offer_finds_item_in_any_block(kind: str) -> None:
-    ann, count = client_of(), 3 * stores.BLOCK_MAX
+    ann, count = client_of(), 3 * sorted_store.BLOCK_MAX
     queue, undone = ann.attach(kind, "queue", 0, False), []
     for number in range(count):
         queue.offer(b"%d" % number, number % 7, 1)

@@ -1,0 +1,276 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The store of a PriorityQueue: the smallest first, by Python's own `<` on priorities, in blocks.
+
+It is not a heap: a heap may meet two priorities that cannot be compared while it *pops*, and then an innocent getter
+gets the error. Here all comparisons that can fail are made on insertion.
+
+A block is a sorted list, or else *packed*: its entries as bytes, in the order of their serials. Only priorities of one
+shape are packed together, since no comparison between them can fail. So a new entry is appended, and the block is
+sorted when it is needed. A long queue then has no object for each entry, and a snapshot only copies bytes (the
+benchmark `long_queue`). Which blocks are packed in memory is not part of the replicated state.
+"""
+
+from __future__ import annotations
+
+from array import array
+from bisect import bisect_left, insort
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, replace
+from itertools import chain, islice
+from operator import add, itemgetter
+from typing import Any, Final, NamedTuple, TypeAlias
+
+from dthreading.wire.codec import pack_state, pack_stream, unpack_state, unpack_stream
+from replicas.objects.kinds.entries import (
+    PACKED_BYTES_MAX,
+    ROW,
+    ROW_BYTES_MAX,
+    ROW_ENTRIES_MAX,
+    Entry,
+    RunRow,
+    count_fitting,
+    item_sizes,
+)
+
+__all__ = ["Sorted"]
+
+BLOCK_MAX: Final = 1024
+"""The longest block: inserting moves at most this many pointers, and a million entries are 2000 blocks."""
+
+_Key: TypeAlias = tuple[Any, int]
+"""The priority and serial of an entry. It compares with other entries as that entry does."""
+
+_SCALAR_SHAPES: Final = {bool: float, int: float, float: float, str: str, bytes: bytes}
+
+_priority: Final = itemgetter(0)
+_serial: Final = itemgetter(1)
+_key: Final = itemgetter(0, 1)
+_row: Final = itemgetter(ROW)
+
+
+def _shape_of(priority: Any) -> object:
+    """Priorities of one shape can all be compared with each other."""
+    if type(priority) is not tuple:
+        return _SCALAR_SHAPES[type(priority)]
+    shape = tuple(map(_SCALAR_SHAPES.get, map(type, priority)))
+    return tuple(map(_shape_of, priority)) if None in shape else shape
+
+
+class _PackedRow(NamedTuple):
+    """A packed block in a snapshot."""
+
+    data: bytes
+    length: int
+    item_bytes: int
+    greatest: _Key
+
+
+@dataclass(slots=True)
+class _Packed:
+    """A packed block. It only grows."""
+
+    shape: object
+    data: bytearray
+    putters: array[int]
+    item_bytes: int
+
+    @classmethod
+    def of(cls, entries: list[Entry]) -> _Packed:
+        """Packs entries for which `_can_pack` is true."""
+        entries = sorted(entries, key=_serial)
+        priorities, _, items, putters = zip(*entries, strict=True)
+        data = bytearray(pack_stream(list(map(_row, entries))))
+        return cls(_shape_of(priorities[0]), data, array("q", putters), sum(map(len, items)))
+
+    def __len__(self) -> int:
+        return len(self.putters)
+
+    def add(self, entry: Entry) -> bool:
+        """Appends an entry whose serial is the greatest. Returns False if it cannot be packed here."""
+        priority, serial, item, putter = entry
+        if _shape_of(priority) != self.shape or len(row := pack_state((priority, serial, item))) > PACKED_BYTES_MAX:
+            return False
+        self.data += row
+        self.putters.append(putter)
+        self.item_bytes += len(item)
+        return True
+
+    def entries(self) -> list[Entry]:
+        """Its entries in order. The sort is stable, so equal priorities stay in the order of their serials."""
+        return sorted(map(add, unpack_stream(self.data), zip(self.putters, strict=True)), key=_priority)
+
+    def image(self) -> Iterator[_Packed]:
+        """Yields a copy of what it holds now. The bytes are copied when they are asked for."""
+        now, size, length = replace(self), len(self.data), len(self)
+        return (replace(then, data=then.data[:size], putters=then.putters[:length]) for then in (now,))
+
+
+_Block: TypeAlias = list[Entry] | _Packed
+
+
+def _can_pack(block: _Block) -> bool:
+    if isinstance(block, _Packed):
+        return True
+    has_one_shape = len(set(map(_shape_of, map(_priority, block)))) == 1
+    return has_one_shape and all(len(pack_state(_row(entry))) <= PACKED_BYTES_MAX for entry in block)
+
+
+def _in_order(block: _Block) -> list[Entry]:
+    return block.entries() if isinstance(block, _Packed) else block
+
+
+def _rows(block: _Block, greatest: _Key) -> Iterator[tuple[Any, ...]]:
+    """The block as one packed row, or else as runs. This depends only on its entries, so all replicas agree."""
+    if _can_pack(block):
+        packed = block if isinstance(block, _Packed) else _Packed.of(block)
+        yield tuple(_PackedRow(bytes(packed.data), len(packed), packed.item_bytes, greatest))
+        return
+    start, most, entries = 0, ROW_ENTRIES_MAX, _in_order(block)
+    while run := entries[start : start + most]:
+        count = count_fitting(item_sizes(run, most), ROW_BYTES_MAX)
+        while len(priorities := pack_state(list(map(_priority, run[:count])))) > ROW_BYTES_MAX and count > 1:
+            count //= 2
+        yield tuple(RunRow.of(run[:count], priorities, begins_block=start == 0))
+        start, most = start + count, min(2 * count, ROW_ENTRIES_MAX)  # after large entries, few are likely to fit
+
+
+class Sorted:
+    """A `Store` that hands out the smallest entry first."""
+
+    def __init__(self) -> None:
+        # Invariants: no block is empty, and their concatenation is ascending once each is in order. The block
+        # boundaries decide which comparisons an insertion makes, so they are part of the state.
+        self._blocks: list[_Block] = []
+        self._greatest: list[_Key] = []  # of each block
+        self._length = 0
+
+    def __len__(self) -> int:
+        return self._length
+
+    def append(self, entry: Entry) -> None:
+        """Inserts an entry whose serial is greater than all others."""
+        self._insert(entry, is_newest=True)
+
+    def extend(self, entries: Iterable[Entry]) -> None:
+        for entry in entries:
+            self._insert(entry, is_newest=True)
+
+    def _insert(self, entry: Entry, *, is_newest: bool) -> None:
+        if not self._blocks:
+            self._add_block(0, [entry], _key(entry))
+            return
+        found = bisect_left(self._greatest, entry)
+        index = found - (found == len(self._blocks))
+        block = self._blocks[index]
+        if not (is_newest and isinstance(block, _Packed) and block.add(entry)):
+            insort(block := self._unpack(index), entry)
+        if found > index:
+            self._greatest[index] = _key(entry)
+        self._length += 1
+        if len(block) > BLOCK_MAX:
+            self._split(index)
+
+    def _split(self, index: int) -> None:
+        """Halves a block, and packs the halves if it can. The first block is about to be needed, so it stays a list."""
+        can_pack, entries = _can_pack(self._blocks[index]), _in_order(self._blocks[index])
+        lower, upper = entries[: len(entries) // 2], entries[len(entries) // 2 :]
+        self._blocks[index] = _Packed.of(upper) if can_pack else upper
+        self._blocks.insert(index, _Packed.of(lower) if can_pack and index else lower)
+        self._greatest.insert(index, _key(lower[-1]))
+
+    def pop(self) -> Entry:
+        return self._remove(0, 0)
+
+    def pop_many(self, n: int) -> list[Entry]:
+        entries: list[Entry] = []
+        while (left := n - len(entries)) > 0:
+            block = self._unpack(0)
+            entries += block[:left]
+            del block[:left]
+            if not block:
+                del self._blocks[0], self._greatest[0]
+        self._length -= n
+        return entries
+
+    def peek(self, n: int) -> Iterable[Entry]:
+        return islice(chain.from_iterable(map(self._unpack, range(len(self._blocks)))), n)
+
+    def peek_sizes(self, n: int) -> Sequence[int]:
+        return item_sizes(list(self.peek(n)), n)
+
+    def put_back(self, entries: list[Entry]) -> None:
+        """Each to its old place. One that cannot be compared with the entries put meanwhile goes to the head."""
+        for entry in reversed(entries):
+            try:
+                self._insert(entry, is_newest=False)
+            except TypeError:
+                self._add_block(0, [entry], _key(entry))
+
+    def take_out(self, priority: Any, serial: int) -> Entry | None:
+        """That entry, if it is there."""
+        try:
+            index = bisect_left(self._greatest, (priority, serial))
+            block = self._unpack(index)
+            position = bisect_left(block, (priority, serial))
+        except (IndexError, TypeError):  # it is gone, and what is left is smaller or of another type
+            return None
+        return self._remove(index, position) if _serial(block[position]) == serial else None
+
+    def _remove(self, index: int, position: int) -> Entry:
+        """Removes the entry at that position of that block."""
+        block = self._unpack(index)
+        entry = block.pop(position)
+        self._length -= 1
+        if not block:
+            del self._blocks[index], self._greatest[index]
+        elif position == len(block):
+            self._greatest[index] = _key(block[-1])
+        return entry
+
+    def _unpack(self, index: int) -> list[Entry]:
+        block = self._blocks[index]
+        if isinstance(block, _Packed):
+            block = self._blocks[index] = block.entries()
+        return block
+
+    def _add_block(self, index: int, block: _Block, greatest: _Key) -> None:
+        self._blocks.insert(index, block)
+        self._greatest.insert(index, greatest)
+        self._length += len(block)
+
+    def dump_rows(self) -> Iterable[Any]:
+        """Each entry, and whether it begins a block."""
+        blocks = map(_in_order, self._images())
+        return ((entry[ROW], position == 0) for block in blocks for position, entry in enumerate(block))
+
+    def load_row(self, row: tuple[tuple[Any, int, bytes], bool]) -> Entry:
+        (priority, serial, item), begins_block = row
+        entry = (priority, serial, item, 0)
+        self._load([entry], begins_block=begins_block)
+        return entry
+
+    def dump_runs(self) -> Iterable[Any]:
+        return chain.from_iterable(map(_rows, self._images(), self._greatest[:]))
+
+    def load_run(self, row: Any) -> int:
+        if len(row) == len(_PackedRow._fields):
+            data, length, item_bytes, greatest = _PackedRow(*row)
+            block = _Packed(_shape_of(_priority(greatest)), bytearray(data), array("q", [0]) * length, item_bytes)
+            self._add_block(len(self._blocks), block, greatest)
+            return item_bytes
+        run = RunRow(*row)
+        self._load(list(run.run().with_priorities(unpack_state(run.priorities))), begins_block=run.begins_block)
+        return len(run.items)
+
+    def _images(self) -> Iterator[_Block]:
+        """The blocks as they are now."""
+        images = [block.image() if isinstance(block, _Packed) else (block[:],) for block in self._blocks]
+        return chain.from_iterable(images)
+
+    def _load(self, entries: list[Entry], *, begins_block: bool) -> None:
+        """Adds entries that are known to come last."""
+        if begins_block:
+            self._add_block(len(self._blocks), [], _key(entries[-1]))
+        self._unpack(-1).extend(entries)
+        self._greatest[-1] = _key(entries[-1])
+        self._length += len(entries)
