@@ -163,8 +163,9 @@ def _check_plain(value: object, depth: int) -> None:
     if depth == 0:
         raise ProtocolError(f"nested deeper than {limits.NESTING_MAX} levels")
     if type(value) is tuple:
-        for element in cast("tuple[object, ...]", value):
-            _check_plain(element, depth - 1)
+        for element in value:
+            if type(element) not in _SCALARS:
+                _check_plain(element, depth - 1)
     elif type(value) is dict:
         for key, element in cast("dict[object, object]", value).items():
             _check_plain(key, 1)

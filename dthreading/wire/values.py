@@ -102,7 +102,7 @@ def encode_items(items: list[Any], serializer: Serializer | None = None) -> list
     """`encode_item` of each item. Scalars are packed without a loop in Python: see the benchmark `queue_rates`."""
     if serializer is None and _SCALARS.issuperset(map(type, items)):
         with suppress(ValueError, OverflowError):  # lone surrogates, or an int beyond 64 bits
-            bodies = list(map(PLAIN.__add__, map(msgpack.Packer().pack, items)))
+            bodies = list(map(PLAIN.__add__, map(msgpack.Packer(buf_size=SHORT_BYTES).pack, items)))
             if max(map(len, bodies), default=0) <= LARGE_ITEM_BYTES_MAX:
                 return bodies
     return [encode_item(item, serializer) for item in items]

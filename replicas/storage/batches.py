@@ -25,6 +25,7 @@ import enum
 import itertools
 import struct
 from hashlib import blake2b
+from io import BytesIO
 from typing import Final, NamedTuple
 from zlib import crc32
 
@@ -113,11 +114,11 @@ def encode(
     chain = _chain(fields, padded)
     head = fields + chain
     head += _CRC.pack(crc32(head))
-    stream = head + padded + head
+    stream = b"".join([head, padded, head])
     stamp = _STAMP.pack(_STAMP_MARK | number)
     if sectors == 1:
         return stamp + stream, chain
-    return stamp + stamp.join([stream[at : at + ROOM] for at in range(0, len(stream), ROOM)]), chain
+    return stamp.join([b"", *map(BytesIO(stream).read, itertools.repeat(ROOM, sectors))]), chain
 
 
 def read(data: bytes, position: int) -> Batch | None:

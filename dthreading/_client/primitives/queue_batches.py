@@ -125,13 +125,14 @@ async def get_many(calls: Calls, most: int, timer: Timer, block: Block | None = 
             if not is_too_old(error, BATCHES_SINCE):
                 raise
             break
-        _sessions_with_batches[runtime.client()] = session
-        items = cut(bodies, sizes_of(sizes))
+        items = [bodies] if most == 1 else cut(bodies, sizes_of(sizes))
         if is_item_ref(items[0]):
             if (body := await queue_items.receive(calls, items[0], session, timer)) is None:
                 continue
             items = [body]
-        if block is not None:
+        if block is None:
+            _sessions_with_batches[runtime.client()] = session
+        else:
             block.took(calls.queue, session, len(items))
         return Answer(items, session)
     if block is not None:
@@ -160,9 +161,10 @@ def move_block(queue: Proxy, block: Block, bodies: list[bytes], priorities: list
 
 def decode_many(queue: Proxy, bodies: list[bytes], serializer: Serializer | None) -> list[Any]:
     """Decodes a batch. If an item cannot be read, the error carries all of the batch, so that nothing is lost."""
-    with suppress(Exception):
+    try:
         return decode_items(bodies, serializer)
-    items, errors = [], []
+    except Exception:  # noqa: BLE001 - it comes again, with the item that has caused it
+        items, errors = [], []
     for body in bodies:
         try:
             items.append(queue_items.decode(queue, body, serializer))

@@ -6,7 +6,7 @@
 from __future__ import annotations
 
 import os
-from collections import Counter
+from collections import Counter, deque
 from contextlib import contextmanager
 from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final
@@ -23,6 +23,9 @@ if TYPE_CHECKING:
     from dthreading._client.proxies.proxy import Proxy
 
 __all__ = ["Block", "blocks_of", "refuse_task_done", "taking", "taking_block"]
+
+_recent: Final[deque[Record]] = deque(maxlen=16)
+"""Keeps the records of the latest blocks alive, or a loop would make a new record for each block."""
 
 
 class Block:
@@ -56,6 +59,7 @@ class Block:
         self.count += count
         self._record = record_of(_OpenBlocks, queue._proxy_target)
         self._record.add(self)
+        _recent.append(self._record)
 
     def forget(self) -> None:
         """Takes the block off the process's record."""

@@ -22,7 +22,7 @@ from dthreading._client.process.logger import logger
 from dthreading._client.proxies import resizing
 from dthreading._client.proxies.holding.holds import Waiter, generation, is_in_fork
 from dthreading._client.proxies.holding.losses import check_valid
-from dthreading._client.proxies.holding.permits_and_tasks import PARENTS, Taking
+from dthreading._client.proxies.holding.permits_and_tasks import PARENTS, Giving, Taking
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import (
     ACQUIRE,
@@ -168,7 +168,7 @@ class Semaphore(Taking, Keepable, standard_types.Semaphore):  # type: ignore[mis
             if n == 1 and self._release_kept(kept, runtime.thread_token()):
                 return
             kept.close()
-        with self._proxy_giving(as_count(n)) as parts:
+        with Giving(self._proxy_taken, as_count(n)) as parts:
             while parts:
                 taken_in, count = parts[0]
                 if not taken_in and self._proxy_taken.forker_held:

@@ -144,6 +144,8 @@ def split(entries: Entries, n: int) -> tuple[Entries, Entries]:
 
 def concatenate(parts: list[Entries]) -> Entries:
     """The entries of all parts. If any is a run, the result is a run that has its own items."""
+    if len(parts) == 1 and not (isinstance(only := parts[0], Run) and isinstance(only.items, memoryview)):
+        return only
     if Run not in map(type, parts):
         return list(chain.from_iterable(parts))
     runs = list(map(Run.of, parts))
@@ -151,7 +153,7 @@ def concatenate(parts: list[Entries]) -> Entries:
         b"".join([run.serials for run in runs]),
         b"".join([run.sizes for run in runs]),
         b"".join([run.items for run in runs]),
-        runs[0].putters if len(runs) == 1 else tuple(chain.from_iterable(run.putters for run in runs)),
+        tuple(chain.from_iterable([run.putters for run in runs])),
     )
 
 

@@ -43,6 +43,8 @@ _POSTPONED: Final = 5
 _serial: Final = itemgetter(1)
 _item: Final = itemgetter(2)
 
+_ORDERED: Final = frozenset({int, float, str, bytes, bool})
+
 LARGE_ITEMS_SINCE: Final = 3
 """The machine version that added large items."""
 
@@ -155,9 +157,8 @@ class SimpleQueue(Replicated):
 
     def _get(self, call: Caller, blocking: bool, thread: int, wanted: tuple[int, int] | None) -> Any:
         """`wanted`: the last two arguments of `get_many`; None for a `get`."""
-        if self.size:
-            entries = self._pop(wanted[0]) if wanted else [self._source().pop()]
-            self._add_entries(entries, -1)
+        if source := self.store or self.postponed:
+            entries = self._pop(source, wanted[0]) if wanted else [source.pop()]
             answer = self._deliver(call.session, call.call_slot, thread, wanted, entries)
             self._admit_putters()
             return answer
@@ -241,18 +242,14 @@ class SimpleQueue(Replicated):
                 return batch, "type"
         return batch, ""
 
-    def _pop(self, most: int) -> Entries:
-        """Removes the entries of one answer from a queue that is not empty."""
-        source = self._source()
+    def _pop(self, source: Store, most: int) -> Entries:
+        """Removes the entries of one answer from a store that is not empty."""
         if most == 1:
             return [source.pop()]
         if self.large_items:
             small = takewhile(lambda item: not is_item_ref(item), map(_item, source.peek(most)))
             most = max(1, len(list(small)))
         return source.pop_many(count_fitting(source.peek_sizes(most), BATCH_BYTES_MAX))
-
-    def _source(self) -> Store:
-        return self.store if len(self.store) else self.postponed
 
     def _serve_getters(self) -> None:
         """Hands stored items to waiting getters. Those who want many get equal shares, so that none stays idle."""
@@ -261,9 +258,7 @@ class SimpleQueue(Replicated):
             waiter = self.getters.unpark()
             assert waiter is not None
             most, _ = waiter.payload or (1, 0)
-            entries = self._pop(min(most, share))
-            self._add_entries(entries, -1)
-            self._answer_getter(waiter, entries)
+            self._answer_getter(waiter, self._pop(self.store or self.postponed, min(most, share)))
 
     # --- large items
 
@@ -333,6 +328,7 @@ class SimpleQueue(Replicated):
         entry = (priority, self.serial + 1, item, putter)
         waiter = self.getters.unpark()
         if waiter is not None:
+            self.add_bytes(putter, len(item))
             self._answer_getter(waiter, [entry])
         else:
             try:
@@ -376,7 +372,7 @@ class SimpleQueue(Replicated):
     def _deliver(
         self, session: int, call_slot: int, thread: int, wanted: tuple[int, int] | None, entries: Entries
     ) -> Any:
-        """Records the delivery, and returns the answer that carries it."""
+        """Records the delivery of entries whose bytes count as stored, and returns the answer that carries them."""
         _, block = wanted or (1, 0)
         answer = as_batch(entries) if wanted else _item(next(iter(entries)))
         if session not in self.deliveries:
@@ -386,9 +382,8 @@ class SimpleQueue(Replicated):
             self._set_holder(first, session)
         delivery = Delivery(call_slot, block or thread, entries, is_block=block != 0)
         self.deliveries.handed(session, delivery)
-        if self.deliveries.keeps(delivery):
-            self._add_entries(entries, 1)
-        else:
+        if not self.deliveries.keeps(delivery):
+            self._add_entries(entries, -1)
             self._forget_returns(entries)
         return answer
 
@@ -419,9 +414,10 @@ class SimpleQueue(Replicated):
             self._forget(entries)
             self._finish_tasks(len(entries))
             return
-        entries = self._remove_failed(list(entries))
+        entries = self._remove_failed([*entries])
         head = [entry for entry in entries if self.returns.get(_serial(entry), 0) < RETURNS_TO_TAIL]
         tail = [entry for entry in entries if self.returns.get(_serial(entry), 0) >= RETURNS_TO_TAIL]
+        self._add_entries(entries, 1)
         served = 0
         while served < len(head) and self.getters and (waiter := next(iter(self.getters))).payload is None:
             waiter.leave()  # in the order of their delivery, which a PriorityQueue's store would change
@@ -430,7 +426,6 @@ class SimpleQueue(Replicated):
         del head[:served]
         self.store.put_back(head)
         (self.store if self.store_class is Fifo else self.postponed).extend(tail)
-        self._add_entries(head + tail, 1)
         for item in map(_item, head + tail) if self.large_items else ():
             self._set_holder(item, 0)
         self._serve_getters()
@@ -795,8 +790,9 @@ def _check_plain(priority: Any, depth: int) -> None:
     kind = type(priority)
     if kind is tuple and depth:
         for element in priority:
-            _check_plain(element, depth - 1)
-    elif kind not in {int, float, str, bytes, bool}:
+            if type(element) not in _ORDERED or element != element:  # noqa: PLR0124 - NaN
+                _check_plain(element, depth - 1)
+    elif kind not in _ORDERED:
         raise Refused("type", f"a {kind.__name__} cannot be a priority: numbers, strings, bytes and tuples of them can")
     elif kind is float and math.isnan(priority):
         raise Refused("value", "NaN has no place in an order, so it cannot be a priority")

@@ -220,12 +220,6 @@ class Taking(Proxy):
     def _proxy_find_record(self) -> None:
         self._proxy_taken = record_of(Taken, self._proxy_target)
 
-    def _proxy_giving(self, n: int) -> Giving:
-        """The context in which `n` are given back."""
-        if not self._proxy_resolved:
-            self._proxy_resolve()
-        return Giving(self._proxy_taken, n)
-
 
 class Giving:
     """Wraps a release, which is sent part by part. After an error the remaining parts go back on record, so a retry
