@@ -99,9 +99,9 @@ pack_call: Final = packing(_pack_other_of_caller)
 """The same for what a caller hands us. Raises LimitExceeded for an int that no replica would take."""
 
 
-def pack_stream(values: list[Any]) -> bytes:
-    """The concatenated `pack_state` of each value, without a loop in Python."""
-    return pack_state(values)[len(Packer(buf_size=8).pack_array_header(len(values))) :]
+def pack_each(values: Iterable[Any]) -> list[bytes]:
+    """`pack_state` of each value, without a loop in Python."""
+    return list(map(Packer(default=_pack_other, unicode_errors="surrogatepass", buf_size=SHORT_BYTES).pack, values))
 
 
 # --- bytes -> values ------------------------------------------------------------------------------------------------

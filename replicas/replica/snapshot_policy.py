@@ -24,9 +24,19 @@ LOG_BYTES: Final = 32 * 1024 * 1024
 """The same for the bytes of those entries, so that a log of large items stays bounded as well."""
 
 ENTRY_WEIGHT: Final = 512
-"""A snapshot also waits until the log weighs as much as the last snapshot, or a long queue would be written again and
-again. An entry weighs its bytes and this, for the memory that it takes and the time to replay it.
+"""An entry weighs its bytes and this, for the memory that it takes and the time to replay it."""
+
+LOG_SHARE: Final = 1.5
+"""A snapshot also waits until the log weighs so many times as much as the last snapshot, or a long queue would be
+written again and again. A greater share would cost more memory, since the log is kept there.
 """
+
+QUIET_LOG_SHARE: Final = 0.25
+"""The same on a quiet replica, where a snapshot delays nobody and shortens the next restart."""
+
+QUIET_MS: Final = 2000
+QUIET_WEIGHT: Final = 256 * 1024
+"""A replica is quiet if its log has grown by less than this in `QUIET_MS`: about 200 small entries a second."""
 
 SLICE_BYTES: Final = 64 * 1024
 """How much of a snapshot is serialized in one iteration of the loop: well under a millisecond."""
@@ -62,6 +72,8 @@ class SnapshotTaker:
         self._bytes = 0
         self._size = size  # of the newest snapshot, or of what is written of it
         self._wanted = False
+        self._next_look_ms = 0
+        self._weight_seen = 0  # at the last look
 
     def want(self) -> None:
         """Requests a snapshot of the present state, however little has changed."""
@@ -71,12 +83,22 @@ class SnapshotTaker:
         """So many more entries, with values of `size` bytes in all, are in the log and not in a snapshot."""
         self._entries += entries
         self._bytes += size
-        if (self._entries >= ENTRIES or self._bytes >= LOG_BYTES) and self._outweighs_snapshot:
+        if self._is_log_long(LOG_SHARE):
             self.busy = True
 
+    def tick(self, now_ms: int) -> None:
+        """Makes a snapshot due sooner if the replica is quiet."""
+        if now_ms >= self._next_look_ms:
+            if 0 <= self._weight - self._weight_seen < QUIET_WEIGHT and self._is_log_long(QUIET_LOG_SHARE):
+                self.busy = True
+            self._next_look_ms, self._weight_seen = now_ms + QUIET_MS, self._weight
+
     @property
-    def _outweighs_snapshot(self) -> bool:
-        return self._bytes + ENTRY_WEIGHT * self._entries >= self._size
+    def _weight(self) -> int:
+        return self._bytes + ENTRY_WEIGHT * self._entries
+
+    def _is_log_long(self, share: float) -> bool:
+        return (self._entries >= ENTRIES or self._bytes >= LOG_BYTES) and self._weight >= share * self._size
 
     def restart(self, slot: int, size: int = 0) -> None:
         """The state was replaced by a snapshot of `slot`: abandons the one being written."""

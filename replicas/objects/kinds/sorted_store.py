@@ -17,10 +17,10 @@ from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain, islice
-from operator import add, itemgetter
+from operator import add, itemgetter, mul
 from typing import Any, Final, NamedTuple, TypeAlias
 
-from dthreading.wire.codec import pack_state, pack_stream, unpack_state, unpack_stream
+from dthreading.wire.codec import pack_each, pack_state, unpack_state, unpack_stream
 from replicas.objects.kinds.entries import (
     PACKED_BYTES_MAX,
     ROW,
@@ -45,7 +45,6 @@ _SCALAR_SHAPES: Final = {bool: float, int: float, float: float, str: str, bytes:
 _priority: Final = itemgetter(0)
 _serial: Final = itemgetter(1)
 _key: Final = itemgetter(0, 1)
-_row: Final = itemgetter(ROW)
 
 
 def _shape_of(priority: Any) -> object:
@@ -67,7 +66,11 @@ class _PackedRow(NamedTuple):
 
 @dataclass(slots=True)
 class _Packed:
-    """A packed block. It only grows."""
+    """A packed block. It only grows.
+
+    Each entry is (priority, serial, item, is_cut). An item such as `(3, "text")` is its own priority, and its bytes end
+    with those of the packed priority. Then they are cut off, so that they are stored only once.
+    """
 
     shape: object
     data: bytearray
@@ -77,9 +80,10 @@ class _Packed:
     @classmethod
     def of(cls, entries: list[Entry]) -> _Packed:
         """Packs entries for which `_can_pack` is true."""
-        entries = sorted(entries, key=_serial)
-        priorities, _, items, putters = zip(*entries, strict=True)
-        data = bytearray(pack_stream(list(map(_row, entries))))
+        priorities, serials, items, putters = zip(*sorted(entries, key=_serial), strict=True)
+        ends = pack_each(priorities)
+        columns = map(bytes.removesuffix, items, ends), map(bytes.endswith, items, ends)
+        data = bytearray().join(pack_each(zip(priorities, serials, *columns, strict=True)))
         return cls(_shape_of(priorities[0]), data, array("q", putters), sum(map(len, items)))
 
     def __len__(self) -> int:
@@ -88,16 +92,18 @@ class _Packed:
     def add(self, entry: Entry) -> bool:
         """Appends an entry whose serial is the greatest. Returns False if it cannot be packed here."""
         priority, serial, item, putter = entry
-        if _shape_of(priority) != self.shape or len(row := pack_state((priority, serial, item))) > PACKED_BYTES_MAX:
+        if _shape_of(priority) != self.shape or len(item) + len(end := pack_state(priority)) > PACKED_BYTES_MAX:
             return False
-        self.data += row
+        self.data += pack_state((priority, serial, item.removesuffix(end), item.endswith(end)))
         self.putters.append(putter)
         self.item_bytes += len(item)
         return True
 
     def entries(self) -> list[Entry]:
         """Its entries in order. The sort is stable, so equal priorities stay in the order of their serials."""
-        return sorted(map(add, unpack_stream(self.data), zip(self.putters, strict=True)), key=_priority)
+        priorities, serials, items, are_cut = zip(*unpack_stream(self.data), strict=True)
+        whole = map(add, items, map(mul, pack_each(priorities), are_cut)) if any(are_cut) else items
+        return sorted(zip(priorities, serials, whole, self.putters, strict=True), key=_priority)
 
     def image(self) -> Iterator[_Packed]:
         """Yields a copy of what it holds now. The bytes are copied when they are asked for."""
@@ -112,7 +118,7 @@ def _can_pack(block: _Block) -> bool:
     if isinstance(block, _Packed):
         return True
     has_one_shape = len(set(map(_shape_of, map(_priority, block)))) == 1
-    return has_one_shape and all(len(pack_state(_row(entry))) <= PACKED_BYTES_MAX for entry in block)
+    return has_one_shape and all(len(item) + len(pack_state(key)) <= PACKED_BYTES_MAX for key, _, item, _ in block)
 
 
 def _in_order(block: _Block) -> list[Entry]:
@@ -162,12 +168,15 @@ class Sorted:
         found = bisect_left(self._greatest, entry)
         index = found - (found == len(self._blocks))
         block = self._blocks[index]
-        if not (is_newest and isinstance(block, _Packed) and block.add(entry)):
+        if is_newest and isinstance(block, _Packed) and block.add(entry):
+            length = len(block.putters)
+        else:
             insort(block := self._unpack(index), entry)
+            length = len(block)
         if found > index:
             self._greatest[index] = _key(entry)
         self._length += 1
-        if len(block) > BLOCK_MAX:
+        if length > BLOCK_MAX:
             self._split(index)
 
     def _split(self, index: int) -> None:

@@ -114,8 +114,7 @@ def test_nested_messages_are_checked_and_rebuilt() -> None:
             nested.decode(codec.pack(wrong))
 
 
-@pytest.mark.parametrize("count", [1, 15, 16, 70_000])
-def test_stream_is_the_concatenation_of_its_values(count: int) -> None:
-    values = [(2**70, "\ud800", 1.5)] * count
-    assert codec.pack_stream(values) == b"".join(map(codec.pack_state, values))
-    assert codec.unpack_stream(bytearray(codec.pack_stream(values))) == values
+def test_pack_each_and_unpack_stream_agree_with_pack_state() -> None:
+    values = [(2**70, "\ud800", 1.5), bytes(2000), ()]
+    assert codec.pack_each(values) == list(map(codec.pack_state, values))
+    assert codec.unpack_stream(bytearray().join(codec.pack_each(values))) == values

@@ -10,7 +10,7 @@ from replicas.objects.kinds.entries import RUNS_SINCE
 from replicas.objects.kinds.queue import SimpleQueue
 from replicas.replica import snapshot_policy
 from replicas.replica.output import BeginSnapshot, SnapshotChunk
-from replicas.replica.snapshot_policy import ENTRIES, ENTRY_WEIGHT, LOG_BYTES, SnapshotTaker
+from replicas.replica.snapshot_policy import ENTRIES, ENTRY_WEIGHT, LOG_BYTES, QUIET_MS, QUIET_WEIGHT, SnapshotTaker
 from tests.replicas.replica.backlog import Backlog
 
 
@@ -48,7 +48,7 @@ def test_snapshots_of_growing_queue_add_up_to_twice_its_size(monkeypatch: pytest
 @pytest.mark.parametrize("is_fetched", [False, True])
 @pytest.mark.parametrize(("size", "entries"), [(LOG_BYTES, 0), (0, ENTRIES)])
 def test_snapshot_waits_until_log_outweighs_loaded_one(is_fetched: bool, size: int, entries: int) -> None:
-    loaded = 3 * (size + ENTRY_WEIGHT * entries)
+    loaded = 2 * (size + ENTRY_WEIGHT * entries)
     taker = SnapshotTaker(0) if is_fetched else SnapshotTaker(7, loaded)
     if is_fetched:
         taker.restart(7, loaded)
@@ -56,6 +56,28 @@ def test_snapshot_waits_until_log_outweighs_loaded_one(is_fetched: bool, size: i
     assert not taker.busy
     taker.applied(size, entries)
     assert taker.busy
+
+
+def test_quiet_replica_takes_snapshot_sooner() -> None:
+    taker = SnapshotTaker(7, 4 * LOG_BYTES)
+    taker.applied(LOG_BYTES)
+    for look in range(3):
+        taker.applied(QUIET_WEIGHT)
+        taker.tick(look * QUIET_MS)
+        taker.tick(look * QUIET_MS + 1)
+    assert not taker.busy
+    taker.applied(10)
+    taker.tick(3 * QUIET_MS)
+    assert taker.busy
+
+
+@pytest.mark.parametrize(("log_bytes", "snapshot_bytes"), [(LOG_BYTES - 1, 0), (LOG_BYTES, 5 * LOG_BYTES)])
+def test_quiet_replica_takes_no_snapshot_of_a_short_log(log_bytes: int, snapshot_bytes: int) -> None:
+    taker = SnapshotTaker(7, snapshot_bytes)
+    taker.applied(log_bytes)
+    for look in range(3):
+        taker.tick(look * QUIET_MS)
+    assert not taker.busy
 
 
 def test_requested_snapshot_does_not_wait() -> None:

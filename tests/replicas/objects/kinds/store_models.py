@@ -107,7 +107,9 @@ def compare(store: Store, model: ListModel, seed: int, priority_of: Callable[[ra
 
     def new_entry() -> Entry:
         size = PACKED_BYTES_MAX * 9 if rng.random() < 0.005 else rng.randrange(4)
-        made.append((priority_of(rng), len(made) + 1, rng.randbytes(size), rng.choice([7, 7, 8])))
+        priority = priority_of(rng)
+        item = rng.randbytes(size) + pack_state(priority) * rng.randrange(3)
+        made.append((priority, len(made) + 1, item, rng.choice([7, 7, 8])))
         return made[-1]
 
     for _ in range(500):

@@ -11,6 +11,7 @@ import pytest
 
 from dthreading.wire.codec import pack_state
 from dthreading.wire.limits import ELEMENTS_MAX
+from dthreading.wire.values import encode_item, priority_of
 from replicas.objects.kinds import sorted_store
 from replicas.objects.kinds.entries import ROW_BYTES_MAX, RunRow
 from replicas.objects.kinds.sorted_store import Sorted
@@ -35,12 +36,12 @@ def filled(count: int, size: int) -> Sorted:
     return store
 
 
-@pytest.mark.parametrize("priority_of", [one_shape, mixed_shapes, random.Random.random])
+@pytest.mark.parametrize("new_priority", [one_shape, mixed_shapes, random.Random.random])
 @pytest.mark.parametrize("seed", range(6))
-def test_sorted_agrees_with_sorted_lists(priority_of: Any, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_sorted_agrees_with_sorted_lists(new_priority: Any, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     """Older replicas pack nothing, and those that have loaded a snapshot have packed other blocks."""
     monkeypatch.setattr(sorted_store, "BLOCK_MAX", 8)
-    compare(Sorted(), SortedModel(), seed, priority_of)
+    compare(Sorted(), SortedModel(), seed, new_priority)
 
 
 def test_extend_keeps_entries_before_incomparable_priority() -> None:
@@ -58,6 +59,13 @@ def test_long_queue_is_packed() -> None:
     finally:
         tracemalloc.stop()
     assert size / len(store) < 180
+
+
+def test_item_that_is_its_own_priority_is_stored_once() -> None:
+    store, items = Sorted(), [(serial / 7, "x" * 100) for serial in range(100)]
+    store.extend((priority_of(item), serial, encode_item(item), 0) for serial, item in enumerate(items))
+    assert len(pack_state(list(store.dump_runs()))) < 130 * len(items)
+    assert [item for _, _, item, _ in from_runs(store).pop_many(100)] == list(map(encode_item, items))
 
 
 @pytest.mark.parametrize(("count", "size"), [(0, 0), (1, 0), (3000, 10), (1100, 2000), (3, ROW_BYTES_MAX + 1)])
