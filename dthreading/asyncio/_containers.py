@@ -70,7 +70,7 @@ class _Awaited(Container):
                 try:
                     answer = await _ask(self._proxy_request(step), step.timeout)
                 except BaseException as error:  # noqa: BLE001 - the operation cleans up, and raises it again
-                    step = work.throw(self._proxy_explained(error))
+                    step = work.throw(error)
                 else:
                     step = work.send(answer)
         except StopIteration as done:

@@ -167,11 +167,7 @@ class Side(Acquired):
         del ticket  # the group knows the task itself, which may acquire again
         writes = self._proxy_writes
         request = self._proxy._begin_acquire(task, writes, waits=waits)
-        try:
-            return request is None or bool(self._proxy._note_answer(task, writes, await event_loops.ask(request)))
-        except TypeError as error:
-            self._proxy._explain_refusal(error)
-            raise
+        return request is None or bool(self._proxy._note_answer(task, writes, await event_loops.ask(request)))
 
     def release(self) -> SentCall:
         """Release one level of recursion. Returns at once, and can be awaited."""

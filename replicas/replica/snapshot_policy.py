@@ -24,15 +24,12 @@ LOG_BYTES: Final = 32 * 1024 * 1024
 """The same for the bytes of those entries, so that a log of large items stays bounded as well."""
 
 ENTRY_WEIGHT: Final = 512
-"""An entry weighs its bytes and this, for the memory that it takes and the time to replay it."""
-
-LOG_SHARE: Final = 1.5
-"""A snapshot also waits until the log weighs so many times as much as the last snapshot, or a long queue would be
-written again and again. A greater share would cost more memory, since the log is kept there.
+"""A snapshot also waits until the log weighs as much as the last snapshot, or a long queue would be written again and
+again. An entry weighs its bytes and this, for the memory that it takes and the time to replay it.
 """
 
 QUIET_LOG_SHARE: Final = 0.25
-"""The same on a quiet replica, where a snapshot delays nobody and shortens the next restart."""
+"""This share of that weight is enough on a quiet replica, where a snapshot delays nobody and shortens a restart."""
 
 QUIET_MS: Final = 2000
 QUIET_WEIGHT: Final = 256 * 1024
@@ -83,7 +80,7 @@ class SnapshotTaker:
         """So many more entries, with values of `size` bytes in all, are in the log and not in a snapshot."""
         self._entries += entries
         self._bytes += size
-        if self._is_log_long(LOG_SHARE):
+        if self._is_log_long(share=1):
             self.busy = True
 
     def tick(self, now_ms: int) -> None:

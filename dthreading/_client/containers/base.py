@@ -11,7 +11,7 @@ from dthreading._client import loader as _loader  # noqa: F401 - makes forks kno
 from dthreading._client.containers import copies, nested, steps
 from dthreading._client.containers.steps import Row, Step, Steps
 from dthreading._client.proxies.proxy import Proxy
-from dthreading.errors import ItemUnreadable, is_too_old
+from dthreading.errors import ItemUnreadable
 from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from dthreading.wire.messages import Lifetime
@@ -23,9 +23,6 @@ T = TypeVar("T")
 
 MISSING: Final[Any] = object()
 """The default of an argument for which None is a value."""
-
-CONTAINERS_SINCE: Final = 4
-"""The machine version that added containers."""
 
 PRIVATE_INITIAL_BYTES_MAX: Final = 4096
 """The largest initial content that a private container keeps until its first use. It is in each pickle of it."""
@@ -69,7 +66,7 @@ class Container(Proxy):
                 try:
                     answer = self._proxy_step(step)
                 except BaseException as error:  # noqa: BLE001 - the operation cleans up, and raises it again
-                    step = work.throw(self._proxy_explained(error))
+                    step = work.throw(error)
                 else:
                     step = work.send(answer)
         except StopIteration as done:
@@ -80,14 +77,6 @@ class Container(Proxy):
         if copies.watched:
             copies.check()
         return self._proxy_call(*step).value
-
-    def _proxy_explained(self, error: BaseException) -> BaseException:
-        """Replaces the refusal of older replicas with an error that says what to do."""
-        if isinstance(error, TypeError) and is_too_old(error, CONTAINERS_SINCE):
-            return TypeError(
-                f"{self._proxy_target}: the group has this kind once all its replicas are of version 0.3.0 or later"
-            )
-        return error
 
     # --- operations on one entry
 

@@ -7,7 +7,7 @@ The group knows one hold for each side that a thread has. Only the process knows
 # ruff: noqa: SLF001 - a lock and its sides know each other; the underscore is for users
 
 import _thread
-from typing import Any, ClassVar, Final, NamedTuple, Never
+from typing import Any, ClassVar, NamedTuple, Never
 
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.arguments import misplaced_argument, timeout_in_seconds
@@ -20,11 +20,9 @@ from dthreading._client.proxies.process_records import Record, outliving, record
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import ACQUIRE, READ, REENTER, RELEASE, TRY_ACQUIRE, TRY_REENTER, Answer, Request
 from dthreading._system.os_calls import monotonic
-from dthreading.errors import DThreadingError, LockLost, is_too_old
+from dthreading.errors import DThreadingError, LockLost
 
 __all__ = ["Level", "Levels", "ReadWriteLock", "Side", "refuse_upgrade", "without_last"]
-
-_TOO_OLD: Final = "the group has this kind once all its replicas are of version 0.2.0 or later"
 
 
 class Level(NamedTuple):
@@ -307,18 +305,6 @@ class ReadWriteLock(Proxy):
 
     def _check_valid(self, level: Level) -> None:
         check_valid(self._proxy_target, level.session, level.fence)
-
-    def _proxy_call(self, *arguments: Any, **named: Any) -> Answer:
-        try:
-            return Proxy._proxy_call(self, *arguments, **named)
-        except TypeError as error:
-            self._explain_refusal(error)
-            raise
-
-    def _explain_refusal(self, error: TypeError) -> None:
-        """Replaces the refusal of older replicas with an error that says what to do."""
-        if is_too_old(error, 3):
-            raise TypeError(f"{self._proxy_target}: {_TOO_OLD}") from None
 
     def __repr__(self) -> str:
         try:

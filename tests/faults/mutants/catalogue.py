@@ -47,7 +47,7 @@ SIMULATIONS: Final = {
     "naming": (),  # no simulation has name servers
     "private": (),  # simulated clients have only shared objects
     "page": (),  # no simulation has browsers
-    "long_queues": (),  # no simulation has queues of several blocks, or an embedded group
+    "long_queues": (),  # no simulation has priorities of several shapes, or an embedded group
 }
 """The simulations to search for each area's mutants, cheapest first. The default is "group"."""
 

@@ -48,7 +48,7 @@ def test_snapshots_of_growing_queue_add_up_to_twice_its_size(monkeypatch: pytest
 @pytest.mark.parametrize("is_fetched", [False, True])
 @pytest.mark.parametrize(("size", "entries"), [(LOG_BYTES, 0), (0, ENTRIES)])
 def test_snapshot_waits_until_log_outweighs_loaded_one(is_fetched: bool, size: int, entries: int) -> None:
-    loaded = 2 * (size + ENTRY_WEIGHT * entries)
+    loaded = 3 * (size + ENTRY_WEIGHT * entries)
     taker = SnapshotTaker(0) if is_fetched else SnapshotTaker(7, loaded)
     if is_fetched:
         taker.restart(7, loaded)

@@ -27,6 +27,13 @@ def test_refusal_of_queue_with_max_deliveries_says_what_to_upgrade() -> None:
     assert str(error).startswith("LifoQueue 'jobs': max_deliveries needs replicas that are newer")
 
 
+@pytest.mark.parametrize(("kind", "release"), [("ReadWriteLock", "0.2.0"), ("Dict", "0.3.0")])
+def test_refusal_of_new_kind_names_its_release(kind: str, release: str) -> None:
+    assert f"of version {release} or later" in str(explained(from_wire("type", "no such kind"), target(kind)))
+    current = from_wire("type", "unhashable", (4,))
+    assert explained(current, target(kind)) is current
+
+
 @pytest.mark.parametrize(
     ("refusal", "arguments"),
     [

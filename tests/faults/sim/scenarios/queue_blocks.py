@@ -3,6 +3,9 @@
 
 from __future__ import annotations
 
+from unittest import mock
+
+from replicas.objects.kinds import sorted_store, stores
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.faults.sim import injectors
 from tests.faults.sim.group.plan import Menu, Plan, drawn
@@ -22,3 +25,11 @@ class QueuesSimulation(Simulation):
     """A simulation whose clients use batches and blocks."""
 
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+
+    def run(self) -> None:
+        """Run with such small blocks that these short queues are packed as long ones are."""
+        with (
+            mock.patch.multiple(stores, RUN_ENTRIES=1, RUN_ENTRIES_MIN=2),
+            mock.patch.object(sorted_store, "BLOCK_MAX", 3),
+        ):
+            super().run()
