@@ -89,8 +89,7 @@ def _measure(section: Section, options: Options, kind: str, count: int) -> None:
         before = procfs.rss_bytes(pid_of(follower))
         filler.ask("fill", count)
         grown = (procfs.rss_bytes(pid_of(follower)) - before) / count
-        is_bounded = kind == "Queue" and not options.quick  # a priority is stored besides its item
-        section.add(f"{kind}: memory of an item", grown, "bytes", BYTES_PER_ITEM_MAX if is_bounded else None)
+        section.add(f"{kind}: memory of an item", grown, "bytes", None if options.quick else BYTES_PER_ITEM_MAX)
         for way, size, items in (("batches", 20, 20 * BATCH), ("singles", 100, 100)):
             empty, full = _rates(clusters, workers, way, size, options.pick(50, 2))
             section.goal(
@@ -101,14 +100,21 @@ def _measure(section: Section, options: Options, kind: str, count: int) -> None:
                 floor=f"{empty * items:.0f} items/s",
                 at_least=RATE_RATIO_MIN,
             )
+        section.add(f"{kind}: restart after the load", _restart_s(long), "s", note="until it has caught up")
         percent = _idle_percent(long, filler, int(options.span_s(120, 2)))
         section.add(f"{kind}: a nearly idle replica", percent, "% of a core", IDLE_PERCENT_MAX)
-        follower.kill()
-        began = time.monotonic()
-        follower.start()
-        applied = long.leader().ask("status")["applied"]
-        long.until(lambda: follower.ask("status")["applied"] >= applied)
-        section.add(f"{kind}: restart", time.monotonic() - began, "s", note="until it has caught up")
+        section.add(f"{kind}: restart when idle", _restart_s(long), "s", note="until it has caught up")
+
+
+def _restart_s(cluster: Cluster) -> float:
+    """How long a killed follower takes to catch up."""
+    follower = followers(cluster, cluster.leader())[0]
+    follower.kill()
+    began = time.monotonic()
+    follower.start()
+    applied = cluster.leader().ask("status")["applied"]
+    cluster.until(lambda: follower.ask("status")["applied"] >= applied)
+    return time.monotonic() - began
 
 
 def _rates(clusters: list[Cluster], workers: list[QueueWorker], way: str, size: int, rounds: int) -> list[float]:

@@ -39,6 +39,7 @@ CHAIN_BYTES: Final = 16
 CHAIN_START: Final = bytes(CHAIN_BYTES)
 
 _STAMP: Final = struct.Struct(">Q")
+_SECTOR: Final = struct.Struct(f"{STAMP_BYTES}s{ROOM}s")
 _STAMP_MARK: Final = 0xD7EB << 48  # never zero, so that a stamped sector differs from an unwritten one
 _NUMBER_MAX: Final = (1 << 48) - 1
 
@@ -130,10 +131,10 @@ def read(data: bytes, position: int) -> Batch | None:
     if end > len(data):
         return None
     stamp = _STAMP.pack(_STAMP_MARK | header.number)
-    starts = range(position, end, SECTOR)
-    if any(data[at : at + STAMP_BYTES] != stamp for at in starts):
+    stamps, parts = zip(*_SECTOR.iter_unpack(data[position:end]), strict=True)
+    if stamps.count(stamp) != header.sectors:
         return None
-    stream = b"".join([data[at + STAMP_BYTES : at + SECTOR] for at in starts])
+    stream = b"".join(parts)
     if stream[:HEADER_BYTES] != stream[-HEADER_BYTES:]:
         return None
     padded = stream[HEADER_BYTES:-HEADER_BYTES]

@@ -16,7 +16,7 @@ from array import array
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from itertools import chain, islice
+from itertools import chain, islice, repeat
 from operator import add, itemgetter, mul
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -40,19 +40,38 @@ BLOCK_MAX: Final = 1024
 _Key: TypeAlias = tuple[Any, int]
 """The priority and serial of an entry. It compares with other entries as that entry does."""
 
-_SCALAR_SHAPES: Final = {bool: float, int: float, float: float, str: str, bytes: bytes}
+_KINDS: Final = {bool: float, int: float, float: float, str: str, bytes: bytes, tuple: tuple}
+"""By the type of a priority, the type that stands for all that it can be compared with."""
 
 _priority: Final = itemgetter(0)
 _serial: Final = itemgetter(1)
 _key: Final = itemgetter(0, 1)
 
 
-def _shape_of(priority: Any) -> object:
-    """Priorities of one shape can all be compared with each other."""
-    if type(priority) is not tuple:
-        return _SCALAR_SHAPES[type(priority)]
-    shape = tuple(map(_SCALAR_SHAPES.get, map(type, priority)))
-    return tuple(map(_shape_of, priority)) if None in shape else shape
+def _shape_of(priorities: Sequence[Any]) -> object:
+    """The shape that they all have, or None. Priorities of one shape can be compared with each other."""
+    kinds = set(map(_KINDS.__getitem__, map(type, priorities)))
+    if kinds != {tuple}:
+        return kinds.pop() if len(kinds) == 1 else None
+    if len(set(map(len, priorities))) > 1:
+        return None
+    shape = tuple(map(_shape_of, zip(*priorities, strict=True)))
+    return None if None in shape else shape
+
+
+def _records_of(entries: list[Entry]) -> tuple[object, list[bytes]]:
+    """The shape of the entries, and the bytes of each in a packed block; (None, []) if they cannot be packed together.
+
+    A record is (priority, serial, item, is_cut). An item such as `(3, "text")` is its own priority, and its bytes end
+    with those of the packed priority. Then they are cut off, so that they are stored only once.
+    """
+    priorities, serials, items, _ = zip(*entries, strict=True)
+    if max(map(len, items)) > PACKED_BYTES_MAX or (shape := _shape_of(priorities)) is None:
+        return None, []
+    if max(map(len, ends := pack_each(priorities))) > PACKED_BYTES_MAX:
+        return None, []
+    columns = map(bytes.removesuffix, items, ends), map(bytes.endswith, items, ends)
+    return shape, pack_each(zip(priorities, serials, *columns, strict=True))
 
 
 class _PackedRow(NamedTuple):
@@ -66,38 +85,15 @@ class _PackedRow(NamedTuple):
 
 @dataclass(slots=True)
 class _Packed:
-    """A packed block. It only grows.
-
-    Each entry is (priority, serial, item, is_cut). An item such as `(3, "text")` is its own priority, and its bytes end
-    with those of the packed priority. Then they are cut off, so that they are stored only once.
-    """
+    """A packed block. It only grows."""
 
     shape: object
     data: bytearray
     putters: array[int]
     item_bytes: int
 
-    @classmethod
-    def of(cls, entries: list[Entry]) -> _Packed:
-        """Packs entries for which `_can_pack` is true."""
-        priorities, serials, items, putters = zip(*sorted(entries, key=_serial), strict=True)
-        ends = pack_each(priorities)
-        columns = map(bytes.removesuffix, items, ends), map(bytes.endswith, items, ends)
-        data = bytearray().join(pack_each(zip(priorities, serials, *columns, strict=True)))
-        return cls(_shape_of(priorities[0]), data, array("q", putters), sum(map(len, items)))
-
     def __len__(self) -> int:
         return len(self.putters)
-
-    def add(self, entry: Entry) -> bool:
-        """Appends an entry whose serial is the greatest. Returns False if it cannot be packed here."""
-        priority, serial, item, putter = entry
-        if _shape_of(priority) != self.shape or len(item) + len(end := pack_state(priority)) > PACKED_BYTES_MAX:
-            return False
-        self.data += pack_state((priority, serial, item.removesuffix(end), item.endswith(end)))
-        self.putters.append(putter)
-        self.item_bytes += len(item)
-        return True
 
     def entries(self) -> list[Entry]:
         """Its entries in order. The sort is stable, so equal priorities stay in the order of their serials."""
@@ -114,11 +110,15 @@ class _Packed:
 _Block: TypeAlias = list[Entry] | _Packed
 
 
-def _can_pack(block: _Block) -> bool:
+def _try_to_pack(block: _Block) -> _Block:
     if isinstance(block, _Packed):
-        return True
-    has_one_shape = len(set(map(_shape_of, map(_priority, block)))) == 1
-    return has_one_shape and all(len(item) + len(pack_state(key)) <= PACKED_BYTES_MAX for key, _, item, _ in block)
+        return block
+    entries = sorted(block, key=_serial)
+    shape, records = _records_of(entries)
+    if shape is None:
+        return block
+    _, _, items, putters = zip(*entries, strict=True)
+    return _Packed(shape, bytearray().join(records), array("q", putters), sum(map(len, items)))
 
 
 def _in_order(block: _Block) -> list[Entry]:
@@ -127,8 +127,7 @@ def _in_order(block: _Block) -> list[Entry]:
 
 def _rows(block: _Block, greatest: _Key) -> Iterator[tuple[Any, ...]]:
     """The block as one packed row, or else as runs. This depends only on its entries, so all replicas agree."""
-    if _can_pack(block):
-        packed = block if isinstance(block, _Packed) else _Packed.of(block)
+    if isinstance(packed := _try_to_pack(block), _Packed):
         yield tuple(_PackedRow(bytes(packed.data), len(packed), packed.item_bytes, greatest))
         return
     start, most, entries = 0, ROW_ENTRIES_MAX, _in_order(block)
@@ -154,21 +153,33 @@ class Sorted:
         return self._length
 
     def append(self, entry: Entry) -> None:
-        """Inserts an entry whose serial is greater than all others."""
-        self._insert(entry, is_newest=True)
+        self.extend([entry])
 
     def extend(self, entries: Iterable[Entry]) -> None:
-        for entry in entries:
-            self._insert(entry, is_newest=True)
+        """Inserts entries whose serials ascend, and are greater than all others."""
+        entries = list(entries)
+        is_long = bool(entries) and len(self) + len(entries) > BLOCK_MAX
+        shape, records = _records_of(entries) if is_long else (None, [])
+        if is_long and shape is None and len(entries) > 1:
+            for entry in entries:  # each may fit its own block
+                self.append(entry)
+        else:
+            for entry, record in zip(entries, records or repeat(b""), strict=False):
+                self._insert(entry, shape, record)
 
-    def _insert(self, entry: Entry, *, is_newest: bool) -> None:
+    def _insert(self, entry: Entry, shape: object = None, record: bytes = b"") -> None:
+        """Without the `shape` and `record` of the entry, its block is unpacked."""
         if not self._blocks:
             self._add_block(0, [entry], _key(entry))
             return
         found = bisect_left(self._greatest, entry)
         index = found - (found == len(self._blocks))
         block = self._blocks[index]
-        if is_newest and isinstance(block, _Packed) and block.add(entry):
+        if isinstance(block, _Packed) and shape == block.shape:
+            _, _, item, putter = entry
+            block.data += record
+            block.putters.append(putter)
+            block.item_bytes += len(item)
             length = len(block.putters)
         else:
             insort(block := self._unpack(index), entry)
@@ -180,11 +191,10 @@ class Sorted:
             self._split(index)
 
     def _split(self, index: int) -> None:
-        """Halves a block, and packs the halves if it can. The first block is about to be needed, so it stays a list."""
-        can_pack, entries = _can_pack(self._blocks[index]), _in_order(self._blocks[index])
+        """Halves a block, and packs the halves. The first block is about to be needed, so it stays a list."""
+        entries = _in_order(self._blocks[index])
         lower, upper = entries[: len(entries) // 2], entries[len(entries) // 2 :]
-        self._blocks[index] = _Packed.of(upper) if can_pack else upper
-        self._blocks.insert(index, _Packed.of(lower) if can_pack and index else lower)
+        self._blocks[index : index + 1] = _try_to_pack(lower) if index else lower, _try_to_pack(upper)
         self._greatest.insert(index, _key(lower[-1]))
 
     def pop(self) -> Entry:
@@ -211,7 +221,7 @@ class Sorted:
         """Each to its old place. One that cannot be compared with the entries put meanwhile goes to the head."""
         for entry in reversed(entries):
             try:
-                self._insert(entry, is_newest=False)
+                self._insert(entry)
             except TypeError:
                 self._add_block(0, [entry], _key(entry))
 
@@ -264,7 +274,7 @@ class Sorted:
     def load_run(self, row: Any) -> int:
         if len(row) == len(_PackedRow._fields):
             data, length, item_bytes, greatest = _PackedRow(*row)
-            block = _Packed(_shape_of(_priority(greatest)), bytearray(data), array("q", [0]) * length, item_bytes)
+            block = _Packed(_shape_of([_priority(greatest)]), bytearray(data), array("q", [0]) * length, item_bytes)
             self._add_block(len(self._blocks), block, greatest)
             return item_bytes
         run = RunRow(*row)

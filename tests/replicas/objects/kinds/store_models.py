@@ -6,6 +6,7 @@ from __future__ import annotations
 import random
 from bisect import bisect_left, insort
 from collections.abc import Callable
+from contextlib import AbstractContextManager, nullcontext
 from typing import Any
 
 import pytest
@@ -139,17 +140,21 @@ def compare(store: Store, model: ListModel, seed: int, priority_of: Callable[[ra
                 store.extend(Run.of(batch))
                 model.blocks[0] += batch
             case _:
-                _append_to_both(store, model, new_entry())
+                _add_to_both(store, model, [new_entry() for _ in range(rng.choice([1] * 9 + [4]))])
         assert len(store) == sum(map(len, model.blocks))
     for image, expected in [*images, (store.dump_rows(), model.rows())]:
         assert list(map(pack_state, image)) == list(map(pack_state, expected))
 
 
-def _append_to_both(store: Store, model: ListModel, entry: Entry) -> None:
+def _add_to_both(store: Store, model: ListModel, entries: list[Entry]) -> None:
+    outcome: AbstractContextManager[object] = nullcontext()
     try:
-        model.append(entry)
+        for entry in entries:
+            model.append(entry)
     except TypeError:
-        with pytest.raises(TypeError):
-            store.append(entry)
-    else:
-        store.append(entry)
+        outcome = pytest.raises(TypeError)
+    with outcome:
+        if len(entries) == 1:
+            store.append(entries[0])
+        else:
+            store.extend(entries)
