@@ -54,7 +54,7 @@ of the replica's loop, and must stay within what `unpack_state` accepts.
 """
 
 PACKED_BYTES_MAX: Final = 1024
-"""Larger entries stay objects: packing would save little of their memory, and copy much."""
+"""Larger items and priorities stay objects: packing would save little of their memory, and copy much."""
 
 _SERIAL_BYTES: Final = 8
 

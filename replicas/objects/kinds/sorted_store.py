@@ -16,8 +16,8 @@ from array import array
 from bisect import bisect_left, insort
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
-from itertools import chain, islice, repeat
-from operator import add, itemgetter, mul
+from itertools import chain, islice
+from operator import add, itemgetter, mul, sub
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading.wire.codec import pack_each, pack_state, unpack_state, unpack_stream
@@ -59,19 +59,26 @@ def _shape_of(priorities: Sequence[Any]) -> object:
     return None if None in shape else shape
 
 
-def _records_of(entries: list[Entry]) -> tuple[object, list[bytes]]:
-    """The shape of the entries, and the bytes of each in a packed block; (None, []) if they cannot be packed together.
+class _Records(NamedTuple):
+    shape: object = None
+    """None if the entries cannot be packed together."""
+    records: Sequence[bytes] = ()
 
-    A record is (priority, serial, item, is_cut). An item such as `(3, "text")` is its own priority, and its bytes end
-    with those of the packed priority. Then they are cut off, so that they are stored only once.
+
+def _records_of(entries: list[Entry]) -> _Records:
+    """The bytes that each entry has in a packed block.
+
+    A record is (priority, serial, item, bytes cut off). An item such as `(3, "text")` is its own priority, and its
+    bytes end with those of the packed priority. Then they are cut off, so that they are stored only once.
     """
     priorities, serials, items, _ = zip(*entries, strict=True)
     if max(map(len, items)) > PACKED_BYTES_MAX or (shape := _shape_of(priorities)) is None:
-        return None, []
+        return _Records()
     if max(map(len, ends := pack_each(priorities))) > PACKED_BYTES_MAX:
-        return None, []
-    columns = map(bytes.removesuffix, items, ends), map(bytes.endswith, items, ends)
-    return shape, pack_each(zip(priorities, serials, *columns, strict=True))
+        return _Records()
+    rests = list(map(bytes.removesuffix, items, ends))
+    cut = map(sub, map(len, items), map(len, rests))
+    return _Records(shape, pack_each(zip(priorities, serials, rests, cut, strict=True)))
 
 
 class _PackedRow(NamedTuple):
@@ -95,11 +102,32 @@ class _Packed:
     def __len__(self) -> int:
         return len(self.putters)
 
+    def add(self, entry: Entry, record: bytes) -> int:
+        """Appends an entry of its shape, whose serial is the greatest. Returns the new length."""
+        _, _, item, putter = entry
+        self.data += record
+        self.putters.append(putter)
+        self.item_bytes += len(item)
+        return len(self.putters)
+
     def entries(self) -> list[Entry]:
         """Its entries in order. The sort is stable, so equal priorities stay in the order of their serials."""
-        priorities, serials, items, are_cut = zip(*unpack_stream(self.data), strict=True)
-        whole = map(add, items, map(mul, pack_each(priorities), are_cut)) if any(are_cut) else items
-        return sorted(zip(priorities, serials, whole, self.putters, strict=True), key=_priority)
+        priorities, serials, rests, cut = zip(*unpack_stream(self.data), strict=True)
+        items = map(add, rests, map(mul, pack_each(priorities), map(bool, cut))) if any(cut) else rests
+        return sorted(zip(priorities, serials, items, self.putters, strict=True), key=_priority)
+
+    def halves(self) -> tuple[_Packed, _Key, _Packed]:
+        """The lower half, its greatest key, and the upper half. This takes half as long as by way of `entries`."""
+        records = unpack_stream(self.data)
+        order = sorted(range(len(records)), key=list(map(_priority, records)).__getitem__)
+        lower, upper = order[: len(order) // 2], order[len(order) // 2 :]
+        return self._part(records, sorted(lower)), _key(records[lower[-1]]), self._part(records, sorted(upper))
+
+    def _part(self, records: list[Any], positions: list[int]) -> _Packed:
+        chosen = list(map(records.__getitem__, positions))
+        _, _, rests, cut = zip(*chosen, strict=True)
+        putters = array("q", map(self.putters.__getitem__, positions))
+        return _Packed(self.shape, bytearray().join(pack_each(chosen)), putters, sum(map(len, rests)) + sum(cut))
 
     def image(self) -> Iterator[_Packed]:
         """Yields a copy of what it holds now. The bytes are copied when they are asked for."""
@@ -157,45 +185,54 @@ class Sorted:
 
     def extend(self, entries: Iterable[Entry]) -> None:
         """Inserts entries whose serials ascend, and are greater than all others."""
-        entries = list(entries)
-        is_long = bool(entries) and len(self) + len(entries) > BLOCK_MAX
-        shape, records = _records_of(entries) if is_long else (None, [])
-        if is_long and shape is None and len(entries) > 1:
-            for entry in entries:  # each may fit its own block
-                self.append(entry)
-        else:
-            for entry, record in zip(entries, records or repeat(b""), strict=False):
-                self._insert(entry, shape, record)
+        entries, together = list(entries), None  # their records, once one of them meets a packed block
+        for position, entry in enumerate(entries):
+            index = self._find_block(entry)
+            if isinstance(block := self._blocks[index], _Packed):
+                together = together or _records_of(entries)
+                is_together = together.shape is not None
+                shape, records = together if is_together else _records_of([entry])
+                if shape == block.shape:
+                    self._added(index, block.add(entry, records[position if is_together else 0]))
+                    continue
+            self._insort(index, entry)
 
-    def _insert(self, entry: Entry, shape: object = None, record: bytes = b"") -> None:
-        """Without the `shape` and `record` of the entry, its block is unpacked."""
+    def _find_block(self, entry: Entry) -> int:
+        """The index of the block into which that entry must now go. One that is the greatest of all becomes the bound
+        of the last block: it can be compared with that block's greatest entry, and so with all of them.
+        """
         if not self._blocks:
-            self._add_block(0, [entry], _key(entry))
-            return
-        found = bisect_left(self._greatest, entry)
-        index = found - (found == len(self._blocks))
-        block = self._blocks[index]
-        if isinstance(block, _Packed) and shape == block.shape:
-            _, _, item, putter = entry
-            block.data += record
-            block.putters.append(putter)
-            block.item_bytes += len(item)
-            length = len(block.putters)
-        else:
-            insort(block := self._unpack(index), entry)
-            length = len(block)
-        if found > index:
+            self._add_block(0, [], _key(entry))
+            return 0
+        index = bisect_left(self._greatest, entry)
+        if index == len(self._blocks):
+            index -= 1
             self._greatest[index] = _key(entry)
-        self._length += 1
-        if length > BLOCK_MAX:
-            self._split(index)
+        return index
 
-    def _split(self, index: int) -> None:
-        """Halves a block, and packs the halves. The first block is about to be needed, so it stays a list."""
-        entries = _in_order(self._blocks[index])
-        lower, upper = entries[: len(entries) // 2], entries[len(entries) // 2 :]
-        self._blocks[index : index + 1] = _try_to_pack(lower) if index else lower, _try_to_pack(upper)
-        self._greatest.insert(index, _key(lower[-1]))
+    def _insort(self, index: int, entry: Entry) -> None:
+        insort(block := self._unpack(index), entry)
+        self._added(index, len(block))
+
+    def _added(self, index: int, length: int) -> None:
+        """Counts a new entry of that block, and halves the block if its `length` is too great."""
+        self._length += 1
+        if length <= BLOCK_MAX:
+            return
+        block = self._blocks[index]
+        lower: _Block
+        upper: _Block
+        if isinstance(block, _Packed):
+            lower, greatest, upper = block.halves()
+        else:
+            lower, greatest, upper = block[: length // 2], _key(block[length // 2 - 1]), block[length // 2 :]
+        # The ends stay lists: the first block is about to be needed, and ascending priorities all go into the last.
+        is_last = index == len(self._blocks) - 1
+        self._blocks[index : index + 1] = (
+            _try_to_pack(lower) if index else lower,
+            _in_order(upper) if is_last else _try_to_pack(upper),
+        )
+        self._greatest.insert(index, greatest)
 
     def pop(self) -> Entry:
         return self._remove(0, 0)
@@ -221,7 +258,7 @@ class Sorted:
         """Each to its old place. One that cannot be compared with the entries put meanwhile goes to the head."""
         for entry in reversed(entries):
             try:
-                self._insert(entry)
+                self._insort(self._find_block(entry), entry)
             except TypeError:
                 self._add_block(0, [entry], _key(entry))
 

@@ -13,7 +13,7 @@ from dthreading.wire.codec import pack_state
 from dthreading.wire.limits import ELEMENTS_MAX
 from dthreading.wire.values import encode_item, priority_of
 from replicas.objects.kinds import sorted_store
-from replicas.objects.kinds.entries import ROW_BYTES_MAX, RunRow
+from replicas.objects.kinds.entries import PACKED_BYTES_MAX, ROW_BYTES_MAX, RunRow
 from replicas.objects.kinds.sorted_store import Sorted
 from tests.replicas.objects.kinds.store_models import SortedModel, compare, from_runs
 
@@ -68,7 +68,9 @@ def test_item_that_is_its_own_priority_is_stored_once() -> None:
     assert [item for _, _, item, _ in from_runs(store).pop_many(100)] == list(map(encode_item, items))
 
 
-@pytest.mark.parametrize(("count", "size"), [(0, 0), (1, 0), (3000, 10), (1100, 2000), (3, ROW_BYTES_MAX + 1)])
+@pytest.mark.parametrize(
+    ("count", "size"), [(0, 0), (1, 0), (3000, 10), (1100, PACKED_BYTES_MAX), (1100, 2000), (3, ROW_BYTES_MAX + 1)]
+)
 def test_runs_restore_entries_and_blocks(count: int, size: int) -> None:
     store = filled(count, size)
     assert list(from_runs(store).dump_rows()) == list(store.dump_rows())
