@@ -8,10 +8,10 @@ from contextlib import suppress
 import pytest
 
 from dthreading import queue
-from dthreading._client.primitives import queue_items
+from dthreading._client.primitives import queue_batches, queue_items
 from dthreading.errors import ItemUnreadable
 from dthreading.testing.history import History
-from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
+from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX, joined
 from dthreading.wire.values import encode_item
 from tests.dthreading._client.primitives.queue_jobs import KINDS, JobFailed, drain, fail
 
@@ -56,6 +56,16 @@ def test_put_many_stops_at_incomparable_priority(make_queue):
     with pytest.raises(TypeError) as raised:
         jobs.put_many([2, 1, "a", 0])
     assert (raised.value.put, drain(jobs)) == (2, [1, 2])
+
+
+def test_put_many_sends_few_priorities_in_one_command(late_group, monkeypatch):
+    """Each may cost a replica two milliseconds."""
+    counts = []
+    monkeypatch.setattr(queue_batches, "joined", lambda bodies: counts.append(len(bodies)) or joined(bodies))
+    jobs = queue.PriorityQueue(name="jobs")
+    jobs.put_many(range(600, 0, -1))
+    assert max(counts) <= 256
+    assert jobs.get_many(600) == list(range(1, 601))
 
 
 def test_put_many_with_unpicklable_item_puts_nothing(late_group):

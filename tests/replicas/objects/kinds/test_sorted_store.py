@@ -93,3 +93,11 @@ def test_run_of_small_entries_can_be_loaded() -> None:
     store, entries = Sorted(), [(1, 2, b"a", 0), (5, 1, b"b", 0)]
     store.load_run(RunRow.of(entries, pack_state((1, 5)), begins_block=True))
     assert store.pop_many(2) == entries
+
+
+def test_put_back_unpacks_no_inner_block(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A thousand returned items would otherwise stop the replica for seconds."""
+    store, unpacked = filled(10_000, 0), []
+    monkeypatch.setattr(sorted_store, "unpack_stream", unpacked.append)
+    store.put_back([((tenths / 10, "text"), -tenths, b"", 0) for tenths in range(1, 10)])
+    assert (len(store), unpacked) == (10_009, [])
