@@ -46,6 +46,11 @@ SINGLE_GETS_MAX: Final = 100
 PRIORITY_WEIGHT: Final = 16
 """A byte of a priority counts as so many bytes of a batch: it may be an element, which replicas check in Python."""
 
+PRIORITIES_MAX: Final = 256
+"""The most items with priorities in one command. In a long queue each may, rarely, make the replicas unpack or split a
+block, which takes two milliseconds; all together must take less than an election timeout.
+"""
+
 _sessions_with_batches: Final[weakref.WeakKeyDictionary[object, int]] = weakref.WeakKeyDictionary()
 """By client, the latest session that got a batch."""
 
@@ -91,7 +96,7 @@ async def put_many(
     if priorities:
         weights = [size + PRIORITY_WEIGHT * len(pack(key)) for size, key in zip(weights, priorities, strict=True)]
     ends = [0, *accumulate(weights)]
-    most = BATCH_ITEMS_MAX
+    most = PRIORITIES_MAX if priorities else BATCH_ITEMS_MAX
     while (first := progress.put) < len(bodies):
         end = min(bisect(ends, ends[first] + BATCH_BYTES_MAX) - 1, first + most)
         if end <= first + 1:

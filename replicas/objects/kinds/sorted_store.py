@@ -4,7 +4,7 @@
 It is not a heap: a heap may meet two priorities that cannot be compared while it *pops*, and then an innocent getter
 gets the error. Here all comparisons that can fail are made on insertion.
 
-A block is a sorted list, or else *packed*: its entries as bytes, in the order of their serials. Only priorities of one
+A block is a sorted list, or else *packed*: its entries as bytes, in the order of their arrival. Only priorities of one
 shape are packed together, since no comparison between them can fail. So a new entry is appended, and the block is
 sorted when it is needed. A long queue then has no object for each entry, and a snapshot only copies bytes (the
 benchmark `long_queue`). Which blocks are packed in memory is not part of the replicated state.
@@ -14,7 +14,7 @@ from __future__ import annotations
 
 from array import array
 from bisect import bisect_left, insort
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass, replace
 from itertools import chain, islice
 from operator import add, itemgetter, mul, sub
@@ -98,28 +98,36 @@ class _Packed:
     data: bytearray
     putters: array[int]
     item_bytes: int
+    is_by_serial: bool = True
+    """False once an entry has come back. Snapshots have the order of the serials, which is the same on all replicas."""
 
     def __len__(self) -> int:
         return len(self.putters)
 
-    def add(self, entry: Entry, record: bytes) -> int:
-        """Appends an entry of its shape, whose serial is the greatest. Returns the new length."""
+    def add(self, entry: Entry, record: bytes, *, is_new: bool) -> int:
+        """Appends an entry of its shape. `is_new`: whether its serial is the greatest. Returns the new length."""
+        self.is_by_serial &= is_new
         _, _, item, putter = entry
         self.data += record
         self.putters.append(putter)
         self.item_bytes += len(item)
         return len(self.putters)
 
+    @property
+    def _sort_key(self) -> Callable[[Any], Any]:
+        """Sorting is stable, so the priority is enough as a rule, and that is faster."""
+        return _priority if self.is_by_serial else _key
+
     def entries(self) -> list[Entry]:
-        """Its entries in order. The sort is stable, so equal priorities stay in the order of their serials."""
+        """Its entries in order."""
         priorities, serials, rests, cut = zip(*unpack_stream(self.data), strict=True)
         items = map(add, rests, map(mul, pack_each(priorities), map(bool, cut))) if any(cut) else rests
-        return sorted(zip(priorities, serials, items, self.putters, strict=True), key=_priority)
+        return sorted(zip(priorities, serials, items, self.putters, strict=True), key=self._sort_key)
 
     def halves(self) -> tuple[_Packed, _Key, _Packed]:
         """The lower half, its greatest key, and the upper half. This takes half as long as by way of `entries`."""
         records = unpack_stream(self.data)
-        order = sorted(range(len(records)), key=list(map(_priority, records)).__getitem__)
+        order = sorted(range(len(records)), key=list(map(self._sort_key, records)).__getitem__)
         lower, upper = order[: len(order) // 2], order[len(order) // 2 :]
         return self._part(records, sorted(lower)), _key(records[lower[-1]]), self._part(records, sorted(upper))
 
@@ -127,7 +135,8 @@ class _Packed:
         chosen = list(map(records.__getitem__, positions))
         _, _, rests, cut = zip(*chosen, strict=True)
         putters = array("q", map(self.putters.__getitem__, positions))
-        return _Packed(self.shape, bytearray().join(pack_each(chosen)), putters, sum(map(len, rests)) + sum(cut))
+        data = bytearray().join(pack_each(chosen))
+        return replace(self, data=data, putters=putters, item_bytes=sum(map(len, rests)) + sum(cut))
 
     def image(self) -> Iterator[_Packed]:
         """Yields a copy of what it holds now. The bytes are copied when they are asked for."""
@@ -139,9 +148,10 @@ _Block: TypeAlias = list[Entry] | _Packed
 
 
 def _try_to_pack(block: _Block) -> _Block:
-    if isinstance(block, _Packed):
+    """The block packed in the order of its serials; or as it is, if it cannot be packed."""
+    if isinstance(block, _Packed) and block.is_by_serial:
         return block
-    entries = sorted(block, key=_serial)
+    entries = sorted(_in_order(block), key=_serial)
     shape, records = _records_of(entries)
     if shape is None:
         return block
@@ -181,11 +191,14 @@ class Sorted:
         return self._length
 
     def append(self, entry: Entry) -> None:
-        self.extend([entry])
+        self._insert([entry], are_new=True)
 
     def extend(self, entries: Iterable[Entry]) -> None:
         """Inserts entries whose serials ascend, and are greater than all others."""
-        entries, together = list(entries), None  # their records, once one of them meets a packed block
+        self._insert(list(entries), are_new=True)
+
+    def _insert(self, entries: list[Entry], *, are_new: bool) -> None:
+        together = None  # their records, once one of them meets a packed block
         for position, entry in enumerate(entries):
             index = self._find_block(entry)
             if isinstance(block := self._blocks[index], _Packed):
@@ -193,9 +206,10 @@ class Sorted:
                 is_together = together.shape is not None
                 shape, records = together if is_together else _records_of([entry])
                 if shape == block.shape:
-                    self._added(index, block.add(entry, records[position if is_together else 0]))
+                    self._added(index, block.add(entry, records[position if is_together else 0], is_new=are_new))
                     continue
-            self._insort(index, entry)
+            insort(block := self._unpack(index), entry)
+            self._added(index, len(block))
 
     def _find_block(self, entry: Entry) -> int:
         """The index of the block into which that entry must now go. One that is the greatest of all becomes the bound
@@ -209,10 +223,6 @@ class Sorted:
             index -= 1
             self._greatest[index] = _key(entry)
         return index
-
-    def _insort(self, index: int, entry: Entry) -> None:
-        insort(block := self._unpack(index), entry)
-        self._added(index, len(block))
 
     def _added(self, index: int, length: int) -> None:
         """Counts a new entry of that block, and halves the block if its `length` is too great."""
@@ -258,7 +268,7 @@ class Sorted:
         """Each to its old place. One that cannot be compared with the entries put meanwhile goes to the head."""
         for entry in reversed(entries):
             try:
-                self._insort(self._find_block(entry), entry)
+                self._insert([entry], are_new=False)
             except TypeError:
                 self._add_block(0, [entry], _key(entry))
 
