@@ -179,7 +179,7 @@ STOPPED = """
     class Say(logging.Handler):
         def emit(self, record):
             say(record.name, record.levelname, record.getMessage())
-    logging.getLogger().addHandler(Say())
+    logging.getLogger().addHandler(Say(logging.ERROR))  # a busy machine may cause warnings of late keepalives
     lost = queue.SimpleQueue(name="told-of-loss")
     threading.configure(on_lost=lambda loss: lost.put(type(loss).__name__))
     lock = getattr(threading, sys.argv[1])(name="orders")

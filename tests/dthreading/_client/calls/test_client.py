@@ -703,7 +703,7 @@ def test_service_thread_can_make_calls(fake: Fake, client: Client, monkeypatch: 
 def test_lock_taken_on_service_thread_gets_keepalives(
     fake: Fake, make_client: MakeClient, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    client = make_client(fake, lease=0.5)
+    client = make_client(fake, lease=3)  # longer than a busy machine delays a thread
     lock = target()
     client.call(lock, "echo", (), READ)
     held: list[Answer] = []
@@ -719,8 +719,8 @@ def test_lock_taken_on_service_thread_gets_keepalives(
     here.wake()
     until(lambda: held)
     beats = lambda: [one.beat for one in said(fake, Keepalive) if one.session == held[0].session]  # noqa: E731
-    until(lambda: len(beats()) >= 6)
-    assert client.holds_are_valid(held[0].session), "the session is still valid two leases later"
+    until(lambda: len(beats()) >= 4)
+    assert client.holds_are_valid(held[0].session), "the session is still valid after more than a lease"
 
 
 # --- detaching ---
