@@ -295,3 +295,38 @@ def test_first_use_in_atexit_function_works(group: Group, start: Programs) -> No
     """)
     program.ends(says=("atexit",))
     start("say(threading.Lock(name='x').acquire(timeout=20))", script="next").ends(says=("True",))
+
+
+WARNS_LAST = """
+    import logging, multiprocessing, time
+    from dthreading._client.process import logger
+
+    class Slow(logging.Handler):
+        def handle(self, record):
+            time.sleep({handler_s})
+            say("without task_done()" in record.getMessage())
+
+    def work():
+        jobs = queue.Queue(name="jobs", redeliver=True)
+        jobs.put(1)
+        taker = threading.Thread(target=jobs.get)
+        taker.start()
+        taker.join()
+
+    logger.FINISH_S = {finish_s}
+    logging.getLogger("dthreading").addHandler(Slow())
+    {main}
+"""
+
+
+@pytest.mark.parametrize(
+    "main", ["work()", "multiprocessing.get_context('fork').Process(target=work).start()"], ids=["program", "child"]
+)
+def test_warning_logged_just_before_exit_is_handled(group: Group, start: Programs, main: str) -> None:
+    program = start(WARNS_LAST.format(handler_s=0.3, finish_s=600, main=main))
+    assert program.hears() == "True"
+    program.ends()
+
+
+def test_blocked_log_handler_does_not_prevent_exit(group: Group, start: Programs) -> None:
+    start(WARNS_LAST.format(handler_s=600, finish_s=0.1, main="work()")).ends()

@@ -79,6 +79,14 @@ def test_finish_waits_for_queued_records(handle_with, monkeypatch):
     assert len(records) == 1
 
 
+def test_finish_starts_no_thread_if_nothing_is_queued(handle_with, monkeypatch):
+    started = []
+    monkeypatch.setattr(threading.Thread, "start", lambda thread: started.append(thread))  # noqa: PLW0108 - a method
+    with in_background():
+        module.finish()
+    assert not started
+
+
 def test_error_of_handler_goes_to_excepthook_and_later_records_are_handled(handle_with, monkeypatch):
     errors = queue.SimpleQueue()
     monkeypatch.setattr(threading, "excepthook", lambda arguments: errors.put(arguments.exc_value.code))
