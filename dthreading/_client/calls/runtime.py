@@ -12,6 +12,7 @@ import sys
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.calls.client import TIMEOUT_MAX, Client
+from dthreading._client.process import logger
 from dthreading._client.process.thread_ids import renumber, thread_token
 from dthreading._client.settings import config
 
@@ -85,6 +86,7 @@ def _at_exit() -> None:
     present = _clients.get(_CLIENT)
     if present is not None:
         present.say_goodbye()
+    logger.finish()
 
 
 def _hook_multiprocessing(_: Client) -> None:

@@ -43,6 +43,11 @@ class _Worker:
         self._running = _thread.allocate_lock()
         """Held on behalf of the thread that runs them."""
 
+    @property
+    def is_busy(self) -> bool:
+        """Whether a function is queued or running. They are checked in the order in which it passes through them."""
+        return bool(self._queue) or self._running.locked()
+
     def submit(self, call: Callable[..., object], *arguments: Any) -> None:
         self._queue.append((call, arguments))
         if self._running.acquire(blocking=False):
@@ -89,10 +94,11 @@ def _dispatch(call: Callable[..., object], *arguments: Any) -> None:
 
 def finish() -> None:
     """Waits briefly until all records are handled, because the process is about to exit."""
-    done = _thread.allocate_lock()
-    done.acquire()
-    _dispatch(done.release)
-    done.acquire(True, FINISH_S)
+    if _worker.is_busy:
+        done = _thread.allocate_lock()
+        done.acquire()
+        _worker.submit(done.release)
+        done.acquire(True, FINISH_S)
 
 
 DEBUG, INFO, WARNING, ERROR = 10, 20, 30, 40

@@ -17,7 +17,9 @@ def test_no_imports_after_service_thread_starts(run: Any) -> None:
 
 
 SAYS = """
+    from dthreading._client.process import logger as module
     from dthreading._client.process.logger import in_background, finish, logger
+    module.FINISH_S = 30
     {loads}
     try:
         raise ValueError("by mistake")
