@@ -19,8 +19,8 @@ __all__ = ["DirectWriter", "direct_writer"]
 
 TRUSTED: Final = frozenset({"ext4", "xfs"})
 
-ROOM_BYTES: Final = 64 * 1024
-"""The largest direct write. Larger batches are rare, and spend their time elsewhere."""
+ROOM_BYTES: Final = 1024 * 1024
+"""The largest direct write. It holds the largest command of a `put_many`; only the pages that were used take memory."""
 
 
 class DirectWriter:
