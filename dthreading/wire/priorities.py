@@ -15,7 +15,7 @@ from collections.abc import Set as AbstractSet
 from enum import Enum
 from functools import cache
 from types import FunctionType
-from typing import Any, Final, TypeAlias
+from typing import Any, Final, TypeAlias, TypeGuard
 from zlib import crc32
 
 from dthreading.wire.limits import INT_BYTES_MAX, NESTING_MAX
@@ -81,7 +81,9 @@ def _first(item: object) -> object:
 
 def _prefix(item: object, depth: int) -> tuple[Priority | None, bool]:
     """The leading part of `item` that has an order (None if there is none), and whether that is all of it."""
-    if type(item) is int:
+    if _is_own_priority(item):
+        return item, True
+    if type(item) is tuple and depth and all(map(_is_own_priority, item)):
         return item, True
     plain = _translate(item)
     if plain is None or depth < _depth(plain):
@@ -98,6 +100,14 @@ def _prefix(item: object, depth: int) -> tuple[Priority | None, bool]:
         if not whole:
             return tuple(done), False
     return tuple(done), True
+
+
+def _is_own_priority(item: Any) -> TypeGuard[Priority]:
+    """Whether it is a scalar that certainly needs no translation: see the benchmark `long_queue`."""
+    kind = type(item)
+    if kind is bytes or (kind is str and item.isascii()):
+        return len(item) <= _TEXT_MAX
+    return kind is int or (kind is float and not math.isnan(item))
 
 
 def _depth(plain: Priority | list[Any]) -> int:

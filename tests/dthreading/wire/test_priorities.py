@@ -240,3 +240,13 @@ def test_priority_can_be_sent_at_any_nesting_depth() -> None:
             PriorityQueue.check_priority(PriorityQueue, priority)  # type: ignore[arg-type]
         except Refused as refusal:
             raise from_wire(refusal.code, refusal.message) from None
+
+
+def test_lone_surrogate_in_tuple_raises_type_error() -> None:
+    with pytest.raises(TypeError, match="lone surrogates"):
+        priority_of((1, "\ud800"))
+
+
+@pytest.mark.parametrize("unit", ["a", "é", b"a"])
+def test_long_text_is_truncated_and_ends_the_priority(unit: Any) -> None:
+    assert priority_of((1, unit * (2**20 + 1), 2)) == (1, unit * 2**20)
