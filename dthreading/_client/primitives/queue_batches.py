@@ -5,9 +5,7 @@ from __future__ import annotations
 
 import operator
 import weakref
-from bisect import bisect
 from contextlib import contextmanager, suppress
-from itertools import accumulate
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from dthreading._client.calls import runtime
@@ -17,12 +15,20 @@ from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.session.calls import GET, GET_NOWAIT, GIVE_BACK, PUT, PUT_NOWAIT, Answer
 from dthreading.errors import ItemUnreadable, from_wire, is_too_old
 from dthreading.wire.codec import pack
-from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE, cut, joined, sizes_of
+from dthreading.wire.kinds.batches import (
+    BATCH_BYTES_MAX,
+    BATCH_ITEMS_MAX,
+    BATCHES_SINCE,
+    count_fitting,
+    cut,
+    joined,
+    sizes_of,
+)
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.values import decode_items
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Iterator
 
     from dthreading._client.primitives.queue_tasks import Block
     from dthreading._client.proxies.proxy import Proxy
@@ -92,14 +98,13 @@ async def put_many(
     calls: Calls, bodies: list[bytes], priorities: list[Priority | None] | None, timer: Timer, progress: Progress
 ) -> None:
     """Puts the encoded items from `progress.put` on, in order, in as few commands as their sizes allow."""
-    weights: Iterable[int] = map(len, bodies)
+    weights = list(map(len, bodies))
     if priorities:
         weights = [size + PRIORITY_WEIGHT * len(pack(key)) for size, key in zip(weights, priorities, strict=True)]
-    ends = [0, *accumulate(weights)]
     most = PRIORITIES_MAX if priorities else BATCH_ITEMS_MAX
     while (first := progress.put) < len(bodies):
-        end = min(bisect(ends, ends[first] + BATCH_BYTES_MAX) - 1, first + most)
-        if end <= first + 1:
+        end = first + count_fitting(weights[first : first + most], BATCH_BYTES_MAX)
+        if end == first + 1:
             await queue_items.put(calls, bodies[first], priorities[first] if priorities else None, timer)
             progress.put += 1
             continue

@@ -7,13 +7,24 @@ An array of items would be traversed in Python by each check of a frame, on the 
 from __future__ import annotations
 
 import struct
+from bisect import bisect
 from collections.abc import Sequence
 from io import BytesIO
+from itertools import accumulate
 from typing import Final
 
 from dthreading.wire.limits import PART_BYTES
 
-__all__ = ["BATCHES_SINCE", "BATCH_BYTES_MAX", "BATCH_ITEMS_MAX", "SIZE_BYTES", "cut", "joined", "sizes_of"]
+__all__ = [
+    "BATCHES_SINCE",
+    "BATCH_BYTES_MAX",
+    "BATCH_ITEMS_MAX",
+    "SIZE_BYTES",
+    "count_fitting",
+    "cut",
+    "joined",
+    "sizes_of",
+]
 
 BATCHES_SINCE: Final = 4
 """The machine version that added batches, `with task()` blocks and the counting of deliveries."""
@@ -36,6 +47,11 @@ def sizes_of(sizes: bytes, first: int = 0, count: int | None = None) -> tuple[in
     """Decodes `count` sizes, beginning with the one at index `first`. None: all that follow."""
     count = len(sizes) // SIZE_BYTES - first if count is None else count
     return struct.unpack_from(f"<{count}I", sizes, SIZE_BYTES * first)
+
+
+def count_fitting(sizes: Sequence[int], bytes_max: int) -> int:
+    """How many of the first items have at most `bytes_max` together. The first one always counts."""
+    return len(sizes) if sum(sizes) <= bytes_max else max(1, bisect(list(accumulate(sizes)), bytes_max))
 
 
 def cut(bodies: bytes | memoryview, sizes: Sequence[int]) -> list[bytes]:

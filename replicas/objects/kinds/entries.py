@@ -10,12 +10,10 @@ without an object for each item. From machine version 4 on, snapshots and audits
 
 from __future__ import annotations
 
-import struct
 from array import array
-from bisect import bisect
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from itertools import accumulate, chain, groupby, repeat
+from itertools import chain, groupby, repeat
 from operator import itemgetter
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -31,7 +29,6 @@ __all__ = [
     "as_batch",
     "bytes_by_putter",
     "concatenate",
-    "count_fitting",
     "item_sizes",
     "split",
 ]
@@ -56,7 +53,7 @@ of the replica's loop, and must stay within what `unpack_state` accepts.
 PACKED_BYTES_MAX: Final = 1024
 """Larger items and priorities stay objects: packing would save little of their memory, and copy much."""
 
-_SERIAL_BYTES: Final = 8
+_IS_LITTLE_ENDIAN: Final = array("H", [1]).tobytes() == b"\x01\x00"
 
 _item: Final = itemgetter(2)
 _putter: Final = itemgetter(3)
@@ -66,7 +63,7 @@ _putter: Final = itemgetter(3)
 class Run:
     """At least one entry without a priority. It is never changed."""
 
-    serials: bytes
+    serials: range | array[int]
     sizes: bytes
     """As in a batch."""
     items: bytes | memoryview
@@ -78,13 +75,13 @@ class Run:
         if isinstance(entries, Run):
             return entries
         _, serials, items, putters = zip(*entries, strict=True)
-        return cls(_pack_serials(serials), *joined(items), putters)
+        return cls(array("Q", serials), *joined(items), putters)
 
     @classmethod
     def of_batch(cls, first_serial: int, sizes: bytes, items: bytes, putter: int) -> Run:
         """The run that one session puts."""
         count = len(sizes) // SIZE_BYTES
-        return cls(_pack_serials(range(first_serial, first_serial + count)), sizes, items, (putter,) * count)
+        return cls(range(first_serial, first_serial + count), sizes, items, (putter,) * count)
 
     def __len__(self) -> int:
         return len(self.putters)
@@ -94,8 +91,7 @@ class Run:
 
     def with_priorities(self, priorities: Iterable[Any]) -> Iterator[Entry]:
         """Its entries, each with the next of these priorities."""
-        serials = struct.unpack(f">{len(self)}Q", self.serials)
-        return zip(priorities, serials, cut(self.items, sizes_of(self.sizes)), self.putters, strict=False)
+        return zip(priorities, self.serials, cut(self.items, sizes_of(self.sizes)), self.putters, strict=False)
 
 
 class RunRow(NamedTuple):
@@ -112,14 +108,20 @@ class RunRow(NamedTuple):
     @classmethod
     def of(cls, entries: Entries, priorities: bytes = b"", *, begins_block: bool) -> RunRow:
         run = Run.of(entries)
-        return cls(begins_block, priorities, run.serials, _swap_bytes(run.sizes), bytes(run.items))
+        serials = _swap_serials(run.serials).tobytes()
+        return cls(begins_block, priorities, serials, _swap_bytes(run.sizes), bytes(run.items))
 
     def run(self) -> Run:
-        return Run(self.serials, _swap_bytes(self.sizes), self.items, (0,) * (len(self.sizes) // SIZE_BYTES))
+        serials = _swap_serials(self.serials)
+        return Run(serials, _swap_bytes(self.sizes), self.items, (0,) * len(serials))
 
 
-def _pack_serials(serials: Sequence[int]) -> bytes:
-    return struct.pack(f">{len(serials)}Q", *serials)
+def _swap_serials(serials: range | array[int] | bytes) -> array[int]:
+    """Converts between native and big-endian byte order."""
+    swapped = array("Q", serials)
+    if _IS_LITTLE_ENDIAN:
+        swapped.byteswap()
+    return swapped
 
 
 def _swap_bytes(sizes: bytes) -> bytes:
@@ -137,8 +139,8 @@ def split(entries: Entries, n: int) -> tuple[Entries, Entries]:
     serials, sizes, items, putters = entries.serials, entries.sizes, memoryview(entries.items), entries.putters
     size = sum(sizes_of(sizes, 0, n))
     return (
-        Run(serials[: n * _SERIAL_BYTES], sizes[: n * SIZE_BYTES], items[:size], putters[:n]),
-        Run(serials[n * _SERIAL_BYTES :], sizes[n * SIZE_BYTES :], items[size:], putters[n:]),
+        Run(serials[:n], sizes[: n * SIZE_BYTES], items[:size], putters[:n]),
+        Run(serials[n:], sizes[n * SIZE_BYTES :], items[size:], putters[n:]),
     )
 
 
@@ -149,8 +151,11 @@ def concatenate(parts: list[Entries]) -> Entries:
     if Run not in map(type, parts):
         return list(chain.from_iterable(parts))
     runs = list(map(Run.of, parts))
+    serials = array("Q")
+    for run in runs:
+        serials.extend(run.serials)
     return Run(
-        b"".join([run.serials for run in runs]),
+        serials,
         b"".join([run.sizes for run in runs]),
         b"".join([run.items for run in runs]),
         tuple(chain.from_iterable([run.putters for run in runs])),
@@ -167,11 +172,6 @@ def item_sizes(entries: Entries, n: int) -> Sequence[int]:
     if isinstance(entries, Run):
         return sizes_of(entries.sizes, 0, min(n, len(entries)))
     return list(map(len, map(_item, entries[:n])))
-
-
-def count_fitting(sizes: Sequence[int], bytes_max: int) -> int:
-    """How many of the first items have at most `bytes_max` together. The first one always counts."""
-    return len(sizes) if sum(sizes) <= bytes_max else max(1, bisect(list(accumulate(sizes)), bytes_max))
 
 
 def bytes_by_putter(entries: Entries) -> Iterable[tuple[int, int]]:

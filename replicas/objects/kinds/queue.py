@@ -17,13 +17,21 @@ from itertools import chain, repeat, takewhile
 from operator import itemgetter
 from typing import Any, ClassVar, Final, NamedTuple, cast
 
-from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE, SIZE_BYTES, cut, sizes_of
+from dthreading.wire.kinds.batches import (
+    BATCH_BYTES_MAX,
+    BATCH_ITEMS_MAX,
+    BATCHES_SINCE,
+    SIZE_BYTES,
+    count_fitting,
+    cut,
+    sizes_of,
+)
 from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX, RETURNS_TO_TAIL
 from dthreading.wire.kinds.item_refs import ITEM_REF_BYTES, is_item_ref
 from dthreading.wire.limits import NESTING_MAX
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
 from replicas.objects.kinds.deliveries import COUNT, FORGET, KEEP, Deliveries, Delivery
-from replicas.objects.kinds.entries import RUNS_SINCE, Entries, Entry, Run, as_batch, bytes_by_putter, count_fitting
+from replicas.objects.kinds.entries import RUNS_SINCE, Entries, Entry, Run, as_batch, bytes_by_putter
 from replicas.objects.kinds.large_items import LargeItems
 from replicas.objects.kinds.sorted_store import Sorted
 from replicas.objects.kinds.stores import Fifo, Lifo, Store

@@ -21,6 +21,7 @@ from operator import add, itemgetter, mul, sub
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading.wire.codec import pack_each, pack_state, unpack_state, unpack_stream
+from dthreading.wire.kinds.batches import count_fitting
 from replicas.objects.kinds.entries import (
     PACKED_BYTES_MAX,
     ROW,
@@ -28,7 +29,6 @@ from replicas.objects.kinds.entries import (
     ROW_ENTRIES_MAX,
     Entry,
     RunRow,
-    count_fitting,
     item_sizes,
 )
 

@@ -11,6 +11,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, Final, Protocol
 
+from dthreading.wire.kinds.batches import count_fitting
 from replicas.objects.kinds.entries import (
     PACKED_BYTES_MAX,
     ROW,
@@ -21,7 +22,6 @@ from replicas.objects.kinds.entries import (
     Run,
     RunRow,
     concatenate,
-    count_fitting,
     item_sizes,
     split,
 )

@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading.wire.kinds.batches import cut, joined, sizes_of
+from dthreading.wire.kinds.batches import count_fitting, cut, joined, sizes_of
 
 ITEMS = [b"ab", b"", b"c" * 70_000, b"d"]
 
@@ -19,3 +19,8 @@ def test_part_of_batch_is_read_from_its_offset(first, count):
     sizes, bodies = joined(ITEMS)
     offset = sum(sizes_of(sizes, 0, first))
     assert cut(bodies[offset:], sizes_of(sizes, first, count)) == ITEMS[first:][:count]
+
+
+@pytest.mark.parametrize(("bytes_max", "count"), [(0, 1), (4, 2), (5, 3), (6, 4)])
+def test_count_fitting_is_at_least_one(bytes_max: int, count: int) -> None:
+    assert count_fitting([3, 0, 2, 1], bytes_max) == count

@@ -15,7 +15,6 @@ from replicas.objects.kinds.entries import (
     as_batch,
     bytes_by_putter,
     concatenate,
-    count_fitting,
     item_sizes,
     split,
 )
@@ -55,11 +54,6 @@ def test_bytes_by_putter(entries: Entries, n: int, expected: dict[int, int]) -> 
     for putter, size in bytes_by_putter(split(entries, n)[0]):
         counts[putter] += size
     assert counts == expected
-
-
-@pytest.mark.parametrize(("bytes_max", "count"), [(0, 1), (4, 2), (5, 3), (6, 4)])
-def test_count_fitting_is_at_least_one(bytes_max: int, count: int) -> None:
-    assert count_fitting([3, 0, 2, 1], bytes_max) == count
 
 
 def test_run_row_has_big_endian_columns_and_no_putters() -> None:
