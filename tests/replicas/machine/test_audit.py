@@ -12,7 +12,7 @@ import pytest
 from replicas.machine import log_commands
 from replicas.machine.audit import FORM, HEAD, PIECE, AuditCursor, AuditDigester, digests
 from replicas.machine.core import Machine
-from tests.replicas.machine.harness import Bench
+from tests.replicas.machine.harness import Bench, client_of
 from tests.replicas.machine.random_log import Chaos
 from tests.tracing import step_ratio
 
@@ -217,3 +217,23 @@ def test_digest_format_is_pinned() -> None:
         0: "9d83e7e4bbc00632", -2: "95c2a8ef1214a97e", -3: "3c6c0458cfaa9b93",
         1: "f22ed7b67dbdc2e4", 2: "69da54549b0bc9b8", 3: "c48e3505c68b7144",
     }  # fmt: skip
+
+
+@pytest.mark.parametrize(
+    ("kind", "version", "digest"),
+    [
+        ("Queue", 3, "8507d762dd9b99c9"),
+        ("Queue", 4, "3533714207e830c1"),
+        ("LifoQueue", 3, "1146083c1ae29f8e"),
+        ("LifoQueue", 4, "754a953648661ca4"),
+        ("PriorityQueue", 3, "7a940fae6d9412a7"),
+        ("PriorityQueue", 4, "c4fd6cb1357ee109"),
+    ],
+)
+def test_digest_format_of_long_queue_is_pinned(kind: str, version: int, digest: str) -> None:
+    """See `test_digest_format_is_pinned`. A queue's rows depend on its kind and on the machine version."""
+    client = client_of(version)
+    queue = client.attach(kind, "queue", 0, False)
+    for number in range(3000):
+        queue.put(True, b"%d" % number, number * 7 % 100, call_slot=0)
+    assert whole(client.bench.machine)[client.bench.object("queue").number].hex() == digest
