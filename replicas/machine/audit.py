@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = ["FORM", "HEAD", "PART_BYTES", "AuditCursor", "AuditDigester", "digests"]
 
-FORM: Final = 2
+FORM: Final = 3
 """Raised whenever an image changes its shape within a machine version. Replicas with different forms are not compared,
 or the first one to be upgraded would look corrupt.
 """

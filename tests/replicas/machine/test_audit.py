@@ -212,7 +212,7 @@ def test_digest_format_is_pinned() -> None:
     bench.leads()
     corruptions(bench)
     found = {key: digest.hex() for key, digest in whole(bench.machine).items()}
-    assert FORM == 2
+    assert FORM == 3
     assert found == {
         0: "9d83e7e4bbc00632", -2: "95c2a8ef1214a97e", -3: "3c6c0458cfaa9b93",
         1: "f22ed7b67dbdc2e4", 2: "69da54549b0bc9b8", 3: "c48e3505c68b7144",
@@ -227,7 +227,7 @@ def test_digest_format_is_pinned() -> None:
         ("LifoQueue", 3, "1146083c1ae29f8e"),
         ("LifoQueue", 4, "754a953648661ca4"),
         ("PriorityQueue", 3, "7a940fae6d9412a7"),
-        ("PriorityQueue", 4, "c4fd6cb1357ee109"),
+        ("PriorityQueue", 4, "d9febbb84a8373ce"),
     ],
 )
 def test_digest_format_of_long_queue_is_pinned(kind: str, version: int, digest: str) -> None:
