@@ -161,3 +161,26 @@ async def test_immediate_shutdown_discards_items_of_blocks(make_queue):
             raise JobFailed
     await jobs.join()
     assert jobs.empty()
+
+
+async def test_returned_incomparable_items_go_to_tail(make_queue):
+    jobs = make_queue("PriorityQueue")
+    await jobs.put_many([1, 2])
+    with suppress(JobFailed):
+        async with jobs.tasks(2):
+            await jobs.put("b")
+            raise JobFailed
+    await jobs.put("a")
+    assert [jobs.get_nowait() for _ in range(4)] == ["a", "b", 1, 2]
+
+
+@KINDS
+@pytest.mark.parametrize(("count", "shares"), [(3, [1, 1, 1]), (31, [11, 10, 10]), (99, [20, 20, 20])])
+async def test_waiting_getters_of_private_queue_share_batch_equally(kind, count, shares):
+    jobs = getattr(asyncio, kind)(private=True)
+    cancelled, *getters = [asyncio.create_task(jobs.get_many(20)) for _ in range(4)]
+    await asyncio.sleep(0)
+    cancelled.cancel()
+    await jobs.put_many(range(count))
+    for getter, share in zip(getters, shares, strict=True):
+        assert len(await getter) == share

@@ -13,6 +13,7 @@ import pytest
 import dthreading
 import dthreading.queue
 from dthreading._client.local import queues as local_queues
+from tests.call_helpers import until
 from tests.dthreading._client.local.moves import emptied, is_local, moved
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
@@ -156,3 +157,14 @@ def test_queue_delivers_each_item_once_across_migration(maxsize, background):
         for thread in threads:
             thread.result()
         assert sorted(got) == [(name, number) for name in "abc" for number in range(each)]
+
+
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
+@pytest.mark.parametrize(("count", "shares"), [(3, [1, 1, 1]), (31, [10, 10, 11]), (99, [20, 20, 20])])
+def test_waiting_getters_share_batch_equally(background, kind, count, shares):
+    jobs = getattr(dthreading.queue, kind)(private=True)
+    getters = [background(jobs.get_many, 20) for _ in range(3)]
+    until(lambda: len(jobs._local.not_empty._waiters) == 3)
+    jobs.put_many(range(count))
+    jobs.shutdown()
+    assert sorted(len(getter.result()) for getter in getters) == shares

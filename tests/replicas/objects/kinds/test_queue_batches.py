@@ -100,3 +100,19 @@ def test_snapshot_keeps_blocks_returns_and_waiting_batch(kind: str) -> None:
     assert queue.state() == (4, 3, 4, False)
     assert queue.client.attach("Queue", "q.failed", 0, False).get(False) == b"a"
     check(bench.machine)
+
+
+@pytest.mark.parametrize(("version", "order"), [(4, b"abcd"), (3, b"bdac")])
+def test_returned_incomparable_item_goes_to_tail(version: int, order: bytes) -> None:
+    """Version 3 has no tail. It puts the item first, which upsets the order, and all its replicas must do the same."""
+    bench = bench_of(version)
+    queue, worker = [bench.open().attach("PriorityQueue", "q", 0, True) for _ in range(2)]
+    queue.put(False, b"d", (5, 17))
+    assert worker.get(False) == b"d"
+    queue.put(False, b"c", (5, "text"))
+    queue.put(False, b"a", (0, "text"))
+    worker.client.close()
+    queue.put(False, b"b", (3, "text"))
+    check(bench.machine)
+    bench.machine = Machine.restore([bench.machine.dump()])
+    assert b"".join(queue.get(False) for _ in range(4)) == order
