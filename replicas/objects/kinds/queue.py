@@ -432,11 +432,18 @@ class SimpleQueue(Replicated):
             self._answer_getter(waiter, [head[served]])
             served += 1
         del head[:served]
-        self.store.put_back(head)
         (self.store if self.store_class is Fifo else self.postponed).extend(tail)
+        self._put_back(head)
         for item in map(_item, head + tail) if self.large_items else ():
             self._set_holder(item, 0)
         self._serve_getters()
+
+    def _put_back(self, entries: list[Entry]) -> None:
+        """Returns entries to their places. One whose priority can no longer be compared goes to the tail."""
+        if isinstance(self.store, Sorted) and self.machine.limits.machine_version >= BATCHES_SINCE:
+            self.postponed.extend(reversed([entry for entry in reversed(entries) if not self.store.reinsert(entry)]))
+        else:
+            self.store.put_back(entries)
 
     def _remove_failed(self, entries: list[Entry]) -> list[Entry]:
         """Takes the entries that may not be delivered again out of the queue. Returns the others."""

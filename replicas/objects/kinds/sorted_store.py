@@ -264,12 +264,18 @@ class Sorted:
     def peek_sizes(self, n: int) -> Sequence[int]:
         return item_sizes(list(self.peek(n)), n)
 
+    def reinsert(self, entry: Entry) -> bool:
+        """Returns an entry to its old place. False: it cannot be compared with the entries put meanwhile."""
+        try:
+            self._insert([entry], are_new=False)
+        except TypeError:
+            return False
+        return True
+
     def put_back(self, entries: list[Entry]) -> None:
-        """Each to its old place. One that cannot be compared with the entries put meanwhile goes to the head."""
+        """Each to its old place, or else to the head, as machine versions before 4 require."""
         for entry in reversed(entries):
-            try:
-                self._insert([entry], are_new=False)
-            except TypeError:
+            if not self.reinsert(entry):
                 self._add_block(0, [entry], _key(entry))
 
     def take_out(self, priority: Any, serial: int) -> Entry | None:
