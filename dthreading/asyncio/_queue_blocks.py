@@ -82,8 +82,14 @@ async def _get_singly(queue: Any, most: int, timer: Timer, block: Block | None) 
     if timer.waits and _overrides(queue, "get"):
         most = 1  # `get_nowait` would bypass it, and a second `get` might wait
     with queue_tasks.taking(block, queue), queue_batches.keeping_items() as items:
-        async with _until(timer, asyncio.QueueEmpty):
-            items.append(await queue.get() if timer.waits else queue.get_nowait())
+        queue._local_getters += 1
+        try:
+            async with _until(timer, asyncio.QueueEmpty):
+                items.append(await queue.get() if timer.waits else queue.get_nowait())
+        finally:
+            queue._local_getters -= 1
+        if queue._local_getters and queue._proxy_methods is None:  # leave them equal shares
+            most = min(most, 1 + queue.qsize() // (1 + queue._local_getters))
         with contextlib.suppress(asyncio.QueueEmpty, getattr(asyncio, "QueueShutDown", ShutDown)):
             while len(items) < most:
                 items.append(queue.get_nowait())
@@ -125,6 +131,17 @@ class TaskBlock:
         else:
             with contextlib.suppress(DThreadingError):  # the session has ended, which has returned the items
                 await event_loops.wait_at_exit(queue._proxy_end_block(block, is_done=False), kind)
+
+
+def _can_push(heap: list[Any], item: Any) -> bool:
+    """Tries the comparisons of `heappush`, which leaves the item in the heap if one of them raises."""
+    position = len(heap)
+    try:
+        while position and item < heap[parent := (position - 1) // 2]:
+            position = parent
+    except Exception:  # noqa: BLE001 - it is the item's own `__lt__`; NumPy's arrays cause a ValueError
+        return False
+    return True
 
 
 class LocalBlocks:
@@ -178,7 +195,10 @@ class LocalBlocks:
             queue._queue[:0] = reversed(tail)
         else:
             for item in head:
-                heapq.heappush(queue._queue, item)
+                if _can_push(queue._queue, item):
+                    heapq.heappush(queue._queue, item)
+                else:
+                    tail.append(item)
             self.postponed.extend(tail)
 
     def move(self, proxy: Any) -> None:

@@ -79,6 +79,8 @@ class Queue(Shareable, asyncio.Queue[T]):
     """Made by the first `task()`."""
     _local_discards = False
     """After an immediate shutdown, items that would come back are discarded."""
+    _local_getters = 0
+    """How many tasks wait for the first item of a batch or a block."""
     _local_is_shutdown = False
     _unfinished_tasks: int
 

@@ -114,6 +114,11 @@ class Monitor(_threading.Condition):
         self.closed: Callable[[], Exception] | None = None
         """Once closed, makes the exception that callers get."""
 
+    @property
+    def waiting(self) -> int:
+        """How many threads are in `wait`, with those that are notified and have yet to run. The lock must be held."""
+        return len(self._sleepers)
+
     def close(self, why: Callable[[], Exception]) -> None:
         """Closes the monitor and wakes all waiters. The lock must be held."""
         if why is not Moved:

@@ -83,13 +83,15 @@ class FifoOrder(queue.Queue[Any]):
                 self.not_empty.notify()
 
     def get_many(self, most: int, timer: Timer, block: Block | None) -> list[Any]:
-        """Waits for one item, and returns up to `most`."""
+        """Waits for one item, and returns up to `most`. Getters that have waited together get equal shares."""
         with self.not_empty:
+            getters = 1
             while not self._qsize():
                 if timer.is_over:
                     raise queue.Empty
                 self.not_empty.wait(timer.left())
-            entries = [self._take() for _ in range(min(most, self._qsize()))]
+                getters = 1 + self.not_empty.waiting
+            entries = [self._take() for _ in range(min(most, -(-self._qsize() // getters)))]
             if block is not None:
                 self.blocks[block] = self.returns.take(entries, are_last=not self._qsize())
             else:
