@@ -700,8 +700,9 @@ def test_service_thread_can_make_calls(fake: Fake, client: Client, monkeypatch: 
     until(lambda: not fake.state.sessions)
 
 
+@pytest.mark.parametrize("reconnects", [False, True])
 def test_lock_taken_on_service_thread_gets_keepalives(
-    fake: Fake, make_client: MakeClient, monkeypatch: pytest.MonkeyPatch
+    fake: Fake, make_client: MakeClient, monkeypatch: pytest.MonkeyPatch, reconnects: bool
 ) -> None:
     client = make_client(fake, lease=3)  # longer than a busy machine delays a thread
     lock = target()
@@ -718,8 +719,10 @@ def test_lock_taken_on_service_thread_gets_keepalives(
     monkeypatch.setattr(here, "_flush", pass_on)
     here.wake()
     until(lambda: held)
+    if reconnects:
+        fake.order(lambda: [fake._gone(peer) for peer in list(fake._peers.values()) if peer.session == held[0].session])
     beats = lambda: [one.beat for one in said(fake, Keepalive) if one.session == held[0].session]  # noqa: E731
-    until(lambda: len(beats()) >= 4)
+    until(lambda: len(beats()) >= 4 + reconnects)
     assert client.holds_are_valid(held[0].session), "the session is still valid after more than a lease"
 
 
