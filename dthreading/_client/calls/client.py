@@ -211,16 +211,9 @@ class Client(BaseClient):
         while client._service.turning or client._service.starting:
             if client._inner is None:
                 client._inner = Client(self.settings, threaded=False)
-                client._service.run_inner = client._inner.run_once
+                client._service.inner = client._inner._service
             client = client._inner
         return client
-
-    def run_once(self) -> None:
-        """Runs one iteration for an inner client, to keep its session alive."""
-        if not self._service.turning:
-            self._service.run_once(0.0)
-        if self._inner is not None:
-            self._inner.run_once()
 
     # --- submitting and waiting
 

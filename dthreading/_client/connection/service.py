@@ -46,7 +46,10 @@ if TYPE_CHECKING:
 __all__ = ["Service"]
 
 INNER_ITERATIONS_PER_LEASE: Final = 8
-"""How often per lease to run an iteration of an inner client: three times for each of its keepalives."""
+"""How often per lease to run an iteration of an idle inner client, which then notices a closed connection."""
+
+INNER_POLL_S: Final = 0.005
+"""How often to run one while it reconnects or expects an acknowledgement: its socket does not wake the thread."""
 
 STOP_S: Final = 2.0
 """How long to wait for the service thread to exit. It never blocks, so this is for an overloaded machine."""
@@ -125,8 +128,8 @@ class Service:
         """Threads that have not reached `_run` yet. The garbage collector may already run finalizers in them."""
         self.turning = False
         """Whether that thread is inside `run_once`, which is not reentrant."""
-        self.run_inner: Callable[[], None] | None = None
-        """Called once per iteration if an inner client shares this thread: see `Client._inner_client`."""
+        self.inner: Service | None = None
+        """The service of an inner client that shares this thread: see `Client._inner_client`."""
         self.ended = _thread.allocate_lock()
         """Released when the thread exits."""
         self.ended.acquire()
@@ -296,8 +299,11 @@ class Service:
         """No error may end the thread: nothing else would serve the callers."""
         try:
             self.run_once()
-            if self.run_inner is not None:
-                self.run_inner()
+            inner = self.inner
+            while inner is not None:
+                if not inner.turning:
+                    inner.run_once(0.0)
+                inner = inner.inner
         except BaseException as error:  # noqa: BLE001 - sys.exit() in a finalizer, too
             self._errors.recover(error, self.session)
             self.stalls.expected_at = NEVER  # its pause is no stall
@@ -433,9 +439,14 @@ class Service:
             due = min(due, now + STALL_S / 2)
         if session is not None:
             due = min(due, session.next_at(now))
-        if self.run_inner is not None:
-            due = min(due, now + self._settings.lease / INNER_ITERATIONS_PER_LEASE)
-        return due
+        return due if self.inner is None else min(due, self.inner.next_iteration_at(now))
+
+    def next_iteration_at(self, now: float) -> float:
+        """When the service of an inner client needs the thread again."""
+        session = self.session
+        expects_input = session is not None and session.runs(now) and not session.is_answered
+        most_s = 0.0 if expects_input else self._settings.lease / INNER_ITERATIONS_PER_LEASE
+        return max(now + INNER_POLL_S, self._due(session, now, most_s))
 
     def _flush(self, session: ClientSession | None) -> None:
         """Writes the session's frames to the socket, and wakes the callers that have news."""
