@@ -72,7 +72,8 @@ def pooler(postgres: Postgres, settings: str) -> Iterator[str]:
     user = {"user": NOBODY, "group": NOBODY} if os.getuid() == 0 else {}
     with subprocess.Popen([PGBOUNCER, "-q", folder / "pooler.ini"], **user) as process:
         try:
-            postgres.primary.until((folder / ".s.PGSQL.6432").exists)
+            with socket.socket(socket.AF_UNIX) as probe:  # the file exists before PgBouncer listens
+                postgres.primary.until(lambda: probe.connect_ex(str(folder / ".s.PGSQL.6432")) == 0)
             yield f"host={folder} port=6432 user=postgres"
         finally:
             process.kill()
