@@ -211,7 +211,7 @@ class Client(BaseClient):
         while client._service.turning or client._service.starting:
             if client._inner is None:
                 client._inner = Client(self.settings, threaded=False)
-                client._service.inner = client._inner._service
+                client._service.inner = client._inner._service  # noqa: SLF001 - of this class
             client = client._inner
         return client
 
