@@ -85,7 +85,7 @@ if TYPE_CHECKING:
         from threading import setprofile_all_threads as setprofile_all_threads
         from threading import settrace_all_threads as settrace_all_threads
 
-__version__ = "0.3.0"
+__version__ = "0.4.0"
 
 __all__ = [
     "TIMEOUT_MAX",

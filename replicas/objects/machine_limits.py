@@ -12,7 +12,7 @@ from dthreading.wire.codec import pack, unpack
 
 __all__ = ["CLASSES_SINCE", "MACHINE_VERSION", "VERSION_IN_ERRORS_SINCE", "WORKERS_SINCE", "Limits"]
 
-MACHINE_VERSION: Final = 4
+MACHINE_VERSION: Final = 5
 """The highest version that this code can apply. Behaviour that differs between versions checks
 `Limits.machine_version`, which a configuration entry raises once every replica supports it.
 """
