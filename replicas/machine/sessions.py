@@ -11,8 +11,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 from dthreading.wire.messages import Reply, Status
-from replicas.objects.base import Operation, Refused, Replicated
-from replicas.objects.wait_queue import Waiter
+from replicas.objects.base import Operation, Refused, Replicated, Waiter
 
 __all__ = ["CallSlot", "Session", "Sessions", "parked", "refused"]
 

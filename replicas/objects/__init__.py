@@ -1,8 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replicated locks, queues and other objects: deterministic, one class for each kind.
 
-`base.py` has the base class and `wait_queue.py` the wait queue; `registry.py` makes and drops objects. A class holds
-all that the replicas know of its kind, and is listed only here.
+`base.py` has the base class and its wait queues; `registry.py` makes and drops objects. A class holds all that
+the replicas know of its kind, and is listed only here.
 """
 
 from __future__ import annotations
@@ -15,9 +15,10 @@ from replicas.objects.kinds.condition import Condition
 from replicas.objects.kinds.container import Array, Dict, List, Namespace, Value
 from replicas.objects.kinds.event import Event
 from replicas.objects.kinds.lock import Lock, RLock
-from replicas.objects.kinds.queue import LifoQueue, PriorityQueue, Queue, SimpleQueue
+from replicas.objects.kinds.queue import LifoQueue, PriorityQueue, Queue
 from replicas.objects.kinds.read_write_lock import ReadWriteLock
 from replicas.objects.kinds.semaphore import BoundedSemaphore, Semaphore
+from replicas.objects.kinds.simple_queue import SimpleQueue
 from replicas.objects.kinds.user_object import UserObject
 
 __all__ = ["KINDS", "OPERATION_NAMES", "READ_NAMES"]

@@ -99,9 +99,6 @@ ARROWS: dict[str, tuple[str, ...]] = {
 # The only place where `dthreading` may import `replicas`, and only inside functions.
 MAY_START_REPLICAS = "dthreading.testing"
 
-# The one allowed cycle: an object refers to its wait queues, and a waiter refers to its object.
-KNOW_EACH_OTHER = frozenset({"replicas.objects.base", "replicas.objects.wait_queue"})
-
 
 @dataclass(frozen=True, slots=True)
 class Import:
@@ -195,7 +192,7 @@ def test_no_import_cycles() -> None:
     }
     reach = {name: reached(needs, name) for name in needs}
     circles = {frozenset({name, other}) for name in needs for other in reach[name] if name in reach[other]}
-    assert circles <= {KNOW_EACH_OTHER}, [sorted(circle) for circle in circles]
+    assert not circles, [sorted(circle) for circle in circles]
 
 
 def reached(needs: dict[str, set[str]], start: str) -> set[str]:

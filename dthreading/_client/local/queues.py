@@ -24,9 +24,11 @@ from dthreading._client.local.monitor import Monitor, Moved, moved_to
 from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.local.returns import Returns, Taken
 from dthreading._client.primitives import queue_batches, queue_items, queue_tasks
+from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.arguments import as_maxsize
 from dthreading._client.primitives.queue_batches import Progress
 from dthreading._client.primitives.queue_items import Timer
+from dthreading._client.primitives.queues import LifoQueue, PriorityQueue, Queue
 from dthreading._client.session.calls import CHANGE, PUT_NOWAIT
 from dthreading.errors import ShutDown
 from dthreading.wire.values import encode_item
@@ -349,19 +351,18 @@ class MonitoredQueue(SharedOnDemand):
             pass
         moved_to(self).shutdown(immediate)
 
-    def _proxy_status(self) -> tuple[int, int, int, bool]:
+    def _proxy_status(self) -> QueueState:
         local = self._local
         try:
             with local.all_tasks_done:
-                return local._qsize(), local.maxsize, local.unfinished_tasks, local.is_shutdown
+                return QueueState(local._qsize(), local.maxsize, local.unfinished_tasks, local.is_shutdown)
         except Moved:
             pass
-        state: tuple[int, int, int, bool] = moved_to(self)._proxy_status()
+        state: QueueState = moved_to(self)._proxy_status()
         return state
 
     def _qsize(self) -> int:
-        size, _, _, _ = self._proxy_status()
-        return size
+        return self._proxy_status().size
 
     def _proxy_peek(self, operation: str) -> Any:
         if SharedOnDemand._local_is_elsewhere(self):  # the class may have changed just now
@@ -370,8 +371,7 @@ class MonitoredQueue(SharedOnDemand):
 
     @property
     def maxsize(self) -> int:
-        _, maxsize, _, _ = self._proxy_status()
-        return maxsize
+        return self._proxy_status().maxsize
 
     @maxsize.setter
     def maxsize(self, value: float) -> None:
@@ -452,3 +452,28 @@ class MonitoredQueue(SharedOnDemand):
             local.end_block(block, is_done=False)
         if local.is_shutdown:
             local.shutdown()
+
+
+class _LocalQueue(MonitoredQueue, Queue[Any], shared=Queue):
+    """A private Queue."""
+
+
+class _LocalLifoQueue(MonitoredQueue, LifoQueue[Any], shared=LifoQueue):
+    """A private LifoQueue."""
+
+    _local_kind = LifoOrder
+
+
+class _LocalPriorityQueue(MonitoredQueue, PriorityQueue[Any], shared=PriorityQueue):
+    """A private PriorityQueue. It stores each item's priority, so that it orders items as the group does."""
+
+    _local_kind = SmallestFirst
+
+    def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
+        priority = self._proxy_priority(item)
+        try:
+            self._local.put((priority, item), block, timeout)
+            return
+        except Moved as moved:
+            timeout = moved.left(timeout)
+        moved_to(self).put(item, block, timeout)

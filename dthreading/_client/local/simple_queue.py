@@ -20,6 +20,7 @@ from dthreading._client.local.monitor import Moved, moved_to
 from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.primitives import queue_items
 from dthreading._client.primitives.arguments import timeout_in_seconds
+from dthreading._client.primitives.simple_queue import SimpleQueue
 from dthreading._client.process.interpreter import run_uninterrupted
 from dthreading._client.proxies.local import moving_counterpart, sharing
 from dthreading._client.session.calls import PUT_SIMPLE
@@ -190,6 +191,10 @@ class LineQueue(SharedOnDemand):
         former, self._local = self._local, Line()
         self._local.leaving.extend(former.items)
         self._local.close(closed)
+
+
+class _LocalSimpleQueue(LineQueue, SimpleQueue[Any], shared=SimpleQueue):
+    """A private SimpleQueue."""
 
 
 # --- Calls that may be under way during a move. Functions, since the queue's class may have changed by then.

@@ -3,7 +3,7 @@
 
 from typing import NamedTuple
 
-__all__ = ["BarrierState", "Holder"]
+__all__ = ["BarrierState", "Holder", "QueueState"]
 
 
 class Holder(NamedTuple):
@@ -21,3 +21,16 @@ class BarrierState(NamedTuple):
     parties: int
     waiting: int
     broken: bool
+
+
+class QueueState(NamedTuple):
+    """The answer to `state` of a queue."""
+
+    size: int
+    maxsize: int
+    unfinished: int
+    is_shutdown: bool
+
+    @property
+    def is_full(self) -> bool:
+        return 0 < self.maxsize <= self.size

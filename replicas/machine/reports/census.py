@@ -13,13 +13,12 @@ from collections.abc import Iterator
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from replicas.objects.kinds.queue import SimpleQueue
+from replicas.objects.kinds.simple_queue import SimpleQueue
 from replicas.objects.registry import GONE
 
 if TYPE_CHECKING:
     from replicas.machine.state import State
-    from replicas.objects.base import Replicated
-    from replicas.objects.wait_queue import Waiter, WaitQueue
+    from replicas.objects.base import Replicated, Waiter, WaitQueue
 
 __all__ = ["SLICE", "Backlog", "Census", "Line"]
 

@@ -17,9 +17,8 @@ from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import NAME_BYTES_MAX, OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Lifetime
 from replicas.machine.state import State
-from replicas.objects.base import Replicated
+from replicas.objects.base import Replicated, Waiter
 from replicas.objects.registry import GONE
-from replicas.objects.wait_queue import Waiter
 
 __all__ = ["QUERIES", "SHOWN_MAX", "holder_of", "waiter_of"]
 

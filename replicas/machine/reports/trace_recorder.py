@@ -7,7 +7,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final
 
 from replicas.machine.reports.inspection import holder_of, waiter_of
-from replicas.objects.wait_queue import Waiter
+from replicas.objects.base import Waiter
 
 if TYPE_CHECKING:
     from replicas.machine.state import State

@@ -23,8 +23,7 @@ from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from dthreading.wire.messages import Wait, Waits
 from replicas.machine.state import State
-from replicas.objects.base import Blockers
-from replicas.objects.wait_queue import Waiter, WaitQueue
+from replicas.objects.base import Blockers, Waiter, WaitQueue
 
 __all__ = ["Graph", "Member", "Node", "blockers_of", "parked"]
 

@@ -18,8 +18,7 @@ from __future__ import annotations
 
 from typing import Any, Final
 
-from replicas.objects.base import Caller, Refused, Replicated, Services, operation
-from replicas.objects.wait_queue import Waiter, WaitQueue
+from replicas.objects.base import Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 
 __all__ = ["Barrier"]
 

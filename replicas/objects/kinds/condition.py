@@ -16,9 +16,8 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, operation
+from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.objects.kinds.lock import Ownable
-from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["Condition"]
 

@@ -19,10 +19,9 @@ from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
 from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_strings
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.limits import ENTRIES_MAX, ITEM_BYTES_MAX, KEY_BYTES_MAX, PART_BYTES
-from replicas.objects.base import Caller, Refused, Replicated, Services, operation
+from replicas.objects.base import Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.objects.kinds.large_items import LargeItems
 from replicas.objects.usage import add_count
-from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["Array", "Container", "Dict", "List", "Namespace", "Value"]
 

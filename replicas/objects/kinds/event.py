@@ -8,8 +8,7 @@ from __future__ import annotations
 from typing import Any
 
 from dthreading.wire.messages import Lifetime
-from replicas.objects.base import Caller, Replicated, Services, operation
-from replicas.objects.wait_queue import WaitQueue
+from replicas.objects.base import Caller, Replicated, Services, WaitQueue, operation
 
 __all__ = ["Event"]
 

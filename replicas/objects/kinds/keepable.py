@@ -9,8 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import PARKED, Caller, Operation, Refused, Replicated, Services, operation
-from replicas.objects.wait_queue import Waiter, WaitQueue
+from replicas.objects.base import PARKED, Caller, Operation, Refused, Replicated, Services, Waiter, WaitQueue, operation
 
 __all__ = ["Keepable"]
 

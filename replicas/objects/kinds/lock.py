@@ -11,9 +11,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import Blockers, Caller, Refused, Release, Services, operation
+from replicas.objects.base import Blockers, Caller, Refused, Release, Services, Waiter, operation
 from replicas.objects.kinds.keepable import Keepable
-from replicas.objects.wait_queue import Waiter
 
 __all__ = ["Lock", "Ownable", "RLock"]
 

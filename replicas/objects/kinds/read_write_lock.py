@@ -11,8 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any, Final, NamedTuple
 
-from replicas.objects.base import Blockers, Caller, Refused, Release, Replicated, Services, operation
-from replicas.objects.wait_queue import Waiter, WaitQueue
+from replicas.objects.base import Blockers, Caller, Refused, Release, Replicated, Services, Waiter, WaitQueue, operation
 
 __all__ = ["ReadWriteLock"]
 

@@ -8,10 +8,9 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Any
 
-from replicas.objects.base import Blockers, Caller, Refused, Services, operation
+from replicas.objects.base import Blockers, Caller, Refused, Services, Waiter, operation
 from replicas.objects.kinds.keepable import Keepable
 from replicas.objects.resizable import Resizable
-from replicas.objects.wait_queue import Waiter
 
 __all__ = ["BoundedSemaphore", "Semaphore"]
 

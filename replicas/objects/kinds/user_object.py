@@ -17,11 +17,10 @@ from typing import Any, Final, NamedTuple
 
 from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
 from replicas.classes.worker_messages import Change, Key, Step, Stored, Tag, leaver_of, unpack
-from replicas.objects.base import PARKED, Caller, Refused, Replicated, Services, operation
+from replicas.objects.base import PARKED, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.objects.class_catalogue import Definition, other_constants
 from replicas.objects.machine_limits import CLASSES_SINCE, WORKERS_SINCE
 from replicas.objects.rate_limits import ACCEPTED_MAX, Rate, rate_in_answer, rate_in_arguments
-from replicas.objects.wait_queue import Waiter, WaitQueue
 
 __all__ = ["Ran", "UserObject", "is_at_guard", "key_of", "refusal_after"]
 

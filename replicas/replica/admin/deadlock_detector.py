@@ -19,8 +19,7 @@ from dthreading.wire.limits import PLACE_CHARACTERS_MAX, PROBED_MAX
 from dthreading.wire.messages import Deadlocked, Probe, Waits
 from replicas.machine.core import Machine
 from replicas.machine.reports.wait_graph import Graph, Node, blockers_of, parked
-from replicas.objects.base import Replicated
-from replicas.objects.wait_queue import Waiter, WaitQueue
+from replicas.objects.base import Replicated, Waiter, WaitQueue
 from replicas.paxos.consensus import Consensus
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.output import ReplicaOutput

@@ -16,15 +16,15 @@ import pytest
 import dthreading
 from dthreading._client.calls import runtime
 from dthreading._client.session.core import ClientSession
-from replicas.objects.base import Refused, Replicated
+from replicas.objects.base import Refused, Replicated, WaitQueue
 from replicas.objects.kinds.barrier import Barrier
 from replicas.objects.kinds.condition import Condition
 from replicas.objects.kinds.event import Event
 from replicas.objects.kinds.lock import Lock, Ownable, RLock
-from replicas.objects.kinds.queue import LifoQueue, Queue, SimpleQueue
+from replicas.objects.kinds.queue import LifoQueue, Queue
 from replicas.objects.kinds.semaphore import BoundedSemaphore, Semaphore
+from replicas.objects.kinds.simple_queue import SimpleQueue
 from replicas.objects.kinds.sorted_store import Sorted
-from replicas.objects.wait_queue import WaitQueue
 from tests.faults.stateful.specs import EVENT, LOCK, RLOCK, SIMPLE_QUEUE, Spec, barrier, conditions, queue, semaphore
 from tests.faults.stateful.test_stateful import STEPS, machine_for
 

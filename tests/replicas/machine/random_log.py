@@ -16,8 +16,8 @@ from replicas.objects import KINDS
 from replicas.objects.kinds.barrier import ACTING, BROKEN, Barrier
 from replicas.objects.kinds.container import ENTRY_BYTES, Container
 from replicas.objects.kinds.lock import Ownable
-from replicas.objects.kinds.queue import SimpleQueue
 from replicas.objects.kinds.semaphore import Semaphore
+from replicas.objects.kinds.simple_queue import SimpleQueue
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 
 OBJECTS: list[tuple[str, str, tuple[object, ...]]] = [

@@ -18,8 +18,7 @@ from dthreading.wire.messages import Reply, Status
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
-from replicas.objects.base import Caller, Refused, Replicated, Services, operation
-from replicas.objects.wait_queue import Waiter, WaitQueue
+from replicas.objects.base import Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.paxos.values import Ballot, Entry, EntryKind
 from tests.replicas.machine.harness import Bench, Client, Handle
 

@@ -7,7 +7,7 @@ import pytest
 
 from replicas.machine.core import Machine
 from replicas.objects.kinds.entries import RUNS_SINCE
-from replicas.objects.kinds.queue import SimpleQueue
+from replicas.objects.kinds.simple_queue import SimpleQueue
 from replicas.replica import snapshot_policy
 from replicas.replica.output import BeginSnapshot, SnapshotChunk
 from replicas.replica.snapshot_policy import ENTRIES, ENTRY_WEIGHT, LOG_BYTES, QUIET_MS, QUIET_WEIGHT, SnapshotTaker

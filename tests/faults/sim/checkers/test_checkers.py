@@ -17,10 +17,10 @@ from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime, Status
 from replicas.machine import log_commands, sessions
 from replicas.machine.core import Machine
+from replicas.objects.base import WaitQueue
 from replicas.objects.kinds.condition import Condition
 from replicas.objects.kinds.deliveries import Deliveries
 from replicas.objects.kinds.lock import Ownable
-from replicas.objects.wait_queue import WaitQueue
 from replicas.paxos.values import Ballot, Durable, Entry, EntryKind, encode_ballot
 from tests.faults.sim.checkers import LogMonitor
 from tests.faults.sim.checkers.invariants.durability import DurabilityChecker

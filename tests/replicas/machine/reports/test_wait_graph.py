@@ -10,7 +10,7 @@ import pytest
 
 from dthreading.wire.messages import Wait, Waits
 from replicas.machine.reports.wait_graph import Graph, Node, parked
-from replicas.objects.wait_queue import Waiter
+from replicas.objects.base import Waiter
 from tests.replicas.machine.harness import Bench, Client, Pending
 
 THREAD = 1

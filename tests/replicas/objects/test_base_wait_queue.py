@@ -6,9 +6,9 @@ from __future__ import annotations
 import pytest
 
 from replicas.machine.core import Machine
+from replicas.objects.base import Waiter, WaitQueue
 from replicas.objects.kinds.event import Event
 from replicas.objects.usage import Usage
-from replicas.objects.wait_queue import Waiter, WaitQueue
 
 
 @pytest.fixture

@@ -1,0 +1,541 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Queue, LifoQueue and PriorityQueue of `dthreading.queue`, once they are shared.
+
+A subclass may refuse or wrap items in `_put` and `_get`; it cannot keep them itself.
+"""
+
+from __future__ import annotations
+
+import threading
+from contextlib import contextmanager, suppress
+from queue import Empty
+from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
+
+from dthreading._client.calls import runtime
+from dthreading._client.naming.names import Name
+from dthreading._client.primitives import queue_batches, queue_items, queue_tasks, queue_warnings
+from dthreading._client.primitives.answers import QueueState
+from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
+from dthreading._client.primitives.queue_items import Calls, Timer
+from dthreading._client.proxies.holding.permits_and_tasks import Giving, Taking
+from dthreading._client.proxies.local import Local
+from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, READ, Target
+from dthreading._client.settings import config
+from dthreading._system import standard_types
+from dthreading.errors import DThreadingError, ShutDown
+from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
+from dthreading.wire.messages import Lifetime
+from dthreading.wire.values import encode_item, encode_items, priority_of
+
+if TYPE_CHECKING:
+    from collections.abc import Callable, Iterable, Iterator
+    from contextlib import AbstractContextManager
+
+    from dthreading.wire.values import Priority, Serializer
+
+__all__ = ["LifoQueue", "PriorityQueue", "Queue"]
+
+T = TypeVar("T")
+
+
+class _Absent:
+    """An attribute of the stdlib's queue that a distributed one cannot have."""
+
+    def __init__(self, instead: str) -> None:
+        self._instead = instead
+
+    def __set_name__(self, owner: type, name: str) -> None:
+        self._name = name
+
+    def _refuse(self) -> AttributeError:
+        return AttributeError(f"a distributed queue has no {self._name!r}: {self._instead}")
+
+    def __get__(self, proxy: object, owner: type | None = None) -> Any:
+        raise self._refuse()
+
+    def __set__(self, proxy: object, value: object) -> None:
+        raise self._refuse()
+
+
+class _FailedAttribute:
+    """The queue of the items that have used up `max_deliveries`. A subclass may assign its own `failed`."""
+
+    def __get__(self, proxy: Queue[T] | None, owner: type | None = None) -> Queue[T]:
+        return self if proxy is None else proxy._proxy_get_failed()  # type: ignore[return-value]  # noqa: SLF001
+
+
+class _Call(NamedTuple):
+    """A `put` or `get` in progress. It carries the timeout to `_put` and `_get`, which have no argument for it."""
+
+    queue: object
+    seconds: float | None
+    """0: it does not block. None: it blocks for ever."""
+    reached: list[bool]
+    """Non-empty once the base class's `_get` was called."""
+
+
+class _Current(threading.local):
+    """The calling thread's innermost `_Call`. A put inside another queue's `_put` has its own."""
+
+    call: _Call | None = None
+
+
+_current = _Current()
+
+_KEPT_BY_SERVERS = (
+    "the items are kept by the servers, so a subclass cannot keep them itself; it may refuse or wrap items in _put and"
+    " _get, which call those of the base class"
+)
+
+_TO_EMPTY = " To empty the queue, call get_nowait(), and task_done() if somebody joins it, until that raises Empty"
+
+
+class Queue(Taking, standard_types.Queue[T]):
+    """`queue.Queue` for all processes that use the group. Items come out in the order in which they were put.
+
+    Args:
+        maxsize: the largest number of items that it holds, or 0 for no limit. It may be assigned later.
+        name: as for `dthreading.Lock`.
+        private: as for `dthreading.Lock`.
+        redeliver: if true, an item from `get` goes back to the queue when its process ends before `task_done`. The
+            default is `DTHREADING_REDELIVER`, or else False. The items of `task` and `tasks` always go back.
+        max_deliveries: an item that has come back from this many deliveries moves to `failed`. None means no limit.
+        serializer: an object whose `dumps` and `loads` turn items into bytes and back, in place of msgpack and pickle.
+
+    """
+
+    __module__ = "dthreading.queue"
+    _proxy_kind: ClassVar = "Queue"
+    _proxy_probe = ("qsize", ())
+
+    mutex = _Absent("each operation is atomic by itself; a dthreading.Lock joins several of them." + _TO_EMPTY)
+    not_empty = _Absent("get() waits")
+    not_full = _Absent("put() waits")
+    all_tasks_done = _Absent("join() waits")
+    queue = _Absent(_KEPT_BY_SERVERS + "." + _TO_EMPTY)
+
+    failed: Queue[T] = _FailedAttribute()  # type: ignore[assignment]
+    """The items that have used up their `max_deliveries`: a `Queue` whose name is this one's with ".failed" added."""
+    _proxy_failed: tuple[Target | None, Queue[T]] | None = None
+    """That queue, and the target for which it was made."""
+
+    @named_by_keyword
+    def __init__(
+        self,
+        maxsize: float = 0,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        redeliver: bool | None = None,
+        max_deliveries: int | None = None,
+        serializer: Serializer | None = None,
+    ) -> None:
+        if type(self)._qsize is not Queue._qsize:  # noqa: SLF001 - a hook for subclasses
+            raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {_KEPT_BY_SERVERS}")
+        maxsize = as_maxsize(maxsize)
+        if redeliver is None:
+            redeliver = config.redelivers()
+        limit = () if max_deliveries is None else (queue_batches.as_count(max_deliveries, "max_deliveries", 1),)
+        self._serializer = serializer
+        self._proxy_init(name, maxsize, bool(redeliver), *limit, stays=not (redeliver or limit), private=private)
+        self._init(maxsize)
+
+    # --- in and out
+
+    def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:
+        """Put `item` into the queue. If it is full and `block` is true, wait for room, for `timeout` seconds at most.
+
+        Raises:
+            Full: there was no room, or not in time.
+            ShutDown: the queue was shut down.
+            TypeError: the item cannot be sent. Nothing was put.
+            OutcomeUnknown: the session ended during the call; the item was put once or not at all.
+
+        """
+        if block and timeout is not None and timeout < 0:
+            state = self._proxy_status()
+            if state.is_shutdown:
+                raise ShutDown
+            if state.maxsize > 0:
+                raise ValueError("'timeout' must be a non-negative number")
+            timeout = 0
+        call = _Call(self, timeout_in_seconds(timeout) if block else 0, [])
+        outer, _current.call = _current.call, call
+        try:
+            self._put(item)
+        finally:
+            _current.call = outer
+
+    def get(self, block: bool = True, timeout: float | None = None) -> T:
+        """Take the next item out. If there is none and `block` is true, wait, for `timeout` seconds at most.
+
+        Raises:
+            Empty: there was none, or not in time.
+            ShutDown: the queue was shut down and is empty.
+            ItemUnreadable: the item was taken and cannot be decoded here; the error has its bytes.
+
+        """
+        if block and timeout is not None and timeout < 0:
+            state = self._proxy_status()
+            if state.is_shutdown and not state.size:
+                raise ShutDown
+            raise ValueError("'timeout' must be a non-negative number")
+        call = _Call(self, timeout_in_seconds(timeout) if block else 0, [])
+        outer, _current.call = _current.call, call
+        try:
+            item: T = self._get()
+        finally:
+            _current.call = outer
+        if not call.reached:
+            raise TypeError(f"{type(self).__qualname__}._get did not ask the base class: {_KEPT_BY_SERVERS}")
+        return item
+
+    def put_nowait(self, item: T) -> None:
+        """Put `item` into the queue without waiting. Raises `Full` if there is no room."""
+        self.put(item, block=False)
+
+    def get_nowait(self) -> T:
+        """Take the next item out without waiting. Raises `Empty` if there is none."""
+        return self.get(block=False)
+
+    def put_many(self, items: Iterable[T], block: bool = True, timeout: float | None = None) -> None:
+        """Put several items in order, as a loop of `put` would, but with one round trip for thousands.
+
+        This is not a transaction. The attribute `put` of any error says how many of the first items were put.
+
+        Args:
+            items: an iterable of the items.
+            block: if false, raise `Full` instead of waiting for room.
+            timeout: the most seconds to wait, for all items together; None for no limit.
+
+        Raises:
+            Full: there was no room for the next item, or not in time.
+            ShutDown: the queue was shut down.
+            TypeError: an item cannot be sent, and nothing was put; or the next item's priority cannot be compared.
+            OutcomeUnknown: the session ended during the call; some more items may have been put.
+
+        """
+        with queue_batches.Progress() as progress:
+            timer = Timer.of(block, timeout)
+            self._proxy_put_many(list(items), timer, progress)
+
+    def get_many(self, max_items: int, block: bool = True, timeout: float | None = None) -> list[T]:
+        """Wait for one item, and return a list of it and the items that are queued behind it, `max_items` at most.
+
+        `block` and `timeout` apply to the first item, as in `get`. A shared queue hands out at most 4,096 items or 512
+        KiB at a time, so the list may be shorter although more items are queued.
+
+        Raises:
+            Empty: there was none, or not in time.
+            ShutDown: the queue was shut down and is empty.
+            ItemUnreadable: an item cannot be decoded here. The error's `items` are the others that were taken, and its
+                `payloads` the bytes of all.
+
+        """
+        return self._proxy_get_many(queue_batches.as_count(max_items, "max_items", 1), Timer.of(block, timeout), None)
+
+    # --- tasks
+
+    def task(self, block: bool = True, timeout: float | None = None) -> AbstractContextManager[T]:
+        """Take one item for a `with` block, and mark exactly that item as done when the block ends.
+
+        If the block raises, or the process dies, the item goes back to the queue. `block` and `timeout` limit the wait
+        for the item, as in `get`.
+
+        Raises:
+            Empty: on entry, if there was no item in time.
+            ShutDown: on entry, if the queue was shut down and is empty.
+            ItemUnreadable: on entry, if the item cannot be decoded here. It has gone back to the queue.
+            LockLost: at the end, if the session has ended meanwhile. The item will be delivered again.
+
+        """
+        return self._proxy_run_block(None, block, timeout)
+
+    def tasks(
+        self, max_items: int, block: bool = True, timeout: float | None = None
+    ) -> AbstractContextManager[list[T]]:
+        """Take a list of items for a `with` block, as `task` takes one. All of them are done, or all go back.
+
+        `max_items`, `block` and `timeout` are as for `get_many`.
+        """
+        return self._proxy_run_block(queue_batches.as_count(max_items, "max_items", 1), block, timeout)
+
+    def task_done(self, n: int = 1) -> None:
+        """Mark `n` fetched items as processed: this thread's oldest, else this process's. If this process fetched them,
+        the call does not wait for an answer.
+
+        Raises:
+            ValueError: it was called more often than items were put, or inside `with task()`.
+            LockLost: the session that fetched the items has ended, and they were redelivered or counted as lost.
+
+        """
+        if n != 1 and not (n := queue_batches.as_count(n, "n", 0)):
+            return
+        if not self._proxy_resolved:
+            self._proxy_resolve()
+        target, taken, token = self._proxy_target, self._proxy_taken, runtime.thread_token()
+        if not taken.has_own():
+            queue_tasks.refuse_task_done(queue_tasks.blocks_of(self), token)
+        if queue_warnings.redelivers(target):
+            own, here = taken.counts()
+            queue_warnings.check_task_done(target, n, own or here)
+            queue_warnings.thread_gave_back(taken, n)
+        giving = Giving(taken, n)
+        with giving as parts:
+            while parts:
+                taken_in, count = parts[0]
+                # For items that were taken here the call cannot be one too many, so there is no need to wait.
+                if not (giving.is_all_on_record and self._proxy_tell_done(token, taken_in, count)):
+                    queue_items.run(queue_batches.tasks_done(Calls(self), taken_in, count))
+                parts.popleft()
+
+    def join(self) -> None:
+        """Wait until `task_done` was called for every item that was put.
+
+        Raises:
+            TasksLost: a process ended with items that it had fetched and not marked as done.
+
+        """
+        self._proxy_call("join", (runtime.thread_token(),), JOIN)
+
+    @property
+    def unfinished_tasks(self) -> int:  # type: ignore[override]
+        """How many items were put and not marked as done."""
+        return self._proxy_status().unfinished
+
+    # --- size
+
+    @property
+    def maxsize(self) -> int:
+        """The most items it holds; 0 or less for no limit. Raising it wakes waiting putters."""
+        return self._proxy_status().maxsize
+
+    @maxsize.setter
+    def maxsize(self, value: float) -> None:
+        self._proxy_call("set_maxsize", (as_maxsize(value),), CHANGE)
+
+    def resize(self, maxsize: float) -> None:
+        """Set `maxsize`. Programs that make the queue with the old or the new one are accepted afterwards.
+
+        Items stay, even if there are more than `maxsize`.
+
+        Raises:
+            TypeError: the group's replicas are too old for this.
+
+        """
+        if isinstance(self, Local):
+            self.maxsize = maxsize
+        else:
+            self._proxy_call("resize", (as_maxsize(maxsize),), CHANGE)
+
+    def qsize(self) -> int:
+        """The number of items at this moment."""
+        return self._qsize()
+
+    def empty(self) -> bool:
+        """Whether it has no items at this moment."""
+        return not self._qsize()
+
+    def full(self) -> bool:
+        """Whether it has `maxsize` items or more at this moment."""
+        return self._proxy_status().is_full
+
+    # --- the end
+
+    def shutdown(self, immediate: bool = False) -> None:
+        """Refuse further puts from all processes, and gets once it is empty. `immediate` also drops the items."""
+        self._proxy_call("shutdown", (bool(immediate),), CHANGE)
+
+    @property
+    def is_shutdown(self) -> bool:  # type: ignore[override, unused-ignore]  # writable in the stubs of 3.13
+        """Whether it was shut down."""
+        return self._proxy_status().is_shutdown
+
+    # --- what subclasses may override
+
+    def _init(self, maxsize: int) -> None:
+        """Called once, as in the standard library; the storage is on the servers."""
+
+    def _qsize(self) -> int:
+        return int(self._proxy_call("qsize", (), READ).value)
+
+    def _put(self, item: T) -> None:
+        seconds = self._current_call().seconds
+        body, priority = encode_item(item, self._serializer), self._proxy_priority(item)
+        queue_items.run(queue_items.put(Calls(self), body, priority, Timer(seconds)))
+
+    def _get(self) -> T:
+        call = self._current_call()
+        call.reached.append(True)
+        if (block := queue_tasks.taking_block(self)) is not None:
+            return self._proxy_get_batch(1, Timer(call.seconds), block)[0]
+        answer = queue_items.run(queue_items.get(Calls(self), Timer(call.seconds)))
+        self._proxy_note_taken(answer.session, 1)
+        item: T = queue_items.decode(self, answer.value, self._serializer)
+        return item
+
+    # --- inside
+
+    def _proxy_put_many(self, items: list[T], timer: Timer, progress: queue_batches.Progress) -> None:
+        """Puts the items from `progress.put` on."""
+        if self._proxy_overrides("put", "_put"):
+            for item in items[progress.put :]:
+                self.put(item, timer.waits, timer.left())
+                progress.put += 1
+            return
+        queue_items.run(queue_batches.put_many(Calls(self), *self._proxy_encode_many(items), timer, progress))
+
+    def _proxy_encode_many(self, items: list[T]) -> tuple[list[bytes], list[Priority | None] | None]:
+        priorities = list(map(self._proxy_priority, items)) if self._proxy_kind == "PriorityQueue" else None
+        return encode_items(items, self._serializer), priorities
+
+    def _proxy_get_many(self, most: int, timer: Timer, block: queue_tasks.Block | None) -> list[T]:
+        if not self._proxy_overrides("get", "_get"):
+            return self._proxy_get_batch(most, timer, block)
+        with queue_tasks.taking(block, self), queue_batches.keeping_items() as items:
+            items.append(self.get(timer.waits, timer.left()))
+            with suppress(Empty, ShutDown):
+                while len(items) < most:
+                    items.append(self.get(False, None))
+        return items
+
+    def _proxy_get_batch(self, most: int, timer: Timer, block: queue_tasks.Block | None) -> list[T]:
+        bodies, session = queue_items.run(queue_batches.get_many(Calls(self), most, timer, block))
+        if block is None:
+            self._proxy_note_taken(session, len(bodies))
+        return queue_batches.decode_many(self, bodies, self._serializer)
+
+    def _proxy_overrides(self, method: str, hook: str) -> bool:
+        """Whether a subclass or a mock has replaced one of these methods, so that each item has to pass through it."""
+        cls = type(self)
+        is_original = getattr(cls, method) is _ORIGINALS[method] and getattr(cls, hook) is _ORIGINALS[hook]
+        return not is_original and not isinstance(self, Local)
+
+    def _proxy_note_taken(self, session: int, n: int) -> None:
+        self._proxy_taken.note(session, n)
+        if queue_warnings.redelivers(self._proxy_target):
+            queue_warnings.thread_took(self._proxy_target, self._proxy_taken, session, n)
+
+    def _proxy_tell_done(self, token: int, taken_in: int, n: int) -> bool:
+        """Sends a `task_done` without waiting. False: nothing was sent."""
+        operation, arguments = ("tasks_done", (token, taken_in, n)) if n > 1 else ("task_done", (token, taken_in))
+        return runtime.client().tell(self._proxy_target, operation, arguments, GIVE_BACK, taken_in)
+
+    @contextmanager
+    def _proxy_run_block(self, most: int | None, waits: bool, timeout: float | None) -> Iterator[Any]:
+        """The `with` block of `tasks`, or without `most` that of `task`."""
+        timer, block = Timer.of(waits, timeout), queue_tasks.Block(runtime.thread_token())
+        try:
+            items = self._proxy_get_many(most or 1, timer, block)
+            yield items if most else items[0]
+        except BaseException as error:
+            if not block.is_inherited:
+                with suppress(DThreadingError):  # the session has ended, which has returned the items
+                    self._proxy_end_block(block, is_done=False, waits=isinstance(error, Exception))
+            raise
+        if not block.is_inherited:
+            self._proxy_end_block(block, is_done=True, waits=False)
+
+    def _proxy_end_block(self, block: queue_tasks.Block, *, is_done: bool, waits: bool) -> None:
+        block.end(self, is_done=is_done, waits=waits)
+
+    def _proxy_get_failed(self) -> Queue[T]:
+        if not isinstance(self, Local) and not self._proxy_resolved:
+            self._proxy_resolve()
+        origin = None if isinstance(self, Local) else self._proxy_target
+        made_for, failed = self._proxy_failed or (None, None)
+        if failed is None or made_for is not origin:  # tests give a proxy new targets
+            failed = Queue(private=True) if origin is None else _failed_of(origin, self._serializer)
+            self._proxy_failed = origin, failed
+        return failed
+
+    def _proxy_state(self) -> dict[str, Any]:
+        state = super()._proxy_state()
+        state.pop("_proxy_failed", None)
+        return state
+
+    def _current_call(self) -> _Call:
+        call = _current.call
+        return call if call is not None and call.queue is self else _Call(self, seconds=None, reached=[])
+
+    def _proxy_priority(self, item: T) -> Priority | None:  # noqa: ARG002 - used by PriorityQueue
+        return None
+
+    def _proxy_status(self) -> QueueState:
+        return QueueState(*self._proxy_call("state", (), READ).value)
+
+    def __repr__(self) -> str:
+        size = self._proxy_peek("qsize")
+        shown = "unknown" if size is None else f"size={size}"
+        return self._proxy_repr(shown)
+
+
+_ORIGINALS: Final = {name: vars(Queue)[name] for name in ("put", "_put", "get", "_get")}
+
+
+def _failed_of(origin: Target, serializer: Serializer | None) -> Queue[Any]:
+    """A proxy of the queue to which the group moves the failed items of `origin`."""
+    # ruff: disable[SLF001]
+    name = origin.name + FAILED_SUFFIX
+    failed: Queue[Any] = Queue._proxy_with_name(Name(name, Lifetime(origin.lifetime)), FAILED_ARGUMENTS)
+    failed._proxy_target.namespace = origin.namespace
+    failed._proxy_resolved = True
+    failed._proxy_revived({"_serializer": serializer})
+    # ruff: enable[SLF001]
+    return failed
+
+
+class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
+    """A `Queue` that hands out the newest item first.
+
+    `maxsize`, `name`, `private`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`.
+    """
+
+    __module__ = "dthreading.queue"
+    _proxy_kind: ClassVar = "LifoQueue"
+
+
+class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[type-var]
+    """The smallest first; ties keep their arrival order.
+
+    An item is ordered as Python orders it, up to the first part that has no order: `(3, anything)` works. The servers
+    compare, and run no code of yours: an item with its own `__lt__` raises TypeError at `put`, and needs `key=`.
+
+    Args:
+        maxsize: as for `Queue`.
+        name: as for `Queue`.
+        private: as for `Queue`.
+        redeliver: as for `Queue`.
+        max_deliveries: as for `Queue`.
+        serializer: as for `Queue`.
+        key: returns the value by which an item is ordered.
+
+    """
+
+    __module__ = "dthreading.queue"
+    _proxy_kind: ClassVar = "PriorityQueue"
+
+    @named_by_keyword
+    def __init__(
+        self,
+        maxsize: float = 0,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        redeliver: bool | None = None,
+        max_deliveries: int | None = None,
+        serializer: Serializer | None = None,
+        key: Callable[[T], Any] | None = None,
+    ) -> None:
+        super().__init__(
+            maxsize,
+            name=name,
+            private=private,
+            redeliver=redeliver,
+            max_deliveries=max_deliveries,
+            serializer=serializer,
+        )
+        self._key = key
+
+    def _proxy_priority(self, item: T) -> Priority | None:
+        return priority_of(item if self._key is None else self._key(item))
