@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The expected failures among CPython's tests, with their reasons: read from ledger.toml, marked as strict xfails.
+"""Reads ledger.toml: the known differences from the standard library, and the expected failures among CPython's tests.
 
-They are strict, so a test that starts to pass fails the run until its line is removed.
+Those are marked as strict xfails, so a test that starts to pass fails the run until its line is removed.
 """
 
 from __future__ import annotations
@@ -21,6 +21,14 @@ C = TypeVar("C", bound=type)
 
 _LEDGER = tomllib.loads((Path(__file__).parent / "ledger.toml").read_text(encoding="utf-8"))
 _used: set[str] = set()
+
+DIFFERENCES: dict[str, dict[str, str]] = _LEDGER.pop("differences")
+"""By module of the standard library and name, the sentence that the manual has."""
+
+
+def difference(module: str, name: str) -> str:
+    """Returns the sentence of a known difference. Raises KeyError if the ledger does not have it."""
+    return DIFFERENCES[module][name]
 
 
 def ledger(key: str) -> Callable[[C], C]:
