@@ -12,6 +12,7 @@ from typing import Final, NamedTuple, TypeAlias
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages
 from dthreading.wire.codec import TAGS, Codec
+from replicas.objects.clock import Time
 from replicas.objects.kinds.user_object import Ran
 
 __all__ = [
@@ -31,6 +32,7 @@ __all__ = [
     "Ran",
     "Reset",
     "Tick",
+    "Time",
     "codec",
     "decode_or_none",
     "may_be_method_call",
@@ -174,13 +176,13 @@ class Forced(NamedTuple):
 
 Logged: TypeAlias = (
     messages.Command | Expire | Reset | Delete | Admit | Dismiss | Audit | Define | Forget | Tick | Move | Inherit
-    | Hears | Forced | Ran | Adopt
+    | Hears | Forced | Ran | Adopt | Time
 )  # fmt: skip
 
 _CLIENT_TAGS: Final = {tag: cls for tag, cls in TAGS.items() if cls in messages.COMMANDS}
 _INTERNAL_TAGS: Final[dict[int, type]] = {
     200: Expire, 201: Reset, 202: Delete, 203: Admit, 204: Dismiss, 205: Audit, 206: Define, 207: Forget, 208: Tick,
-    209: Move, 210: Inherit, 211: Hears, 212: Forced, 213: Ran, 214: Adopt,
+    209: Move, 210: Inherit, 211: Hears, 212: Forced, 213: Ran, 214: Adopt, 215: Time,
 }  # fmt: skip
 
 codec: Final[Codec[Logged]] = Codec(_CLIENT_TAGS | _INTERNAL_TAGS)

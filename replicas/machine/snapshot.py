@@ -22,9 +22,8 @@ from dthreading.wire.messages import Reply
 from replicas.machine.sessions import CallSlot, Session
 from replicas.machine.state import State
 from replicas.objects import KINDS
-from replicas.objects.base import Refused, Replicated
+from replicas.objects.base import Refused, Replicated, Waiter
 from replicas.objects.registry import GONE, Namespace
-from replicas.objects.wait_queue import Waiter
 
 __all__ = [
     "Image",
@@ -67,6 +66,8 @@ class _Record(IntEnum):
     CLASS = 14
     MOVED = 15
     INHERITED = 16
+    TIME = 17
+    ALARM = 18
 
 
 def weight(record: tuple[Any, ...], body: bytes) -> int:
@@ -162,6 +163,8 @@ def image_of_head(state: State) -> Image:
     yield (_Record.ROSTER, *state.roster.dump())
     if state.now_ms:
         yield (_Record.CLOCK, state.now_ms)
+    if state.clock.slot:
+        yield (_Record.TIME, state.clock.dump())
     for definition in state.classes.dump():
         yield (_Record.CLASS, *definition)
     for (namespace, name), to in state.registry.moved.items():
@@ -219,7 +222,9 @@ def image_of_object(saved: Replicated) -> Image:
         for index, queue in enumerate(saved.queues)
         for waiter in queue
     ]
-    return chain((header,), queued, ((_Record.ROW, row) for row in saved.dump_rows()))
+    due_us = saved.machine.clock.alarms.due.get(saved.number)
+    alarm = [] if due_us is None else [(_Record.ALARM, saved.number, due_us)]
+    return chain((header,), queued, alarm, ((_Record.ROW, row) for row in saved.dump_rows()))
 
 
 # --- loading ----------------------------------------------------------------------------------------------------
@@ -285,6 +290,10 @@ class _Loader:
                 self._state.roster.load(*fields)
             case _Record.CLOCK:
                 (self._state.now_ms,) = fields
+            case _Record.TIME:
+                self._state.clock.load(*fields)
+            case _Record.ALARM:
+                self._state.clock.set_alarm(*fields)
             case _Record.CLASS:
                 self._state.classes.load(*fields)
             case _Record.MOVED:

@@ -57,6 +57,7 @@ from replicas.objects.usage import NOWHERE, Usage
 
 if TYPE_CHECKING:
     from replicas.objects.class_catalogue import Catalogue
+    from replicas.objects.clock import Clock
     from replicas.objects.machine_limits import Limits
 
 __all__ = [
@@ -106,7 +107,9 @@ class Services(Protocol):
     classes: Catalogue
     """Users' classes."""
     now_ms: int
-    """The latest time in the log, in milliseconds since 1970."""
+    """The latest time that users' classes have seen, in milliseconds since 1970."""
+    clock: Clock
+    """The group's clock, for delays."""
     applied: int
     """The slot that is being applied."""
     timed: dict[int, Any]
@@ -502,6 +505,12 @@ class Replicated:
 
     def restored(self) -> None:
         """Called when the whole snapshot is loaded."""
+
+    def on_time(self, most: int) -> int | None:  # noqa: ARG002 - for subclasses
+        """Its alarm is due (see `Clock`), and the clock was read after all earlier entries. Handles at most `most`
+        items, and returns its next alarm, if any.
+        """
+        return None
 
     def title(self, waiter: Waiter) -> str:
         """The method that the waiter has called, for display."""

@@ -10,7 +10,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire import limits
 from dthreading.wire.codec import pack, unpack
 
-__all__ = ["CLASSES_SINCE", "MACHINE_VERSION", "VERSION_IN_ERRORS_SINCE", "WORKERS_SINCE", "Limits"]
+__all__ = ["CLASSES_SINCE", "CLOCK_SINCE", "MACHINE_VERSION", "VERSION_IN_ERRORS_SINCE", "WORKERS_SINCE", "Limits"]
 
 MACHINE_VERSION: Final = 5
 """The highest version that this code can apply. Behaviour that differs between versions checks
@@ -25,6 +25,9 @@ WORKERS_SINCE: Final = 3
 
 VERSION_IN_ERRORS_SINCE: Final = 4
 """From this version on, a refusal with TypeError carries the group's version."""
+
+CLOCK_SINCE: Final = 5
+"""The version that added the group's clock."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)

@@ -198,6 +198,7 @@ class Registry:
             self._machine.remove_holder(session, dropped)
         dropped.fault = GONE
         dropped.dropped()
+        self._machine.clock.alarms.set(dropped.number, None)
         del self.objects[dropped.namespace, dropped.name]
         del self.numbers[dropped.number]
         self._discount(dropped)

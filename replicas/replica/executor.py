@@ -19,7 +19,7 @@ from replicas.machine.log_commands import codec
 from replicas.objects.base import Refused
 from replicas.objects.kinds.user_object import Ran, UserObject, is_at_guard, key_of
 from replicas.objects.machine_limits import WORKERS_SINCE
-from replicas.replica.timers import Timers
+from replicas.objects.timers import Timers
 
 if TYPE_CHECKING:
     from dthreading.wire.messages import Call

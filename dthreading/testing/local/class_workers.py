@@ -32,7 +32,7 @@ class LocalWorkers:
     @property
     def pause_s(self) -> float | None:
         """The time until the next alarm; None if there is none."""
-        due_ms = self._executor.alarms.next_ms
+        due_ms = self._executor.alarms.earliest
         return None if due_ms is None else min(max(0.001, due_ms / 1000 - self._clock()), 3600)
 
     def applied(self, effects: Any) -> None:

@@ -132,9 +132,30 @@ class LocalGroup:
             self._requests.popleft()
 
     def _apply_and_run_methods(self, command: bytes, kind: int | None = None) -> None:
+        now_us = self._now_us()  # read first: once it is answered, the caller may advance the clock
+        self._ring_alarms(now_us)
         self._workers.run_until_idle()
         self._apply(command, kind)
         self._workers.run_until_idle()
+        self._ring_alarms(now_us)
+
+    def _now_us(self) -> int:
+        return int(self.clock.now() * 1_000_000)
+
+    def _ring_alarms(self, now_us: int) -> None:
+        alarms = self.machine.clock.alarms
+        while alarms.earliest is not None and alarms.earliest <= now_us:
+            from replicas.machine.log_commands import Time, codec  # noqa: PLC0415
+
+            wall_us = int(self.clock.time() * 1_000_000)
+            self._apply(codec.encode(Time(now_us, 0, now_us, 1, wall_us, *self._ballot, is_leaders=True)))
+
+    def _pause_s(self) -> float | None:
+        """The time until something is due; None if nothing will be."""
+        due_us, pause_s = self.machine.clock.alarms.earliest, self._workers.pause_s
+        if due_us is None:
+            return pause_s
+        return min(max(0.0, (due_us - self._now_us()) / 1_000_000), pause_s or 3600)
 
     def catch_up(self) -> None:
         """Returns when everything submitted so far has been applied."""
@@ -163,7 +184,7 @@ class LocalGroup:
     def _run(self) -> None:
         while True:
             try:
-                work = self._work.get(timeout=self._workers.pause_s)
+                work = self._work.get(timeout=self._pause_s())
             except queue.Empty:
                 work = functools.partial(self._apply_and_run_methods, b"", self._kinds.NOOP)
             if work is None:

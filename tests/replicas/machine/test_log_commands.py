@@ -33,6 +33,7 @@ from replicas.machine.log_commands import codec, decode_or_none, may_be_method_c
             log_commands.Ran(1, (2,), (3, 4, 5), (b"call",), ((0, (1, 2, 3), None),), b"", 0, True, 6, None, False, ""),
         ),
         (214, log_commands.Adopt(slot=7, state=b"state")),
+        (215, log_commands.Time(1, 2, 3, 4, 5, round=6, replica=7, is_leaders=True)),
     ],
 )
 def test_leader_command_keeps_its_stored_tag(tag: int, command: log_commands.Logged) -> None:

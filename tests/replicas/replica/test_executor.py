@@ -15,6 +15,7 @@ from dthreading.wire.classes.data import Data
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
 from replicas.classes.worker_messages import MAKING, Failed
+from replicas.objects.clock import HostClocks
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION, WORKERS_SINCE
 from replicas.paxos.messages import Accepted
 from replicas.replica.executor import IDLE_MS
@@ -181,7 +182,7 @@ def test_worker_start_failure_fails_callers(boxes: Boxes) -> None:
 
 def test_idle_worker_stops_and_next_call_starts_another(boxes: Boxes) -> None:
     def workers_at(wall_ms: int) -> int:
-        boxes.replicas[boxes.at]._wall = lambda: wall_ms
+        boxes.replicas[boxes.at]._clocks = lambda: HostClocks(1, 0, 2, wall_ms * 1000)
         boxes.pass_ms(100)
         boxes.hand()
         return len(boxes.workers)
@@ -197,7 +198,7 @@ def test_idle_worker_stops_and_next_call_starts_another(boxes: Boxes) -> None:
 
 
 def test_time_is_monotonic_under_leader_with_slow_clock(boxes: Boxes) -> None:
-    boxes.replicas[boxes.at]._wall = lambda: 5_000_000
+    boxes.replicas[boxes.at]._clocks = lambda: HostClocks(1, 0, 2, 5_000_000_000)
     boxes.call(0, "call", "put", 0)
     boxes.run()
     boxes.replicas[former := boxes.at].paxos.hand_over()

@@ -7,7 +7,7 @@ import random
 
 import pytest
 
-from replicas.replica.timers import Timers
+from replicas.objects.timers import Timers
 
 
 def test_take_returns_due_timers_once_earliest_first() -> None:
@@ -15,7 +15,7 @@ def test_take_returns_due_timers_once_earliest_first() -> None:
     for number, due_ms in ((1, 30), (2, 20), (3, 10)):
         timers.set(number, due_ms)
     assert [timers.take(now_ms) for now_ms in (9, 20, 20)] == [[], [3, 2], []]
-    assert timers.next_ms == 30
+    assert timers.earliest == 30
 
 
 @pytest.mark.parametrize("due_ms", [5, 10, 15, None])
@@ -23,7 +23,7 @@ def test_set_replaces_or_cancels_timer(due_ms: int | None) -> None:
     timers = Timers()
     timers.set(1, 10)
     timers.set(1, due_ms)
-    assert timers.next_ms == due_ms
+    assert timers.earliest == due_ms
     assert timers.take(100) == ([] if due_ms is None else [1])
 
 
@@ -46,4 +46,4 @@ def test_timers_match_dict_model() -> None:
         due = sorted((at_ms, key) for key, at_ms in model.items() if at_ms is not None and at_ms <= now_ms)
         assert timers.take(now_ms) == [key for _, key in due]
         model = {key: at_ms for key, at_ms in model.items() if at_ms is not None and at_ms > now_ms}
-        assert timers.next_ms == min(model.values(), default=None)
+        assert timers.earliest == min(model.values(), default=None)

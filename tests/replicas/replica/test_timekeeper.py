@@ -1,0 +1,179 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Alarms ring on time and never early: on an idle group, after failovers and restarts, and with skewed clocks."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading.wire import messages as wire
+from replicas.machine.core import Machine
+from replicas.machine.log_commands import Time, codec
+from replicas.objects import KINDS, OPERATION_NAMES
+from replicas.objects.base import Caller, Replicated, Services, operation
+from replicas.objects.clock import SOON, WORK_AT_ONCE, HostClocks
+from replicas.objects.machine_limits import MACHINE_VERSION
+from replicas.replica.timekeeper import Timekeeper
+from tests.replicas.machine.harness import Bench, bench_of
+from tests.replicas.replica.harness import Group
+
+SECOND = 1_000_000
+HOUR = 3600 * SECOND
+
+
+class Delay(Replicated):
+    """`put` starts a delay, after which so many items are to be handled. `qsize` says how many are left."""
+
+    kind = "Delay"
+
+    def __init__(self, machine: Services) -> None:
+        super().__init__(machine)
+        self.delay_us, self.due_us, self.left = 0, 0, 0
+
+    @operation
+    def put(self, call: Caller, delay_us: int, items: int) -> None:
+        self.delay_us, self.left = delay_us, items
+        self.machine.clock.set_alarm(self.number, SOON)
+
+    @operation(reads=True)
+    def qsize(self, call: Caller) -> int:
+        return self.left
+
+    def on_time(self, most: int) -> int | None:
+        now_us = self.machine.clock.now_us
+        self.due_us = self.due_us or now_us + self.delay_us
+        if self.due_us <= now_us:
+            self.left = max(0, self.left - most)
+        return self.due_us if self.left else None
+
+    def is_initial(self) -> bool:
+        return not self.left
+
+    def dump(self) -> tuple[Any, ...]:
+        return self.delay_us, self.due_us, self.left
+
+    def load(self, state: tuple[Any, ...]) -> None:
+        self.delay_us, self.due_us, self.left = state
+
+
+@pytest.fixture(autouse=True)
+def _delay_kind(monkeypatch: pytest.MonkeyPatch) -> None:
+    assert set(Delay.operations) <= OPERATION_NAMES
+    monkeypatch.setitem(KINDS, Delay.kind, Delay)
+
+
+class Delayed(Group):
+    """A group whose hosts' wall clocks are hours apart, with a delay that has just begun."""
+
+    def __init__(self, delay_ms: int, items: int = 1) -> None:
+        super().__init__(version=MACHINE_VERSION)
+        for n, replica in self.replicas.items():
+            replica._time._read = lambda n=n: HostClocks(n, self.now_ms * 1000 + n * SECOND, -n, n * HOUR)  # type: ignore[misc]
+        self.at = self.leader()
+        self.session = self.open(self.at, 1)
+        self.attach(self.at, 1, self.session, Delay.kind)
+        self.send(self.at, 1, wire.Call(self.session, 0, 1, 1, "put", (delay_ms * 1000, items), False))
+        self.due_ms = self.now_ms + delay_ms
+
+    def left(self) -> int:
+        found: Any = self.replicas[self.leader()].machine.registry.find("test", "x")
+        return 0 if found is None else int(found.left)
+
+
+def test_idle_group_writes_nothing_until_an_alarm_is_due() -> None:
+    group = Delayed(2000)
+    group.pass_ms(500)
+    leader = group.replicas[group.at]
+    applied = leader.machine.applied
+    group.pass_ms(1498, step_ms=2)
+    assert (leader.machine.applied, group.left()) == (applied, 1)
+    assert leader.wake_ms <= group.due_ms + 2
+    group.pass_ms(3, step_ms=1)
+    assert (leader.machine.applied, group.left()) == (applied + 1, 0)
+
+
+def test_group_without_alarms_never_logs_the_time() -> None:
+    group = Group(version=MACHINE_VERSION)
+    group.isolate(group.leader())
+    group.pass_ms(3000)
+    assert [replica.machine.clock.slot for replica in group.replicas.values()] == [0, 0, 0]
+
+
+def test_delay_goes_on_across_a_failover_between_skewed_clocks() -> None:
+    group = Delayed(6000)
+    group.pass_ms(2000)
+    group.isolate(group.at)
+    group.pass_ms(group.due_ms - group.now_ms - 20)
+    assert group.leader() != group.at
+    assert group.left() == 1
+    group.pass_ms(200)
+    assert group.left() == 0
+
+
+def test_read_is_answered_after_the_alarms_that_were_due_when_it_came() -> None:
+    group = Delayed(100)
+    group.now_ms += 101
+    group.replicas[group.at].tick(group.now_ms)
+    group.send(group.at, 1, wire.Call(group.session, 0, 2, 1, "qsize", (), False))
+    assert group.replies(1)[-1].value == 0
+
+
+def test_followers_log_their_clocks_once_for_each_leader() -> None:
+    group = Delayed(6000)
+    group.pass_ms(500)
+    assert set(group.replicas[group.at].machine.clock.offsets) == {1, 2, 3, -1, -2, -3}
+
+
+def at(bench: Bench, now_us: int, *, round: int = 1) -> None:
+    bench.do(Time(now_us, 1, 50 * SECOND + now_us, -1, HOUR + now_us, round, 1, is_leaders=True))
+
+
+def delayed(bench: Bench, name: str, delay_us: int, items: int) -> Any:
+    bench.open().attach(Delay.kind, name).put(delay_us, items)
+    return bench.object(name)
+
+
+@pytest.mark.parametrize(
+    ("host", "passed_us"),
+    [
+        pytest.param(HostClocks(1, 57 * SECOND, -1, 9 * HOUR), 7 * SECOND, id="same boot, wall clock set"),
+        pytest.param(HostClocks(2, SECOND, -1, HOUR + 7 * SECOND), 7 * SECOND, id="rebooted"),
+        pytest.param(HostClocks(2, SECOND, -1, 0), 1, id="rebooted, wall clock lost"),
+        pytest.param(HostClocks(2, 9 * HOUR, -2, 9 * HOUR), 1, id="another host"),
+    ],
+)
+def test_restarted_leader_adds_only_time_that_is_known_to_have_passed(host: HostClocks, passed_us: int) -> None:
+    bench = bench_of(5)
+    delayed(bench, "x", HOUR, 1)
+    at(bench, 0)
+    restarted = Bench(Machine.restore([bench.machine.dump()]))
+    restarted.leads(2)
+    Timekeeper(lambda: host, lambda body: restarted.apply(body) and None).start_leading(restarted.machine)  # type: ignore[arg-type]
+    assert restarted.machine.clock.now_us == passed_us
+    assert set(restarted.machine.clock.offsets) == {host.boot, host.host}, "time that was lost is never made up"
+
+
+def test_items_due_together_are_handled_in_parts_and_in_turn() -> None:
+    bench = bench_of(5)
+    large, small = delayed(bench, "large", 10, 3 * WORK_AT_ONCE), delayed(bench, "small", 20, 1)
+    at(bench, 0)
+    at(bench, 10)
+    assert large.left == 2 * WORK_AT_ONCE
+    at(bench, 20)
+    assert (large.left, small.left) == (WORK_AT_ONCE * 3 // 2, 0)
+    assert Machine.restore([bench.machine.dump()]).dump() == bench.machine.dump()
+
+
+@pytest.mark.parametrize(("version", "round"), [(4, 1), (5, 0)])
+def test_time_is_ignored_from_a_former_leader_and_below_version_5(version: int, round: int) -> None:
+    bench = bench_of(version)
+    at(bench, SECOND, round=round)
+    assert bench.machine.clock.now_us == 0
+
+
+def test_followers_reading_rings_no_alarm() -> None:
+    bench = bench_of(5)
+    waiting = delayed(bench, "x", 0, 1)
+    bench.apply(codec.encode(Time(SECOND, 2, 0, -2, 0, 1, 1, is_leaders=False)))
+    assert (waiting.left, bench.machine.clock.now_us) == (1, 0)
