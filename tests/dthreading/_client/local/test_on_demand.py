@@ -8,6 +8,7 @@ import pytest
 
 from dthreading import queue
 from dthreading._client.local import on_demand
+from dthreading._client.local.parent_socket import KEY_BYTES
 from dthreading._client.proxies.lifetimes import travelling
 from dthreading._client.proxies.local import Local
 
@@ -36,7 +37,8 @@ def jobs(lender):
 def ask(lender, background):
     def ask(offer):
         child = background(on_demand._ask, offer)
-        lender._answer()
+        lender.socket.serve()  # the connection
+        lender.socket.serve()  # its key
         return child.result()
 
     return ask
@@ -52,7 +54,7 @@ def test_request_moves_queue_and_returns_its_name(lender, jobs, ask):
 
 
 def test_request_with_wrong_key_gets_nothing(lender, jobs, ask):
-    assert ask(lender.offers[jobs]._replace(key=bytes(on_demand.KEY_BYTES))) == {}
+    assert ask(lender.offers[jobs]._replace(key=bytes(KEY_BYTES))) == {}
     assert isinstance(jobs, Local)
 
 
