@@ -2,7 +2,7 @@
 """Private queues across a fork: they stay with the parent until a child uses one.
 
 A move makes a queue copy its items, so a process pool must not move the queues of unrelated threads. Instead the parent
-listens on an abstract Unix socket. A child, or a later descendant, sends the queue's random key at its first use; the
+listens on a `ParentSocket`. A child, or a later descendant, sends the queue's random key at its first use; the
 parent then moves the queue to the group and answers with its name.
 
 If the parent has ended, as a daemon's does, the first descendant that uses a queue moves its own copy, which has the
@@ -16,20 +16,17 @@ descendants hold. Where there are no abstract sockets, a fork moves the queues a
 
 import contextlib
 import enum
-import errno
 import mmap
 import os
 import select
-import socket
 import threading
-import time
 import weakref
-from collections.abc import Iterator
 from typing import Any, Final, NamedTuple
 
 import msgpack
 
 from dthreading._client.local.monitor import Monitored, Moved, attach
+from dthreading._client.local.parent_socket import KEY_BYTES, Parent, ParentSocket
 from dthreading._client.naming.names import Name
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import local
@@ -39,16 +36,6 @@ from dthreading.errors import GroupUnreachable, ObjectGone
 from dthreading.wire.messages import Lifetime
 
 __all__ = ["SharedOnDemand", "after_fork_in_child", "after_fork_in_parent"]
-
-KEY_BYTES: Final = 16
-"""Any process of this machine can connect, so a key must not be guessable."""
-
-REQUEST_S: Final = 5.0
-"""How long the parent waits for the key of a process that has connected."""
-
-
-TURN_POLL_S: Final = 0.005
-"""How often a descendant checks whether another one has finished its first use of a queue."""
 
 COPY_SUFFIX: Final = "-copy"
 """Ends the name of a queue that a descendant has moved. The parent may have left a half-filled one under its own."""
@@ -69,7 +56,7 @@ class _State(enum.IntEnum):
 class _Offer(NamedTuple):
     """Where, and by which key, a descendant asks for a queue."""
 
-    address: bytes
+    parent: Parent
     key: bytes
     states: mmap.mmap
     """Memory that the parent shares with all its descendants."""
@@ -83,44 +70,30 @@ class _Offer(NamedTuple):
         self.states[self.place] = state
 
 
-class _Listener(socket.socket):
-    """Stays open until the process ends: children may ask while an exit handler waits for them."""
-
-    def __del__(self) -> None:
-        """Omits the ResourceWarning."""
-
-
 class _Lender:
     """The parent's side: its socket, and the thread that answers there."""
 
     def __init__(self) -> None:
-        self.address = f"\0dthreading-{os.urandom(KEY_BYTES).hex()}".encode()
         self.offers: weakref.WeakKeyDictionary[SharedOnDemand, _Offer] = weakref.WeakKeyDictionary()
         self._states, self._states_used = mmap.mmap(-1, mmap.PAGESIZE), 0
         self._queues: weakref.WeakValueDictionary[bytes, SharedOnDemand] = weakref.WeakValueDictionary()
         self._kept: dict[int, list[SharedOnDemand]] = {}
         """The queues of each fork, by the read end of its pipe."""
         self._is_serving = False
-        with contextlib.ExitStack() as stack:
-            self._listener = stack.enter_context(_Listener(socket.AF_UNIX))
-            self._listener.bind(self.address)
-            self._listener.listen(socket.SOMAXCONN)
-            self._poller = stack.enter_context(select.epoll())
-            self._poller.register(self._listener, select.EPOLLIN)
-            self._opened = stack.pop_all()
+        self.socket = ParentSocket(self._answer)
 
     def offer(self, queue: "SharedOnDemand") -> None:
         if queue not in self.offers:
             if self._states_used == len(self._states):
                 self._states, self._states_used = mmap.mmap(-1, mmap.PAGESIZE), 0
-            offer = _Offer(self.address, os.urandom(KEY_BYTES), self._states, self._states_used)
+            offer = _Offer(self.socket.parent, os.urandom(KEY_BYTES), self._states, self._states_used)
             self._states_used += 1
             self.offers[queue], self._queues[offer.key] = offer, queue
 
     def keep(self, pipe: int, queues: list["SharedOnDemand"]) -> None:
         """Keeps the queues until the pipe has no writer, and answers from now on."""
         self._kept[pipe] = queues
-        self._poller.register(pipe, select.EPOLLHUP)
+        self.socket.poller.register(pipe, select.EPOLLHUP)
         with local.sharing:
             if not self._is_serving:
                 threading.Thread(target=self._serve, name="dthreading-forks", daemon=True).start()
@@ -128,28 +101,21 @@ class _Lender:
 
     def close(self) -> None:
         """Closes a forked child's copies of the descriptors."""
-        self._opened.close()
+        self.socket.close()
         for pipe in self._kept:
             os.close(pipe)
 
     def _serve(self) -> None:
         while True:
-            for descriptor, _ in self._poller.poll():
-                if descriptor in self._kept:
-                    self._poller.unregister(descriptor)
-                    del self._kept[descriptor]
-                    os.close(descriptor)
-                else:
-                    with contextlib.suppress(OSError):  # the child has gone
-                        self._answer()
+            for pipe in self.socket.serve():
+                self.socket.poller.unregister(pipe)
+                del self._kept[pipe]
+                os.close(pipe)
 
-    def _answer(self) -> None:
-        connection, _ = self._listener.accept()
-        with connection:
-            connection.settimeout(REQUEST_S)
-            queue = self._queues.get(connection.recv(KEY_BYTES))
-            connection.sendall(msgpack.packb({} if queue is None else _share(queue)), socket.MSG_NOSIGNAL)
-            connection.shutdown(socket.SHUT_WR)  # a process that was forked meanwhile has a copy of the descriptor
+    def _answer(self, key: bytes) -> bytes:
+        queue = self._queues.get(key)
+        packed: bytes = msgpack.packb({} if queue is None else _share(queue))
+        return packed
 
 
 def _share(queue: "SharedOnDemand") -> dict[str, Any]:
@@ -165,41 +131,8 @@ def _share(queue: "SharedOnDemand") -> dict[str, Any]:
 
 def _ask(offer: _Offer) -> dict[str, Any]:
     """The parent's answer; empty if the parent or its queue has ended."""
-    with contextlib.suppress(ConnectionError), socket.socket(socket.AF_UNIX) as connection:
-        connection.settimeout(None)
-        connection.connect(offer.address)
-        connection.sendall(offer.key, socket.MSG_NOSIGNAL)
-        with connection.makefile("rb") as stream:
-            if packed := stream.read():
-                answer: dict[str, Any] = msgpack.unpackb(packed)
-                return answer
-    return {}
-
-
-_turns: Final[set[bytes]] = set()
-"""The parents for whose queues this process has the turn."""
-
-
-@contextlib.contextmanager
-def _turn(address: bytes) -> Iterator[None]:
-    """Excludes the other descendants of that parent, by binding an address. Reentrant; `local.sharing` is held."""
-    if address in _turns:
-        yield
-        return
-    with socket.socket(socket.AF_UNIX) as holder:
-        while True:
-            try:
-                holder.bind(address + b"-turn")
-                break
-            except OSError as error:
-                if error.errno != errno.EADDRINUSE:
-                    raise
-            time.sleep(TURN_POLL_S)
-        try:
-            _turns.add(address)
-            yield
-        finally:
-            _turns.discard(address)
+    packed = offer.parent.ask(offer.key)
+    return {} if packed is None else dict(msgpack.unpackb(packed))
 
 
 class _Fork(threading.local):
@@ -272,7 +205,7 @@ class SharedOnDemand(Monitored):
             self._local_shared._proxy_set_name(self, Name(answer["name"], Lifetime.PRIVATE), tuple(answer["arguments"]))
             self._proxy_target.namespace, self._proxy_resolved = answer["namespace"], True
             self._proxy_find_record()
-        with _turn(offer.address):
+        with offer.parent.turn():
             if offer.state is _State.MOVED and self._local_is_in_group():
                 offer.note(_State.USED)
             if offer.state is not _State.USED:
