@@ -2,12 +2,14 @@
 """`import dthreading as threading`: every public name exists, as a distributed class or the standard library's own."""
 
 import copy
+import importlib
 import pickle
 import queue as standard_queue
 import subprocess
 import sys
 import textwrap
 import threading
+import typing
 from unittest import mock
 
 import cloudpickle
@@ -195,3 +197,24 @@ def test_lock_needs_no_imports_after_class_import(tmp_path):
     command = [sys.executable, "-c", program]
     done = subprocess.run(command, check=True, capture_output=True, text=True, env=environment)
     assert done.stdout.split() == ["private", "False"], done.stderr
+
+
+@pytest.mark.parametrize("module", ["dthreading", "dthreading.asyncio"])
+def test_star_import_keeps_other_modules_names_that_threading_lacks(module):
+    namespace = {}
+    exec(f"from typing import Dict, List\nfrom threading import Lock\nfrom {module} import *", namespace)
+    ours = importlib.import_module(module)
+    assert (namespace["Dict"], namespace["List"]) == (typing.Dict, typing.List)  # noqa: UP006
+    assert (namespace["Lock"], namespace["Value"]) == (ours.Lock, ours.Value)
+
+
+def test_star_import_replaces_container_of_earlier_star_import():
+    namespace = {}
+    exec("from dthreading import *\nfrom dthreading.asyncio import *", namespace)
+    assert namespace["Dict"] is importlib.import_module("dthreading.asyncio").Dict
+
+
+def test_all_is_complete_outside_a_star_import():
+    namespace = {}
+    exec("from typing import Dict\nimport dthreading\nnames = dthreading.__all__", namespace)
+    assert "Dict" in namespace["names"]

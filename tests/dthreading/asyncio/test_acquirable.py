@@ -104,3 +104,8 @@ async def test_invalid_arguments_raise(name):
 async def test_release_of_another_process_hold_explains_locked():
     with dthreading.Lock(name="guard"), pytest.raises(RuntimeError, match="while another process holds 'guard'"):
         asyncio.Lock(name="guard").release()
+
+
+def test_within_has_no_truth_value():
+    with pytest.raises(TypeError, match="use it in an `async with` statement"):
+        bool(asyncio.Lock(name="guard").within(0))

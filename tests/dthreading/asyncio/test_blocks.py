@@ -10,6 +10,7 @@ import gc
 import pytest
 
 from dthreading import LockLost, asyncio
+from dthreading.asyncio import _blocks
 
 KINDS = {
     "Lock": lambda: asyncio.Lock(name="guard"),
@@ -193,3 +194,29 @@ async def test_destroyed_task_releases(lock):
     await entered.wait()
     gc.collect()
     assert not lock.locked()
+
+
+@pytest.mark.parametrize("swallowed", [1, 4])
+async def test_lost_block_that_swallows_its_cancellation_is_cancelled_again(group, lock, monkeypatch, swallowed):
+    monkeypatch.setattr(_blocks, "CANCEL_AGAIN_S", 0)
+    with pytest.raises(LockLost):
+        async with lock:
+            group.lose(group.own)
+            for _ in range(swallowed):
+                with contextlib.suppress(plain.CancelledError):
+                    await plain.Future()
+            await plain.Future()
+    await run_loop()
+    assert plain.current_task().cancelling() == 0
+
+
+async def test_lost_block_may_await_its_clean_up(group, lock, monkeypatch):
+    monkeypatch.setattr(_blocks, "CANCEL_AGAIN_S", 3600)
+    cleaned = []
+    with pytest.raises(LockLost):
+        async with lock:
+            try:
+                await lose_and_wait(group)
+            finally:
+                cleaned.append(await run_loop())
+    assert cleaned

@@ -98,3 +98,24 @@ async def test_write_under_lost_lock_raises_and_does_not_happen(group):
         assert await shared.copy() == {"a": []}
         with pytest.raises(dthreading.LockLost):
             lock.release()
+
+
+@pytest.mark.parametrize("is_in_own_task", [False, True])
+async def test_cancelled_loop_of_writes_sends_no_further_write(group, is_in_own_task):
+    rows = List(name="rows")
+    await rows.append("first")
+
+    async def load():
+        if is_in_own_task:
+            await asyncio.create_task(rows.append("second"))
+        for number in range(20):
+            await rows.append(number)
+
+    task = asyncio.create_task(load())
+    for _ in range(1 + is_in_own_task):
+        await asyncio.sleep(0)
+    group.catch_up()
+    task.cancel()
+    await asyncio.wait([task])
+    assert task.cancelled()
+    assert await rows.size() == 2

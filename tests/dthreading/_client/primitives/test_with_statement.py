@@ -1,16 +1,18 @@
 # SPDX-License-Identifier: Apache-2.0
 """`within` and the decorators, for each kind of lock: named, private, and private but shared on the way."""
 
+import contextlib
 import datetime as dt
 import inspect
 import itertools
 import pickle
+import sys
 
 import pytest
 
 import dthreading
 from dthreading._client.primitives import with_statement
-from tests.tracing import interrupted_at
+from tests.tracing import interrupted_at, traced
 
 pytestmark = pytest.mark.usefixtures("_quiet_names", "late_group")
 
@@ -130,3 +132,31 @@ def test_subclass_may_have_its_own_within():
 
     lock = Timed()
     assert lock(lock.locked)()
+
+
+@pytest.mark.parametrize("seconds", [0, 5])
+def test_within_has_no_truth_value(pair, seconds):
+    with pytest.raises(TypeError, match="use it in a `with` statement"):
+        bool(pair[0].within(seconds))
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock", "Condition"])
+def test_within_of_private_lock_runs_no_python_code_at_its_end(kind):
+    """So no signal handler can run between the block and the release."""
+    lock, called = getattr(dthreading, kind)(private=True), []
+    before = sys.gettrace()
+    with traced(before):
+        with lock.within(5):
+            sys.settrace(lambda frame, *_: called.append(frame.f_code.co_name))
+        sys.settrace(before)
+    assert not called
+
+
+def test_within_can_be_used_again_after_its_lock_was_shared(pair, is_free):
+    within = pair[0].within(5)
+    with within:
+        pickle.dumps(pair[0])
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(within)
+        assert not is_free()
+    assert is_free()
