@@ -173,6 +173,11 @@ def _load(name: str) -> Any:
 class _Module(_types.ModuleType):
     """The module itself: what is not ours is looked up in `threading` at each use, and its hook is set there."""
 
+    @property
+    def __all__(self) -> Any:
+        star_imports = _importlib.import_module(f"{__name__}._system.modules.star_imports")
+        return star_imports.names_for(_sys._getframe(1), __all__)  # noqa: SLF001 - the only way to see who imports
+
     def __getattr__(self, name: str) -> Any:
         if name in _LAZY:
             value = globals()[name] = _load(name)

@@ -12,8 +12,9 @@ objects that threads reach under the same names. All other names are asyncio's o
 
 import asyncio as _asyncio
 import importlib as _importlib
+import sys as _sys
 
-__all__ = [*_asyncio.__all__, "ReadWriteLock", "Array", "Dict", "List", "Namespace", "Value"]  # noqa: PLE0604 - found by `__getattr__`
+from dthreading._system.modules.star_imports import names_for as _names_for
 
 _OURS = frozenset({
     "Barrier", "BoundedSemaphore", "Condition", "Event", "LifoQueue", "Lock", "PriorityQueue", "Queue", "ReadWriteLock",
@@ -23,8 +24,12 @@ _OURS = frozenset({
 
 _CONTAINERS = frozenset({"Array", "Dict", "List", "Namespace", "Value"})
 
+_ALL = [*_asyncio.__all__, "ReadWriteLock", *sorted(_CONTAINERS)]
+
 
 def __getattr__(name: str) -> object:
+    if name == "__all__":
+        return _names_for(_sys._getframe(1), _ALL)  # noqa: SLF001 - the only way to see who imports
     if name in _OURS or name in _CONTAINERS:
         module = "classes" if name in _OURS else "_containers"
         value = globals()[name] = getattr(_importlib.import_module(f"{__name__}.{module}"), name)
@@ -35,4 +40,4 @@ def __getattr__(name: str) -> object:
 
 
 def __dir__() -> list[str]:
-    return sorted({*globals(), *__all__})
+    return sorted({*globals(), *_ALL, "__all__"})

@@ -8,7 +8,7 @@ from __future__ import annotations
 import functools
 import inspect
 import math
-from typing import TYPE_CHECKING, Any, ParamSpec, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, ParamSpec, TypeVar
 
 from dthreading._client.primitives.decorators import check_is_function
 from dthreading._client.primitives.with_statement import busy, within_seconds
@@ -91,6 +91,9 @@ class Within:
         self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
     ) -> None:
         await self._lock._proxy_exit(kind, error, traceback)
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("within() acquires nothing by itself: use it in an `async with` statement, or await acquire()")
 
     def __call__(self, function: Callable[P, Awaitable[T]], /) -> Callable[P, Coroutine[Any, Any, T]]:
         """Decorate a coroutine function, whose calls raise Busy instead of waiting longer."""

@@ -4,8 +4,8 @@
 A block may end in another task than the one that began it, as when an asynchronous generator is closed. So it is found
 by the frame of its statement, and released on behalf of the task that acquired.
 
-When its session is lost, its task is cancelled, and the block turns that into `LockLost`, in the way in which
-`asyncio.timeout` raises TimeoutError.
+When its session is lost, its task is cancelled until the block ends. The block turns that into `LockLost`, in the way
+in which `asyncio.timeout` raises TimeoutError.
 """
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
@@ -41,6 +41,9 @@ __all__ = ["AsyncWithBlock"]
 SUSPENDED_POLL_S: Final = 0.05
 """How often a lost block in a suspended generator checks whether its task has resumed it."""
 
+CANCEL_AGAIN_S: Final = 1.0
+"""How long a lost block may await its clean-up before it is cancelled again, in case it has ignored that."""
+
 _WRAPPERS: Final = frozenset({"__aenter__", "__aexit__", "enter_async_context", "_proxy_entered"})
 """The functions that enter and exit a block for their caller."""
 
@@ -48,7 +51,7 @@ _WRAPPERS: Final = frozenset({"__aenter__", "__aexit__", "enter_async_context", 
 class _Block:
     """One block that has acquired and not ended."""
 
-    __slots__ = ("_task", "cancelling", "generator", "holder", "is_cancelled", "owner", "record", "statement")
+    __slots__ = ("_task", "cancellations", "cancelling", "generator", "holder", "owner", "record", "statement")
 
     def __init__(self, owner: AsyncWithBlock, statement: FrameType) -> None:
         self.owner = owner
@@ -60,7 +63,7 @@ class _Block:
         task = asyncio.current_task()
         self._task = None if task is None else weakref.ref(task)  # an abandoned task releases when it is collected
         self.cancelling = 0 if task is None else task.cancelling()
-        self.is_cancelled = False
+        self.cancellations = 0
 
     @property
     def task(self) -> asyncio.Task[Any] | None:
@@ -81,7 +84,7 @@ class _Block:
         """Releases what it has acquired."""
         if not self.holds():
             return self.owner.release()
-        return (release_lost if self.is_cancelled else acting_as)(self.record, self.holder, self.owner.release)
+        return (release_lost if self.cancellations else acting_as)(self.record, self.holder, self.owner.release)
 
     def cancel_soon(self) -> None:
         """May be called from any thread."""
@@ -89,18 +92,25 @@ class _Block:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 task.get_loop().call_soon_threadsafe(self._cancel)
 
-    def _cancel(self) -> None:
+    def _cancel(self, cancellations: int = 0) -> None:
+        """Cancels the task, unless another call has done so since it had that many cancellations."""
         task = self.task
-        if task is None or self.is_cancelled or self not in _open.get(self.statement, ()):
+        if task is None or self.cancellations != cancellations or self not in _open.get(self.statement, ()):
             return
         if self.holds() and (self.generator is None or self.generator in frames_in(task)):
-            self.is_cancelled = task.cancel()
+            self.cancellations += task.cancel()
+            # Repeats come in pairs. In a loop that is often blocked, a timer runs just after an awaited task has ended,
+            # which is when `wait_for` drops a cancellation. The second one reaches the next await.
+            seconds = CANCEL_AGAIN_S if self.cancellations % 2 else 0
         else:  # the cancellation would be raised outside the block, or where nothing is held
-            task.get_loop().call_later(SUSPENDED_POLL_S, self._cancel)
+            seconds = SUSPENDED_POLL_S
+        task.get_loop().call_later(seconds, self._cancel, self.cancellations)
 
     def end_cancellation(self) -> bool:
-        """Withdraws this block's cancellation. Returns whether the task has no other."""
-        return (task := self.task) is not None and task.uncancel() <= self.cancelling
+        """Withdraws this block's cancellations. Returns whether the task has no other."""
+        if (task := self.task) is None:
+            return False
+        return min(task.uncancel() for _ in range(self.cancellations)) <= self.cancelling
 
 
 _open: Final[dict[FrameType, list[_Block]]] = {}
@@ -197,7 +207,7 @@ class AsyncWithBlock(Shared, Acquirable):
     ) -> None:
         block = _remove(self, _statement(sys._getframe(1)))
         is_lost = raises_loss = False
-        if block is not None and block.is_cancelled:
+        if block is not None and block.cancellations:
             is_lost = isinstance(error, asyncio.CancelledError)
             raises_loss = block.end_cancellation() and is_lost
         try:

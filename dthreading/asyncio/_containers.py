@@ -24,11 +24,9 @@ from dthreading._client.containers.sequences import Indexed, ListBase
 from dthreading._client.containers.steps import Step, Steps
 from dthreading._client.containers.variables import ArrayBase, ValueBase, WithLock
 from dthreading._client.process.coroutines import require_loop
-from dthreading._client.process.logger import logger
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.session.calls import READ, Request
 from dthreading.asyncio.classes import Lock
-from dthreading.errors import DThreadingError, OutcomeUnknown
 
 if TYPE_CHECKING:
     from dthreading._client.naming.names import Name
@@ -93,31 +91,12 @@ async def _ask(request: Request, timeout: float | None) -> Any:
     if request.policy is READ:
         return (await event_loops.ask(request)).value
     if not request.policy.parks:
-        return await _ask_write(request)
+        return (await event_loops.ask_to_change(request)).value
     try:
         async with asyncio.timeout(timeout):
             return (await event_loops.ask(request)).value
     except TimeoutError:
         return False
-
-
-async def _ask_write(request: Request) -> Any:
-    call, deferred = event_loops.AsyncCall(request), event_loops.DeferredCancel()
-    try:
-        return (await call.answer()).value
-    except asyncio.CancelledError as cancelled:
-        try:
-            answer = await call.outcome()
-        except (DThreadingError, RuntimeError, TypeError) as error:
-            if isinstance(error, OutcomeUnknown):
-                logger.warning("a call that was cancelled: %s", error)
-            raise cancelled from None
-        if answer is None:
-            raise
-        deferred.postpone(call.ignored or cancelled)
-        return answer.value
-    finally:
-        call.leave()
 
 
 class _Collection(_Awaited):

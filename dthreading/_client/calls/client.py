@@ -21,6 +21,7 @@ from dthreading._client.calls.life_cycle import CLOSED, BaseClient, new_wake
 from dthreading._client.connection import long_waits, reader
 from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
 from dthreading._client.connection.service import Service
+from dthreading._client.process.public_calls import describe_call
 from dthreading._client.session.calls import (
     GIVE_BACK,
     Answer,
@@ -264,9 +265,9 @@ class Client(BaseClient):
         session = call.session
         match when_late(call, over=session is not None and not self._service.holds(session)):
             case NextStep.LOST:
-                raise lost_error(call)
+                raise lost_error(call, describe_call(call))
             case NextStep.UNREACHABLE:
-                raise self._unreachable(str(call))
+                raise self._unreachable(describe_call(call))
             case NextStep.STAY:
                 return self._wait(call, None)
             case NextStep.LEAVE:
@@ -405,7 +406,7 @@ class Client(BaseClient):
                 self._submit(call, may_block=False)
             if is_awaited:
                 if not service.threaded:
-                    raise GroupUnreachable(f"{call}: the interpreter is shutting down")  # noqa: TRY301 - to undo it
+                    raise GroupUnreachable(f"{describe_call(call)}: the interpreter is shutting down")  # noqa: TRY301 - to undo it
                 if (link := service.dialer.link) is not None:
                     link.role.awaited = True
                     if not link.role.ours:
@@ -444,9 +445,9 @@ class Client(BaseClient):
         self.leave(call)
         why = f"the group has not answered within {seconds:g} s, and an event loop is not held up for longer"
         if call.sent and call.policy.on_lost.during is not OnLost.RETRY:
-            raise OutcomeUnknown(f"{call} may have happened, once, or not at all: {why}")
+            raise OutcomeUnknown(f"{describe_call(call)} may have happened, once, or not at all: {why}")
         error = self._service.dialer.last_error
-        raise GroupUnreachable(f"{call}: {why}" + (f": {error}" if error is not None else ""))
+        raise GroupUnreachable(f"{describe_call(call)}: {why}" + (f": {error}" if error is not None else ""))
 
     # --- fork and exit ---
 

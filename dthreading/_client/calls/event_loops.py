@@ -23,7 +23,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.process.coroutines import is_from_anyio, require_loop
 from dthreading._client.process.logger import logger
 from dthreading._system.os_calls import monotonic, sleep
-from dthreading.errors import GroupUnreachable, OutcomeUnknown
+from dthreading.errors import DThreadingError, GroupUnreachable, OutcomeUnknown
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
 
 if TYPE_CHECKING:
@@ -37,6 +37,7 @@ __all__ = [
     "SentCall",
     "ask",
     "ask_now",
+    "ask_to_change",
     "running_loop",
     "say",
     "say_now",
@@ -80,6 +81,8 @@ class AsyncCall:
 
     async def answer(self) -> Answer:
         """Makes the call and awaits its answer. A caller that is cancelled calls `leave`, or awaits `outcome`."""
+        if _deferred and asyncio.current_task() in _deferred:
+            await asyncio.sleep(0)  # which raises, before anything is sent
         call = None
         while True:
             # Always suspend, even if the answer is there at once, so that tasks resume in the order of their answers.
@@ -177,6 +180,28 @@ async def ask(request: Request, unheard: Callable[[Answer], object] | None = Non
     async_call = AsyncCall(request, unheard)
     try:
         return await async_call.answer()
+    finally:
+        async_call.leave()
+
+
+async def ask_to_change(request: Request) -> Answer:
+    """`ask` for a change that cannot be undone. If it is cancelled it waits for the outcome: a change that has happened
+    returns its answer, and the cancellation is deferred.
+    """
+    async_call, deferred = AsyncCall(request), DeferredCancel()
+    try:
+        return await async_call.answer()
+    except asyncio.CancelledError as cancelled:
+        try:
+            answer = await async_call.outcome()
+        except (DThreadingError, RuntimeError, TypeError) as error:
+            if isinstance(error, OutcomeUnknown):
+                logger.warning("a call that was cancelled: %s", error)
+            raise cancelled from None
+        if answer is None or (answer.value is False and request.policy.parks):  # it was withdrawn while it waited
+            raise
+        deferred.postpone(async_call.ignored or cancelled)
+        return answer
     finally:
         async_call.leave()
 
@@ -341,15 +366,22 @@ class DeferredCancel:
             raise cancelled
 
         def again(task: asyncio.Task[Any], before: int, awaited: asyncio.Task[Any] | None = None) -> None:
+            _deferred.discard(task)
             if not task.done() and task.cancelling() > before and not (awaited and awaited.cancelled()):
                 task.uncancel()
                 task.cancel(*cancelled.args[:1])
 
         before = min(self._before, self._task.cancelling() - 1)  # it may have been requested before the await
+        _deferred.add(self._task)
         self._task.get_loop().call_soon(again, self._task, before)
         for waiter, before, awaited in self._awaiting:
             if waiter.cancelling() > before:
+                _deferred.add(waiter)
                 awaited.add_done_callback(functools.partial(again, waiter, before))
+
+
+_deferred: Final[weakref.WeakSet[asyncio.Task[Any]]] = weakref.WeakSet()
+"""The tasks whose cancellation is yet to be delivered again."""
 
 
 def _awaiting(task: asyncio.Task[Any] | None) -> list[tuple[asyncio.Task[Any], int, asyncio.Task[Any]]]:

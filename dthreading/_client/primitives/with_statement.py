@@ -8,10 +8,13 @@ the release never hides an error of the body.
 from __future__ import annotations
 
 from _thread import TIMEOUT_MAX
-from typing import TYPE_CHECKING, Any, Final, ParamSpec, TypeVar
+from types import MethodType
+from typing import TYPE_CHECKING, Any, Final, NoReturn, ParamSpec, TypeVar
 
 from dthreading._client.primitives.decorators import holding
+from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.process.logger import logger
+from dthreading._client.proxies.local import Local
 from dthreading.errors import Busy
 
 if TYPE_CHECKING:
@@ -129,11 +132,20 @@ class Within:
             raise
         raise busy(lock._for_log(), seconds)  # noqa: SLF001 - as above
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        # Not a subclass's `__exit__`, which may rely on its `__enter__`.
-        WithBlock.__exit__(self._lock, kind, error, traceback)
+    def _own_exit(self) -> Any:
+        """The exit of `with lock`, but not a subclass's, which may rely on its `__enter__`."""
+        lock = self._lock
+        return lock.__exit__ if isinstance(lock, Local) else MethodType(WithBlock.__exit__, lock)
+
+    if TYPE_CHECKING:
+
+        def __exit__(self, *error: object) -> None: ...
+
+    else:
+        __exit__ = Forwarded(_own_exit)  # a method would let an interrupt in before the release
+
+    def __bool__(self) -> NoReturn:
+        raise TypeError("within() acquires nothing by itself: use it in a `with` statement, or call acquire()")
 
     def __call__(self, function: Callable[P, R], /) -> Callable[P, R]:
         """Decorate a function, as the lock itself does. A call raises `Busy` if the lock is not acquired in time."""

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 
 from dthreading._client.calls import runtime
 from dthreading._client.discovery.admin_client import ask_any
+from dthreading._client.process.public_calls import describe
 from dthreading._client.proxies.process_records import excludes
 from dthreading._client.session.lease import State
 from dthreading.errors import DThreadingError, GroupUnreachable
@@ -30,6 +31,6 @@ def blame_keeper(target: Target, operation: str) -> None:
         if (row["namespace"], row["name"]) == (target.namespace, target.name) and row.get("kept"):
             keeper = ", ".join(holder["label"] for holder in row["holders"])
             raise GroupUnreachable(
-                f"{operation} of {target}: it is kept by {keeper}, which has not given it back for"
+                f"{describe(operation, target)}: it is kept by {keeper}, which has not given it back for"
                 f" {client.settings.lease:g} s. That process is stopped, cut off or in a long C call; the group answers"
             ) from None

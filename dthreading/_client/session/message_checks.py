@@ -15,7 +15,7 @@ from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import TAGS, decode_signal_safe, encode, pack_call
 from dthreading.wire.framing import frame
-from dthreading.wire.limits import COMMAND_BYTES_MAX, ELEMENTS_MAX
+from dthreading.wire.limits import COMMAND_BYTES_MAX, ELEMENTS_MAX, NAME_BYTES_MAX
 
 __all__ = [
     "CALL_TAG",
@@ -66,7 +66,12 @@ def checked_frame(fields: tuple[Any, ...], *, shallow: bool) -> bytes:
 
 
 def attach_frame(session: int, handle: int, target: Target) -> bytes:
-    """An `Attach` that binds `handle` to `target`."""
+    """An `Attach` that binds `handle` to `target`. Raises as `checked_frame`."""
+    for name in target.name, *target.arguments:  # a Condition's arguments name its lock
+        if type(name) is str and (size := len(name.encode())) > NAME_BYTES_MAX:
+            raise LimitExceeded(
+                f"the name ...{name[-40:]!r} has {size} bytes; NAME_BYTES_MAX = {NAME_BYTES_MAX} is the most"
+            )
     return checked_frame((_ATTACH_TAG, session, handle, *target.described()), shallow=False)
 
 

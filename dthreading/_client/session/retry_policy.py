@@ -90,10 +90,10 @@ def when_lost(call: PendingCall, *, late: bool) -> NextStep:
     return NextStep.VAIN if call.policy.parks else NextStep.UNREACHABLE
 
 
-def lost_error(call: PendingCall) -> Exception:
-    """The exception for a call whose fate is LOST."""
+def lost_error(call: PendingCall, what: str) -> Exception:
+    """The exception for a call whose fate is LOST. `what` names the call."""
     why = call.session.why_over if call.session is not None else ""
-    return loss(_on_lost(call), str(call), why or "its lease has ended")
+    return loss(_on_lost(call), what, why or "its lease has ended")
 
 
 def _on_lost(call: PendingCall) -> OnLost:

@@ -19,6 +19,7 @@ from dthreading.errors import DThreadingError, NotAllowed, ObjectGone, ObjectMis
 from dthreading.wire.classes.program import RATE_LIMITER
 from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.messages import Lifetime
+from dthreading.wire.versions import too_old
 
 __all__ = ["add_parser"]
 
@@ -53,7 +54,7 @@ def _run(arguments: argparse.Namespace) -> int:
     except ObjectGone:
         raise Refused(f"{described(entry)} has gone by itself") from None
     except ObjectMismatch:  # an older group does not accept an attachment without a limit
-        raise Refused(f"resize needs machine version {RESIZE_SINCE}: upgrade all replicas of the group") from None
+        raise Refused(too_old("resize", RESIZE_SINCE)) from None
     except NotAllowed as error:
         raise Refused(str(error)) from None
     except DThreadingError as error:

@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from dthreading._client.calls.life_cycle import BaseClient
 from dthreading._client.connection.session_events import on_session_lost
+from dthreading._client.process.public_calls import describe_call
 from dthreading._client.process.thread_ids import rename, thread_token
 from dthreading._client.session.calls import Answer, CallPolicy, PendingCall, Request, Target
 from dthreading._client.session.retry_policy import Deadline
@@ -170,7 +171,7 @@ class LocalClient(BaseClient):
         self.silent_s = 0.0
         self._service.submit(call)
         if self._group.stopping:  # checked last: the group's thread still handles whatever was submitted before
-            raise self._unreachable(str(call))
+            raise self._unreachable(describe_call(call))
 
     def _wait(self, call: PendingCall, deadline: Deadline | None) -> bool:
         if deadline is not None:
@@ -179,7 +180,7 @@ class LocalClient(BaseClient):
                 self.withdraw(call)
         while not call.completed:  # the clock releases `wake` too
             if self._group.stopping:
-                call.error, call.completed = self._unreachable(str(call)), True
+                call.error, call.completed = self._unreachable(describe_call(call)), True
             else:
                 call.wake.acquire()
         return True

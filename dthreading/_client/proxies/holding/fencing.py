@@ -15,6 +15,7 @@ from typing import Final, NamedTuple, Protocol
 
 from dthreading._client.calls import runtime
 from dthreading._client.process import pool_jobs
+from dthreading._client.process.public_calls import describe
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding.losses import ending_of
 from dthreading._client.session.calls import CallPolicy, Target
@@ -180,8 +181,8 @@ def session_for(target: Target, operation: str, policy: CallPolicy) -> int:
         return 0
     if not runtime.client().holds_are_valid(held.session):
         raise LockLost(
-            f"{operation} of {target} did not happen: the caller has acquired {held.lock} and not released it, but"
-            f" {ending_of(held.session)}; somebody else may hold it now"
+            f"{describe(operation, target)} did not happen: the caller has acquired {held.lock} and not released it,"
+            f" but {ending_of(held.session)}; somebody else may hold it now"
         )
     return held.session if policy.on_lost is CHANGES else 0
 

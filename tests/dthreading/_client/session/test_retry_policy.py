@@ -55,7 +55,7 @@ def test_when_lost_retries_call_without_effect_unless_it_depends_on_a_hold(state
     assert when_lost(call_in(state, policy), late=False) is NextStep.AGAIN
     fenced = call_in(state, policy, within=7)
     assert when_lost(fenced, late=False) is NextStep.LOST
-    assert type(lost_error(fenced)) is LockLost
+    assert type(lost_error(fenced, "put")) is LockLost
 
 
 @pytest.mark.parametrize(
@@ -64,7 +64,7 @@ def test_when_lost_retries_call_without_effect_unless_it_depends_on_a_hold(state
 def test_lost_error_of_sent_call_follows_its_policy(policy, error):
     call = call_in("sent", policy)
     assert when_lost(call, late=False) is NextStep.LOST
-    assert type(lost_error(call)) is error
+    assert type(lost_error(call, "put")) is error
 
 
 def test_deadline_of_read_is_extended_while_process_is_starved():

@@ -1,0 +1,22 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The client's table of versions agrees with what the replicas declare."""
+
+import pytest
+
+import dthreading
+from dthreading.wire.versions import too_old, version_needed
+from replicas.objects import KINDS
+from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_table_has_version_of_each_later_operation(kind):
+    cls = KINDS[kind]
+    declared = {name: max(cls.since, operation.since) for name, operation in cls.operations.items()}
+    later = {name: version for name, version in declared.items() if version > CLASSES_SINCE}
+    listed = {name: version_needed(kind, (), name) for name in declared}
+    assert {name: version for name, version in listed.items() if version} == later
+
+
+def test_message_for_newest_machine_version_names_this_release():
+    assert f"dthreading {dthreading.__version__.rpartition('.')[0]}.0 or later" in too_old("it", MACHINE_VERSION)
