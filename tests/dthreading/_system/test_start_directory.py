@@ -29,3 +29,13 @@ def test_removed_directory_is_recorded_as_root(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path / "gone")
     (tmp_path / "gone").rmdir()
     assert recorded() == "/"
+
+
+def test_relative_path_is_located_in_working_directory_before_start_directory(tmp_path, monkeypatch):
+    (tmp_path / "later").mkdir()
+    for name in "first", "both", "later/both":
+        (tmp_path / name).touch()
+    monkeypatch.setattr(start_directory, "STARTED_IN", str(tmp_path))
+    monkeypatch.chdir(tmp_path / "later")
+    found = [start_directory.located(path) for path in ("first", "both", "neither", "")]
+    assert found == [str(tmp_path / "first"), "both", "neither", ""]

@@ -359,3 +359,19 @@ def test_removed_interpreter_is_reported_to_client(home: Path, start: Programs) 
     assert "did not start" in said
     assert "/nowhere/bin/python" in said
     program.ends()
+
+
+def test_group_outlives_environment_that_started_it(home: Path, start: Programs, tmp_path: Path) -> None:
+    old = tmp_path / "old"
+    for package in ROOT / "dthreading", ROOT / "replicas":
+        shutil.copytree(package, old / package.name)
+    with Programs(unconfigured_environment(home, PYTHONPATH=str(old)), tmp_path) as first:
+        first("threading.Dict(name='cache')['a'] = 1", script="first").ends()
+    old.rename(tmp_path / "renamed")
+    source = """
+        from dthreading.objects import named
+        from dthreading.objects.ready import Claim
+        with threading.Lock(name="held"):
+            say(bool(named("export", Claim).take(60)), threading.Dict(name="cache")["a"])
+    """
+    start(source, script="second").ends(says=("True 1",))

@@ -1,8 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """The project of a file that is deployed without its repository."""
 
+import functools
+
 import pytest
 
+from dthreading._system.modules import project_root
 from dthreading._system.modules.project_root import project_of, project_of_folder
 from tests.client_files import write
 
@@ -27,7 +30,10 @@ def test_views_and_commands_have_one_project(tmp_path, marks, project):
 
 
 def test_requirements_in_the_home_folder_mark_no_project(tmp_path, monkeypatch):
+    monkeypatch.setattr(project_root, "_home", functools.cache(project_root._home.__wrapped__))
     monkeypatch.setenv("HOME", str(tmp_path))
     for file in "requirements.txt", "one/job.py":
         write(tmp_path / file, "")
+    assert project_of(str(tmp_path / "one/job.py")) == str(tmp_path / "one")
+    monkeypatch.setenv("HOME", "/elsewhere")
     assert project_of(str(tmp_path / "one/job.py")) == str(tmp_path / "one")
