@@ -25,7 +25,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.settings import runner_process, workers
 from dthreading._system.modules.lazy_import import loading
-from dthreading._system.modules.module_names import of_run, readable
+from dthreading._system.modules.module_names import file_of, of_run, readable
 from dthreading._system.modules.project_root import (
     PACKAGE_FOLDER,
     above_packages,
@@ -33,7 +33,7 @@ from dthreading._system.modules.project_root import (
     project_of,
     project_of_folder,
 )
-from dthreading._system.start_directory import STARTED_IN
+from dthreading._system.start_directory import SCRIPT, STARTED_IN
 from dthreading.wire.limits import NAME_BYTES_MAX
 
 if TYPE_CHECKING:
@@ -100,9 +100,7 @@ def place_of(module: dict[str, Any], text: str) -> Place:
             return _places[module["__file__"], module["__name__"]]
         except (KeyError, TypeError):  # not cached yet, or `__file__` is missing or unhashable
             pass
-    file = module.get("__file__")
-    if not isinstance(file, str) or file.startswith("<") or text.startswith(TYPED):
-        file = None
+    file = None if text.startswith(TYPED) else file_of(module)
     key = file, module.get("__name__")
     place = _places.get(key)
     return place if place is not None else _places.setdefault(key, Place(file))
@@ -131,6 +129,8 @@ def shown(namespace: str) -> str:
 
 _inherited: Final[list[str]] = []
 """The parent's program, in a child of `multiprocessing`."""
+_known: Final[list[str]] = []
+"""Else this process's own, once one of its files has shown it."""
 
 
 def inherit(parents: str) -> None:
@@ -142,16 +142,23 @@ def program() -> str:
     """The project of the running program, which owns the objects that installed or typed-in code makes."""
     if _inherited:
         return _inherited[0]
-    main = getattr(sys.modules.get("__main__"), "__file__", None)
-    if not isinstance(main, str) or main.startswith("<"):
-        return _started_in()
-    if (project := workers.drivers_project(main)) is not None:
-        return project
+    if not _known:
+        main = file_of(getattr(sys.modules.get("__main__"), "__dict__", {}))
+        if main is None:
+            return _started_in()
+        project = workers.drivers_project(main) or next(map(project_of, _own_files(main)), None)
+        if project is None:
+            return sys.prefix  # all of it is installed so far: the programs of one environment are one project
+        _known.append(project)
+    return _known[0]
+
+
+def _own_files(main: str) -> Iterator[str]:
+    """The real paths of the program's files that are the user's own."""
     for path in _running(main):
         file = os.path.join(STARTED_IN, path)
         if not is_installed(file) and not file.startswith(_OURS) and workers.copied_as(file) is None:
-            return project_of(os.path.realpath(file))
-    return sys.prefix  # all of it is installed: the programs of one environment are one project
+            yield os.path.realpath(file)
 
 
 def of_typed(folder: str | None = None) -> str:
@@ -167,8 +174,9 @@ def _started_in(folder: str = STARTED_IN) -> str:
 def _running(main: str) -> Iterator[str]:
     """The program's files: the main script, the script that a launcher was given, then the modules in import order."""
     yield main
-    if getattr(sys, "argv", None) and os.path.isfile(os.path.join(STARTED_IN, sys.argv[0])):
-        yield sys.argv[0]
+    for script in (SCRIPT, *getattr(sys, "argv", ())[:1]):  # the launcher itself may have imported dthreading
+        if os.path.isfile(os.path.join(STARTED_IN, script)):
+            yield script
     modules: list[tuple[str, Any]] = list(sys.modules.items())  # not all are modules
     for name, module in modules:
         # Not by getattr: modules that are loaded lazily would be loaded.

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from types import FunctionType, ModuleType
 from typing import Any, Final
 
-from dthreading._system.modules.module_names import MAINS, find_module, module_name
+from dthreading._system.modules.module_names import MAINS, file_of, find_module, module_name
 from dthreading._system.modules.project_root import is_installed
 
 __all__ = ["attributes", "dotted_name", "is_own"]
@@ -51,9 +51,9 @@ def attributes(owner: object) -> Mapping[str, Any]:
 
 def is_own(names: Mapping[str, Any]) -> bool:
     """Whether the module with these globals is a file of the user's."""
-    file = names.get("__file__")
+    file = file_of(names)
     is_ours = str(names.get("__name__")).partition(".")[0] == "dthreading"
-    return isinstance(file, str) and not is_ours and not is_installed(file)
+    return file is not None and not is_ours and not is_installed(file)
 
 
 def _is_known(names: dict[str, Any]) -> bool:

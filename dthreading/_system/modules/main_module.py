@@ -7,7 +7,8 @@ import os
 import sys
 from typing import NamedTuple
 
-from dthreading._system.modules.module_names import module_name, readable
+from dthreading._system.modules.module_names import file_of, module_name, readable
+from dthreading._system.start_directory import STARTED_IN
 
 __all__ = ["MainModule", "find_loaded", "is_own_program"]
 
@@ -59,8 +60,8 @@ def is_own_program(name: str) -> bool:
 
 
 def _file_of(module: object) -> str:
-    path = getattr(module, "__dict__", {}).get("__file__")  # a lazy module would be loaded for an attribute
-    return path if isinstance(path, str) and not path.startswith("<") else ""
+    path = file_of(getattr(module, "__dict__", {}))  # a lazy module would be loaded for an attribute
+    return os.path.join(STARTED_IN, path) if path else ""
 
 
 def _is_same(one: str, other: str) -> bool:

@@ -5,10 +5,11 @@ from __future__ import annotations
 
 import os
 import sys
+from collections.abc import Mapping
 from types import ModuleType
 from typing import Any, Final
 
-__all__ = ["MAINS", "find_module", "is_in_run", "module_name", "of_run", "readable", "run_in"]
+__all__ = ["MAINS", "file_of", "find_module", "is_in_run", "module_name", "of_run", "readable", "run_in"]
 
 MAINS: Final = ("__main__", "__mp_main__")
 """The names of the module or script that was started; the second in a child that multiprocessing has spawned."""
@@ -37,6 +38,20 @@ def readable(text: str) -> str:
     return text.encode(errors="backslashreplace").decode()
 
 
+def file_of(namespace: Mapping[str, Any]) -> str | None:
+    """The file of the module with these globals; None for a program that is typed or piped in.
+
+    CPython deletes a script's `__file__` after its last line, though threads and exit handlers may run on. Its loader
+    still has the path, as it has that of a PYTHONSTARTUP file, which is not on the command line.
+    """
+    path = namespace.get("__file__")
+    if path is None and namespace.get("__name__") == "__main__":
+        path = getattr(namespace.get("__loader__"), "path", None)
+        if isinstance(path, str) and os.path.split(path)[1] not in [os.path.split(word)[1] for word in sys.orig_argv]:
+            return None
+    return path if isinstance(path, str) and not path.startswith("<") else None
+
+
 def module_name(namespace: dict[str, Any]) -> str | None:
     """The name by which every process knows the module with these globals, or None where there is none."""
     name = namespace.get("__name__")
@@ -47,7 +62,7 @@ def module_name(namespace: dict[str, Any]) -> str | None:
     spec_name = getattr(namespace.get("__spec__"), "name", None)
     if isinstance(spec_name, str) and spec_name not in MAINS:
         return spec_name
-    return _script_stem(namespace.get("__file__")) or "__main__"
+    return _script_stem(file_of(namespace)) or "__main__"
 
 
 def find_module(name: str) -> ModuleType | None:
@@ -58,9 +73,9 @@ def find_module(name: str) -> ModuleType | None:
     return None
 
 
-def _script_stem(path: object) -> str | None:
-    if not isinstance(path, str) or path.startswith("<"):
-        return None  # "<stdin>": a program that is typed or piped in
+def _script_stem(path: str | None) -> str | None:
+    if path is None:
+        return None
     folder, file = os.path.split(path)
     stem = os.path.splitext(file)[0]  # noqa: PTH122 - pathlib costs more to import than all of this module
     if stem == "__main__":

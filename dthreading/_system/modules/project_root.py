@@ -6,6 +6,7 @@ Clients use it to choose a namespace, and the embedded group to find the objects
 
 from __future__ import annotations
 
+import functools
 import os
 import stat
 import sys
@@ -87,13 +88,19 @@ def is_former_project(namespace: str, project: str) -> bool:
 
 def _nearest(folder: str, anywhere: tuple[str, ...], outside_home: tuple[str, ...], *, everybodys: bool) -> str | None:
     """The nearest folder with one of these files. Those of `outside_home` do not count in the home folder itself."""
-    home = os.path.realpath(os.path.expanduser("~"))
+    home = os.path.realpath(_home())
     while (above := os.path.dirname(folder)) != folder:
         marks = anywhere if folder == home else anywhere + outside_home
         if any(os.path.exists(f"{folder}/{mark}") for mark in marks) and (everybodys or not _is_world_writable(folder)):
             return folder
         folder = above
     return None
+
+
+@functools.cache
+def _home() -> str:
+    """The home folder when it was first needed: a later change of HOME must not give a file another project."""
+    return os.path.expanduser("~")
 
 
 def _is_world_writable(path: str) -> bool:
@@ -120,6 +127,6 @@ def is_installed(file: str) -> bool:
     folder, name = os.path.split(file)
     if name.endswith(".py"):
         return False
-    if folder in SCRIPTS or folder == f"{os.path.expanduser('~')}/.local/bin":
+    if folder in SCRIPTS or folder == f"{_home()}/.local/bin":
         return True
     return folder.endswith("/bin") and os.path.exists(f"{os.path.dirname(folder)}/pyvenv.cfg")

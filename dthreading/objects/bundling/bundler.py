@@ -26,7 +26,7 @@ from types import BuiltinFunctionType, CodeType, FunctionType, ModuleType, NoneT
 from typing import Any, Final, NamedTuple, NewType, TypeVar, Union, get_args, get_origin, is_typeddict
 
 from dthreading._client.proxies.proxy import Proxy
-from dthreading._system.modules.module_names import module_name
+from dthreading._system.modules.module_names import file_of, module_name
 from dthreading.objects.bundling.filled_tables import filling_statements, is_registry, is_running_before
 from dthreading.objects.bundling.source import (
     assigned_attributes,
@@ -385,8 +385,9 @@ class _Bundler:
         defined_in = module.__name__
         if is_own(module, where.names):
             defined_in = module_name(vars(module)) or defined_in
-            with _in_file(module.__file__):
-                self._need(_Use(original, 0), _Where(defined_in, {**vars(module)}, module.__file__, where.own))
+            file = file_of(vars(module)) or ""
+            with _in_file(file):
+                self._need(_Use(original, 0), _Where(defined_in, {**vars(module)}, file, where.own))
         else:
             self._imports(defined_in)
         self._add(where, name, value, ast.ImportFrom(defined_in, [ast.alias(original, name)], 0))

@@ -18,6 +18,7 @@ from itertools import chain
 from types import CodeType, FunctionType
 from typing import Any, Final, TypeAlias
 
+from dthreading._system.modules.module_names import file_of
 from dthreading.wire.classes.syntax_trees import Refusal, inner_codes
 
 __all__ = [
@@ -274,7 +275,7 @@ def _place_of(cls: type) -> tuple[str, int]:
             return cell, 0
         if any(isinstance(node, ast.Assign) and _makes_class(node, cls.__name__) for node in nodes):
             return cell, 0
-    return names.get("__file__") or f"<{cls.__module__}>", 0
+    return file_of(names) or f"<{cls.__module__}>", 0
 
 
 def cell_binding(name: str, file: str, names: dict[str, Any]) -> str:

@@ -12,6 +12,7 @@ from collections.abc import Container, Iterator
 from types import ModuleType
 from typing import Any, Final
 
+from dthreading._system.modules.module_names import file_of
 from dthreading.objects.bundling.source import assigned_names, changed_by
 
 __all__ = ["SHARED", "annotated", "is_in_every_worker", "is_own", "locals_of", "strip"]
@@ -87,7 +88,7 @@ def is_own(module: Any, names: dict[str, Any]) -> bool:
     """Whether a module is the user's: neither Python's nor installed, unless the class is installed with it."""
     if not isinstance(module, ModuleType) or is_in_every_worker(module.__name__):
         return False
-    is_installed = "-packages" in (getattr(module, "__file__", None) or "-packages")
+    is_installed = "-packages" in (file_of(vars(module)) or "-packages")
     return not is_installed or module.__name__.partition(".")[0] == str(names.get("__name__")).partition(".")[0]
 
 

@@ -8,8 +8,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import sys
 import time
-from typing import Any, Final
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import msgpack
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.messages import NOTICE, Answer, Attach, Open, Query, Resume, ToReplica
@@ -20,6 +24,10 @@ from replicas.daemon.embedded.projects import Projects, is_in_project
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import Daemon
 from replicas.daemon.sockets import listener
+
+if TYPE_CHECKING:
+    from replicas.replica.core import Replica
+    from replicas.replica.output import ReplicaOutput
 
 __all__ = ["EmbeddedDaemon"]
 
@@ -46,6 +54,8 @@ class EmbeddedDaemon(Daemon):
         self._presence = Presence(self.options.data_dir.parent)
         self._sweep_at_s: float | None = None
         """None until the first client has its session; by then the state of this replica's last run is recovered."""
+        self._environment = [path for path in map(Path, (sys.executable, __file__, msgpack.__file__)) if path.exists()]
+        """The files of the program that has started this replica, from which workers are started too."""
 
     def start(self) -> None:
         super().start()
@@ -64,6 +74,17 @@ class EmbeddedDaemon(Daemon):
             with contextlib.suppress(TimeoutError):
                 await asyncio.wait_for(self.stopping.wait(), IDLE_POLL_S)
             idle_s = idle_s + IDLE_POLL_S if self._is_idle() else 0.0
+
+    def _carry_out_rare(self, core: Replica, output: ReplicaOutput) -> None:
+        """Exits rather than start a worker from an environment that was removed. The client that needs the worker then
+        starts a replica from its own; sessions and calls are in the log.
+        """
+        starts_worker = any(message and message[0] is None for _, message in output.to_workers)
+        if starts_worker and (missing := [path for path in self._environment if not path.exists()]):
+            log.warning("%s was removed: another replica takes over", missing[0])
+            output.to_workers.clear()
+            self.stopping.set()
+        super()._carry_out_rare(core, output)
 
     def _is_idle(self) -> bool:
         """Whether no client is connected, no session lives, and all objects are in their initial state."""

@@ -35,6 +35,8 @@ FILES: Final = {
     "/page.js": ("page.js", "text/javascript; charset=utf-8"),
     "/icon.svg": ("icon.svg", "image/svg+xml"),
 }
+_CONTENTS: Final = {name: Path(__file__).with_name(name).read_bytes() for name, _ in FILES.values()}
+"""Read at the start, since the embedded group may outlive the environment that has these files."""
 
 READERS_MAX: Final = 100
 """The most browsers that are served at one time, at a descriptor each. A hidden tab disconnects."""
@@ -65,7 +67,7 @@ class PageServer(HttpServer):
         self._readers = 0
 
     async def _file(self, name: str, content_type: str, request: Request) -> Response:
-        return self._misdirected(request) or Response(HTTPStatus.OK, _content(name), content_type)
+        return self._misdirected(request) or Response(HTTPStatus.OK, _CONTENTS[name], content_type)
 
     async def _key(self, request: Request) -> Response:
         if refusal := self._misdirected(request):
@@ -117,8 +119,3 @@ class PageServer(HttpServer):
 
 def _bearer(request: Request) -> str:
     return request.headers.get("authorization", "").removeprefix("Bearer ")
-
-
-@functools.cache
-def _content(name: str) -> bytes:
-    return Path(__file__).with_name(name).read_bytes()
