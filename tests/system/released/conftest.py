@@ -32,9 +32,9 @@ def released(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) ->
     return unpacked(revisions.RELEASES[request.param])
 
 
-@pytest.fixture(scope="session", params=["first", "second"])
-def release_0_1(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) -> Path:
-    """Each of the two releases that are numbered 0.1.0."""
+@pytest.fixture(scope="session", params=list(revisions.RELEASES)[2:])
+def release_with_workers(request: pytest.FixtureRequest, unpacked: Callable[[str], Path]) -> Path:
+    """Each release from 0.2.0 on, which stores the objects of users' classes in today's way."""
     return unpacked(revisions.RELEASES[request.param])
 
 

@@ -69,14 +69,14 @@ def opened(cluster: Cluster, tree: Path, programs: Programs) -> Program:
 
 @pytest.mark.parametrize("size", [1, 3])
 def test_user_objects_and_waiters_survive_upgrade(
-    size: int, previous_release: Path, start: Callable[[Cluster, Path], Programs], tmp_path: Path
+    size: int, release_with_workers: Path, start: Callable[[Cluster, Path], Programs], tmp_path: Path
 ) -> None:
     """They are loaded from a snapshot and the later log, which ends at a different slot on each replica."""
-    with group(previous_release, size) as cluster:
-        programs = start(cluster, previous_release)
-        old, waiter = opened(cluster, previous_release, programs), programs(SHOP, script="shop")
+    with group(release_with_workers, size) as cluster:
+        programs = start(cluster, release_with_workers)
+        old, waiter = opened(cluster, release_with_workers, programs), programs(SHOP, script="shop")
         times = [asked(old, "counter.add(5) and shop.order('a')")]
-        typed(cluster, previous_release, "backup", str(tmp_path / "backup"))
+        typed(cluster, release_with_workers, "backup", str(tmp_path / "backup"))
         times.append(asked(old, "counter.add(2) and shop.order('bb')"))
         waiter.tell("shop.take()")
         cluster.until(lambda: any(row["waiting"] for row in cluster.leader().ask("locks")))
@@ -116,11 +116,9 @@ JOBS = """
         def hurry(self, job):
             self._waiting.appendleft(job)
 
-    def error_of(call):
-        try:
-            call()
-        except (AttributeError, TypeError) as error:
-            return error
+    @replicated
+    class Slow(ready.RateLimiter):
+        pass
 
     @replicated
     class Box:
@@ -135,25 +133,19 @@ JOBS = """
 
 
 def test_job_managers_and_their_subclasses_survive_upgrade(
-    previous_release: Path, start: Callable[[Cluster, Path], Programs]
+    release_with_workers: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
-    """Until the replicas are upgraded, new features raise an error that says so."""
-    with group(previous_release, 1) as cluster:
-        programs = start(cluster, previous_release)
-        old, new = programs(JOBS, script="jobs"), start(cluster, ROOT)(JOBS, script="jobs")
-        for name in "Urgent", "Box":
-            typed(cluster, previous_release, "objects", "add", f"{programs.folder / 'jobs.py'}:{name}")
+    """A subclass that an operator has added stays valid, although its base class may have changed."""
+    with group(release_with_workers, 1) as cluster:
+        programs = start(cluster, release_with_workers)
+        old = programs(JOBS, script="jobs")
+        for name in "Urgent", "Box", "Slow":
+            typed(cluster, release_with_workers, "objects", "add", f"{programs.folder / 'jobs.py'}:{name}")
         assert asked(old, "jobs.put('a') or jobs.put('b') or urgent.put('c') or jobs.take()") == "(1, 'a')"
-        assert asked(new, "urgent.hurry('d') or urgent.take()") == "(1, 'd')"
-        for call in (
-            "jobs.failed()",
-            "named('claim', ready.Claim).take(5)",
-            "named('api', ready.RateLimiter, 2).resize(3)",
-            "named('few', JobManager, max_deliveries=2).put(1)",
-            "named('box', Box).size",
-        ):
-            assert asked(new, f"error_of(lambda: {call})").endswith("version 4: upgrade all replicas of the group")
         upgraded(cluster, cluster.nodes[0])
+        new = start(cluster, ROOT)(JOBS, script="jobs")
+        assert asked(new, "urgent.hurry('d') or urgent.take()") == "(1, 'd')"
         assert asked(old, "jobs.finish(1), urgent.take()") == "(True, (2, 'c'))"
         assert asked(new, "jobs.take(), jobs.failed(), urgent.finish(2)") == "((2, 'b'), [], True)"
         assert asked(new, "named('few', JobManager, max_deliveries=2).put(1), named('box', Box).size") == "(None, 1)"
+        assert asked(new, "named('api', Slow, 2).take()") == "None"

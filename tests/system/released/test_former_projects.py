@@ -3,18 +3,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 from tests.system.programs import end_embedded
 from tests.system.project_layouts import Layout
+from tests.system.released import revisions
 
 PUT = "jobs = queue.Queue(name='jobs')\njobs.put(1)\nsay(jobs.qsize())"
 
 
-def test_queue_is_found_under_the_old_replica_and_under_the_new(previous_release: Path) -> None:
+def test_queue_of_former_project_is_found(unpacked: Callable[[str], Path]) -> None:
+    release = unpacked(revisions.RELEASES["third"])
     with Layout("3.11") as here:
         here.write({"site/manage.py": "", "site/commands/job.py": PUT, "site/view.py": PUT})
-        here.run("site/commands/job.py", PYTHONPATH=str(previous_release), PYTHONSAFEPATH="1").ends(says=("1",))
-        here.run("site/view.py").ends(says=("2",))
+        here.run("site/commands/job.py", PYTHONPATH=str(release), PYTHONSAFEPATH="1").ends(says=("1",))
         end_embedded(here.home)
-        here.run("site/view.py").ends(says=("3",))
+        here.run("site/view.py").ends(says=("2",))

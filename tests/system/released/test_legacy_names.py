@@ -145,25 +145,6 @@ def test_old_pickle_of_idle_object_resolves_to_project(machine: Layout, first_re
     serves.ends(says=("woken",))
 
 
-def test_pickles_keep_old_namespace_while_old_replica_runs(machine: Layout, first_release: Path) -> None:
-    machine.write({
-        "shop/rest.py": REST + "    told()\n",
-        "shop/serve.py": """
-            import pickle
-            from pathlib import Path
-            shared, _, _ = pickle.loads(Path("at rest.pickle").read_bytes())
-            assert Path(shared._proxy_target.namespace).name == "rest.py"
-            with shared:
-                say("shared")
-        """,
-    })  # fmt: skip
-    rests = run_released(machine, first_release, "rest.py")
-    assert rests.hears() == "left"
-    machine.run("serve.py", within="shop").ends(says=("shared",))
-    rests.tell()
-    rests.ends()
-
-
 def test_other_project_does_not_see_legacy_objects(machine: Layout) -> None:
     machine.write({
         "other/pyproject.toml": "", "other/serve.py": "say(queue.Queue(name='orders of fill').qsize())",

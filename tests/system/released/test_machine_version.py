@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A group stays at a machine version that release 0.2.0 can run for as long as it may have to."""
+"""A group stays at a machine version that the previous release can run for as long as it may have to."""
 
 from __future__ import annotations
 

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Released and current clients and replicas share objects, and an upgraded group keeps all its state.
+"""Clients and replicas of the previous release and of this one share objects, and every release's data opens whole.
 
 One program, the holder, leaves state in each kind of object and waits on some; a second one checks that state
 and unblocks it. Both use the released API. The tests differ in which version the clients and the replicas run,
@@ -196,14 +196,14 @@ def taken_up(holder: Program, fence: int, programs: Programs) -> None:
 
 @pytest.mark.parametrize("replicas", ["released", "today"])
 def test_old_and_new_clients_share_objects(
-    replicas: str, released: Path, start: Callable[[Cluster, Path], Programs]
+    replicas: str, previous_release: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
     """This runs on replicas of either version. Command output has the same form, whichever side is older."""
-    tree, other = (released, ROOT) if replicas == "released" else (ROOT, released)
+    tree, other = (previous_release, ROOT) if replicas == "released" else (ROOT, previous_release)
     with group(tree, memory=True) as cluster:
         holder, fence = left_there(cluster, start(cluster, other))
         for arguments in ("locks",), ("members", "list"):
-            now, before = (json.loads(typed(cluster, each, *arguments, "--json")) for each in (ROOT, released))
+            now, before = (json.loads(typed(cluster, each, *arguments, "--json")) for each in (ROOT, previous_release))
             assert has_all(now, before)
         taken_up(holder, fence, start(cluster, tree))
 
@@ -220,19 +220,13 @@ BUSY = """
 """
 
 
-def test_old_replicas_decline_kept_locks(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
-    """The client works as before, without a warning."""
-    with group(released, memory=True) as cluster:
-        program = start(cluster, ROOT)(BUSY, DTHREADING_KEEP_LOCKS=None)
-        program.hears("busy")
-        assert not program.complaints()
-
-
-def test_old_client_recalls_kept_lock(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
+def test_old_client_recalls_kept_lock(previous_release: Path, start: Callable[[Cluster, Path], Programs]) -> None:
     with group(ROOT, memory=True) as cluster:
         start(cluster, ROOT)(BUSY, DTHREADING_KEEP_LOCKS=None).hears("busy")
         cluster.until(lambda: objects(cluster)["busy"].get("kept"))
-        visitor = start(cluster, released)('say(threading.Lock(name="busy").acquire()); told()', script="visitor")
+        visitor = start(cluster, previous_release)(
+            'say(threading.Lock(name="busy").acquire()); told()', script="visitor"
+        )
         visitor.hears("True")
         cluster.until(lambda: objects(cluster)["busy"]["waiting"] == 1)
 
@@ -271,16 +265,18 @@ def test_old_data_directory_is_fully_loaded(released: Path, start: Callable[[Clu
         taken_up(holder, fence, start(cluster, ROOT))
 
 
-def test_rolling_upgrade_keeps_objects_and_members(released: Path, start: Callable[[Cluster, Path], Programs]) -> None:
+def test_rolling_upgrade_keeps_objects_and_members(
+    previous_release: Path, start: Callable[[Cluster, Path], Programs]
+) -> None:
     """Programs use the group meanwhile. Its members had changed before, and are the same after a full restart."""
-    with group(released, 3) as cluster:
+    with group(previous_release, 3) as cluster:
         learner = cluster.add_learner().listen()
-        typed(cluster, released, "members", "replace", cluster.nodes[0].address, learner.address)
+        typed(cluster, previous_release, "members", "replace", cluster.nodes[0].address, learner.address)
         learner.wait_ready()
         cluster.nodes[0].wait()
         members = cluster.nodes[1:]
-        listed = addresses(cluster, released)
-        holder, fence = left_there(cluster, start(cluster, released))
+        listed = addresses(cluster, previous_release)
+        holder, fence = left_there(cluster, start(cluster, previous_release))
         before = objects(cluster)
         cluster.terms.environment |= revisions.environment(ROOT)
         for node in members:
@@ -304,10 +300,10 @@ def upgraded(cluster: Cluster, node: Node) -> None:
 
 
 @pytest.mark.deep
-def test_rolling_upgrade_under_mixed_client_load_fails_no_call(released: Path, tmp_path: Path) -> None:
+def test_rolling_upgrade_under_mixed_client_load_fails_no_call(previous_release: Path, tmp_path: Path) -> None:
     """No call fails, no two clients hold the same thing, and the combined history is linearizable."""
-    with group(released, 3) as cluster:
-        versions = [revisions.environment(tree) for tree in (released, ROOT)]
+    with group(previous_release, 3) as cluster:
+        versions = [revisions.environment(tree) for tree in (previous_release, ROOT)]
         busy = Busy(cluster, tmp_path, count=4, environments=versions)
         try:
             busy.go_on()
@@ -320,10 +316,10 @@ def test_rolling_upgrade_under_mixed_client_load_fails_no_call(released: Path, t
 
 
 def test_operator_queries_and_forced_release_in_mixed_group(
-    first_release: Path, start: Callable[[Cluster, Path], Programs]
+    previous_release: Path, start: Callable[[Cluster, Path], Programs]
 ) -> None:
-    """A released program gets no request that it does not know, and loses a lock on old replicas as on current ones."""
-    with group(first_release, 3) as cluster:
+    """A released program says where it is, and loses a lock on old replicas as on current ones."""
+    with group(previous_release, 3) as cluster:
         first, second, _ = cluster.nodes
         upgraded(cluster, first)
         upgraded(cluster, second)
@@ -336,15 +332,15 @@ def test_operator_queries_and_forced_release_in_mixed_group(
             try:
                 lock.release()
             except RuntimeError as error:
-                say(error)
+                say(type(error).__name__)
         """
-        holder = start(cluster, first_release)(program)
+        holder = start(cluster, previous_release)(program)
         holder.hears("holds")
-        assert "  where it stands it does not say" in typed(cluster, ROOT, "why", "lock")
+        assert "told()" in typed(cluster, ROOT, "why", "lock")
         assert [known["name"] for known in json.loads(typed(cluster, ROOT, "top", "--json"))["objects"]] == ["lock"]
         assert "took RLock 'lock'" in typed(cluster, ROOT, "release", "--force", "lock")
         holder.tell("release")
-        holder.ends(says=("cannot release un-acquired lock",))
+        holder.ends(says=("LockLost",), complains=None)
 
         def seen() -> list[tuple[int, str]]:
             return [(answer["applied"], answer["digest"]) for answer in (node.ask("status") for node in cluster.nodes)]

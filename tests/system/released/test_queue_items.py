@@ -43,7 +43,7 @@ RELEASED = f"""{COMMON}
 """
 
 
-def test_new_queue_items_are_ordered_and_read_by_old_version(first_release: Path, tmp_path: Path) -> None:
+def test_new_queue_items_are_ordered_and_read_by_old_version(previous_release: Path, tmp_path: Path) -> None:
     """Old replicas are sent nothing that they do not know.
 
     An item put by a released program comes first among equals, since that version ordered only by numbers and strings.
@@ -56,11 +56,11 @@ def test_new_queue_items_are_ordered_and_read_by_old_version(first_release: Path
         "        self.status = status\n"
     )
     cluster = Cluster(1, memory=True)
-    cluster.terms.environment |= revisions.environment(first_release)
+    cluster.terms.environment |= revisions.environment(previous_release)
     with cluster, Programs(cluster.client_environment(DTHREADING_NAMESPACE="items"), tmp_path) as programs:
         before = f"{COMMON}\n    ordered.put((1, day(3), 'before'))"
-        programs(before, script="before", **revisions.environment(first_release)).ends()
+        programs(before, script="before", **revisions.environment(previous_release)).ends()
         programs(TODAY, script="program", **revisions.environment(ROOT)).ends()
-        reader = programs(RELEASED, script="program", **revisions.environment(first_release))
+        reader = programs(RELEASED, script="program", **revisions.environment(previous_release))
         reader.hears("0.1 first", "1 2026-05-03 before", "1 2026-05-01 a", "1 2026-05-02 b", "2 x")
         reader.ends(says=("True no 404 KeyError('key')", "True True"))

@@ -41,5 +41,5 @@ def test_repr_shows_size_and_name():
 
 def test_old_group_error_says_what_to_upgrade(group):
     group.machine.limits = dataclasses.replace(group.machine.limits, machine_version=3)
-    with pytest.raises(TypeError, match=r"Dict 'counts': .* version 0\.3\.0 or later"):
+    with pytest.raises(TypeError, match=r"Dict 'counts' needs dthreading 0\.3\.0 or later"):
         dthreading.Dict(name="counts")["key"] = 1
