@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Reading a TOML file of settings."""
 
+import os
+
 import pytest
 
 from dthreading._system.toml_files import FILE_BYTES_MAX, folder_of, read_settings
@@ -42,3 +44,30 @@ def test_folder_of_stream_is_working_directory(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     assert folder_of("/etc/shop/client.toml") == "/etc/shop"
     assert folder_of("/dev/stdin") == folder_of("/dev/fd/63") == str(tmp_path)
+
+
+@pytest.mark.parametrize(
+    ("file_mode", "folder_mode", "advice"),
+    [(0o644, 0o755, []), (0o644, 0o1777, []), (0o646, 0o755, ["it"]), (0o644, 0o777, ["its folder"])],
+)
+def test_file_that_others_may_change_is_warned_of_once(tmp_path, caplog, file_mode, folder_mode, advice):
+    path = tmp_path / "client.toml"
+    path.write_text("lease = 5")
+    path.chmod(file_mode)
+    tmp_path.chmod(folder_mode)
+    assert read_settings(str(path), KNOWN) == read_settings(str(path), KNOWN) == {"lease": 5}
+    assert read_settings(os.devnull, KNOWN) == {}
+    assert caplog.messages == [
+        f"other users may change the settings in {path}: run chmod go-w on {it}" for it in advice
+    ]
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root can give a file to any group")
+@pytest.mark.parametrize(("group", "warnings"), [(0, 0), (12345, 1)])
+def test_group_may_write_only_if_it_is_the_owners_own(tmp_path, caplog, group, warnings):
+    path = tmp_path / "client.toml"
+    path.touch()
+    os.chown(path, 0, group)
+    path.chmod(0o664)
+    read_settings(str(path), KNOWN)
+    assert len(caplog.messages) == warnings

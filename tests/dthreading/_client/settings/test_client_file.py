@@ -1,14 +1,17 @@
 # SPDX-License-Identifier: Apache-2.0
 """`client.toml`: its precedence, its paths, its errors, and that test runs ignore it."""
 
+import errno
 import os
+import runpy
 import subprocess
 import sys
 
 import pytest
 
 import dthreading
-from dthreading._client.settings import config
+from dthreading._client.settings import client_file, config
+from dthreading._system import platforms
 from tests.client_files import host_in, write
 from tests.cluster import ROOT
 
@@ -52,6 +55,50 @@ def test_secret_overrides_the_certificates_of_a_later_source(host):
     assert config.current().certificates == ("/b.pem", "", "/ca.pem")
     os.environ["DTHREADING_SECRET_FILE"] = "~/secret"
     assert (config.current().certificates, config.current().secret) == (None, str(host.home / "secret"))
+
+
+@pytest.fixture
+def closed_home(host, monkeypatch):
+    """Root may enter any folder, so the refusal is simulated."""
+    lstat = os.lstat
+
+    def refusing(path, **options):
+        if path == str(host.user):
+            raise PermissionError(errno.EACCES, "Permission denied")
+        return lstat(path, **options)
+
+    monkeypatch.setattr(os, "lstat", refusing)
+
+
+@pytest.mark.usefixtures("closed_home")
+def test_closed_folder_is_an_error_rather_than_the_embedded_group(host):
+    with pytest.raises(ValueError, match=f"{host.user}, if there is one: this user cannot enter its folder"):
+        config.current()
+    os.environ["DTHREADING_CONFIG"] = os.devnull
+    assert config.current().embedded
+
+
+@pytest.mark.usefixtures("closed_home")
+@pytest.mark.parametrize("source", ["argument", "variable", "file"])
+def test_closed_folder_is_a_warning_if_the_servers_are_known(host, caplog, source):
+    if source == "argument":
+        config.configure(servers="a:1")
+    elif source == "variable":
+        os.environ["DTHREADING_SERVERS"] = "a:1"
+    else:
+        write(host.system, 'servers = "a:1"')
+    assert config.current().servers == ("a:1",)
+    (warning,) = caplog.messages
+    assert "cannot enter its folder" in warning
+
+
+def test_windows_files_are_in_program_data_and_the_profile(host, monkeypatch):
+    monkeypatch.setattr(platforms, "IS_POSIX", False)
+    monkeypatch.setattr(os.path, "expanduser", lambda _: "/profile")
+    os.environ["PROGRAMDATA"] = "/data"
+    on_windows = runpy.run_path(client_file.__file__)
+    assert on_windows["SYSTEM_FILE"] == "/data/dthreading/client.toml"
+    assert on_windows["user_file"]({"HOME": str(host.home)}) == "/profile/.config/dthreading/client.toml"
 
 
 def test_variable_names_the_only_file(host):

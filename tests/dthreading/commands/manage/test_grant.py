@@ -12,6 +12,8 @@ import pytest
 
 from dthreading.commands.cli import main
 from dthreading.wire.auth.keys import load_keys, make_keys
+from tests.cluster import Cluster
+from tests.dthreading.commands.harness import ask
 
 
 def test_grant_redirected_to_file_gets_mode_600(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -27,3 +29,13 @@ def test_grant_redirected_to_file_gets_mode_600(tmp_path: Path, monkeypatch: pyt
         os.umask(former)
     assert stat.S_IMODE(target.stat().st_mode) == 0o600
     assert load_keys(target).first.grant
+
+
+def test_operator_grant_with_namespace_sees_status_but_makes_no_backup(tmp_path: Path) -> None:
+    grant = tmp_path / "grant"
+    grant.touch(0o600)
+    with Cluster(1) as cluster:
+        grant.write_text(ask(cluster, "grant", "--role", "operator", "--namespace", "orders*").stdout)
+        assert ask(cluster, "status", "--secret-file", str(grant)).returncode == 0
+        refused = ask(cluster, "backup", str(tmp_path / "backup"), "--secret-file", str(grant))
+        assert "is not for all namespaces" in refused.stderr

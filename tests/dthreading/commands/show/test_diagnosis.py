@@ -103,3 +103,10 @@ def test_upgrade_warning_counts_waiting_calls_and_is_no_problem() -> None:
         "an upgrade is in progress: 3 calls of replicated classes wait until it is finished. Upgrade b:1 and c:1"
     )
     assert reported(*answers) == []
+
+
+def test_revocation_that_some_replicas_lack_is_reported() -> None:
+    """An older replica does not say what it has revoked."""
+    assert reported(member("a:1", revoked=["x"]), member("b:1", revoked=["x"]), member("c:1")) == []
+    (line,) = reported(member("a:1", revoked=["x", "y"]), member("b:1", revoked=["x"]), member("c:1", revoked=None))
+    assert line.startswith("b:1 accepts grants that other replicas have revoked: y.")

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import json
 import shutil
+from pathlib import Path
 
 import pytest
 
@@ -37,6 +38,21 @@ def test_status_reports_deleted_data_directory() -> None:
         done = ask(cluster, "status")
         assert done.returncode == 1
         assert f"{node.address} runs without its data directory, {node.data}" in done.stderr
+
+
+def test_status_shows_revocations_and_reports_unusable_secret_file(tmp_path: Path) -> None:
+    with Cluster(1) as cluster:
+        (node,), file = cluster.nodes, cluster.terms.secret_file
+        copy, text = shutil.copy(file, tmp_path / "copy"), file.read_text()
+        with file.open("a") as appended:
+            appended.write("revoked shop  # leaked\n")
+        cluster.until(lambda: node.ask("status")["revoked"])
+        file.write_text(f"{text}revoked shop till\n")
+        cluster.until(lambda: "(line 2) is no revocation" in node.log())
+        done = ask(cluster, "status", "--secret-file", str(copy))
+        assert done.returncode == 1
+        assert f"{node.address} has revoked shop\n" in done.stdout
+        assert "(line 2) is no revocation" in done.stderr
 
 
 def test_status_reports_mismatched_member_lists() -> None:

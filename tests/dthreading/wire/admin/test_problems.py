@@ -44,6 +44,7 @@ def test_healthy_replica_has_no_problems(changes):
         (DATABASE | {"database_snapshot_error": "disk full"}, Kind.SNAPSHOTS_FAIL, ": disk full"),
         ({"sought": ("g2", 3)}, Kind.TWO_GROUPS, "--replace 3"),
         ({"certificate_ends": NOW_S}, Kind.CERTIFICATE_ENDS, "2027-01-15 08:00 UTC"),
+        ({"credentials_error": "line 2"}, Kind.CREDENTIALS_UNUSABLE, "or revocation is in force: line 2"),
         ({"disk_free": 5_000_000}, Kind.DISK_FULL, "5 MB left"),
         ({"directory_gone": True, "disk_free": 0}, Kind.DIRECTORY_GONE, "without its data directory, /data"),
         ({"broken": 2}, Kind.OBJECTS_BROKEN, "2 objects are broken"),

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from dthreading.errors import NotAuthenticated
-from dthreading.wire.auth.keys import SECRETS_MAX, Keys, load_keys, make_keys, read_keys
+from dthreading.wire.auth.keys import FILE_BYTES_MAX, SECRETS_MAX, Keys, load_keys, make_keys, read_keys
 
 SECRET, OTHER = bytes(range(32)), bytes(range(32, 64))
 
@@ -49,6 +49,7 @@ TEXTS = {
     "two while it is changed": (f"{SECRET.hex()}\n{OTHER.hex()}\n", (SECRET, OTHER)),
     "as Windows writes it": (f"\ufeff{SECRET.hex().upper()}\r\n{OTHER.hex()}\r\n", (SECRET, OTHER)),
     "a remark": (f"# the group of the third floor\n\n{SECRET.hex()}\n", (SECRET,)),
+    "comments behind the lines": (f"{SECRET.hex()}  # old\n{OTHER.hex()}#new\n", (SECRET, OTHER)),
     "a longer one": (f"{(SECRET + OTHER).hex()}\n", (SECRET + OTHER,)),
     "broken into lines of 60 digits": (f"{SECRET.hex()[:60]}\n{SECRET.hex()[60:]}\n", (SECRET,)),
 }
@@ -92,3 +93,54 @@ def test_group_name_does_not_reveal_secret() -> None:
     keys = Keys.of(SECRET, OTHER)
     assert len({key.group for key in keys.all}) == 2
     assert all(key.group not in key.secret.hex() for key in keys.all)
+
+
+@pytest.mark.parametrize(
+    ("line", "grant"),
+    [
+        ("revoked shop  # leaked on Monday", "shop"),
+        ("revoked shop# leaked", "shop"),
+        ("\tRevoked\u00a0shop \r", "shop"),
+        ("revoked id=shop", "shop"),
+        ('revoked "shop",', "shop"),
+        ("revoked \u201cshop\u201d", "shop"),
+        ("revoked caf%C3%A9%201", "caf\u00e9 1"),
+        ("revoked shop#2", "shop#2"),
+        ("revoked till,shop", "shop"),
+        ("revoked till,shop", "till,shop"),
+        ("revoked 5%25", "5%25"),
+        (f"revoked id={OTHER.hex()}", OTHER.hex()),
+    ],
+)
+def test_revocation_is_read_as_people_write_it(line: str, grant: str) -> None:
+    assert grant in read_keys(f"{SECRET.hex()}\n{line}\n".encode(), "x").revoked
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        b"revoked",
+        b"revoked # shop",
+        b"revoked id=",
+        b"revoked shop till",
+        b"revoke shop",
+        b"revoked caf\xe9",
+        "revoked shop\u200b".encode(),
+        f"revoked {OTHER.hex()}".encode(),
+        f"group=g id=a {OTHER.hex()}group=g id=b {OTHER.hex()}".encode(),
+    ],
+)
+def test_line_that_would_do_nothing_is_refused_without_showing_keys(line: bytes) -> None:
+    with pytest.raises(NotAuthenticated, match=r"\(line 2\)") as refused:
+        read_keys(f"{SECRET.hex()}\n".encode() + line, "x")
+    assert OTHER.hex()[:20] not in str(refused.value)
+
+
+def test_long_file_is_read_whole_or_refused(tmp_path: Path) -> None:
+    path = tmp_path / "secret"
+    path.touch(0o600)
+    path.write_text(SECRET.hex() + "".join(f"\nrevoked {number:08x}" for number in range(10_000)))
+    assert len(load_keys(path).revoked) == 10_000
+    path.write_text(f"{SECRET.hex()}\n{'#' * FILE_BYTES_MAX}\nrevoked shop\n")
+    with pytest.raises(NotAuthenticated, match="is larger than"):
+        load_keys(path)

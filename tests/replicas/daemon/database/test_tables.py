@@ -53,3 +53,13 @@ def test_transaction_pooler_is_refused(postgres: Postgres, round_robin: int) -> 
         with pytest.raises(FatalError, match="is a pooler"):
             Tables(url).make()
         assert postgres.primary.ask("SELECT to_regclass('dthreading_group')") is None
+
+
+@pytest.mark.parametrize(
+    ("variable", "url", "seconds"), [("", "", "2"), ("20", "", "20"), ("20", "connect_timeout=5", "5")]
+)
+def test_connect_timeout_comes_from_url_then_variable(
+    monkeypatch: pytest.MonkeyPatch, variable: str, url: str, seconds: str
+) -> None:
+    monkeypatch.setenv("PGCONNECT_TIMEOUT", variable)
+    assert Tables(f"host=db {url}")._parameters["connect_timeout"] == seconds

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from pathlib import Path
 
 import pytest
@@ -71,12 +72,26 @@ def test_reload_picks_up_rotation_and_revocation_once(secret_file: Path) -> None
     assert loaded.reload() == ""
 
 
-def test_reload_of_unusable_file_keeps_keys_and_warns_once(secret_file: Path, logged: list[str]) -> None:
+@pytest.mark.parametrize(
+    ("harm", "error"),
+    [
+        (lambda path: write(path, "half"), "(line 1) does not hold"),
+        (lambda path: path.chmod(0o644), "can be read by others"),
+        (Path.unlink, "secret: No such file"),
+    ],
+)
+def test_reload_of_unusable_file_keeps_keys_and_reports_error_until_it_is_mended(
+    secret_file: Path, harm: Callable[[Path], None], error: str
+) -> None:
     write(secret_file, OLD.hex())
     loaded = load(secret_file)
-    write(secret_file, "half")
+    harm(secret_file)
     assert (loaded.reload(), loaded.reload(), loaded.keys) == ("", "", Keys.of(OLD))
-    assert len([line for line in logged if line.startswith("WARNING a changed file is not used")]) == 1
+    assert error in loaded.error
+    write(secret_file, OLD.hex())
+    secret_file.chmod(0o600)
+    loaded.reload()
+    assert not loaded.error
 
 
 def test_certificate_follows_first_secret_after_reload(secret_file: Path) -> None:
