@@ -75,6 +75,12 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the certificate of {{ $labels.instance }} ends within two weeks: put a new one in its file"
+      - alert: DthreadingCredentialsUnusable
+        expr: dthreading_worries{kind="credentials_unusable"} > 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot load its changed secret or certificates: `dthreading status` says why"
       - alert: DthreadingObjectBroken
         expr: dthreading_worries{kind="objects_broken"} > 0
         labels: {severity: critical}

@@ -11,7 +11,13 @@ from __future__ import annotations
 import os
 from typing import Final
 
-__all__ = ["address_of", "addresses_of", "expanded", "flag_of", "seconds_of", "unquoted"]
+__all__ = ["NOT_A_PATH", "address_of", "addresses_of", "expanded", "flag_of", "is_secret", "seconds_of", "unquoted"]
+
+NOT_A_PATH: Final = "is a secret itself: save it in a file that others cannot read, and give the path of that file"
+"""The error for a value that `is_secret`. It follows the setting's name, and never the value."""
+
+SECRET_DIGITS_MIN: Final = 60
+"""A secret has 64 hexadecimal digits, and `xxd -p` breaks its lines after 60."""
 
 _TRUE: Final = frozenset({"1", "true", "yes", "on"})
 _FALSE: Final = frozenset({"0", "false", "no", "off"})
@@ -71,6 +77,18 @@ def expanded(path: str) -> str:
     if found.startswith("~") and not os.path.lexists(found):
         raise ValueError(f"begins with {found.partition('/')[0]}, which is no known home folder: write the full path")
     return found
+
+
+def is_secret(path: str) -> bool:
+    """Whether a secret, a grant or a private key was pasted in place of this path. Folders and existing files may be
+    named after a digest.
+    """
+    if len(path) < SECRET_DIGITS_MIN or os.path.lexists(os.path.expanduser(path)):
+        return False
+    name = path.replace("\\", "/").rpartition("/")[2]
+    words = "".join(character if character.isalnum() or character in "._-" else " " for character in name).split()
+    has_key = any(len(word) >= SECRET_DIGITS_MIN and not word.lower().strip("0123456789abcdef") for word in words)
+    return has_key or "PRIVATE KEY-----" in path
 
 
 def address_of(text: str) -> str:

@@ -97,6 +97,7 @@ class HealthCheck:
     def status(self) -> dict[str, Any]:
         """What `dthreading status` shows of this replica: the facts, and what is too costly to gather each second."""
         options, storage, core = self._daemon.options, self._daemon.storage, self._daemon.core
+        keys = self._daemon.credentials.keys
         assert storage.identity is not None
         return {
             **({} if core is None else core.status()),
@@ -108,6 +109,7 @@ class HealthCheck:
             "durable": bool(options.database) or not options.memory,
             "disk_bytes": 0 if options.memory else disk_bytes(options.data_dir),
             "log_bytes": storage.log_bytes,
+            "revoked": sorted(keys.revoked) if keys is not None and keys.all else None,
             **self.facts(),
         }
 
@@ -134,6 +136,7 @@ class HealthCheck:
             "sought": daemon.sought,
             **daemon.about_database(),
             "certificate_ends": None if ends_s == float("inf") else ends_s,
+            "credentials_error": daemon.credentials.error,
         }
         if core is None:
             return facts | ({} if join is None else {"hindrance": join.hindrance, "disk_lost": join.disk_lost})

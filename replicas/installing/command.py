@@ -170,7 +170,7 @@ def _secret_to_write(source: str | None, parsed: options.Options, path: Path) ->
             raise BadOptions(f"this replica needs the group's secret: give --secret-file a copy of {SECRET} of {whose}")
         return f"{secrets.token_hex(SECRET_BYTES)}\n".encode()
     with Path(source).open("rb") as file:
-        text = file.read(FILE_BYTES_MAX)
+        text = file.read(FILE_BYTES_MAX + 1)
     try:
         keys = read_keys(text, source)
         there = read_keys(path.read_bytes(), str(path)) if path.exists() else None

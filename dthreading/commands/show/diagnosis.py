@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
-from dthreading.wire.admin.problems import UNKNOWN_ID, Kind, Problem, problems_of
+from dthreading.wire.admin.problems import UNKNOWN_ID, Kind, Problem, partial_revocations, problems_of
 from dthreading.wire.group_ids import descends
 
 __all__ = ["ids_of", "is_stray", "problems", "upgrade_warning", "zone_warning"]
@@ -55,6 +55,7 @@ def problems(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: 
             elif other_address not in absent:
                 texts.append(problem.text)
     yield from dict.fromkeys(texts)
+    yield from partial_revocations(answer for answer in formed if answer["cluster"] == group)
     how = (
         "with the same --database"
         if any("database" in answer for answer in formed)

@@ -41,6 +41,9 @@ def _run(arguments: argparse.Namespace) -> int:
     for answer in database_leaders:
         waits = "wait for a standby" if answer["database_synchronous"] else "wait for no standby"
         say(escaped(f"the log is in the database {answer['database']}, whose commits {waits}"))
+    for answer in answers:
+        if revoked := answer.get("revoked"):
+            say(escaped(f"{answer['address']} has revoked {', '.join(revoked)}"))
     for error in errors:
         print_error(error)
     for warning in filter(None, (upgrade_warning(answers), zone_warning(answers))):

@@ -8,14 +8,14 @@ ends, and its metrics count them by kind, for one alert each. Older replicas rep
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from enum import StrEnum, auto
 from typing import Any, Final, NamedTuple
 
 from dthreading.wire.admin.deadlocks import format_deadlock
 from dthreading.wire.group_ids import descends
 
-__all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Problem", "problems_of"]
+__all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Problem", "partial_revocations", "problems_of"]
 
 ENDS_SOON_S: Final = 14 * 86400
 """How long before it expires a certificate or a grant is warned about."""
@@ -43,6 +43,7 @@ class Kind(StrEnum):
     DIRECTORY_GONE = auto()
     DISK_FULL = auto()
     CERTIFICATE_ENDS = auto()
+    CREDENTIALS_UNUSABLE = auto()
     OBJECTS_BROKEN = auto()
     DEADLOCK = auto()
 
@@ -73,6 +74,15 @@ def problems_of(status: dict[str, Any], now_s: float) -> Iterator[Problem]:
         first = deadlock["waits"][0]
         over = f"the deadlock of session {first['session']} at {first['name']!r} is over"
         yield Problem(Kind.DEADLOCK, text, over, (0, f"{first['session']}/{first['thread']}"))
+
+
+def partial_revocations(statuses: Iterable[dict[str, Any]]) -> Iterator[str]:
+    """A sentence for each replica that accepts grants which another has revoked. No replica sees that by itself."""
+    revoked = {status["address"]: set(status["revoked"]) for status in statuses if status.get("revoked") is not None}
+    anywhere = set().union(*revoked.values())
+    for address, ids in revoked.items():
+        if missing := ", ".join(sorted(anywhere - ids)):
+            yield f"{address} accepts grants that other replicas have revoked: {missing}. Add them to its secret file"
 
 
 def _of_outsider(status: dict[str, Any]) -> Iterator[Problem]:
@@ -139,8 +149,11 @@ def _why_leaderless(status: dict[str, Any]) -> str:
 
 
 def _of_machine(status: dict[str, Any], now_s: float) -> Iterator[Problem]:
-    """Problems with the replica's certificate and disk."""
+    """Problems with the replica's credentials and disk."""
     address = status["address"]
+    if error := status.get("credentials_error"):
+        text = f"{address} goes on with its former credentials, so no new secret or revocation is in force: {error}"
+        yield Problem(Kind.CREDENTIALS_UNUSABLE, text, f"the credentials of {address} are in force again")
     if (ends_s := status.get("certificate_ends")) is not None and ends_s < now_s + ENDS_SOON_S:
         when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(ends_s))
         text = f"{address} has a certificate that ends on {when}: put a new one in its file"

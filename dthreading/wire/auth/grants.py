@@ -25,6 +25,9 @@ __all__ = ["GRANT_BYTES_MAX", "Grant", "key_of"]
 GRANT_BYTES_MAX: Final = 3000
 """A grant travels in the first frame of a connection, which is limited because its sender is not authenticated yet."""
 
+SHOWN_MAX: Final = 16
+"""How much of a wrong word an error shows. It may be a key, as when two lines of a secret file have been joined."""
+
 FIELDS: Final = ("group", "id", "role", "namespace", "until", "certificate")
 
 
@@ -53,7 +56,7 @@ class Grant(NamedTuple):
         for word in text.split():
             name, equals, value = word.partition("=")
             if not equals or name not in fields or (fields[name] and name != "namespace"):
-                raise ProtocolError(f"a grant does not say {word[:80]!r}")
+                raise ProtocolError(f"a grant does not say {word[:SHOWN_MAX]!r}")
             fields[name].append(unquote(value))
         group, id, role, until, certificate = (
             "".join(fields[name]) for name in ("group", "id", "role", "until", "certificate")

@@ -3,7 +3,7 @@
 
 One line is the group's secret in hexadecimal. A second may stand below it while the secret is rotated: a connector uses
 the first, and a replica accepts all. Clients may have a grant instead (see `grants`). In a replica's file, a line
-"revoked ID" revokes the grant with that id. Blank lines and lines that begin with "#" are ignored.
+"revoked ID" revokes the grant with that id. A "#" begins a comment, and blank lines are ignored.
 """
 
 # ruff: noqa: UP020, UP029 - `io.open` is not affected when a user's test patches the builtin `open`
@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING, Final, NamedTuple, Self, TypeAlias
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.private_files import chown_to_folder_owner, home_folder, make_folders
+from dthreading._system.spellings import is_secret
 from dthreading._system.text import text_of
 from dthreading.errors import NotAuthenticated, ProtocolError
 
@@ -29,11 +30,14 @@ __all__ = ["Certificates", "Identity", "Key", "Keys", "default_secret_path", "lo
 SECRET_BYTES: Final = 32
 """256 random bits; written as hexadecimal in the file."""
 
-FILE_BYTES_MAX: Final = 65536
-"""Larger than any secret file, so that a log or a device named by mistake fails at once."""
+FILE_BYTES_MAX: Final = 256 * 1024
+"""Room for fifteen thousand revocations. A log or a device that is named by mistake fails at once."""
 
 SECRETS_MAX: Final = 4
 """The most secrets accepted at one time; a rotation needs two. A replica proves all of them in one small frame."""
+
+PUNCTUATION: Final = "\"'`\u2018\u2019\u201c\u201d<>;"
+"""What people leave around an id that they copy."""
 
 
 class Key(NamedTuple):
@@ -112,7 +116,7 @@ def load_keys(path: str | os.PathLike[str]) -> Keys:
     """
     with open(path, "rb") as file:
         status = os.fstat(file.fileno())
-        text = file.read(FILE_BYTES_MAX)
+        text = file.read(FILE_BYTES_MAX + 1)
     if IS_POSIX and stat.S_IMODE(status.st_mode) & stat.S_IRWXO:
         raise NotAuthenticated(f"the secret file {path} can be read by others: run chmod 600 on it")
     return read_keys(text, os.fspath(path))
@@ -125,13 +129,20 @@ def read_keys(text: bytes, path: str) -> Keys:
         NotAuthenticated: no secret of ours.
 
     """
+    if len(text) > FILE_BYTES_MAX:
+        raise NotAuthenticated(f"the secret file {path} is larger than FILE_BYTES_MAX = {FILE_BYTES_MAX} bytes")
     try:
-        lines = [line.strip() for line in text_of(text, "replace").splitlines()]
+        lines = text_of(text, "replace").splitlines()
     except ValueError as error:
         raise NotAuthenticated(f"the secret file {path} {error}") from None
-    numbered = [(number, line) for number, line in enumerate(lines, 1) if line and not line.startswith("#")]
-    revoked = frozenset(line.split()[1] for _, line in numbered if _revokes(line))
-    numbered = [(number, line) for number, line in numbered if not _revokes(line)]
+    numbered: list[tuple[int, str]] = []
+    revoked: set[str] = set()
+    for number, line in enumerate(lines, 1):
+        content = line.partition("#")[0].strip()
+        if content.lower().startswith("revoke"):
+            revoked |= _revoked_ids(line, f"the secret file {path} (line {number})")
+        elif content:
+            numbered.append((number, content))
     first_number, first_line = numbered[0] if numbered else (0, "")
     if first_line and len(first_line) < 2 * SECRET_BYTES:
         # One secret that was broken into several lines, as some tools write hexadecimal.
@@ -141,12 +152,22 @@ def read_keys(text: bytes, path: str) -> Keys:
         raise NotAuthenticated(f"the secret file {path} is empty: it should hold {SECRET_BYTES} bytes in hexadecimal")
     if len(keys) > SECRETS_MAX:
         raise NotAuthenticated(f"the secret file {path} holds {len(keys)} secrets: {SECRETS_MAX} are the most")
-    return Keys(keys, revoked)
+    return Keys(keys, frozenset(revoked))
 
 
-def _revokes(line: str) -> bool:
-    words = line.split()
-    return len(words) == 2 and words[0] == "revoked"
+def _revoked_ids(line: str, where: str) -> set[str]:
+    """The id in a line "revoked ID", as it was given to `dthreading grant` or as it was copied from the grant."""
+    with loading():
+        from urllib.parse import unquote  # noqa: PLC0415 - only replicas have such lines
+
+    match line.partition("#")[0].split():
+        case verb, word if verb.lower() == "revoked" and word.isprintable() and "\ufffd" not in word:
+            if is_secret(word) and not word.startswith("id="):
+                raise NotAuthenticated(f"{where} has a key in place of an id: write the grant's word that begins id=")
+            # An id may contain any character, so a word that can be read in several ways revokes each reading.
+            if ids := {unquote(part.strip(PUNCTUATION).removeprefix("id=")) for part in word.split(",")} - {""}:
+                return ids | {line.split()[1].removeprefix("id=")}
+    raise NotAuthenticated(f'{where} is no revocation: write "revoked ID", one on each line, and "#" before a comment')
 
 
 def _key(line: str, where: str) -> Key:

@@ -17,7 +17,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.wire.admin.listing import backlog_of, by_urgency, chain_of, holders_of, state_of
-from dthreading.wire.admin.problems import Kind, problems_of
+from dthreading.wire.admin.problems import Kind, partial_revocations, problems_of
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from replicas.daemon.sockets.admin_client import MemberClient
@@ -264,7 +264,7 @@ def _problems(statuses: dict[str, Any], now_s: float) -> list[str]:
             if problem.kind is not Kind.DEADLOCK:
                 other_replica, _ = problem.about
                 texts.setdefault(other_replica or problem.text, problem.text)
-    return list(texts.values())
+    return [*texts.values(), *partial_revocations(statuses.values())]
 
 
 def _members(own: dict[str, Any], statuses: dict[str, Any], silent: dict[int, str]) -> Iterator[dict[str, Any]]:

@@ -1,7 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """A replica's credentials: the keys in its secret file, the certificates derived from them, and one from an authority.
 
-The files are read again when they change. While a changed file is unusable, its previous contents stay in force.
+The files are read again when they change. While a changed file is unusable, its previous contents stay in force,
+and the replica reports a problem.
 """
 
 from __future__ import annotations
@@ -62,7 +63,8 @@ class Credentials:
         self._files = issued
         self._issued = None if issued is None else CertificateFiles(*issued, self._choose)
         self._stamps = self._file_stamps()
-        self._logged_error = ""
+        self.error = ""
+        """Why the files cannot be used as they are now; "" if they are in force."""
         self._contexts: dict[str, tuple[ssl.SSLContext, Binding]] = {}
         """The certificate of each secret, by the name that a connector asks for (`Key.group`)."""
 
@@ -79,28 +81,26 @@ class Credentials:
     def reload(self) -> str:
         """Reads the files again if they have changed. Returns a line for the log; "" if nothing has changed."""
         stamps = self._file_stamps()
+        self.error = ""
         if stamps == self._stamps or self.keys is None:
             return ""
         try:
             keys = self.keys if self._path is None else _without_grants(load_keys(self._path), self._path)
             issued = None if self._files is None else CertificateFiles(*self._files, self._choose)
         except (OSError, NotAuthenticated) as error:  # it may be in the middle of being copied
-            if str(error) != self._logged_error:
-                self._logged_error = str(error)
-                log.warning("a changed file is not used, and what it held before still is: %s", error)
+            self.error = f"{error.filename}: {error.strerror}" if error.filename else str(error)
             return ""
         news = (
             _describe_secret_change(keys) if stamps[0] != self._stamps[0] else "the files of certificates have changed"
         )
-        self._stamps, self._logged_error = stamps, ""
-        self.keys, self._issued = keys, issued
+        self._stamps, self.keys, self._issued = stamps, keys, issued
         if self._contexts:
             self._contexts = {
                 key.group: self._contexts.get(key.group) or _context_for(key, self._choose) for key in keys.all
             }
         return news
 
-    def _file_stamps(self) -> list[tuple[int, int, int] | None]:
+    def _file_stamps(self) -> list[tuple[int, ...] | None]:
         paths = [self._path]
         if self._files is not None:
             certificates, names = self._files
@@ -166,12 +166,12 @@ def _describe_secret_change(keys: Keys) -> str:
     return f"the secret file has changed: accepted are the secrets {groups}, and the first is dialed with{revoked}"
 
 
-def _stamp(path: Path) -> tuple[int, int, int] | None:
+def _stamp(path: Path) -> tuple[int, ...] | None:
     try:
         status = path.stat()
     except OSError:
         return None
-    return status.st_ino, status.st_size, status.st_mtime_ns
+    return status.st_ino, status.st_size, status.st_mtime_ns, status.st_mode, status.st_uid, status.st_gid
 
 
 def _context_for(key: Key, choose: Callable[[str | None], ssl.SSLContext | None]) -> tuple[ssl.SSLContext, Binding]:
