@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from dthreading._client.discovery import embedded
+from dthreading._client.discovery.client_credentials import read_key
 from dthreading._client.settings import client_file, config, projects
 from dthreading._system.private_files import chown_to_folder_owner, make_folders
 from dthreading._system.spellings import expanded
@@ -20,6 +21,7 @@ from dthreading._system.text import text_of
 from dthreading.commands.failures import Refused
 from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
 from dthreading.commands.queries import settings_of
+from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.keys import default_secret_path
 
 __all__ = ["add_parser"]
@@ -28,13 +30,16 @@ USE: Final = "make these servers the group of this user's programs, also under c
 CONFIG: Final = "show each setting, where it comes from, and the group and namespace that a file would use"
 
 CREDENTIALS: Final = ("secret", "tls_cert", "tls_key", "tls_ca")
+OPTIONS: Final = ("servers", "namespace", *CREDENTIALS)
 
 
 def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
     """Registers both subcommands."""
     epilog = "An option that is left out is taken from its variable, if that is set. The file's other lines stay."
     using = commands.add_parser("use", help=USE, description=USE, epilog=epilog)
-    using.add_argument("servers", metavar="SERVERS", help="HOST:PORT,..., unix:/PATH or a DNS name")
+    what = using.add_mutually_exclusive_group(required=True)
+    what.add_argument("servers", nargs="?", metavar="SERVERS", help="HOST:PORT,..., unix:/PATH or a DNS name")
+    what.add_argument("--undo", action="store_true", help="remove the servers, namespace and credentials from the file")
     using.add_argument("--system", action="store_true", help=f"for all users: write {client_file.SYSTEM_FILE}")
     using.add_argument("--namespace", metavar="TEXT", help="the scope in which names are shared")
     using.add_argument("--secret-file", dest="secret", metavar="FILE", help="the group's secret, or a grant")
@@ -53,7 +58,11 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 
 def _use(arguments: argparse.Namespace) -> int:
     path = _file_to_write(system=arguments.system)
-    typed = {name: getattr(arguments, name) for name in ("servers", "namespace", *CREDENTIALS)}
+    typed = {name: getattr(arguments, name) for name in OPTIONS}
+    if arguments.undo:
+        if any(value is not None for value in typed.values()):
+            raise Refused("--undo removes all that `use` writes, so it takes no option but --system")
+        return _undo(path, system=arguments.system)
     variables = {name: os.environ.get(config.VARIABLES[name]) for name in (*typed, "nameservers")}
     if typed["secret"]:
         variables |= dict.fromkeys(CREDENTIALS)
@@ -62,17 +71,33 @@ def _use(arguments: argparse.Namespace) -> int:
     # Parsed without the files, so that a mistake in them cannot keep this command from replacing it.
     settings = config.parse({name: client_file.Value(key, given.get(name)) for name, key in client_file.KEYS.items()})
     new = _values_to_write(given, settings)
-    try:
-        _write(path, _updated(path, new), system=arguments.system)
-    except OSError as error:
-        raise Refused(f"{path} cannot be written: {error.strerror}") from None
+    _change(path, new, system=arguments.system)
     say(f"Wrote {path}:")
     for key, value in new.items():
         if value is not None:
             say(f"    {_line(key, value)}")
-    for remark in _remarks(path, given):
-        print_error(f"dthreading: {remark}")
+    for remark in (*_remarks(path, given), *_unusable_credentials(path, settings)):
+        print_error(f"dthreading: {escaped(remark)}")
     return 0
+
+
+def _undo(path: Path, *, system: bool) -> int:
+    is_changed = _change(path, {client_file.KEYS[name]: None for name in (*OPTIONS, "nameservers")}, system=system)
+    say(f"Removed the group from {path}." if is_changed else f"{path} names no group.")
+    say("`dthreading config` shows which group programs use now.")
+    return 0
+
+
+def _change(path: Path, new: dict[str, str | None], *, system: bool) -> bool:
+    """Sets and removes these keys. Returns False, and writes nothing, if there is no key to set and none to remove."""
+    try:
+        text = _updated(path, new)
+        if not any(new.values()) and text == _updated(path, {}):
+            return False
+        _write(path, text, system=system)
+    except OSError as error:
+        raise Refused(f"{path} cannot be written: {error.strerror}") from None
+    return True
 
 
 def _file_to_write(*, system: bool) -> Path:
@@ -155,10 +180,31 @@ def _remarks(path: Path, given: dict[str, str]) -> list[str]:
     without_variables = client_file.user_file({"HOME": os.environ.get("HOME", "")})
     if str(path) == client_file.SYSTEM_FILE:
         if not path.parent.stat().st_mode & stat.S_IXOTH:
-            remarks.append(f"other users cannot enter {path.parent}, so their programs will not see the file")
+            remarks.append(f"other users cannot enter {path.parent}, so their programs cannot read the file")
     elif str(path) != without_variables:
         variable = client_file.FILE_VARIABLE if os.environ.get(client_file.FILE_VARIABLE) else "XDG_CONFIG_HOME"
         remarks.append(f"cron and systemd do not pass {variable} on: set it there too, or give --system")
+    return remarks
+
+
+def _unusable_credentials(path: Path, settings: config.Settings) -> list[str]:
+    """Why programs could not use the credentials. It is no error, since these may be copied to the host later."""
+    written = client_file.read(str(path))
+    named = {name: written[name].given for name in CREDENTIALS if name in written and written[name].given}
+    remarks = [
+        f"{file} does not exist or cannot be read, so programs will fail"
+        for file in named.values()
+        if not os.access(file, os.R_OK) or Path(file).is_dir()
+    ]
+    is_system, is_tcp = str(path) == client_file.SYSTEM_FILE, not settings.servers[0].startswith("unix:")
+    uses_default = is_tcp and not named and not is_system and not os.path.lexists(client_file.SYSTEM_FILE)
+    if not remarks and ("secret" in named or uses_default):
+        try:
+            read_key(named.get("secret"))
+        except NotAuthenticated as error:
+            return [str(error)]
+        if is_system and not Path(named["secret"]).stat().st_mode & stat.S_IRGRP:
+            return [f"only its owner may read {named['secret']}: give it a group of the programs' users, and mode 640"]
     return remarks
 
 
@@ -180,7 +226,7 @@ def _show(arguments: argparse.Namespace) -> int:
     }
     named, unnamed = _namespaces(settings, arguments.file)
     group = ",".join(settings.servers) or embedded.server_name()
-    files = client_file.files()
+    files = list(client_file.read_all(has_servers=not settings.embedded))
     if arguments.json:
         where = {"group": group, "embedded": settings.embedded, "namespace": named, "unnamed_namespace": unnamed}
         print_json({"settings": shown, "files": files, **where})

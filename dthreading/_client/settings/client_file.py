@@ -11,15 +11,17 @@ from collections.abc import Mapping
 from typing import Any, Final, NamedTuple
 
 from dthreading._client.settings import runner_process
-from dthreading._system.spellings import expanded
-from dthreading._system.toml_files import folder_of, read_settings
+from dthreading._system.platforms import IS_POSIX
+from dthreading._system.spellings import NOT_A_PATH, expanded, is_secret
+from dthreading._system.toml_files import folder_of, read_settings, warn_once
 
-__all__ = ["FILE_VARIABLE", "KEYS", "PATHS", "SYSTEM_FILE", "Value", "files", "read", "user_file"]
+__all__ = ["FILE_VARIABLE", "KEYS", "PATHS", "SYSTEM_FILE", "Value", "files", "read", "read_all", "user_file"]
 
 FILE_VARIABLE: Final = "DTHREADING_CONFIG"
 """Names the one file that is read in place of the two."""
 
-SYSTEM_FILE: Final = "/etc/dthreading/client.toml"
+_SYSTEM_FOLDER: Final = "/etc" if IS_POSIX else os.environ.get("PROGRAMDATA") or "C:\\ProgramData"
+SYSTEM_FILE: Final = os.path.join(_SYSTEM_FOLDER, "dthreading", "client.toml")
 
 KEYS: Final = {
     "servers": "servers",
@@ -56,7 +58,9 @@ def user_file(environment: Mapping[str, str]) -> str | None:
     """The user's file for a process with that environment; None if the user has no home."""
     base = environment.get("XDG_CONFIG_HOME", "")
     if not os.path.isabs(base):  # counts as not set, by the specification of that variable
-        base = os.path.join(environment.get("HOME") or _account_home(), ".config")
+        # On Windows only some shells set HOME, and the default secret is in the profile.
+        home = (environment.get("HOME") or _account_home()) if IS_POSIX else os.path.expanduser("~")
+        base = os.path.join(home, ".config")
     return os.path.join(base, "dthreading", "client.toml") if os.path.isabs(base) else None
 
 
@@ -73,27 +77,60 @@ def _account_home() -> str:
 
 
 def files() -> list[str]:
-    """The files that this process reads, in the order of precedence.
+    """The files that this process reads, in the order of precedence. One in a closed folder may exist, so it counts.
 
     A test run reads none, or it would take the locks of production. A program to which a test has given a home folder
     of its own reads the file there.
 
     Raises:
-        ValueError: the variable names a file in an unknown home folder.
+        ValueError: the variable names a file in an unknown home folder, or is a secret.
 
     """
     if named := os.environ.get(FILE_VARIABLE):
+        if is_secret(named):
+            raise ValueError(f"{FILE_VARIABLE} {NOT_A_PATH}")
         try:
             return [expanded(named)]
         except ValueError as error:
             raise ValueError(f"{FILE_VARIABLE} {named!r} {error}") from None
-    found = [path for path in (user_file(os.environ), SYSTEM_FILE) if path is not None and os.path.lexists(path)]
+    found = [path for path in (user_file(os.environ), SYSTEM_FILE) if path is not None and _may_exist(path)]
     runners = runner_process.environment_of_runner() if found else None
     if runners is None:
         return found
     if runners.get("HOME") == os.environ.get("HOME"):
         return []
     return [path for path in found if path not in {SYSTEM_FILE, user_file(runners), user_file({})}]
+
+
+def _may_exist(path: str) -> bool:
+    try:
+        os.lstat(path)
+    except OSError as error:
+        return not isinstance(error, FileNotFoundError | NotADirectoryError)
+    return True
+
+
+def read_all(*, has_servers: bool) -> dict[str, dict[str, Value]]:
+    """The settings of each of `files()`, by its path.
+
+    A closed folder may have no file, as when a service has kept root's HOME. So it is only warned of if the servers
+    are known without it: from another file, or from elsewhere (`has_servers`).
+
+    Raises:
+        ValueError: as for `read`; or a folder is closed, and the embedded group would be used.
+
+    """
+    paths = files()
+    found = {path: read(path) for path in paths if os.environ.get(FILE_VARIABLE) or os.path.lexists(path)}
+    for path in (path for path in paths if path not in found):
+        text = (
+            f"cannot read the configuration {path}, if there is one: this user cannot enter its folder. Open the"
+            f" folder, or set {FILE_VARIABLE} to another file or to {os.devnull}"
+        )
+        if not has_servers and not any("servers" in values for values in found.values()):
+            raise ValueError(text)
+        warn_once(text)
+    return found
 
 
 def read(path: str) -> dict[str, Value]:

@@ -261,11 +261,15 @@ def _cached_files() -> dict[str, Value]:
     written = _written
     if written is None:
         try:
-            written = _merged([client_file.read(path) for path in client_file.files()])
+            written = _merged(list(_read_files(_given).values()))
         except ValueError:
             written = {}
         _written = written
     return written
+
+
+def _read_files(given: dict[str, Any]) -> dict[str, dict[str, Value]]:
+    return client_file.read_all(has_servers="servers" in given or SERVERS_VARIABLE in os.environ)
 
 
 def _bind(settings: Settings) -> Settings:
@@ -288,7 +292,7 @@ def values() -> dict[str, Value]:
 def _values(given: dict[str, Any]) -> dict[str, Value]:
     global _written  # noqa: PLW0603 - a cache for the process
     environment_check.warn_of_mistakes({*_ALL_VARIABLES.values(), client_file.FILE_VARIABLE})
-    files = [client_file.read(path) for path in client_file.files()]
+    files = list(_read_files(given).values())
     _written = _merged(files)
     variables = {name: Value(variable, os.environ.get(variable)) for name, variable in _ALL_VARIABLES.items()}
     explicit = {name: value for name, value in variables.items() if value.given is not None}

@@ -6,7 +6,7 @@ from __future__ import annotations
 import os
 from typing import Any
 
-from dthreading._system.spellings import addresses_of, expanded, flag_of, seconds_of, unquoted
+from dthreading._system.spellings import NOT_A_PATH, addresses_of, expanded, flag_of, is_secret, seconds_of, unquoted
 from dthreading._system.text import absolute, is_numeric, suggested_unix_address
 from dthreading.wire.auth.keys import Certificates
 from dthreading.wire.limits import NAME_BYTES_MAX
@@ -36,6 +36,8 @@ def path(name: str, value: str | None) -> str:
     """The absolute path; "" if none is set."""
     if not value:
         return ""
+    if is_secret(value):
+        raise ValueError(f"{name} {NOT_A_PATH}")
     try:
         found = expanded(value)
     except ValueError as error:

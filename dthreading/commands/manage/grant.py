@@ -70,8 +70,6 @@ def _line(arguments: argparse.Namespace) -> str:
     key = read_key(settings_of(arguments).secret)
     if key.grant:
         raise Refused("the secret file holds a grant itself: only the group's secret makes others")
-    if arguments.role == OPERATOR and arguments.namespace:
-        raise Refused("an operator sees the whole group: --namespace is for clients")
     certificate, _ = make_certificate(key.secret, key.group)
     grant = Grant(
         group=key.group,

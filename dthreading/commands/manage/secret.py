@@ -7,6 +7,7 @@ import argparse
 from pathlib import Path
 from typing import Any
 
+from dthreading._system.spellings import NOT_A_PATH, is_secret
 from dthreading.commands.failures import Refused
 from dthreading.commands.printing import say
 from dthreading.errors import NotAuthenticated
@@ -25,6 +26,8 @@ def add_parser(commands: Any) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     """Print where the secret is, which is made if there is none."""
+    if is_secret(arguments.file):
+        raise Refused(f"FILE {NOT_A_PATH}")
     try:
         path = Path(arguments.file).absolute() if arguments.file else Path(default_secret_path())
         make_keys(path)

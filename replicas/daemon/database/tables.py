@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any, Final
 
 import psycopg
-from psycopg import sql
+from psycopg import pq, sql
 from psycopg.conninfo import conninfo_to_dict
 
 from replicas.daemon.database.schemas import choose_schema
@@ -257,7 +257,10 @@ class Tables:
             message = "--database is no connection string of PostgreSQL's: write postgresql://USER@HOST/DATABASE"
             raise FatalError(ExitCode.REFUSED, message) from None
         fixed = {"target_session_attrs": "read-write", "application_name": self._process, "client_encoding": "utf8"}
-        self._parameters: dict[str, Any] = {**DEFAULTS, **given, **fixed}
+        # What libpq takes from PGCONNECT_TIMEOUT and PGSERVICE, which a parameter of ours would override.
+        ambient = {one.keyword.decode(): os.fsdecode(one.val) for one in pq.Conninfo.get_defaults() if one.val}
+        defaults = {key: ambient.get(key, value) for key, value in DEFAULTS.items()}
+        self._parameters: dict[str, Any] = {**defaults, **given, **fixed}
         self.name = ""
         """The name of the database that answered last, for messages."""
         self.is_exposed = False

@@ -14,7 +14,7 @@ from enum import Enum
 from typing import Any, Final, NoReturn
 
 from dthreading._system.completion import add_completion
-from dthreading._system.spellings import address_of, addresses_of, flag_of, seconds_of, unquoted
+from dthreading._system.spellings import NOT_A_PATH, address_of, addresses_of, flag_of, is_secret, seconds_of, unquoted
 from dthreading._system.toml_files import folder_of, read_settings
 from replicas import __version__
 from replicas.daemon.process.exits import EXIT_CODES_HELP
@@ -93,6 +93,8 @@ class Option:
         value = self.kind.check(where, given)
         if not isinstance(value, str):
             return value
+        if self.takes == "FILE" and is_secret(value):
+            raise BadOptions(f"{where} {NOT_A_PATH}")
         if self.takes in {"FILE", "DIR"}:
             return resolve_path(where, value, folder)
         if self.kind is Kind.LIST:

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+from dthreading._system.spellings import NOT_A_PATH, is_secret
 from dthreading.wire import limits
 from dthreading.wire.auth.keys import Certificates
 from replicas.daemon.settings.address import Address, BadOptions
@@ -257,6 +258,8 @@ def _check_database(values: dict[str, Any]) -> None:
 
 def _secret_file(values: dict[str, Any], environment: Mapping[str, str]) -> Path | None:
     variable = "DTHREADING_SECRET_FILE"
+    if "secret_file" not in values and is_secret(environment.get(variable, "")):
+        raise BadOptions(f"{variable} {NOT_A_PATH}")
     text = values.get("secret_file") or resolve_path(variable, environment.get(variable, ""))
     return Path(text).absolute() if text else None
 

@@ -8,6 +8,7 @@ import tomllib
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from dthreading._system.spellings import NOT_A_PATH, is_secret
 from dthreading._system.text import family_of, text_of
 from dthreading.wire.auth.keys import default_secret_path
 from replicas.daemon.settings.address import Address, BadOptions
@@ -115,6 +116,8 @@ def _checked(table: dict[str, Any], known: dict[str, Kind], where: str) -> dict[
                 raise BadOptions(f"{where} {written} belongs {place}")
             names = ", ".join(sorted(known)).replace("_", "-")
             raise BadOptions(f"{where} has an unknown key {written!r}; known are {names}")
+        if key in {"secret_file", "tls_key"} and is_secret(str(value)):
+            raise BadOptions(f"{where} {written} {NOT_A_PATH}")
         values[key] = known[key].check(f"{where} {written}", value)
         if isinstance(value, str) and not (value and value.isprintable() and value == value.strip()):
             raise BadOptions(f"{where} {written} = {value!a} is empty, or has blanks around it or invisible characters")
