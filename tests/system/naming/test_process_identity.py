@@ -77,3 +77,15 @@ def test_startup_file_is_not_the_program(here: Layout) -> None:
     here.write({"dotfiles/startup.py": "import dthreading"})
     typed = here.run("-i", "-q", typed=NAMED + HOLD, within="shop", PYTHONSTARTUP=f"{here.folder}/dotfiles/startup.py")
     assert one_lock(typed, here.run("shop/holder.py"))
+
+
+def test_forked_child_keeps_group_when_home_changes(here: Layout) -> None:
+    source = """
+os.environ["HOME"] = os.getcwd()
+if not os.fork():
+    say(threading.Lock(name="orders").acquire(False), os.path.exists(".local"))
+    os._exit(0)
+os.wait()
+"""
+    here.write({"shop/job.py": f"{NAMED}lock.acquire()\n{source}"})
+    here.run("shop/job.py").ends(says=("False False",), complains=None)

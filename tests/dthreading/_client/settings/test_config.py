@@ -8,11 +8,14 @@ import os
 import subprocess
 import sys
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
 from dthreading._client.settings import config
+from dthreading._system import start_directory
 from dthreading.errors import WrongGroup
+from dthreading.wire.auth.keys import default_secret_path
 
 
 @pytest.fixture(autouse=True)
@@ -159,3 +162,25 @@ def test_invalid_on_lost_raises() -> None:
 def test_servers_accepts_all_address_forms(servers: str) -> None:
     config.configure(servers=servers)
     assert config.current().servers == (servers,)
+
+
+def test_relative_paths_survive_change_of_directory(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    (tmp_path / "later").mkdir()
+    (tmp_path / "later/secret").touch()
+    (tmp_path / "client.toml").write_text('namespace = "shop"')
+    monkeypatch.setattr(start_directory, "STARTED_IN", str(tmp_path))
+    monkeypatch.setenv("DTHREADING_CONFIG", "client.toml")
+    monkeypatch.chdir(tmp_path / "later")
+    config.configure(secret="secret")
+    monkeypatch.chdir("/")
+    assert (config.current().namespace, config.current().secret) == ("shop", str(tmp_path / "later/secret"))
+
+
+def test_path_from_environment_is_fixed_by_first_use(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("XDG_CONFIG_HOME", "/early")
+    assert config.fixed(default_secret_path).startswith("/early/")
+    monkeypatch.setenv("XDG_CONFIG_HOME", "/first")
+    config.bind()
+    assert config.fixed(default_secret_path).startswith("/first/")
+    monkeypatch.setenv("XDG_CONFIG_HOME", "/later")
+    assert config.fixed(default_secret_path).startswith("/first/")
