@@ -8,6 +8,7 @@ import time
 from typing import TYPE_CHECKING, Final
 
 from dthreading._client.process.logger import logger
+from dthreading._client.settings import config
 from dthreading.errors import GroupUnreachable, NotAuthenticated
 from dthreading.wire.auth.keys import default_secret_path, load_keys
 
@@ -71,7 +72,7 @@ def read_key(path: str | os.PathLike[str] | None) -> Key:
 
     """
     try:
-        path = path or default_secret_path()
+        path = path or config.fixed(default_secret_path)
     except RuntimeError as error:
         raise NotAuthenticated(f"the group's secret file: {error}; DTHREADING_SECRET_FILE names one") from None
     try:

@@ -22,6 +22,7 @@ import stat
 from io import open
 from typing import Final
 
+from dthreading._client.settings import config
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.platforms import IS_LINUX
 from dthreading._system.private_files import home_folder, make_folders
@@ -40,6 +41,10 @@ def directory() -> str:
         GroupUnreachable: this user has no home, or the system is not Linux.
 
     """
+    return config.fixed(_find_directory)
+
+
+def _find_directory() -> str:
     if not IS_LINUX:
         raise GroupUnreachable(
             "set DTHREADING_SERVERS to the address of a dthreading-server: with nothing configured a group is started"

@@ -13,6 +13,7 @@ from typing import Any, Final, NamedTuple
 from dthreading._client.settings import runner_process
 from dthreading._system.platforms import IS_POSIX
 from dthreading._system.spellings import NOT_A_PATH, expanded, is_secret
+from dthreading._system.start_directory import located
 from dthreading._system.toml_files import folder_of, read_settings, warn_once
 
 __all__ = ["FILE_VARIABLE", "KEYS", "PATHS", "SYSTEM_FILE", "Value", "files", "read", "read_all", "user_file"]
@@ -90,7 +91,7 @@ def files() -> list[str]:
         if is_secret(named):
             raise ValueError(f"{FILE_VARIABLE} {NOT_A_PATH}")
         try:
-            return [expanded(named)]
+            return [located(expanded(named))]
         except ValueError as error:
             raise ValueError(f"{FILE_VARIABLE} {named!r} {error}") from None
     found = [path for path in (user_file(os.environ), SYSTEM_FILE) if path is not None and _may_exist(path)]

@@ -12,6 +12,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading._client.settings import child_processes, client_file, environment_check, setting_parsers
 from dthreading._client.settings.client_file import Value
+from dthreading._system.text import absolute
 from dthreading.errors import WrongGroup
 from dthreading.wire.auth.keys import Certificates
 from dthreading.wire.limits import SESSION_TTL_MS_MAX, SESSION_TTL_MS_MIN
@@ -24,6 +25,7 @@ __all__ = [
     "bind",
     "configure",
     "current",
+    "fixed",
     "is_configured",
     "naming_mode",
     "parse",
@@ -114,6 +116,8 @@ _bound: Settings | None = None
 """What the process's client was made with; None before the first use."""
 _written: dict[str, Value] | None = None
 """The settings of the files, for constructors; None until they are first read."""
+_fixed: Final[dict[tuple[object, int], str]] = {}
+"""The results of `fixed`, by function and user."""
 
 
 def configure(
@@ -160,10 +164,10 @@ def configure(
         "namespace": str.__str__(namespace) if isinstance(namespace, str) else namespace,  # an Enum's value, not name
         "lease": lease,
         "patience": patience,
-        "secret": None if secret is None else os.fspath(secret),
-        "tls_cert": None if tls_cert is None else os.fspath(tls_cert),
-        "tls_key": None if tls_key is None else os.fspath(tls_key),
-        "tls_ca": None if tls_ca is None else os.fspath(tls_ca),
+        "secret": _path(secret),
+        "tls_cert": _path(tls_cert),
+        "tls_key": _path(tls_key),
+        "tls_ca": _path(tls_ca),
         "on_lost": on_lost,
         "on_deadlock": on_deadlock,
     }
@@ -181,6 +185,12 @@ def configure(
     child_processes.install()
 
 
+def _path(given: str | os.PathLike[str] | None) -> str | None:
+    """The path of an existing file is made absolute, for a process or child that changes its working directory."""
+    path = None if given is None else os.fspath(given)
+    return absolute(path) if path and os.path.exists(path) else path  # noqa: PTH110 - pathlib is slow to import
+
+
 def _listed(value: str | list[str] | tuple[str, ...] | None) -> str | None:
     return value if value is None else ",".join([value] if isinstance(value, str) else value)
 
@@ -195,10 +205,21 @@ def bind() -> Settings:
     return _bound if _bound is not None else _bind(_read(_given))
 
 
+def fixed(find: Callable[[], str]) -> str:
+    """A path that `find` derives from the environment. Once the process is bound it stays the same, for its forked
+    children too, unless they become another user.
+    """
+    if _bound is None:
+        return find()
+    key = find, os.getuid() if hasattr(os, "getuid") else 0
+    return _fixed.get(key) or _fixed.setdefault(key, find())
+
+
 def unbind() -> None:
     """Forgets the group and the arguments of `configure`: for tests, after the client was closed."""
     global _bound, _written  # noqa: PLW0603 - the process has one group
     _bound = _written = None
+    _fixed.clear()
     for name in _given.keys() & VARIABLES.keys():
         os.environ.pop(VARIABLES[name], None)
     _given.clear()

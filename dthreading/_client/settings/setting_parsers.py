@@ -7,6 +7,7 @@ import os
 from typing import Any
 
 from dthreading._system.spellings import NOT_A_PATH, addresses_of, expanded, flag_of, is_secret, seconds_of, unquoted
+from dthreading._system.start_directory import located
 from dthreading._system.text import absolute, is_numeric, suggested_unix_address
 from dthreading.wire.auth.keys import Certificates
 from dthreading.wire.limits import NAME_BYTES_MAX
@@ -44,7 +45,7 @@ def path(name: str, value: str | None) -> str:
         raise ValueError(f"{name} {value!r} {error}") from None
     # Servers up to 0.2.0 took "~" for a folder's name, and made their secret in it.
     is_literal = found != value and os.path.lexists(value) and not os.path.lexists(found)
-    return absolute(value if is_literal else found) if found else ""
+    return absolute(value if is_literal else located(found)) if found else ""
 
 
 def certificates(certificate: str, key: str, authority: str) -> Certificates | None:
