@@ -193,3 +193,11 @@ def test_ending_session_releases_all_its_holds(group: Cluster, programs: Program
     refused = run(["-m", "dthreading.commands", "release", "--session", session, "--force"], group.client_environment())
     assert refused.returncode == 2
     assert f"there is no session {session}" in refused.stderr
+
+
+def test_why_says_how_to_clear_what_an_earlier_run_has_ended(programs: Programs) -> None:
+    programs("queue.Queue(name='spent').shutdown(); threading.Barrier(2, name='aborted').abort()").ends()
+    until(lambda: "  It was shut down by an earlier run\n" in why(programs.environment, "spent"))
+    said = why(programs.environment, "aborted")
+    assert "  It was broken by an earlier run\n" in said
+    assert "`dthreading delete aborted --namespace shop` clears it" in said
