@@ -7,13 +7,14 @@ from __future__ import annotations
 
 import argparse
 import contextlib
+import shlex
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from dthreading._client.settings.config import Settings
 from dthreading.commands.failures import Refused
-from dthreading.commands.lookup import add_name, described, find_one
+from dthreading.commands.lookup import add_name, described, find_one, place_of
 from dthreading.commands.printing import escaped, print_json, say, who
 from dthreading.commands.queries import NoAnswer, ask_one, settings_of
 from dthreading.commands.show import trace
@@ -98,6 +99,8 @@ def _lines(entry: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[S
         yield f"{described(entry)} has {', '.join(f'{count} {what}' for what, count in backlog.items())}"
     elif not entry["holders"]:
         yield f"{described(entry)} is held by nobody"
+    if entry.get("shut_down") or entry.get("phase") == "broken":
+        yield from _ended_lines(entry)
     if backlog.get("failed"):
         yield f"  The failed items were delivered {entry['max_deliveries']} times each, and are in its queue `failed`"
     if entry.get("trouble"):
@@ -119,6 +122,17 @@ def _lines(entry: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[S
         yield from _stack_lines(waiter)
     if (more := entry["waiting"] - len(entry["waiters"])) > 0:
         yield f"... and {more} more wait"
+
+
+def _ended_lines(entry: dict[str, Any]) -> Iterator[str]:
+    """For a queue that was shut down, or a barrier that is broken."""
+    is_named = entry["lifetime"] == "named"
+    by = " by an earlier run" if is_named and not entry["attached"] else ""
+    yield f"  It was {'shut down' if entry.get('shut_down') else 'broken'}{by}"
+    if is_named:
+        where = f" --namespace {shlex.quote(place_of(entry))}" if entry["namespace"] else ""
+        command = f"dthreading delete {shlex.quote(entry['name'])}{where}"
+        yield f"  It stays so for later runs: `{command}` clears it; with temporary=True each run starts afresh"
 
 
 def _stack_lines(party: dict[str, Any]) -> Iterator[str]:

@@ -114,7 +114,8 @@ class QueueContents(Replicated):
         return not (self.size or self.deliveries.takers or self.large_items or self.unfinished or self.is_shutdown)
 
     def summary(self) -> dict[str, Any]:
-        return {"size": self.size, "maxsize": self.maxsize, "unfinished": self.unfinished}
+        summary = {"size": self.size, "maxsize": self.maxsize, "unfinished": self.unfinished}
+        return summary | {"shut_down": True} if self.is_shutdown else summary
 
     def dump(self) -> tuple[Any, ...]:
         return (self.maxsize, self.serial, self.unfinished, self.is_shutdown, self.discards, self.deliveries.ticket)
