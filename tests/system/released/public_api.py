@@ -26,6 +26,11 @@ SPECIAL = frozenset({"__class_getitem__", "__enter__", "__exit__", "__iter__", "
 """Special methods that programs use implicitly."""
 
 
+def _shown(default: object) -> str:
+    """The `repr` of a default, without the address of a sentinel."""
+    return "<sentinel>" if type(default) is object else repr(default)
+
+
 def module(place: str) -> Iterator[Said]:
     """Describe a module's public names."""
     found = importlib.import_module(place)
@@ -66,7 +71,7 @@ def signature(value: Callable[..., Any]) -> list[list[str | None]] | None:
     except (TypeError, ValueError):
         return None
     return [
-        [each.name, each.kind.name, None if each.default is each.empty else repr(each.default)] for each in parameters
+        [each.name, each.kind.name, None if each.default is each.empty else _shown(each.default)] for each in parameters
     ]
 
 

@@ -109,7 +109,7 @@ def test_old_and_new_clients_share_user_object(
 
 JOBS = """
     from dthreading.objects import named, ready, replicated
-    from dthreading.objects.ready import JobManager
+    from dthreading.objects.ready import JobManager, RateLimiter
 
     @replicated
     class Urgent(JobManager):
@@ -117,7 +117,7 @@ JOBS = """
             self._waiting.appendleft(job)
 
     @replicated
-    class Slow(ready.RateLimiter):
+    class Slow(RateLimiter):
         pass
 
     @replicated

@@ -330,13 +330,13 @@ def test_operator_queries_and_forced_release_in_mixed_group(
             say("holds")
             assert told() == "release"
             try:
-                lock.release()
+                lock.release(), lock.release()
             except RuntimeError as error:
                 say(type(error).__name__)
         """
         holder = start(cluster, previous_release)(program)
         holder.hears("holds")
-        assert "told()" in typed(cluster, ROOT, "why", "lock")
+        assert "program.py:" in typed(cluster, ROOT, "why", "lock")
         assert [known["name"] for known in json.loads(typed(cluster, ROOT, "top", "--json"))["objects"]] == ["lock"]
         assert "took RLock 'lock'" in typed(cluster, ROOT, "release", "--force", "lock")
         holder.tell("release")
@@ -377,14 +377,20 @@ def test_embedded_group_upgrades_automatically(released: Path, tmp_path: Path) -
         run(ROOT, "", says="released again")
 
 
-PAGES = ("README.md", "docs/errors.md", "docs/guarantees.md", "docs/reference.md", "docs/swap.md", "docs/testing.md")
-"""The released pages that have programs."""
+PAGES = (
+    "README.md",
+    *(
+        f"docs/{name}.md"
+        for name in ("data", "errors", "guarantees", "primitives", "queues", "reference", "swap", "testing")
+    ),
+)
+"""The pages that have programs, in one release or another."""
 
 
 def test_examples_from_released_docs_run(released: Path, tmp_path: Path) -> None:
     """Users who copied these examples have programs like them."""
     with group(ROOT, memory=True) as cluster:
-        for page in PAGES:
+        for page in (page for page in PAGES if (released / page).exists()):
             script = tmp_path / f"{Path(page).stem}_page.py"
             script.write_text(program_of(released / page))
             here = cluster.client_environment(DTHREADING_NAMESPACE=page, **revisions.environment(ROOT))

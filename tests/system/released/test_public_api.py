@@ -144,7 +144,8 @@ def differences(name: str, old: dict[str, Any], new: dict[str, Any]) -> Iterator
         if not grown and not fallen:
             yield f"was {old['value']} and is {new['value']}"
     if old["is"] == "option":
-        if (old["nargs"], old["default"]) != (new["nargs"], new["default"]):
+        is_optional_now = old["required"] and (old["nargs"], new["nargs"]) == (None, "?")
+        if (old["nargs"], old["default"]) != (new["nargs"], new["default"]) and not is_optional_now:
             yield f"took {old['nargs']}, else {old['default']}; and takes {new['nargs']}, else {new['default']}"
         if new["required"] and not old["required"]:
             yield "was not needed"

@@ -44,10 +44,7 @@ RELEASED = f"""{COMMON}
 
 
 def test_new_queue_items_are_ordered_and_read_by_old_version(previous_release: Path, tmp_path: Path) -> None:
-    """Old replicas are sent nothing that they do not know.
-
-    An item put by a released program comes first among equals, since that version ordered only by numbers and strings.
-    """
+    """Old replicas are sent nothing that they do not know."""
     (tmp_path / "signals.py").write_text(
         "STOP = object()\n"
         "class Refused(Exception):\n"
@@ -62,5 +59,5 @@ def test_new_queue_items_are_ordered_and_read_by_old_version(previous_release: P
         programs(before, script="before", **revisions.environment(previous_release)).ends()
         programs(TODAY, script="program", **revisions.environment(ROOT)).ends()
         reader = programs(RELEASED, script="program", **revisions.environment(previous_release))
-        reader.hears("0.1 first", "1 2026-05-03 before", "1 2026-05-01 a", "1 2026-05-02 b", "2 x")
+        reader.hears("0.1 first", "1 2026-05-01 a", "1 2026-05-02 b", "1 2026-05-03 before", "2 x")
         reader.ends(says=("True no 404 KeyError('key')", "True True"))

@@ -187,3 +187,22 @@ def test_index_drops_ended_holds_and_keeps_the_others(group, items):
     worker.join()
     assert max(sizes) < 2 * fencing.SWEEP_MIN
     assert items.empty()
+
+
+def test_change_is_not_made_in_next_session_if_hold_is_lost_on_its_way(group, guard, items, monkeypatch):
+    """The hold is still valid when the change begins."""
+    submit = group.own._submit
+
+    def lose_first(call):
+        monkeypatch.undo()
+        group.lose(group.own)
+        submit(call)
+
+    assert items.empty()
+    guard.acquire()
+    monkeypatch.setattr(group.own, "_submit", lose_first)
+    with pytest.raises(LockLost):
+        items.put("late")
+    with pytest.raises(LockLost):
+        guard.release()
+    assert items.empty()
