@@ -235,7 +235,7 @@ def test_reset_limiter_has_its_first_rate() -> None:
 
 
 @pytest.mark.usefixtures("group")
-@pytest.mark.parametrize("arguments", [(-1,), (1.5,), (3, 0)])
+@pytest.mark.parametrize("arguments", [(-1,), (1.5,), (3, 0), (1, float("inf"))])
 def test_invalid_resize_changes_nothing(arguments: tuple[Any, ...]) -> None:
     limiter = named("api", RateLimiter, 2, 600)
     with pytest.raises(ValueError, match="must be"):
