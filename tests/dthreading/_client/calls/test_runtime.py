@@ -85,16 +85,17 @@ def test_repeated_interrupts_never_leak_lock(fake: Fake, run: Any) -> None:
         client.call(lock, "echo", (), READ)
         signal.signal(signal.SIGALRM, raise_interrupt)
         interrupts = held = 0
-        rng = random.Random(7)
+        rng, seconds = random.Random(7), 0.0006
         for _ in range(400):
             answer = None
             try:
-                signal.setitimer(signal.ITIMER_REAL, rng.uniform(0.00005, 0.0006))
+                signal.setitimer(signal.ITIMER_REAL, rng.uniform(0.05, 1) * seconds)
                 answer = client.call(lock, "acquire", (False, 1), TRY_ACQUIRE)  # a plain call: signals wait for its end
                 signal.setitimer(signal.ITIMER_REAL, 0)
             except Interrupt:
                 signal.setitimer(signal.ITIMER_REAL, 0)
                 interrupts += 1
+            seconds *= 1.1 if answer is None else 0.7  # so that most calls are interrupted, at any speed
             if answer is not None and answer.value is not False:
                 held += 1
                 call(lock, "release", (answer.value,), RELEASE)
