@@ -1,0 +1,150 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rows of queues. The state of one is its size and the number of its unfinished tasks."""
+
+from dthreading import asyncio, queue
+from tests.system.situations.rows.locks import BRIEF_S, async_block, block, fail
+from tests.system.situations.table import Row, Stopped, Use
+
+UNDONE = Stopped.UNDONE
+
+
+def counts(jobs):
+    return jobs.qsize(), jobs.unfinished_tasks
+
+
+def counts_of_tasks(jobs):
+    size, proxy = jobs.qsize(), getattr(jobs, "_proxy", None)
+    return size, jobs._unfinished_tasks if proxy is None else queue.Queue.unfinished_tasks.fget(proxy)
+
+
+def put_one(jobs):
+    jobs.put_nowait(1)
+
+
+def put_two(jobs):
+    jobs.put_nowait(1)
+    jobs.put_nowait(2)
+
+
+def take_one(jobs):
+    jobs.put_nowait(1)
+    jobs.get_nowait()
+
+
+def take_two(jobs):
+    put_two(jobs)
+    jobs.get_nowait()
+    jobs.get_nowait()
+
+
+def item_of(task):
+    with task as item:
+        return item
+
+
+async def awaited_item_of(task):
+    async with task as item:
+        await asyncio.sleep(0)
+        return item
+
+
+class Unique:
+    """Drops an item that was put before, as a well-known recipe does."""
+
+    def _put(self, item):
+        if item not in vars(self).setdefault("seen", []):
+            self.seen.append(item)
+            super()._put(item)
+
+    def _get(self):
+        return super()._get()
+
+
+def queue_uses(order, block, item_of, empty):
+    """The uses that threads and tasks have in common. The items 1 and 2 come out in `order`."""
+    return [
+        Use(lambda x: x.put(1), leaves=(1, 1)),
+        Use(lambda x: x.put_nowait(1), leaves=(1, 1)),
+        Use(lambda x: x.put_many([1, 2]), leaves=(2, 2), partly=[(1, 1)]),
+        Use(lambda x: x.put(3), given=put_two, meanwhile=lambda x: x.get(), leaves=(2, 3), partly=[(1, 2)]),
+        Use(lambda x: x.get(), given=put_two, returns=order[0], leaves=(1, 2), stopped=UNDONE),
+        Use(lambda x: x.get(), meanwhile=put_one, returns=1, leaves=(0, 1), stopped=UNDONE, partly=[(1, 1)]),
+        Use(lambda x: x.get_nowait(), given=put_one, returns=1, leaves=(0, 1), stopped=UNDONE),
+        Use(lambda x: x.get_nowait(), raises=empty),
+        Use(lambda x: x.get_many(5), given=put_two, returns=order, leaves=(0, 2), stopped=UNDONE),
+        Use(lambda x: x.task_done(), given=take_one, leaves=(0, 0)),
+        Use(lambda x: x.task_done(2), given=take_two, leaves=(0, 0)),
+        Use(lambda x: x.task_done(), raises=ValueError),
+        Use(lambda x: x.join(), given=take_one, meanwhile=lambda x: x.task_done(), leaves=(0, 0)),
+        Use(lambda x: item_of(x.task()), given=put_one, returns=1, leaves=(0, 0)),
+        Use(lambda x: block(x.task(), fail), given=put_one, raises=KeyError),
+        Use(lambda x: item_of(x.task(timeout=BRIEF_S)), raises=empty),
+        Use(lambda x: item_of(x.tasks(5)), given=put_two, returns=order, leaves=(0, 0)),
+        Use(lambda x: block(x.tasks(5), fail), given=put_two, raises=KeyError),
+        Use(lambda x: (x.qsize(), x.empty(), x.full(), x.maxsize), given=put_two, returns=(2, False, True, 2)),
+        Use(lambda x: x.resize(3)),
+        Use(lambda x: x.shutdown(immediate=True), given=put_two, leaves=(0, 0)),
+    ]
+
+
+def thread_row(cls, order):
+    uses = [
+        *queue_uses(order, block, item_of, queue.Empty),
+        Use(lambda x: x.get(timeout=BRIEF_S), raises=queue.Empty),
+        Use(lambda x: x.put(3, timeout=BRIEF_S), given=put_two, raises=queue.Full),
+        Use(lambda x: (x.unfinished_tasks, x.is_shutdown), returns=(0, False)),
+    ]
+    return Row(cls.__name__, cls, counts, uses, arguments=[2], hooks=Unique)
+
+
+def task_row(cls, order):
+    uses = queue_uses(order, async_block, awaited_item_of, asyncio.QueueEmpty)
+    return Row(f"asyncio.{cls.__name__}", cls, counts_of_tasks, uses, arguments=[2], is_async=True, hooks=Unique)
+
+
+def failing_uses(block, item_of):
+    """The uses of a queue with `max_deliveries=1`, whose state includes the size of `failed`."""
+    return [
+        Use(lambda x: block(x.task(), fail), given=put_one, raises=KeyError, leaves=(0, 0, 1)),
+        Use(lambda x: item_of(x.task()), given=put_one, returns=1, leaves=(0, 0, 0), partly=[(0, 0, 1)]),
+        Use(lambda x: x.failed.qsize(), returns=0),
+    ]
+
+
+ROWS = [
+    thread_row(queue.Queue, [1, 2]),
+    thread_row(queue.LifoQueue, [2, 1]),
+    thread_row(queue.PriorityQueue, [1, 2]),
+    Row(
+        "Queue.failed",
+        queue.Queue,
+        lambda x: (*counts(x), x.failed.qsize()),
+        failing_uses(block, item_of),
+        keywords={"max_deliveries": 1},
+    ),
+    Row(
+        "SimpleQueue",
+        queue.SimpleQueue,
+        lambda x: x.qsize(),
+        [
+            Use(lambda x: x.put(1), leaves=1),
+            Use(lambda x: x.put_nowait(1), leaves=1),
+            Use(lambda x: x.get(), given=put_two, returns=1, leaves=1, stopped=UNDONE),
+            Use(lambda x: x.get(), meanwhile=put_one, returns=1, stopped=UNDONE, partly=[1]),
+            Use(lambda x: x.get(timeout=BRIEF_S), raises=queue.Empty),
+            Use(lambda x: x.get_nowait(), given=put_one, returns=1, leaves=0, stopped=UNDONE),
+            Use(lambda x: (x.qsize(), x.empty()), returns=(0, True)),
+        ],
+    ),
+    task_row(asyncio.Queue, [1, 2]),
+    task_row(asyncio.LifoQueue, [2, 1]),
+    task_row(asyncio.PriorityQueue, [1, 2]),
+    Row(
+        "asyncio.Queue.failed",
+        asyncio.Queue,
+        lambda x: (*counts_of_tasks(x), x.failed.qsize()),
+        failing_uses(async_block, awaited_item_of),
+        keywords={"max_deliveries": 1},
+        is_async=True,
+    ),
+]

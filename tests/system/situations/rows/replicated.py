@@ -1,0 +1,139 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The rows of replicated objects, for threads and for tasks: a class of a user's, and the ready-made ones."""
+
+import operator
+from unittest.mock import ANY
+
+from dthreading.objects import awaited, named, private, ready, reset, within
+from tests.system.situations.rows.locks import BRIEF_S, LONG_S, async_block, block
+from tests.system.situations.shelf import Shelf
+from tests.system.situations.table import Row, Stopped, Use
+
+
+def make(cls, name, *arguments):
+    return private(cls, *arguments) if name is None else named(name, cls, *arguments)
+
+
+def make_awaited(cls, name, *arguments):
+    return awaited(make(cls, name, *arguments))
+
+
+def rows(cls, state, uses, *arguments, threads=(), tasks=(), exempt=None):
+    """The two rows of a class. `threads` and `tasks` are the uses that only one of them has."""
+    common = {"arguments": arguments, "exempt": exempt or {}}
+    label = f"awaited.{cls.__name__}"
+    return [
+        Row(cls.__name__, cls, state, [*uses, *threads], make=make, **common),
+        Row(label, cls, state, [*uses, *tasks], make=make_awaited, is_async=True, stopped=Stopped.UNDONE, **common),
+    ]
+
+
+def add_tea(shelf):
+    return shelf.add("tea")
+
+
+def reset_object(shelf):
+    reset(shelf)
+
+
+def push(stack):
+    return stack.push(1)
+
+
+def set_a(config):
+    return config.set("a", 1)
+
+
+def put_job(jobs):
+    return jobs.put("job")
+
+
+def deposit(bank):
+    return bank.deposit("a", 5)
+
+
+SHELF = [
+    Use(add_tea, leaves=(["tea"], 0)),
+    Use(lambda x: x.add(None), raises=ValueError),
+    Use(lambda x: x.take(), meanwhile=add_tea, returns="tea", partly=[(["tea"], 0)]),
+    Use(lambda x: x[0], given=add_tea, returns="tea"),
+    Use(lambda x: x.size, returns=0),
+]
+SHELF_OF_THREADS = [
+    Use(lambda x: within(BRIEF_S, x.take), raises=TimeoutError),
+    Use(lambda x: setattr(x, "things", ["tea"]), leaves=(["tea"], 0)),
+    Use(reset_object, given=add_tea, leaves=([], 0)),
+    Use(block, returns=0),
+]
+COUNTER = [
+    Use(lambda x: x.add(2), returns=2, leaves=2),
+    Use(lambda x: x.value(), returns=0),
+    Use(lambda x: x.reached(1), meanwhile=lambda x: x.add(), returns=1, leaves=1, stopped=Stopped.DONE),
+]
+STACK = [Use(lambda x: x.push(1), leaves=1), Use(lambda x: x.pop(), given=push, returns=1, leaves=0)]
+LOG = [
+    Use(lambda x: x.append("b"), given=lambda x: x.append("a"), returns=1, leaves=2),
+    Use(lambda x: x.read(), given=lambda x: x.append("a"), returns=[(0, "a")]),
+]
+MEMBERS = [
+    Use(lambda x: x.join("a"), leaves=["a"]),
+    Use(lambda x: x.leave(), given=lambda x: x.join("a"), leaves=[]),
+    Use(lambda x: x.here(), returns=[]),
+    Use(lambda x: x.changed(), given=lambda x: x.join("a"), returns=(1, ["a"])),
+]
+ELECTION = [
+    Use(lambda x: x.lead("a"), returns=1, leaves=("a", 1)),
+    Use(lambda x: x.resign(), given=lambda x: x.lead("a"), leaves=None),
+    Use(lambda x: x.leader()),
+]
+CONFIG = [
+    Use(lambda x: x.set("a", 1), returns=1, leaves=(1, 1)),
+    Use(lambda x: x.get("a"), returns=(None, 0)),
+    Use(lambda x: x.watch("a", 0), given=set_a, returns=(1, 1)),
+    Use(lambda x: x.names(), given=set_a, returns=["a"]),
+    Use(lambda x: x.remove("a"), given=set_a, leaves=(None, 0)),
+]
+JOBS = [
+    Use(lambda x: x.put("job")),
+    Use(lambda x: x.take(), given=put_job, returns=(1, "job")),
+    Use(lambda x: x.finish(1), returns=False),
+    Use(lambda x: x.join()),
+    Use(lambda x: x.failed(), returns=[]),
+    Use(lambda x: x.take_failed(), returns=[]),
+]
+LIMITER = [Use(lambda x: x.take()), Use(lambda x: x.resize(5), returns=(5, LONG_S))]
+CLAIM = [
+    Use(lambda x: x.take(LONG_S), returns=ANY, leaves=True),
+    Use(lambda x: x.extend("no token", LONG_S), returns=False),
+    Use(lambda x: x.release("no token"), returns=False),
+    Use(lambda x: x.remaining(), returns=0),
+]
+BANK = [
+    Use(lambda x: x.deposit("a", 5), returns=5, leaves=5),
+    Use(lambda x: x.withdraw("a", 2), given=deposit, returns=3, leaves=3),
+    Use(lambda x: x.transfer("b", "a", 2), raises=ValueError),
+    Use(lambda x: x.balance("a"), returns=0),
+]
+TREE = [Use(lambda x: x.add(1), returns=True, leaves=1)]
+TREE_OF_THREADS = [Use(lambda x: (1 in x, list(x)), given=lambda x: x.add(1), returns=(True, [1]))]
+
+
+def of_owner(state):
+    """Reads the state through the object for threads, where `awaited` has no such method."""
+    return lambda x: state(getattr(x, "_awaited", x))
+
+
+ROWS = [
+    *rows(Shelf, lambda x: x.state(), SHELF, threads=SHELF_OF_THREADS, tasks=[Use(async_block, returns=0)]),
+    *rows(ready.Counter, lambda x: x.value(), COUNTER),
+    *rows(ready.Stack, of_owner(len), STACK, threads=[Use(lambda x: len(x) + 1, returns=1)]),
+    *rows(ready.Log, of_owner(lambda x: len(x.read())), LOG),
+    *rows(ready.Members, lambda x: x.here(), MEMBERS),
+    *rows(ready.Election, lambda x: x.leader(), ELECTION),
+    *rows(ready.Config, lambda x: x.get("a"), CONFIG),
+    *rows(ready.JobManager, lambda x: x.failed(), JOBS, LONG_S),
+    *rows(ready.RateLimiter, lambda _: None, LIMITER, 100, LONG_S),
+    *rows(ready.Claim, of_owner(lambda x: operator.truth(x.remaining())), CLAIM),
+    *rows(ready.Bank, lambda x: x.balance("a"), BANK),
+    *rows(ready.BinaryTree, of_owner(len), TREE, threads=TREE_OF_THREADS),
+]

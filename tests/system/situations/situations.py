@@ -1,0 +1,76 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The table of situations: what happens to an object, and to which objects that cannot happen."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from dataclasses import dataclass
+
+from dthreading.testing import local
+from tests.system.situations import cancellations, interrupts, trials, variations
+from tests.system.situations.table import Subject, Use
+
+
+@dataclass(frozen=True)
+class Situation:
+    """Something that may happen to any object.
+
+    Args:
+        name: its name in the ids of tests.
+        failures: puts subjects into the situation, and returns the failures of each.
+        exempt: returns why it cannot apply to a subject, or "".
+        is_batch: whether it needs processes, which all subjects then share.
+
+    """
+
+    name: str
+    failures: Callable[[list[Subject]], dict[str, list[str]]]
+    exempt: Callable[[Subject], str] = lambda _: ""
+    is_batch: bool = False
+
+    def why_not(self, subject: Subject) -> str:
+        """Return why the pair cannot apply, or ""."""
+        exempt = subject.row.exempt
+        return exempt.get(subject.sharing) or exempt.get(self.name) or self.exempt(subject)
+
+
+def in_process(check: Callable[[Subject, local.LocalGroup], list[str]]) -> Callable[..., dict[str, list[str]]]:
+    """A situation that needs only the group inside the process."""
+
+    def failures(subjects: list[Subject]) -> dict[str, list[str]]:
+        with local.group() as group:
+            found = {str(subject): check(subject, group) for subject in subjects}
+            assert not group.faults
+        return found
+
+    return failures
+
+
+def each_use(check: Callable[[Subject, Use], Awaitable[None]]) -> Callable[..., dict[str, list[str]]]:
+    return in_process(lambda subject, _: trials.for_each_use(subject, check))
+
+
+def threads_only(subject: Subject) -> str:
+    return "Ctrl-C reaches a task as a cancellation" if subject.row.is_async else ""
+
+
+def tasks_only(subject: Subject) -> str:
+    return "" if subject.row.is_async else "a thread cannot be cancelled"
+
+
+def holders_only(subject: Subject) -> str:
+    if subject.row.hold is None:
+        return "it has no block that holds a lock or permit"
+    return "a private object needs no session for its holds" if subject.is_private else ""
+
+
+SITUATIONS = [
+    Situation("plain", each_use(trials.check_plain)),
+    Situation("interrupt", in_process(lambda subject, _: interrupts.check_interrupted(subject)), threads_only),
+    Situation("cancel", each_use(cancellations.check_cancelled), tasks_only),
+    Situation("cancel_in_loop", each_use(cancellations.check_cancelled_in_loop), tasks_only),
+    Situation("cancel_swallowed", each_use(cancellations.check_cancellation_swallowed), tasks_only),
+    Situation("lost_hold", in_process(variations.check_hold_lost), holders_only),
+    Situation("subclass", each_use(variations.check_subclass)),
+    Situation("pickle", each_use(variations.check_pickled)),
+]

@@ -1,0 +1,94 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The situations that vary the object: it is a copy from a pickle or an instance of a subclass, or it loses a hold."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import functools
+import inspect
+import pickle
+from typing import Any
+
+import pytest
+
+import dthreading
+from dthreading.objects.class_proxy import Shared
+from dthreading.testing.local import LocalGroup
+from tests.system.situations import subclasses
+from tests.system.situations.table import Row, Subject, Use
+from tests.system.situations.trials import Trial, resolved, run, try_use
+
+
+async def check_pickled(subject: Subject, use: Use) -> None:
+    """The copy stands for the same object, in the state that it had, and the original still does."""
+    for uses_copy in (True, False):
+        trial = await Trial(subject.row, use, subject.make()).prepare()
+        copy = pickle.loads(pickle.dumps(trial.used))
+        if uses_copy:
+            trial.used = copy
+        else:
+            trial.observed = copy
+        await trial.expect(trial.before)
+        await trial.complete()
+
+
+def _overriding(cls: type, name: str) -> Any:
+    """A method that only calls the one that it overrides."""
+
+    def method(self, *arguments, **keywords):
+        return getattr(super(cls, self), name)(*arguments, **keywords)
+
+    async def coroutine_method(self, *arguments, **keywords):
+        return await method(self, *arguments, **keywords)
+
+    return coroutine_method if inspect.iscoroutinefunction(getattr(cls, name)) else method
+
+
+@functools.cache
+def _subclass(base: type, hooks: type | None) -> type:
+    if issubclass(base, Shared):
+        return getattr(subclasses, f"Derived{base.__name__}")
+    cls = type(f"Derived{base.__name__}", (base,) if hooks is None else (hooks, base), {})
+    for name in ["__init__", *(name for name in dir(base) if not name.startswith("_"))]:
+        makes_batches_of_one = name == "get" and issubclass(base, asyncio.Queue)
+        if inspect.isfunction(inspect.getattr_static(base, name)) and not makes_batches_of_one:
+            setattr(cls, name, _overriding(cls, name))
+    return cls
+
+
+async def check_subclass(subject: Subject, use: Use) -> None:
+    """A subclass that overrides every public method, and the row's hooks, behaves as its base."""
+    row = subject.row
+    hooks = None if row.is_async and not subject.is_private else row.hooks  # a shared asyncio queue refuses them
+    await try_use(row, use, subject.make(_subclass(row.cls, hooks)))
+
+
+async def _lose_session_in_block(row: Row, held: Any, group: LocalGroup) -> None:
+    written = dthreading.Event(name="written")
+    if not row.is_async:
+        with row.hold(held):
+            group.lose(group.own)
+            with pytest.raises(dthreading.LockLost):
+                written.set()
+        return
+    async with row.hold(held):
+        group.lose(group.own)
+        with contextlib.suppress(asyncio.CancelledError):  # as `wait_for` may do
+            await asyncio.Future()
+        await asyncio.Future()
+
+
+def check_hold_lost(subject: Subject, group: LocalGroup) -> list[str]:
+    """A block whose session has ended changes nothing more, and raises LockLost. What it held is free again."""
+    row = subject.row
+
+    async def check() -> None:
+        held = subject.make()
+        before = await resolved(row.state(held))
+        with pytest.raises(dthreading.LockLost):
+            await _lose_session_in_block(row, held, group)
+        assert await resolved(row.state(held)) == before
+
+    run(row, check())
+    return []
