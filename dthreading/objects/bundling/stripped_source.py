@@ -14,6 +14,7 @@ from typing import Any, Final
 
 from dthreading._system.modules.module_names import file_of
 from dthreading.objects.bundling.source import assigned_names, changed_by
+from dthreading.wire.classes.program import READY
 
 __all__ = ["SHARED", "annotated", "is_in_every_worker", "is_own", "locals_of", "strip"]
 
@@ -100,7 +101,8 @@ class _Stripper(ast.NodeTransformer):
     def visit_Attribute(self, node: ast.Attribute) -> ast.expr:
         module = self._meaning(node.value)
         is_read = isinstance(node.ctx, ast.Load) and self._locals.isdisjoint(_first_name(node))
-        if is_read and is_own(module, self._names) and hasattr(module, node.attr):
+        is_bundled = is_own(module, self._names) or (isinstance(module, ModuleType) and module.__name__ == READY)
+        if is_read and is_bundled and hasattr(module, node.attr):
             name = f"{module.__name__.replace('.', '_')}_{node.attr}"
             name = name.upper() if node.attr.isupper() else name
             value = getattr(module, node.attr)
