@@ -212,6 +212,16 @@ class Deliveries:
         self._drop_if_empty(session, taker)
         return delivery
 
+    def take_back_latest(self, session: int, thread: int) -> Entries:
+        """Removes and returns the entries of the thread's latest get outside a block."""
+        taker = self.takers[session]
+        for ticket in reversed(taker.threads.get(thread, OrderedDict())):
+            if not taker.items[ticket].is_block:
+                entries = taker.remove(ticket).entries
+                self._drop_if_empty(session, taker)
+                return entries
+        return []
+
     def ended(self, session: int) -> tuple[list[Delivery], int]:
         """Removes a session. Returns its deliveries in their order, and the number of lost tasks."""
         taker = self.takers.pop(session, None)

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from contextlib import suppress
-from itertools import repeat
+from itertools import count, repeat
 from typing import Any, Final, NamedTuple
 
 from dthreading.wire.kinds.batches import (
@@ -20,8 +20,8 @@ from dthreading.wire.kinds.batches import (
 )
 from dthreading.wire.kinds.item_refs import ITEM_REF_BYTES, is_item_ref
 from replicas.objects.base import Caller, Refused, Waiter, operation
-from replicas.objects.kinds.deliveries import FORGET
-from replicas.objects.kinds.entries import Entry, Run
+from replicas.objects.kinds.deliveries import COUNT, FORGET
+from replicas.objects.kinds.entries import Entries, Entry, Run
 from replicas.objects.kinds.queue_delivery import DeliveringQueue, call_slot_of
 from replicas.objects.kinds.sorted_store import Sorted
 
@@ -29,6 +29,8 @@ __all__ = ["SimpleQueue"]
 
 LARGE_ITEMS_SINCE: Final = 3
 """The machine version that added large items."""
+
+PUT_BACK_SINCE: Final = 5
 
 
 class _Batch(NamedTuple):
@@ -95,6 +97,32 @@ class SimpleQueue(DeliveringQueue):
         if not blocking:
             raise Refused("empty")
         return call.park(self.getters, wanted, thread)
+
+    @operation(takes=True, since=PUT_BACK_SINCE)
+    def put_back(self, call: Caller, thread: int, items: Any, priorities: Any) -> None:
+        """Undoes the thread's latest get after its acknowledgement, since its caller was interrupted. The call brings
+        the items, because only a queue that redelivers still has them.
+        """
+        if type(items) is not tuple or type(priorities) is not tuple or len(items) != len(priorities):
+            raise Refused("value", "the items and their priorities do not match")
+        if len(items) > BATCH_ITEMS_MAX or any(type(item) is not bytes for item in items):
+            raise Refused("value", f"up to {BATCH_ITEMS_MAX} byte strings can be put back")
+        for item in items:
+            self._check_size(len(item))
+            self._check_parts(item)
+        session, is_taker = call.session, call.session in self.deliveries
+        entries: Entries
+        if self.redelivers:
+            self.large_items.drop(*items)
+            entries = self.deliveries.take_back_latest(session, thread) if is_taker else []
+            self._add_entries(entries, -1)
+        else:
+            entries = list(zip(map(self.check_priority, priorities), count(self.serial + 1), items, repeat(session)))
+            self.serial += len(items)
+            if is_taker and self.delivery_mode == COUNT:
+                self.deliveries.done(session, thread, len(items))
+        self._requeue(entries)
+        self._remove_if_done(session)
 
     @operation(reads=True)
     def qsize(self, call: Caller) -> int:

@@ -33,7 +33,22 @@ BATCH: Final = 61
 
 _BATCH_BYTES_MAX: Final = BATCH * ITEM_BYTES_MAX
 
-STORING: Final = frozenset({"put", "put_many", "offer", "add_part", "store", "update", "splice", "stage"})
+STORING: Final = frozenset(
+    {
+        "put",
+        "put_many",
+        "put_back",
+        "offer",
+        "add_part",
+        "store",
+        "update",
+        "splice",
+        "stage",
+        "store_for",
+        "increment",
+        "revise",
+    }
+)
 """The operations that add bytes to a queue or a container."""
 
 WINDOW_MS: Final = 1000
