@@ -64,6 +64,9 @@ item.
 ENTRIES_MAX: Final = 1_000_000
 """The entries of one Dict or List. Their order must fit one answer, and each takes 300 bytes on every replica."""
 
+DELAY_US_MAX: Final = 1 << 62
+"""A time to live or a delay, in microseconds. Added to the group's time, it must fit 64 bits."""
+
 KEY_BYTES_MAX: Final = 64 * 1024
 """The size of a key of a Dict. It always travels whole, also beside the largest value."""
 

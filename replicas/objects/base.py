@@ -169,6 +169,9 @@ class Services(Protocol):
     def is_alone(self, session: int, other: Replicated) -> bool:
         """Whether all attachments of `other` are that session's, and nothing has pinned it."""
 
+    def discard(self, *garbage: dict[Any, Any]) -> None:
+        """Takes dicts that nothing refers to any more, and frees large ones bit by bit."""
+
     def notify_worker(self, obj: Replicated, tag: int, about: Any) -> None:
         """Passes a message about a user's object to the leader, for its worker."""
 
@@ -305,6 +308,18 @@ class Waiter:
         self.owner.machine.touch_session(self.session)
         self.payload = payload
 
+    def run_deferred(self) -> None:
+        """Runs a call whose payload is its arguments, as if it arrived now. The waiter must have left its queue."""
+        self.owner.machine.touch_session(self.session)
+        call = Caller(self.owner, self.operation, self.session, self.call_slot, self.number)
+        try:
+            answer = self.operation.function(self.owner, call, *self.payload)
+        except Refused as refusal:
+            self.refuse(refusal)
+        else:
+            if answer is not PARKED:
+                self.answer(answer)
+
     def leave(self) -> None:
         """Removes it from its queue."""
         assert self.queue is not None
@@ -432,6 +447,8 @@ class Replicated:
     """Whether a parked call really has to wait, so that its caller can be told at once."""
     kept = 0
     """The token under which a session keeps it (see `Keepable`), or 0. While it is kept, calls go to `defer`."""
+    may_defer = False
+    """Whether `defers` has to be asked. It is not part of the state."""
 
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
@@ -538,8 +555,12 @@ class Replicated:
         """
         return False
 
+    def defers(self, operation: Operation, arguments: tuple[Any, ...]) -> bool:  # noqa: ARG002 - for subclasses
+        """Whether this call has to go to `defer`, although the object is not kept. Changes no state."""
+        return False
+
     def defer(self, call: Caller, operation: Operation, arguments: tuple[Any, ...]) -> Any:
-        """Runs instead of the operation while the object is `kept`."""
+        """Runs instead of the operation while the object is `kept`, or `defers` it."""
         raise NotImplementedError
 
     def withdrawn(self, waiter: Waiter) -> None:

@@ -37,6 +37,11 @@ class Timekeeper:
         self.is_stale = False
         """Whether an alarm is due while an entry is in flight. A call that arrives now needs a newer one before it."""
 
+    @property
+    def now_us(self) -> int:
+        """The group's time, while it leads."""
+        return self._read().steady_us + self._offset_us
+
     def follow(self, machine: Machine, ballot: tuple[int, int]) -> list[Time]:
         """To be called often on a follower of `ballot`. Returns its reading to submit, once for each leader."""
         clock = machine.clock
@@ -74,7 +79,7 @@ class Timekeeper:
     def check(self, clock: Clock) -> None:
         """Proposes the time if an alarm is due. One entry is in flight at a time, so that calls come in between."""
         due_us = clock.alarms.earliest
-        self.is_stale = due_us is not None and due_us <= self._read().steady_us + self._offset_us
+        self.is_stale = due_us is not None and due_us <= self.now_us
         if self.is_stale and self._proposed_us <= clock.now_us:
             self.propose()
 
@@ -89,4 +94,4 @@ class Timekeeper:
         due_us = clock.alarms.earliest
         if due_us is None or self._proposed_us > clock.now_us:
             return None
-        return max(0, (due_us - self._read().steady_us - self._offset_us) // 1000) + 1
+        return max(0, (due_us - self.now_us) // 1000) + 1

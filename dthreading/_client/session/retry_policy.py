@@ -75,7 +75,8 @@ def when_late(call: PendingCall, *, over: bool) -> NextStep:
         return when_lost(call, late=True)
     if not policy.parks:
         may_have_happened = call.sent and policy.on_lost.during is not OnLost.RETRY and not policy.hands_out
-        return NextStep.STAY if may_have_happened else NextStep.UNREACHABLE
+        is_deferred = call.parked_at is not None  # the group has said so, and so it is not silent
+        return NextStep.STAY if may_have_happened or is_deferred else NextStep.UNREACHABLE
     if policy.patience and call.sent and call.parked_at is None:
         return NextStep.LEAVE
     return NextStep.WITHDRAW

@@ -9,7 +9,17 @@ from collections.abc import Sequence
 from itertools import accumulate, pairwise
 from typing import Final
 
-__all__ = ["SPELLED", "identity_of", "pack_numbers", "pack_strings", "spelled", "unpack_numbers", "unpack_strings"]
+__all__ = [
+    "SPELLED",
+    "identity_of",
+    "pack_numbers",
+    "pack_strings",
+    "spelled",
+    "string_lengths",
+    "strings_at",
+    "unpack_numbers",
+    "unpack_strings",
+]
 
 SPELLED: Final = b"+"
 """The first byte of a key that carries its original form after its identity, such as `True` after that of 1."""
@@ -53,11 +63,23 @@ def unpack_strings(packed: bytes, most: int) -> list[bytes]:
         ValueError: the bytes are damaged, or hold more than `most` strings.
 
     """
+    return strings_at(packed, 0, len(string_lengths(packed, most)), 0)
+
+
+def string_lengths(packed: bytes, most: int) -> tuple[int, ...]:
+    """The lengths of the strings that `unpack_strings` would return. Raises ValueError as that does."""
     count = int.from_bytes(packed[:_LENGTH_BYTES])
     first = _LENGTH_BYTES * (count + 1)
     if count > most or first > len(packed):
         raise ValueError("a batch has too many elements, or is cut short")
-    bounds = list(accumulate(struct.unpack_from(f">{count}I", packed, _LENGTH_BYTES), initial=first))
-    if bounds[-1] != len(packed):
+    lengths = struct.unpack_from(f">{count}I", packed, _LENGTH_BYTES)
+    if first + sum(lengths) != len(packed):
         raise ValueError("the lengths in a batch do not add up to its size")
-    return [packed[start:stop] for start, stop in pairwise(bounds)]
+    return lengths
+
+
+def strings_at(packed: bytes, index: int, count: int, bytes_before: int) -> list[bytes]:
+    """`count` strings of a valid batch, from `index` on. `bytes_before` is the sum of the earlier ones' lengths."""
+    first = _LENGTH_BYTES * (int.from_bytes(packed[:_LENGTH_BYTES]) + 1) + bytes_before
+    lengths = struct.unpack_from(f">{count}I", packed, _LENGTH_BYTES * (index + 1))
+    return [packed[start:stop] for start, stop in pairwise(accumulate(lengths, initial=first))]

@@ -1,32 +1,32 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Dict, Namespace, Value, List and Array: one class, a sequence of opaque values under opaque keys.
+"""Dict, Namespace, Value, Set, List and Array: one class, a sequence of opaque values under opaque keys.
 
 Each write gives its entry a new *version*, from a counter of the container. A write may be conditional on a version,
 which is all that clients need for an atomic read-modify-write. An entry is addressed by a *place*: its key, or its
 index. Mappings keep their entries in the order of insertion; sequences make up the keys of theirs.
+
+This file has the operations. Its bases have the entries, the turns, and the changes that are applied in parts.
 """
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
-from bisect import bisect_left
-from collections.abc import Iterable
-from itertools import chain
-from operator import attrgetter
-from typing import Any, ClassVar, Final, NamedTuple, TypeAlias
+from collections.abc import Iterable, Sequence
+from itertools import compress, islice, takewhile
+from math import isnan
+from typing import Any, Final
 
-from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_strings
+from dthreading.errors import ProtocolError
+from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings
 from dthreading.wire.kinds.item_refs import is_item_ref
-from dthreading.wire.limits import ENTRIES_MAX, ITEM_BYTES_MAX, KEY_BYTES_MAX, PART_BYTES
-from replicas.objects.base import Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
-from replicas.objects.kinds.large_items import LargeItems
-from replicas.objects.usage import add_count
+from dthreading.wire.limits import DELAY_US_MAX, ENTRIES_MAX, ITEM_BYTES_MAX, PART_BYTES
+from dthreading.wire.values import PLAIN, decode_item, encode_item
+from replicas.objects.base import Caller, Refused, Services, Waiter, operation
+from replicas.objects.kinds.container_batches import ContainerBatches, check_key, lengths_in
+from replicas.objects.kinds.container_entries import SERIAL_BYTES, Entry, Row, version_of
 
 __all__ = ["Array", "Container", "Dict", "List", "Namespace", "Value"]
-
-ENTRY_BYTES: Final = 300
-"""The memory that an entry takes besides its key and value. It counts against the quota."""
 
 PAGE_ROWS_MAX: Final = 32_768
 """The rows of one answer of `rows`. Other calls wait while it is made, for some twenty milliseconds."""
@@ -35,96 +35,32 @@ PAGE_BYTES_MAX: Final = ITEM_BYTES_MAX + 4 * 1024 * 1024
 """The size of that answer. It must hold the largest value that travels whole, and fit a frame."""
 
 _ROW_BYTES: Final = 32
-_SERIAL_BYTES: Final = 8
-"""The sizes in a page of a row without its key and value, and of one serial in the order."""
+"""The size in a page of a row without its key and value."""
 
-_ENTRY: Final = 0
-_PIECE: Final = 1
-_STAGED: Final = 2
-"""The rows of a snapshot: an entry, a leading piece of the next entry's value, and a part that is not written yet."""
-
-Row: TypeAlias = tuple[bytes, bytes, int, int]
-"""An entry as clients get it: key, value, assigned, version. The value is empty if it has to be read in parts."""
-
-_version_of: Final = attrgetter("version")
+_NUMBER_BYTES_MAX: Final = 64
+"""The size of an encoded number that `increment` adds; larger ones are left to the client."""
 
 
-class Entry(NamedTuple):
-    """One key and its value."""
-
-    key: bytes
-    value: bytes
-    serial: int
-    """The version with which the key was inserted."""
-    assigned: int
-    """The version of the last write that replaced the value, rather than changed one that it had read."""
-    version: int
-    writer: int
-    """The session whose quota it counts against; 0 for none. Not in snapshots."""
-
-    def row(self, *, with_value: bool = True) -> Row:
-        fits = with_value and len(self.value) <= ITEM_BYTES_MAX
-        return self.key, self.value if fits else b"", self.assigned, self.version
-
-
-class _WaitersByKey(WaitQueue):
-    """Waiters whose payload is a key, or None for the whole container. A write looks only at those of its key."""
-
-    __slots__ = ("by_key",)
-
-    def __init__(self, owner: Replicated) -> None:
-        super().__init__(owner)
-        self.by_key: dict[bytes | None, dict[Waiter, None]] = {}
-
-    def park(self, waiter: Waiter) -> None:
-        super().park(waiter)
-        self.by_key.setdefault(waiter.payload, {})[waiter] = None
-
-    def remove(self, waiter: Waiter) -> None:
-        super().remove(waiter)
-        del self.by_key[waiter.payload][waiter]
-        if not self.by_key[waiter.payload]:
-            del self.by_key[waiter.payload]
-
-    def wake(self, key: bytes) -> None:
-        """Answers those who wait for a change of that key, or of any."""
-        for waiter in (*self.by_key.get(key, ()), *self.by_key.get(None, ())):
-            waiter.leave()
-            waiter.answer(True)
-
-
-class Container(Replicated):
+class Container(ContainerBatches):
     """The argument of an attachment, if any, is `(batch,)` with the initial content. It is used if nothing was ever
     written, and is not kept. `expected` is always a version, with 0 for a missing entry and None for any.
     """
 
     since = 4
     parameters_text = "its initial content or no arguments"
-    is_sequence: ClassVar[bool] = False
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine)
         self._initial = arguments
-        self.stored: dict[int, int] = {}
-        # Invariant: `order` has the keys of `entries`. In a mapping, their serials ascend.
-        self.entries: dict[bytes, Entry] = {}
-        self.order: list[bytes] = []
-        self.version = 0
-        self.is_written = False
         self.had_initial = False
         """If so it is kept when it is empty, or the next client would bring the initial content back."""
-        self.staged = LargeItems(self._add_bytes)
-        """Values and batches that are too large for one call, while their parts arrive."""
-        self.waiting = _WaitersByKey(self)
-        self._pieces: list[bytes] = []
-        """The leading pieces of a large value, while a snapshot is loaded."""
 
     # --- reads
 
     @operation(reads=True)
     def size(self, call: Caller) -> int:
         """The number of entries."""
-        return len(self.order)
+        return self._size()
 
     @operation(reads=True)
     def entry(self, call: Caller, place: bytes | int, with_value: bool) -> Row | None:
@@ -148,11 +84,12 @@ class Container(Replicated):
         last page the serials of the whole slice, in order. An entry that is written between two pages comes again on a
         later one, so the pages add up to the state at the last.
         """
-        chosen = [self.entries[key] for key in self.order[start:stop]]
+        first, last, _ = slice(start, stop).indices(self.order.size)
+        chosen = self.order.slice(first, max(first, last))
         numbers: list[int] = []
         strings: list[bytes] = []
         room = PAGE_BYTES_MAX
-        newer = sorted([entry for entry in chosen if entry.version > after], key=_version_of)
+        newer = self._newer(chosen, after)
         for entry in newer[:PAGE_ROWS_MAX]:
             key, value, assigned, version = entry.row(with_value=with_values)
             room -= len(key) + len(value) + _ROW_BYTES
@@ -160,8 +97,8 @@ class Container(Replicated):
                 break
             numbers += (entry.serial, assigned, version)
             strings += (key, value)
-        is_last = len(newer) <= PAGE_ROWS_MAX and room >= _SERIAL_BYTES * len(chosen)
-        order = pack_numbers([entry.serial for entry in chosen]) if is_last else None
+        is_last = len(newer) <= PAGE_ROWS_MAX and room >= SERIAL_BYTES * len(chosen)
+        order = pack_numbers(chosen) if is_last else None
         return self.version, pack_numbers(numbers), pack_strings(strings), order
 
     @operation(takes=True)
@@ -169,7 +106,7 @@ class Container(Replicated):
         """Answers True once that entry, or the container, has another version; False if the caller times out first."""
         if key is None:
             return self.version != expected or call.park(self.waiting, None, thread)
-        _check_key(key)
+        check_key(len(key))
         return not _matches(self._find(key), expected) or call.park(self.waiting, identity_of(key), thread)
 
     # --- writes
@@ -185,40 +122,97 @@ class Container(Replicated):
         if not _matches(found, expected):
             return False, None if found is None else found.row()
         if found is not None:
-            entry = self._put(found.key, value, call.session, keeps_assigned=expected is not None)
+            entry = self._put(found.key, value, call.session, found, assigns=expected is None)
         elif isinstance(place, bytes) and not self.is_sequence:
-            self._put_all(call.session, [place, value])
-            entry = self.entries[self.order[-1]]
+            entry = self._add(place, value, call.session)
         else:
             return False, None
         return True, entry.row(with_value=False)
 
+    @operation(takes=True, since=5)
+    def store_for(self, call: Caller, key: bytes, ttl_us: int, value: bytes, expected: int | None) -> Any:
+        """As `store`, for an entry of a mapping that expires."""
+        self._check_mapping(ttl_us)
+        is_stored, row = self.store(call, key, value, expected)
+        if is_stored:
+            self._set_ttl(self.entries[self.serials[identity_of(key)]], ttl_us)
+        return is_stored, row
+
+    @operation(since=5)
+    def touch(self, call: Caller, key: bytes, ttl_us: int | None) -> bool:
+        """Gives an entry a new time to live, or none. Answers whether it exists."""
+        self._check_mapping(ttl_us)
+        found = self._find(key)
+        if found is not None:
+            self._set_ttl(found, ttl_us)
+        return found is not None
+
+    @operation(takes=True, since=5)
+    def increment(self, call: Caller, key: bytes, amount: bytes, ttl_us: int | None) -> bytes | None:
+        """Adds to an int or float, and answers the sum. A missing key counts as 0, and gets the time to live.
+
+        None: these are no such numbers, and nothing was changed.
+        """
+        self._check_mapping(ttl_us)
+        found = self._find(key)
+        total = _sum(PLAIN + b"\0" if found is None else found.value, amount)
+        if total is not None and found is None:
+            self._set_ttl(self._add(key, total, call.session), ttl_us)
+        elif total is not None:
+            self._put(key, total, call.session, found, assigns=False)
+        return total
+
     @operation(takes=True)
-    def update(self, call: Caller, batch: bytes, only_first: bool) -> None:
+    def update(self, call: Caller, batch: bytes, only_first: bool) -> Any:
         """Adds the values of a batch to a sequence, or its keys and values to a mapping. With `only_first`, the batch
         is the initial content.
         """
-        strings = _unpacked(self._received(call.session, batch))
-        if only_first:
-            self._initialize(call.session, strings)
-        else:
-            self._put_all(call.session, strings)
+        batch = self._received(call.session, batch)
+        return self._initialize(call.session, batch) if only_first else self._put_all(call, call.session, batch, None)
+
+    @operation(takes=True, since=5)
+    def revise(self, call: Caller, batch: bytes, expected: int | None) -> Any:
+        """As `update` of a mapping, but an empty value removes its key. False: the version is not as expected."""
+        batch = self._received(call.session, batch)
+        self._check_mapping()
+        return expected in {None, self.version} and self._put_all(call, call.session, batch, answer=True, discards=True)
+
+    @operation(since=5)
+    def discard(self, call: Caller, batch: bytes, expected: int | None) -> Any:
+        """As `revise` with only empty values, which is allowed to a client that is over its quota."""
+        batch = self._received(call.session, batch)
+        self._check_mapping()
+        if any(lengths_in(batch)[1::2]):
+            raise Refused("value", "discard() takes no values")
+        return expected in {None, self.version} and self._put_all(call, call.session, batch, answer=True, discards=True)
 
     @operation(takes=True)
     def splice(self, call: Caller, start: int | None, stop: int | None, batch: bytes, expected: int | None) -> bool:
         """Replaces a slice of a sequence. Answers False if the container's version is not as expected."""
-        values = _unpacked(self._received(call.session, batch))
+        batch = self._received(call.session, batch)
+        count = len(lengths_in(batch))
         if not self.is_sequence:
             raise Refused("type", f"a {self.kind} has no slices")
         if expected not in {None, self.version}:
             return False
-        self._splice(call.session, slice(start, stop), values)
+        self._splice(call.session, range(self.order.size)[start:stop], batch, count)
         return True
 
     @operation
     def cut(self, call: Caller, start: int | None, stop: int | None) -> None:
         """Removes a slice. Unlike `splice`, it is allowed to a client that is over its quota."""
-        self._splice(call.session, slice(start, stop), [])
+        self._splice(call.session, range(self.order.size)[start:stop])
+
+    @operation(since=5)
+    def thin(self, call: Caller, start: int | None, stop: int | None, step: int, expected: int | None) -> bool:
+        """As `cut`, for a slice with a step. Answers False if the container's version is not as expected."""
+        if not 0 < abs(step) <= ENTRIES_MAX + 1:
+            raise Refused("value", f"a slice with the step {step}")
+        if expected not in {None, self.version}:
+            return False
+        if indexes := range(self.order.size)[start:stop:step]:
+            self._splice(call.session, indexes if step > 0 else indexes[::-1])
+        return True
 
     @operation
     def remove(self, call: Caller, place: bytes | int, with_value: bool, expected: int | None) -> Row | None:
@@ -231,12 +225,12 @@ class Container(Replicated):
         if with_value and len(found.value) > ITEM_BYTES_MAX:
             return found.row()
         if isinstance(place, int):
-            index = place % len(self.order)
+            index = place % self.order.size
+            self._remove_range(range(index, index + 1))
         elif self.is_sequence:
             raise Refused("type", f"an element of a {self.kind} is removed by its index")
         else:
-            index = bisect_left(self.order, found.serial, key=lambda key: self.entries[key].serial)
-        self._splice(call.session, slice(index, index + 1), [])
+            self._remove(found.serial)
         return found.row(with_value=with_value)
 
     @operation(takes=True)
@@ -254,10 +248,22 @@ class Container(Replicated):
 
     # --- inside
 
-    def _find(self, place: bytes | int) -> Entry | None:
-        if isinstance(place, bytes):
-            return self.entries.get(identity_of(place))
-        return self.entries[self.order[place]] if -len(self.order) <= place < len(self.order) else None
+    def _newer(self, chosen: Sequence[int], after: int) -> list[Entry]:
+        """Of the entries with these serials, those whose version is above `after`: the oldest, a page and one more."""
+        most, values = PAGE_ROWS_MAX + 1, self.entries.values()
+        newer: Iterable[Entry]
+        if len(chosen) <= 2 * most:
+            newer = sorted(
+                [one for one in map(self.entries.__getitem__, chosen) if one.version > after], key=version_of
+            )
+            return newer[:most]
+        newer = list(islice(takewhile(lambda one: one.version > after, reversed(values)), most))[::-1]
+        if len(newer) == most:
+            newer = compress(values, map(after.__lt__, map(version_of, values)))
+        if len(chosen) < len(values):
+            members = set(chosen)
+            newer = (one for one in newer if one.serial in members)
+        return list(islice(newer, most))
 
     def _received(self, session: int, data: bytes) -> bytes:
         """The argument itself, or the staged bytes that it refers to."""
@@ -276,77 +282,25 @@ class Container(Replicated):
         if large is None or large.holder != session:
             return None
         self.staged.drop(item_ref)
-        if not self.staged.held_by(session):
-            self.machine.remove_holder(session, self)
+        self._let_go(session)
         return large.parts
 
-    def _initialize(self, writer: int, strings: list[bytes]) -> None:
-        if strings and not self.is_written:
-            self._put_all(writer, strings)
+    def _initialize(self, writer: int, batch: bytes) -> None:
+        if lengths_in(batch) and not self.is_written:
+            self._put_all(None, writer, batch, None)
             self.had_initial = True
 
-    def _put_all(self, writer: int, strings: list[bytes]) -> None:
-        """Checks the whole batch, and then writes it."""
+    def _add(self, key: bytes, value: bytes, writer: int) -> Entry:
+        check_key(len(key))
+        if self.order.size >= ENTRIES_MAX:
+            self._check_room(1)
+        return self._put(key, value, writer, None)
+
+    def _check_mapping(self, ttl_us: int | None = None) -> None:
         if self.is_sequence:
-            self._splice(writer, slice(len(self.order), None), strings)
-            return
-        keys, values = strings[::2], strings[1::2]
-        if len(keys) != len(values):
-            raise Refused("value", "a batch has a key without a value")
-        for key in keys:
-            _check_key(key)
-        added = {identity: None for identity in map(identity_of, keys) if identity not in self.entries}
-        self._check_room(len(added))
-        self.order += added
-        for key, value in zip(keys, values, strict=True):
-            self._put(key, value, writer)
-
-    def _splice(self, writer: int, where: slice, values: list[bytes]) -> None:
-        removed = self.order[where]
-        self._check_room(len(values) - len(removed))
-        for key in removed:
-            self._count(self.entries.pop(key), -1)
-            self._note_change(key)
-        added = [(self.version + n).to_bytes(_SERIAL_BYTES) for n in range(1, len(values) + 1)]
-        self.order[where] = added
-        for key, value in zip(added, values, strict=True):
-            self._put(key, value, writer)
-
-    def _put(self, key: bytes, value: bytes, writer: int, *, keeps_assigned: bool = False) -> Entry:
-        """Writes an entry whose key is in `order` already."""
-        identity = identity_of(key)
-        self._note_change(identity)
-        version, former = self.version, self.entries.get(identity)
-        if former is None:
-            entry = Entry(key, value, version, version, version, writer)
-        else:
-            assigned = former.assigned if keeps_assigned else version
-            entry = Entry(former.key, value, former.serial, assigned, version, writer)
-        self.entries[identity] = entry
-        if former is None or former.writer != writer or len(former.value) != len(value):
-            self._count(entry, 1)
-            if former is not None:
-                self._count(former, -1)
-        return entry
-
-    def _note_change(self, identity: bytes) -> None:
-        self.version += 1
-        self.is_written = True
-        if self.waiting.by_key:
-            self.waiting.wake(identity)
-
-    def _check_room(self, added: int) -> None:
-        if len(self.order) + added > ENTRIES_MAX:
-            raise Refused(
-                "limit", f"{self.kind} {self.name!r} would have more than {ENTRIES_MAX} entries (ENTRIES_MAX)"
-            )
-
-    def _count(self, entry: Entry, sign: int) -> None:
-        self._add_bytes(entry.writer, sign * (len(entry.key) + len(entry.value) + ENTRY_BYTES))
-
-    def _add_bytes(self, writer: int, n: int) -> None:
-        add_count(self.stored, writer, n)
-        self.usage.add_bytes(writer, n)
+            raise Refused("type", f"a {self.kind} has no keys")
+        if ttl_us is not None and not 0 <= ttl_us <= DELAY_US_MAX:
+            raise Refused("value", f"a time to live of {ttl_us} microseconds")
 
     # --- hooks of `Replicated`
 
@@ -363,75 +317,46 @@ class Container(Replicated):
             case ((bytes(batch),),):
                 if not self.is_written:
                     self.machine.touch(self)
-                    self._initialize(0, _unpacked(self._received(0, batch)))
+                    self._initialize(0, self._received(0, batch))
             case _:
                 raise Refused("type", f"{self.kind}() takes {self.parameters_text}")
         return True
 
-    def session_ended(self, session: int) -> None:
-        self.staged.drop(*self.staged.held_by(session))
-
-    def holders(self) -> tuple[int, ...]:
-        return tuple(dict.fromkeys(large.holder for large in self.staged.values()))
-
     def title(self, waiter: Waiter) -> str:
-        return f"{self.kind}.wait_for"
+        method = {"changed": "wait_for", "key_turn": "change"}.get(waiter.operation.name)
+        return f"{self.kind}.{method}" if method else super().title(waiter)
 
     def summary(self) -> dict[str, Any]:
-        return {"entries": len(self.order), "bytes": sum(self.stored.values())}
+        return {"entries": self._size(), "bytes": sum(self.stored.values())}
 
     def is_initial(self) -> bool:
-        return not (self.order or self.staged or self.had_initial)
+        return not (self.order.size or self.staged or self.had_initial or self.change)
 
     def dump(self) -> tuple[Any, ...]:
-        return (self.version, self.is_written, self.had_initial)
+        turns = (tuple(self.turns.items()), self.rewriter, self.tick_us) if self.turns or self.tick_us else ()
+        return (self.version, self.is_written, self.had_initial, *turns)
 
     def load(self, state: tuple[Any, ...]) -> None:
-        self.version, self.is_written, self.had_initial = state
-
-    def dump_rows(self) -> Iterable[Any]:
-        entries = list(map(self.entries.__getitem__, self.order))
-        staged = [(_STAGED, *row) for row in self.staged.dump_rows()]
-        return chain(chain.from_iterable(map(_snapshot_rows, entries)), staged)
-
-    def load_row(self, row: Any) -> None:
-        which, *fields = row
-        if which == _STAGED:
-            self.staged.load_row(tuple(fields))
-        elif which == _PIECE:
-            self._pieces += fields
-        else:
-            key, last_piece, serial, assigned, version = fields
-            entry = Entry(key, b"".join([*self._pieces, last_piece]), serial, assigned, version, 0)
-            self._pieces.clear()
-            self.order.append(identity_of(key))
-            self.entries[self.order[-1]] = entry
-            self._count(entry, 1)
-
-
-def _snapshot_rows(entry: Entry) -> Iterable[tuple[Any, ...]]:
-    """The rows of one entry. The pieces of a large value come first, since no row may be large."""
-    start = 0
-    while len(entry.value) - start > PART_BYTES:
-        yield _PIECE, entry.value[start : start + PART_BYTES]
-        start += PART_BYTES
-    yield _ENTRY, entry.key, entry.value[start:], entry.serial, entry.assigned, entry.version
+        self.version, self.is_written, self.had_initial, *turns = state
+        if turns:
+            self.turns, self.rewriter, self.tick_us = dict(turns[0]), turns[1], turns[2]
 
 
 def _matches(entry: Entry | None, expected: int | None) -> bool:
     return expected is None or expected == (0 if entry is None else entry.version)
 
 
-def _check_key(key: bytes) -> None:
-    if len(key) > KEY_BYTES_MAX:
-        raise Refused("limit", f"a key of {len(key)} bytes; the most is {KEY_BYTES_MAX} (KEY_BYTES_MAX)")
-
-
-def _unpacked(batch: bytes) -> list[bytes]:
+def _sum(first: bytes, second: bytes) -> bytes | None:
+    """The encoded sum of two encoded numbers. None if either is something else, or the result depends on the host."""
+    if max(len(first), len(second)) > _NUMBER_BYTES_MAX or not first[:1] == second[:1] == PLAIN:
+        return None
     try:
-        return unpack_strings(batch, 2 * ENTRIES_MAX)
-    except ValueError as error:
-        raise Refused("value", f"{error}; a container has at most {ENTRIES_MAX} entries (ENTRIES_MAX)") from None
+        numbers = decode_item(first), decode_item(second)
+    except (ProtocolError, TypeError):
+        return None
+    if not {int, float}.issuperset(map(type, numbers)) or isnan(total := numbers[0] + numbers[1]):
+        return None
+    return encode_item(total)
 
 
 # The names differ so that an operator sees what a program has made, and a name that is used for two of them is refused.

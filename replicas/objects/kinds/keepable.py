@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from replicas.objects.base import PARKED, Caller, Operation, Refused, Replicated, Services, Waiter, WaitQueue, operation
+from replicas.objects.base import Caller, Operation, Replicated, Services, Waiter, WaitQueue, operation
 
 __all__ = ["Keepable"]
 
@@ -41,15 +41,7 @@ class Keepable(Replicated):
         self.kept = 0
         self._take_back(held, lost=lost)
         for waiter in deferred:
-            self.machine.touch_session(waiter.session)
-            call = Caller(self, waiter.operation, waiter.session, waiter.call_slot, waiter.number)
-            try:
-                answer = waiter.operation.function(self, call, *waiter.payload)
-            except Refused as refusal:
-                waiter.refuse(refusal)
-            else:
-                if answer is not PARKED:
-                    waiter.answer(answer)
+            waiter.run_deferred()
 
     def _recall(self) -> None:
         (keeper,) = self.holders()

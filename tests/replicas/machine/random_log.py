@@ -14,7 +14,8 @@ from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects import KINDS
 from replicas.objects.kinds.barrier import ACTING, BROKEN, Barrier
-from replicas.objects.kinds.container import ENTRY_BYTES, Container
+from replicas.objects.kinds.container import Container
+from replicas.objects.kinds.container_entries import ENTRY_BYTES
 from replicas.objects.kinds.lock import Ownable
 from replicas.objects.kinds.semaphore import Semaphore
 from replicas.objects.kinds.simple_queue import SimpleQueue

@@ -46,6 +46,8 @@ class Queries:
             self._resets: 1.0,
             self._leads: 0.7,
         }
+        if any(isinstance(model, Dict) for model in reference.objects.values()):
+            self._kinds[self._times] = 3.0
 
     def draw(self) -> Any:
         """Return a command, a new ballot in force, or None if nothing fits."""
@@ -98,6 +100,11 @@ class Queries:
         """Return the ballot in force, or an earlier or later one."""
         round, replica = self._reference.in_force
         return max(0, round + self._rng.choice((0, 0, 0, 0, -1, 1))), replica
+
+    def _times(self, *_: object) -> Any:
+        now_us = self._reference.now_us + self._rng.choice((1, 300_000))
+        round, replica = self._reference.in_force
+        return log_commands.Time(now_us, 0, 0, 1, 0, self._about(round), replica, self._rng.random() < 0.9)
 
     def _expires(self, id: int, session: Session) -> Any:
         return log_commands.Expire(id, max(0, session.epoch + self._rng.choice((0, 0, 0, -1, 1))), *self._ballot())
@@ -217,7 +224,20 @@ class Queries:
             ("update", (batch, rng.random() < 0.3)),
             ("cut", (index, None)),
         ]
-        return [*asked, ("splice", (index, rng.randint(-3, 3), batch, expected))] if container.is_sequence else asked
+        if container.is_sequence:
+            asked.append(("splice", (index, rng.randint(-3, 3), batch, expected)))
+        if self._reference.machine_version >= 5:
+            asked += [
+                ("key_turn", (key, thread)),
+                ("whole_turn", (100, thread)),
+                ("end_turn", (rng.choice((key, None)),)),
+            ]
+            asked.append(("thin", (index, None, rng.choice((2, -2)), expected)))
+        if self._reference.machine_version >= 5 and not container.is_sequence:
+            ttl_us = rng.choice((None, 0, 300_000))
+            asked += [("store_for", (key, ttl_us or 0, b"probe", expected)), ("touch", (key, ttl_us))]
+            asked += [("increment", (key, b"m\1", ttl_us)), ("discard", (pack_strings([key, b""]), expected))]
+        return asked
 
     def _of_condition(self, condition: Condition, session: Session, waits: bool) -> tuple[str, tuple[Any, ...]] | None:
         namespace, name, _ = condition.arguments

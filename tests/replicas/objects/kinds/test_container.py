@@ -13,7 +13,7 @@ from dthreading.wire.kinds.containers import pack_strings, unpack_strings
 from dthreading.wire.kinds.item_refs import item_ref_of
 from dthreading.wire.limits import KEY_BYTES_MAX, PART_BYTES
 from replicas.machine.core import Machine
-from replicas.objects.kinds import container
+from replicas.objects.kinds import container, container_batches
 from replicas.objects.machine_limits import Limits
 from tests.replicas.machine.harness import client_of
 from tests.replicas.machine.random_log import check
@@ -71,7 +71,7 @@ def test_late_initial_content_wakes_waiter() -> None:
 def test_refused_write_changes_nothing(
     monkeypatch: pytest.MonkeyPatch, kind: str, operation: str, arguments: tuple[Any, ...], error: type[Exception]
 ) -> None:
-    monkeypatch.setattr(container, "ENTRIES_MAX", 3)
+    monkeypatch.setattr(container_batches, "ENTRIES_MAX", 3)
     shared = client_of(4).attach(kind, "x", (pack_strings([b"key", b"value"]),))
     before = shared.rows(None, None, 0, True)
     with pytest.raises(error):

@@ -148,6 +148,9 @@ class Model:
     def ended(self, session: int) -> None:
         """Handle the end of a session, whose waiters have already been removed."""
 
+    def time_passed(self) -> None:
+        """Handle a new value of the reference's `now_us`."""
+
     def initial(self) -> bool:
         """Return whether the object is in its initial state, ignoring waiters."""
         raise NotImplementedError

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The model of the containers: a plain list of entries, searched from the start. It knows no large values."""
+"""The model of the containers: a plain list of entries, searched from the start. It knows no large changes."""
 
 from __future__ import annotations
 
@@ -8,7 +8,12 @@ from typing import Any
 
 from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings, unpack_strings
 from dthreading.wire.limits import ENTRIES_MAX
-from tests.faults.sim.checkers.models.base import Caller, Model
+from dthreading.wire.messages import Status
+from dthreading.wire.values import decode_item, encode_item
+from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Waiting
+
+TICK_US = 250_000
+READS = {"size", "entry", "rows", "changed", "key_turn", "end_turn"}
 
 
 @dataclass(eq=False)
@@ -18,6 +23,8 @@ class Entry:
     serial: int
     assigned: int
     version: int
+    ttl_us: int | None = None
+    due_us: int | None = None
 
     def row(self, with_value: bool = True) -> tuple[bytes, bytes, int, int]:
         return self.key, self.value if with_value else b"", self.assigned, self.version
@@ -34,7 +41,10 @@ class Dict(Model):
         self.entries: list[Entry] = []
         self.version = self.first_version = self.reference.slot * 2 * ENTRIES_MAX
         self.had_initial = False
-        self.waiting = self.line()
+        self.waiting, self.in_line, self.deferred = self.line(), self.line(), self.line()
+        self.turns: dict[bytes | None, list[int]] = {}
+        """By key, the ticks that are left, and the version with which the turn began."""
+        self.rewriter = self.tick_us = 0
         self.admits(self.arguments)
         self.arguments = ()
 
@@ -95,12 +105,122 @@ class Dict(Model):
         self._splice(slice(index, index + 1), [])
         return found.row(with_value)
 
+    def do_thin(self, _: Caller, start: int | None, stop: int | None, step: int, expected: int | None) -> bool:
+        if expected not in {None, self.version}:
+            return False
+        self.version += len(self.entries[start:stop:step])
+        del self.entries[start:stop:step]
+        return True
+
+    def do_revise(self, caller: Caller, batch: bytes, expected: int | None) -> bool:
+        if expected not in {None, self.version}:
+            return False
+        strings = unpack_strings(batch, len(batch))
+        for key, value in zip(strings[::2], strings[1::2], strict=True):
+            _ = self._set(key, value, is_assignment=True) if value else self.do_remove(caller, key, False, None)
+        return True
+
+    do_discard = do_revise
+
+    def do_increment(self, _: Caller, key: bytes, amount: bytes, ttl_us: int | None) -> bytes | None:
+        found = self._find(key)
+        if found and (found.value[:1] != b"m" or type(decode_item(found.value)) is not int):
+            return None
+        total = encode_item((decode_item(found.value) if found else 0) + decode_item(amount))
+        entry = self._set(key, total, is_assignment=False)
+        entry.ttl_us = entry.ttl_us if found else ttl_us
+        return total
+
+    # --- expiry
+
+    def do_store_for(self, caller: Caller, key: bytes, ttl_us: int, value: bytes, expected: int | None) -> Any:
+        is_stored, row = self.do_store(caller, key, value, expected)
+        if is_stored:
+            self.do_touch(caller, key, ttl_us)
+        return is_stored, row
+
+    def do_touch(self, _: Caller, key: bytes, ttl_us: int | None) -> bool:
+        found = self._find(key)
+        if found is not None:
+            found.ttl_us, found.due_us = ttl_us, None
+        return found is not None
+
+    def time_passed(self) -> None:
+        now_us = self.reference.now_us
+        self.reference.touched.add(self.key)
+        for entry in self.entries:
+            if entry.ttl_us is not None:
+                entry.ttl_us, entry.due_us = None, now_us + entry.ttl_us
+        for entry in [entry for entry in self.entries if entry.due_us is not None and entry.due_us <= now_us]:
+            self.reference.seen.append("container: an entry has expired")
+            self.do_remove(None, entry.key, False, None)  # type: ignore[arg-type]
+        if self.tick_us <= now_us:
+            for key in [*self.turns] if self.tick_us else ():
+                self.turns[key][0] -= 1
+                if not self.turns[key][0]:
+                    self.reference.seen.append("container: a turn has timed out")
+                    self._pass_on(key)
+            self.tick_us = now_us + TICK_US if self.turns else 0
+        for waiting in [*self.deferred]:
+            if not self._defers(waiting.caller, waiting.data):
+                waiting.leave()
+                self.told(waiting, self.call(waiting.caller, waiting.data))
+
+    # --- turns
+
+    def do_key_turn(self, caller: Caller, key: bytes, thread: int) -> Any:
+        if identity_of(key) in self.turns:
+            self.reference.seen.append("container: a change waits for its turn")
+            return self.park(caller, self.in_line, thread, identity_of(key))
+        self.turns[identity_of(key)] = [3, self._version_of(key)]
+        return False, (found := self._find(key)) and found.row()
+
+    def do_whole_turn(self, caller: Caller, for_ms: int, _: int) -> bool:
+        self.turns[None], self.rewriter = [for_ms * 1000 // TICK_US + 2, self.version], caller.session
+        self.reference.has(caller.session, self)
+        return True
+
+    def do_end_turn(self, caller: Caller, key: bytes | None) -> None:
+        if key is not None or caller.session == self.rewriter:
+            self._pass_on(key and identity_of(key))
+
+    def _pass_on(self, key: bytes | None) -> None:
+        if self.turns.pop(key, None) and key is None:
+            self.reference.has_not(self.rewriter, self)
+            self.rewriter = 0
+        elif key is not None and (first := next((one for one in self.in_line if one.data == key), None)):
+            first.leave()
+            self.told(first, (True, (found := self._find(key)) and found.row()))
+            self.turns[key] = [3, self._version_of(key)]
+
+    def _defers(self, caller: Caller, arguments: tuple[Any, ...]) -> bool:
+        uses_turn = caller.operation in {"splice", "thin", "revise", "discard"} and arguments[-1] == self.version
+        return bool(self.rewriter) and caller.operation not in READS and not uses_turn
+
+    def ended(self, session: int) -> None:
+        if session == self.rewriter:
+            self._pass_on(None)
+
+    def timed_out(self, waiting: Waiting) -> None:
+        if waiting.line is not self.deferred:
+            return super().timed_out(waiting)
+        waiting.leave()
+        return self.refused(waiting, "runtime")
+
     def call(self, caller: Caller, arguments: tuple[Any, ...]) -> Any:
+        if self._defers(caller, arguments):
+            self.reference.seen.append("container: a write waits for a rewrite")
+            self.reference.said.append((*caller[:3], int(Status.PARKED), None))
+            self.park(caller, self.deferred, 0, arguments)
+            return WAITS
         answer = super().call(caller, arguments)
         self._wake()
         return answer
 
     def _wake(self) -> None:
+        for key, (_, version) in [*self.turns.items()]:
+            if self._version_of(key) != version:
+                self._pass_on(key)
         for waiting in [*self.waiting]:
             key, expected = waiting.data
             if self._version_of(key) != expected:
@@ -126,7 +246,7 @@ class Dict(Model):
             self.entries.append(found := Entry(place, value, self.version, self.version, self.version))
         found.value, found.version = value, self.version
         if is_assignment:
-            found.assigned = self.version
+            found.assigned, found.ttl_us, found.due_us = self.version, None, None
         self._wake()
         return found
 

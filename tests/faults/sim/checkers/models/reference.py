@@ -71,6 +71,7 @@ class Reference:
         """Whether it may get commands that no real client would send. If not, each thread has a unique number."""
         self.machine_version = 1
         self.slot = 0
+        self.now_us = 0
         self.fence = 0
         self.made = 0
         """The number of objects created so far."""
@@ -116,6 +117,11 @@ class Reference:
                 unused = not any(namespace in session.namespaces for session in self.sessions.values())
                 if unused and (round, replica) == self.in_force and self.members.get(namespace) == epoch:
                     self._reset(namespace)
+            case log_commands.Time(now_us=now_us, round=round, replica=replica, is_leaders=True):
+                if (round, replica) == self.in_force and self.machine_version >= 5:
+                    self.now_us = max(self.now_us, now_us)
+                    for model in list(self.objects.values()):
+                        model.time_passed()
             case log_commands.Define():
                 user_classes.defined(self, command)
             case log_commands.Ran():
