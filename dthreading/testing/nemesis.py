@@ -14,13 +14,17 @@ from __future__ import annotations
 import random
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import AbstractContextManager, contextmanager
+from itertools import combinations, product
 from typing import Any, ClassVar, Final, Protocol, Self, TypeAlias
 
 from dthreading.testing import NotHere
 
 __all__ = ["NEMESES", "Group", "Nemesis", "Replica", "Striker"]
+
+STALE_S: Final = 0.5
+"""How long the centre of a star is cut off before the star begins, so that it lacks the latest entries."""
 
 
 class Replica(Protocol):
@@ -116,6 +120,39 @@ def _one_way_cuts(group: Group, rng: random.Random) -> Iterator[str]:
         group.heal()
 
 
+def _bridge(group: Group, rng: random.Random) -> AbstractContextManager[str]:
+    order, half = _leader_first(group, rng), len(group.replicas) // 2
+    return _apart(group, product(order[:half], order[half + 1 :]), f"only {order[half].name} joins the two halves")
+
+
+def _ring(group: Group, rng: random.Random) -> AbstractContextManager[str]:
+    """Each replica reaches just enough neighbours for a majority. Three replicas become a chain."""
+    order, size = _leader_first(group, rng), len(group.replicas)
+    reach = (size // 2 + 1) // 2
+    pairs = [(order[one], order[two]) for one, two in combinations(range(size), 2) if reach < two - one < size - reach]
+    return _apart(group, pairs or [(order[0], order[-1])], f"the ring is {', '.join(one.name for one in order)}")
+
+
+def _star(group: Group, rng: random.Random) -> AbstractContextManager[str]:
+    """The leader is cut off, and the only replica that can succeed it has missed the latest entries."""
+    leader, *others, centre = _leader_first(group, rng)
+    with _apart(group, product([centre], [leader, *others]), ""):
+        time.sleep(STALE_S)
+    pairs = [(leader, centre), *combinations([leader, *others], 2)]
+    return _apart(group, pairs, f"{leader.name}, the leader, is cut off, and the others reach only {centre.name}")
+
+
+@contextmanager
+def _apart(group: Group, pairs: Iterable[tuple[Any, Any]], done: str) -> Iterator[str]:
+    try:
+        for one, other in pairs:
+            group.cut(one, other)
+            group.cut(other, one)
+        yield done
+    finally:
+        group.heal()
+
+
 @contextmanager
 def _slow_disk(group: Any, rng: random.Random) -> Iterator[str]:
     victim = _leader_or_random(group, rng)
@@ -149,15 +186,24 @@ NEMESES: Final[dict[str, Strike]] = {
     "one-way-cuts": _one_way_cuts,
     "slow-disk": _slow_disk,
     "replace-member": _replace_member,
+    "bridge": _bridge,
+    "ring": _ring,
+    "star": _star,
 }
 """The faults, by the names that tests use."""
 
-CUTS: Final = frozenset({"partition-leader", "one-way-cuts"})
+CUTS: Final = frozenset({"partition-leader", "one-way-cuts", "bridge", "ring", "star"})
 
 
 def _leader(group: Group, rng: random.Random) -> Any:
     """The leader; a random replica while there is none."""
     return group.leader() or rng.choice(group.replicas)
+
+
+def _leader_first(group: Group, rng: random.Random) -> list[Any]:
+    """The leader, and then the others in a random order."""
+    leader = _leader(group, rng)
+    return sorted(rng.sample(group.replicas, len(group.replicas)), key=lambda replica: replica is not leader)
 
 
 def _leader_or_random(group: Group, rng: random.Random) -> Any:
@@ -297,7 +343,7 @@ class Nemesis(Striker):
     Args:
         group: the `Group` to strike.
         *kinds: any of "kill-leader", "kill-random", "pause", "slow-disk" and "replace-member". A `MachineGroup` also
-            allows "partition-leader" and "one-way-cuts".
+            allows "partition-leader", "one-way-cuts", "bridge", "ring" and "star".
         every: as for `Striker`.
         lasts: as for `Striker`.
         seed: as for `Striker`.

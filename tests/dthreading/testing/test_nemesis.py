@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import random
 import threading
 from typing import Any
 
@@ -22,8 +23,8 @@ class Written:
 class Group:
     """See above. What is wrong with it at the moment is in `harm`."""
 
-    def __init__(self) -> None:
-        self.replicas = [Written(f"r{number}") for number in range(3)]
+    def __init__(self, size: int = 3) -> None:
+        self.replicas = [Written(f"r{number}") for number in range(size)]
         self.harm: set[Any] = set()
         self.seen: list[Any] = []
         self.struck = threading.Semaphore(0)
@@ -74,6 +75,30 @@ class Group:
         self.harm.add(harm)
         self.seen.append(harm)
         self.struck.release()
+
+
+@pytest.fixture(autouse=True)
+def _no_wait_for_stale_centre(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("dthreading.testing.nemesis.STALE_S", 0.0)
+
+
+@pytest.mark.parametrize(
+    ("kind", "reached"),
+    [
+        ("bridge", [1, 1, 2]),
+        ("bridge", [2, 2, 2, 2, 4]),
+        ("ring", [1, 1, 2]),
+        ("ring", [2] * 5),
+        ("ring", [4] * 7),
+        ("star", [0, 1, 1]),
+        ("star", [0, 1, 1, 1, 3]),
+    ],
+)
+def test_partial_partition_leaves_some_replica_a_majority(kind: str, reached: list[int]) -> None:
+    group = Group(len(reached))
+    with NEMESES[kind](group, random.Random(0)):
+        cut = [sum(source == replica.name for _, source, _ in group.harm) for replica in group.replicas]
+    assert sorted(len(reached) - 1 - count for count in cut) == reached
 
 
 @pytest.mark.parametrize("kind", NEMESES)

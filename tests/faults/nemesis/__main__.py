@@ -10,8 +10,8 @@ import tempfile
 import time
 from pathlib import Path
 
-from dthreading.testing.nemesis import NEMESES
-from tests.faults.nemesis.harness import LINKS, Fire
+from dthreading.testing.nemesis import CUTS, NEMESES
+from tests.faults.nemesis.harness import Fire
 
 
 def main() -> int:
@@ -27,7 +27,7 @@ def main() -> int:
     found = 0
     for size in chosen.size or (3, 5):
         for kind in chosen.kind or NEMESES:
-            if chosen.here and kind in LINKS:
+            if chosen.here and kind in CUTS:
                 print(f"{size} replicas, {kind}: left out, since there are no links between them", flush=True)
                 continue
             kinds = tuple(NEMESES) if kind == "all" else (kind,)

@@ -15,13 +15,16 @@ import sys
 import threading
 import time
 from collections import Counter
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Final
 
 from dthreading.objects import ready
+from dthreading.testing import NotHere
 from dthreading.testing.groups import Group
 from dthreading.testing.machines import Host, MachineGroup
-from dthreading.testing.nemesis import Nemesis, Striker
+from dthreading.testing.nemesis import CUTS, Nemesis, Striker
 from tests.faults.nemesis.history_check import CheckResult, check_histories
 
 LEASE_S: Final = 3.0
@@ -31,8 +34,29 @@ END_S: Final = 60.0
 """How long clients may take to finish after the faults end: twenty leases."""
 
 
-LINKS: Final = frozenset({"partition-leader", "one-way-cuts"})
-"""The nemeses that need separate machines."""
+def have_machines() -> bool:
+    """Return whether this system can simulate machines."""
+    try:
+        MachineGroup(1).close()
+    except NotHere:
+        return False
+    return True
+
+
+@contextmanager
+def reaching_only(group: MachineGroup, machine: str, replica: Any) -> Iterator[None]:
+    """Cut a client's machine off from all replicas but one."""
+    others = [other.name for other in group.replicas if other is not replica]
+
+    def set_cut(*, cut: bool) -> None:
+        group.network.set_links([machine], others, cut=cut)
+        group.network.set_links(others, [machine], cut=cut)
+
+    set_cut(cut=True)
+    try:
+        yield
+    finally:
+        set_cut(cut=False)
 
 
 class LocalHost:
@@ -107,7 +131,7 @@ class Fire:
         self.folder = folder
         self.size = size
         self.machines = machines
-        self.kinds = kinds if machines else tuple([kind for kind in kinds if kind not in LINKS])
+        self.kinds = kinds if machines else tuple([kind for kind in kinds if kind not in CUTS])
         self.seed = str(seed)
         self.struck: Counter[str] = Counter()
         """The number of faults of each kind injected into clients."""
@@ -158,7 +182,9 @@ class Fire:
         self.story = str(nemesis)
 
     def strike(self, client: Client, rng: random.Random) -> None:
-        how = rng.choice(("killed", "stopped", "cut off") if self.machines else ("killed", "stopped"))
+        how = rng.choice(
+            ("killed", "stopped", "cut off", "left one replica") if self.machines else ("killed", "stopped")
+        )
         self.struck[how] += 1
         seconds = rng.random() * 3 * LEASE_S
         assert client.process is not None
@@ -170,6 +196,10 @@ class Fire:
             client.process.send_signal(signal.SIGSTOP)
             time.sleep(seconds)
             client.process.send_signal(signal.SIGCONT)
+        elif how == "left one replica":
+            assert isinstance(self.group, MachineGroup)
+            with reaching_only(self.group, client.host.name, rng.choice(self.group.replicas)):
+                time.sleep(seconds)
         else:
             assert isinstance(client.host, Host)
             client.host.cut()

@@ -7,21 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.testing import NotHere
-from dthreading.testing.machines import MachineGroup
 from dthreading.testing.nemesis import NEMESES
-from tests.faults.nemesis.harness import Fire
+from tests.faults.nemesis.harness import Fire, have_machines
 
 BURNS_S = 30.0
-
-
-def have_machines() -> bool:
-    """Return whether this system can simulate machines."""
-    try:
-        MachineGroup(1).close()
-    except NotHere:
-        return False
-    return True
 
 
 @pytest.mark.deep

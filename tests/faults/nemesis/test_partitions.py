@@ -1,0 +1,73 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A real client is served, and keeps its lock, while a partial partition lasts for longer than its lease."""
+
+from __future__ import annotations
+
+import os
+import random
+import sys
+from collections.abc import Callable, Iterator
+from typing import Any
+
+import pytest
+
+from dthreading.testing.machines import MachineGroup
+from dthreading.testing.nemesis import NEMESES
+from dthreading.testing.pipes import TEXT_PIPES
+from tests.faults.nemesis.harness import have_machines, reaching_only
+
+pytestmark = pytest.mark.deep
+
+CLIENT = """
+import sys, time
+import dthreading
+from dthreading._client.calls import runtime
+
+hits = dthreading.Dict(name="hits")
+with dthreading.Lock(name=sys.argv[1]):
+    print("holds", flush=True)
+    input()
+    until = time.monotonic() + 1.1 * runtime.client().settings.lease
+    links = set()
+    while time.monotonic() < until:
+        hits["last"] = 0
+        links.add(runtime.client()._service.dialer.link)
+        time.sleep(0.2)
+print("connections:", len(links - {None}))
+"""
+
+
+@pytest.fixture(scope="module")
+def group() -> Iterator[MachineGroup]:
+    if not have_machines():
+        pytest.skip("this system has no network namespaces")
+    with MachineGroup(5) as made:
+        yield made
+
+
+def connections_during(group: MachineGroup, name: str, fault: Callable[[], Any]) -> int:
+    """Run a client on a new machine through the fault, and return on how many connections its calls were answered."""
+    group.wait_until_ready()
+    environment = {**os.environ, **group.environment()}
+    with group.machine(name).start(sys.executable, "-c", CLIENT, name, env=environment, **TEXT_PIPES) as client:
+        try:
+            assert client.stdout is not None
+            assert client.stdout.readline() == "holds\n"
+            with fault():
+                output, _ = client.communicate("\n", timeout=120)
+        finally:
+            client.kill()
+    assert output.startswith("connections:"), "the client has failed"
+    return int(output.split()[1])
+
+
+@pytest.mark.parametrize("kind", ["bridge", "ring", "star"])
+def test_client_is_served_during_partition_of_replicas(group: MachineGroup, kind: str) -> None:
+    assert connections_during(group, kind, lambda: NEMESES[kind](group, random.Random(0)))
+
+
+def test_client_that_reaches_one_follower_stays_there(group: MachineGroup) -> None:
+    """The follower is the last that the client tries."""
+    leader = group.wait_until_ready()
+    follower = [replica for replica in group.replicas if replica is not leader][-1]
+    assert connections_during(group, "far", lambda: reaching_only(group, "far", follower)) == 1
