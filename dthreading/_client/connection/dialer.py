@@ -1,8 +1,9 @@
 # SPDX-License-Identifier: Apache-2.0
 """Connects to a replica, gets the session accepted there, and reconnects whenever that connection fails.
 
-It decides nothing about calls: messages about the session are passed to the session. One connection at a time is being
-dialed or in use. A dropped one that another thread still reads or writes is closed later.
+It decides nothing about calls: messages about the session are passed to the session. The session is on one connection
+at a time, and leaves a follower only for a connection to the leader that is already made (`move`). A dropped one that
+another thread still reads or writes is closed later.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading._client.connection import deadlock_reports
 from dthreading._client.connection.link import LAST_WRITE_S, STUCK_S, Link
+from dthreading._client.connection.move import Move
+from dthreading._client.discovery.server_rotation import connect_part
 from dthreading._client.process import notices
 from dthreading._client.process.logger import logger
 from dthreading._client.process.thread_ids import locate
@@ -103,6 +106,8 @@ class Dialer:
         """The latest connection whose replica would not see this process die, so that no lock is kept on it."""
         self.link: Link | None = None
         """The connection on which the session is accepted."""
+        self.move: Move | None = None
+        """The attempt to reach the leader, beside the current connection."""
         self.last_error: DThreadingError | None = None
         """Why there is none, as far as is known."""
         self.cluster = ""
@@ -134,19 +139,26 @@ class Dialer:
     def next_at(self, session: ClientSession | None) -> float:
         """When `tick` is due."""
         due = NEVER
-        if self._dialing is not None or (
-            self.link is not None and session is not None and session.state is State.JEOPARDY
-        ):
+        if self._dialing is not None:
+            due = self._dial_deadline(self._dialing) if self.move is None else NEVER
+        elif self.link is not None and session is not None and session.state is State.JEOPARDY:
             due = self._give_up_at
         elif self.link is None and session is not None and not session.over:
             due = self._finder.dial_at()
-        due = min(due, self._check_peer_at)
+        due = min(due, self._check_peer_at, NEVER if self.move is None else self.move.next_at)
         blocked = self._blocked_write
         return due if blocked is None else min(due, blocked.since + STUCK_S + blocked.link.slack_s)
+
+    def _dial_deadline(self, link: Link) -> float:
+        if link.connecting:
+            return self._give_up_at - self._attempt_s * (1 - connect_part(self._route.rounds))
+        return self._give_up_at
 
     def postpone(self, seconds: float) -> None:
         """Gives the replica more time, because this thread has not run for so long."""
         self._give_up_at += seconds
+        if self.move is not None:
+            self.move.give_up_at += seconds
 
     def restart_timeout(self, now: float) -> None:
         """Gives the replica its whole time again, because it owes no answer so far."""
@@ -201,7 +213,7 @@ class Dialer:
             self._refused(link, session, error)
             return False
         now = clock()
-        if link is self._dialing and link.welcome is not None and self._announced is None:
+        if link is self._dialing and link.welcome is not None and self._announced is None and self.move is None:
             self._on_welcome(link, session, now)
         only_replies = link is self.link
         try:
@@ -238,6 +250,7 @@ class Dialer:
         logger.debug("the connection to %s ended: %s", link.name, why)
         was_used = self.link is not None
         self.link = self._dialing = self._blocked_write = None
+        self._end_move()
         if session is not None:
             session.disconnected()
         if failed and not isinstance(self.last_error, REJECTIONS):
@@ -251,6 +264,7 @@ class Dialer:
 
     def close(self, *, forked: bool = False) -> None:
         """Closes every descriptor. `forked`: the parent still uses the connections."""
+        self._end_move()
         for link in (self.link, self._dialing, *(link for _, link in self._unclosed)):
             if link is not None and (forked or not self._closed_in_time(link)):
                 link.close(at_once=True)
@@ -272,22 +286,57 @@ class Dialer:
             self.drop(session, now, "its session is over", failed=False)
         elif link.broken is not None:
             self.drop(session, now, link.broken)
+        elif link is self._dialing and self.move is not None:
+            self._check_move(self.move, link, session, now)
         elif link.welcome is not None and session is not self._announced:
             # A call has already created the next session, and this connection would never send its Open.
             link.flush_last()
             self.drop(session, now, "its session was over", failed=False)
         elif link is self._dialing:
-            if now >= self._give_up_at:
-                why = f"{link.name} did not answer within {self._attempt_s:.3g} s"
-                if link.watched:
-                    self._attempt_s = min(2 * self._attempt_s, ATTEMPT_S_FAR)
-                self.drop(session, now, why)
+            if now >= self._dial_deadline(link):
+                self._time_out(link, session, now)
         elif link.watched and dead_peers.is_silent(link.socket):
             self.drop(session, now, f"the machine of {link.name} gives no sign of life")
         elif session.state is State.JEOPARDY and now >= self._give_up_at:
             self.drop(session, now, f"{link.name} has acknowledged no keepalive for half a lease")
-        elif self._route.should_move(self._finder.name, link.peer, now):
+        elif session.is_leaving:
+            self._end_move()  # its last messages are for this connection
+        elif self.move is not None or self._begins_move(link, now):
+            assert self.move is not None
+            self._check_move(self.move, link, session, now)
+
+    def _time_out(self, link: Link, session: ClientSession, now: float) -> None:
+        waited_s = self._attempt_s - (self._give_up_at - self._dial_deadline(link))
+        # A replica that has welcomed us may only lack a leader. Then the others must be tried before the lease ends.
+        if link.watched and (link.welcome is None or self._route.rounds):
+            self._attempt_s = min(2 * self._attempt_s, ATTEMPT_S_FAR)
+        self.drop(session, now, f"{link.name} did not answer within {waited_s:.3g} s")
+
+    def _begins_move(self, link: Link, now: float) -> bool:
+        if self._route.should_move(self._finder.name, link.peer, now):
+            assert link.welcome is not None
+            self.move = Move(self._finder, self._connect, link.welcome.cluster, self._attempt_s, now)
+        return self.move is not None
+
+    def _check_move(self, move: Move, link: Link, session: ClientSession, now: float) -> None:
+        """Leaves `link` if the leader is reached, and stays on it if the leader cannot be."""
+        if (leader := move.tick(now)) is not None:
+            self.move = None
             self.drop(session, now, "moving to the leader", failed=False)
+            self._finder.name, self._dialing = move.server, leader
+            self._route.dialed(move.server)
+            link = leader
+        elif move.failure:
+            logger.debug("staying at %s, away from the leader %s: %s", link.name, move.server, move.failure)
+            self._end_move()
+        if link is self._dialing and self.move is None:
+            self._give_up_at = now + self._attempt_s
+            self._announce(link, session, now)
+
+    def _end_move(self) -> None:
+        move, self.move = self.move, None
+        if move is not None and move.link is not None:
+            move.link.close(at_once=True)  # no other thread knows it
 
     def _step(self, link: Link, session: ClientSession | None, message: wire.Message, now: float) -> None:
         match message:
@@ -362,14 +411,15 @@ class Dialer:
         if cluster or not self.cluster:  # a replica that has lost its disk knows no members
             self._route.told(link.welcome.servers)
         self._route.leads(link.welcome.leader)
-        if self._route.is_first_attempt and self._route.should_move(self._finder.name, link.peer, now):
-            # A session opened here would move at once. Only on the first attempt: two replicas may each name the other.
-            self.drop(session, now, "the leader is elsewhere", failed=False)
-            return
+        if self._route.is_first_attempt and self._begins_move(link, now):
+            return  # a session opened here would move at once; after a failed attempt it has no time to wait
         if session is not None and not session.over:
-            self._announced = session
-            session.connected(link.outbox, self._new_nonce(), now)
-            link.flush()
+            self._announce(link, session, now)
+
+    def _announce(self, link: Link, session: ClientSession, now: float) -> None:
+        self._announced = session
+        session.connected(link.outbox, self._new_nonce(), now)
+        link.flush()
 
     def _accepted(self, link: Link, session: ClientSession, now: float) -> None:
         """The group has accepted the session: the link that was being dialed is now the one in use."""
@@ -399,7 +449,7 @@ class Dialer:
         """Handles a rejection, or a peer that does not speak our protocol."""
         link.broken = str(error)
         if isinstance(error, Relayed) and not link.encrypted:
-            self._finder.encrypt()
+            self._finder.encrypt(self._finder.name)
             return
         is_about_session = session is self._announced and isinstance(error, NotAllowed | WrongGroup)
         if session is not None and is_about_session and session.opening.refused():

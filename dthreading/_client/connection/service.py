@@ -352,6 +352,8 @@ class Service:
             events = (POLLIN if reads else 0) | (POLLOUT if link.wants_to_write else 0)
             if events:
                 poll.register(link, events)
+        if (move := self.dialer.move) is not None and move.link is not None:
+            poll.register(move.link, POLLIN | (POLLOUT if move.link.wants_to_write else 0))
         self._poll(poll, session, self._due(session, now, most_s))
 
     def do_due_work(self, now: float) -> ClientSession | None:
@@ -387,7 +389,7 @@ class Service:
         """Sleeps until input comes or `due`, and handles the input. Repeats while only replies come, since those change
         nothing that the rest of an iteration depends on.
         """
-        link, stalls = self.dialer.current, self.stalls
+        link, stalls, move = self.dialer.current, self.stalls, self.dialer.move
         self._now()
         only_replies = True
         while only_replies:
@@ -403,6 +405,10 @@ class Service:
             for descriptor, events in ready:
                 if self._waker.woke(descriptor):
                     only_replies = False
+                    continue
+                if move is not None and move.link is not None and descriptor == move.link.fileno():
+                    only_replies = False
+                    move.serve(events)
                     continue
                 only_replies = self.dialer.serve(session, events, self._now) and only_replies
                 if self._news and link is not None and session is not None and self.threaded:
@@ -445,7 +451,9 @@ class Service:
         """When the service of an inner client needs the thread again."""
         session = self.session
         expects_input = session is not None and session.runs(now) and not session.is_answered
-        most_s = 0.0 if expects_input else self._settings.lease / INNER_ITERATIONS_PER_LEASE
+        most_s = (
+            0.0 if expects_input or self.dialer.move is not None else self._settings.lease / INNER_ITERATIONS_PER_LEASE
+        )
         return max(now + INNER_POLL_S, self._due(session, now, most_s))
 
     def _flush(self, session: ClientSession | None) -> None:

@@ -107,10 +107,25 @@ class Finder:
                     self._start_lookup(self.name)
                 self._looking_up = self.name
                 self._give_up_at = now + LOOK_UP_S
+        return None if endpoint is None else self._with_credentials(self.name, endpoint)
+
+    def endpoint_of(self, server: str, failures: int, now: float) -> tuple[Endpoint, Identity | None] | None:
+        """As `next`, for a server that is dialed beside the current one. Each failure selects its next address."""
+        endpoint = resolve.numeric(server)
         if endpoint is None:
-            return None
+            if server not in self._running:
+                self._start_lookup(server)
+            if not self._running[server]:
+                return None
+            found = self._take_result(server, now)
+            if isinstance(found, DThreadingError):
+                raise found
+            endpoint = found[failures % len(found)]
+        return self._with_credentials(server, endpoint)
+
+    def _with_credentials(self, server: str, endpoint: Endpoint) -> tuple[Endpoint, Identity | None]:
         host = self._hosts.get(endpoint.name, endpoint.host)
-        return with_credentials(self._settings, endpoint._replace(sealed=self.name in self._relayed, host=host))
+        return with_credentials(self._settings, endpoint._replace(sealed=server in self._relayed, host=host))
 
     def starts_group_check(self, welcome: Welcome, now: float) -> bool:
         """Asks other servers for their group if need be. True: the current one must not be used until they have
@@ -118,9 +133,9 @@ class Finder:
         """
         return self._group_check.start(self.name, welcome, self.route.members, now)
 
-    def encrypt(self) -> None:
-        """Uses TLS for the current server from now on, since it is behind a relay."""
-        self._relayed.add(self.name)
+    def encrypt(self, server: str) -> None:
+        """Uses TLS for that server from now on, since it is behind a relay."""
+        self._relayed.add(server)
 
     def failed(self, now: float) -> None:
         """Notes that the current server could not be reached, or does not serve.

@@ -2,7 +2,8 @@
 """Which replica to dial next, and when: round robin with backoff. Reads no clock and does no I/O.
 
 The leader is preferred, since other replicas have to forward everything to it. But any replica will do, and one that
-could not be reached is avoided for a while, even if it is said to lead.
+could not be reached is avoided for a while, even if it is said to lead. A client of another replica tries the leader
+again and again, with growing pauses.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 if TYPE_CHECKING:
     from collections.abc import Callable, Sequence
 
-__all__ = ["Route"]
+__all__ = ["Route", "connect_part"]
 
 DELAY_FIRST_S: Final = 0.02
 """The pause after the first full round without success; doubled for each further round."""
@@ -25,8 +26,23 @@ AVOID_S: Final = 3.0
 off takes as long as electing another leader.
 """
 
+MOVE_PAUSE_S_MAX: Final = 60.0
+"""The pause between attempts to move to one leader doubles from `AVOID_S` up to this, which is how long a client may
+stay at a follower after a partition has healed.
+"""
+
+CONNECT_PART_FIRST: Final = 1 / 6
+"""The part of an attempt's time that connect() may take at first. It needs one of the attempt's six round trips, and so
+all the unreachable replicas of a group are passed over well within a lease.
+"""
+
 SERVERS_MAX: Final = 64
 """The most servers that are remembered, including those learned from replicas. No group is nearly as large."""
+
+
+def connect_part(failures: int) -> float:
+    """The part of an attempt's time that connect() may take. It doubles with each failure, for a distant replica."""
+    return min(CONNECT_PART_FIRST * (1 << min(failures, 10)), 1.0)
 
 
 class Route:
@@ -44,7 +60,8 @@ class Route:
         self._found: tuple[str, ...] = ()
         self._members: tuple[str, ...] = ()
         self._jitter = jitter
-        self._leader = ""
+        self.leader = ""
+        """As a replica has last reported it; "" if that did not know."""
         self._at = 0
         self._tried = 0
         """Servers dialed since the last success."""
@@ -53,6 +70,10 @@ class Route:
         """Servers that rejected us the last time they were dialed."""
         self._away: set[str] = set()
         """Servers that were unreachable. A later rejection at that address may come from another program."""
+        self._moving_to = ""
+        self._moves = 0
+        """The attempts to move to `_moving_to` since it last accepted our session."""
+        self._move_at = 0.0
         self.dial_at = 0.0
 
     @property
@@ -66,20 +87,29 @@ class Route:
         return self._tried == 1
 
     @property
+    def rounds(self) -> int:
+        """How often all servers had been dialed before the last one was."""
+        return max(self._tried - 1, 0) // len(self._servers)
+
+    @property
     def members(self) -> tuple[str, ...]:
         """The members of the group, as last reported by a replica."""
         return self._members
 
     def next(self, now: float) -> str:
         """The server to dial now: the leader, else the next that did not fail a moment ago, else just the next."""
-        self._tried += 1
         server = self._choose(now)
-        self._refusing.discard(server)
+        self.dialed(server)
         return server
 
+    def dialed(self, server: str) -> None:
+        """Notes an attempt at that server."""
+        self._tried += 1
+        self._refusing.discard(server)
+
     def _choose(self, now: float) -> str:
-        if self._leader and self._usable(self._leader, now):
-            return self._leader
+        if self.leader and self._usable(self.leader, now):
+            return self.leader
         for _ in self._servers:
             if self._usable(server := self._rotate(), now):
                 return server
@@ -95,8 +125,8 @@ class Route:
         self._failed[server] = now
         if server not in self._refusing:
             self._away.add(server)
-        if server == self._leader:
-            self._leader = ""
+        if server == self.leader:
+            self.leader = ""
         rounds = self._tried // len(self._servers)
         if rounds == 0:
             self.dial_at = now
@@ -127,6 +157,8 @@ class Route:
         self._refusing.clear()
         self._away.clear()
         self._failed.pop(server, None)
+        if server == self._moving_to:
+            self._moving_to = ""
 
     def lost(self, now: float) -> None:
         """A connection that had worked has ended: dial again at once."""
@@ -152,11 +184,20 @@ class Route:
 
     def leads(self, server: str) -> None:
         """Sets the leader as a replica reports it; "" if it does not know."""
-        self._leader = server
+        self.leader = server
 
     def should_move(self, server: str, address: str, now: float) -> bool:
-        """Whether a client connected to `server`, at `address`, should reconnect to the leader."""
-        return bool(self._leader) and self._leader not in {server, address} and self._usable(self._leader, now)
+        """Whether a client connected to `server`, at `address`, should try to reach the leader now."""
+        if self.leader == self._moving_to and now < self._move_at:
+            return False
+        return self.leader not in {"", server, address} and self._usable(self.leader, now)
+
+    def begin_move(self, now: float) -> tuple[str, int]:
+        """Returns the leader, and how many moves to it have failed. This one counts as failed until `succeeded`."""
+        failures = self._moves if self.leader == self._moving_to else 0
+        self._moving_to, self._moves = self.leader, failures + 1
+        self._move_at = now + min(AVOID_S * 2 ** min(failures, 10), MOVE_PAUSE_S_MAX)
+        return self.leader, failures
 
     def _usable(self, server: str, now: float) -> bool:
         failed = self._failed.get(server)

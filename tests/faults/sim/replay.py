@@ -50,6 +50,7 @@ def _parser() -> argparse.ArgumentParser:
             "deadlocks",
             "database",
             "keeping",
+            "partitions",
             "consensus",
         ),
     )
@@ -108,6 +109,7 @@ def _group(options: argparse.Namespace, tell: Callable[[str], None]) -> Simulati
         deadlocks=options.what == "deadlocks",
         database=options.what == "database",
         keeping=options.what == "keeping",
+        partitions=options.what == "partitions",
     )
     if options.shrink:
         chosen = shrunk(options.seed, chosen, lambda kept: print("still fails with", *kept))

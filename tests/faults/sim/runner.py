@@ -17,6 +17,7 @@ from tests.faults.sim.scenarios import coroutines as coroutines_scenario
 from tests.faults.sim.scenarios import database as database_scenario
 from tests.faults.sim.scenarios import deadlocks as deadlocks_scenario
 from tests.faults.sim.scenarios import kept_locks, queue_blocks, read_write_lock
+from tests.faults.sim.scenarios import partitions as partitions_scenario
 from tests.faults.sim.scenarios.authentication import GuardedSimulation
 from tests.faults.sim.scenarios.membership import MembershipSimulation
 from tests.faults.sim.scenarios.user_classes import ClassesSimulation
@@ -59,9 +60,13 @@ class Options(NamedTuple):
     """Select the kept lock scenario."""
     containers: bool = False
     """Select the Dict and List scenario."""
+    partitions: bool = False
+    """Select the scenario of lasting partitions."""
 
     def plan(self, seed: int) -> Plan:
         """Return the plan of a seed."""
+        if self.partitions:
+            return partitions_scenario.plan_of(seed).without(self.without)
         if self.database:
             return database_scenario.plan_of(seed).without(self.without)
         if self.containers:
@@ -89,8 +94,8 @@ class Options(NamedTuple):
 
     def command(self, seed: int) -> str:
         """Return the command that replays this simulation."""
-        kinds = ("containers", "queues", "read_write", "deadlocks", "database", "keeping", "coroutines", "programs")
-        what = next((kind for kind in kinds if getattr(self, kind)), "group")
+        scenarios = (name for name, default in self._field_defaults.items() if default is False)
+        what = next((name for name in scenarios if getattr(self, name)), "group")
         words = [f"python -m tests.faults.sim.replay {what.replace('_', '-')} {seed}"]
         words += [f"--replicas {self.replicas}"] if self.replicas is not None else []
         words += [f"--clients {self.clients}"] if self.clients is not None else []
@@ -109,10 +114,13 @@ READ_WRITE = Options(read_write=True)
 CONTAINERS = Options(containers=True)
 DEADLOCKS = Options(deadlocks=True)
 KEEPING = Options(keeping=True)
+PARTITIONS = Options(partitions=True)
 
 
 def simulation_of(plan: Plan, story: Callable[[str], None] | None = None) -> Simulation:
     """Create the right kind of simulation for a plan."""
+    if plan.partitions:
+        return partitions_scenario.PartitionsSimulation(plan, story)
     if plan.database:
         return database_scenario.DatabaseSimulation(plan, story)
     if plan.containers:

@@ -426,6 +426,7 @@ def test_client_moves_to_new_leader(make_client: MakeClient) -> None:
     try:
         client = make_client(former, present)
         client.call(target(), "echo", (), READ)
+        present.leader = present.address
         former.say(Leader(present.address))
         until(lambda: client._service.dialer.link is not None and client._service.dialer.link.name == present.address)
         assert client.call(target(), "echo", (2,), READ).value == (2,)

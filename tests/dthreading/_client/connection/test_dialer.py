@@ -11,6 +11,7 @@ from dthreading._client.connection.dialer import Dialer
 from dthreading._client.discovery.discovery import Finder
 from dthreading._client.session.lease import State as SessionState
 from dthreading._client.settings.config import Settings
+from dthreading.wire.messages import Welcome
 
 
 def dialer_of(settings: Settings) -> Dialer:
@@ -21,7 +22,9 @@ def test_session_resumed_in_jeopardy_gets_time_for_keepalive(monkeypatch: pytest
     """Resuming may use up the whole attempt. If the link were dropped then, the session would stay in jeopardy."""
     dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test", lease=6.0))
     monkeypatch.setattr(dialer, "_dial", lambda *_: None)
-    session: Any = SimpleNamespace(id=1, ready=True, over=False, state=SessionState.JEOPARDY, disconnected=lambda: None)
+    session: Any = SimpleNamespace(
+        id=1, ready=True, over=False, state=SessionState.JEOPARDY, disconnected=lambda: None, is_leaving=False
+    )
     link: Any = SimpleNamespace(
         name="one",
         peer="one",
@@ -54,7 +57,7 @@ def test_dial_timeout_adapts_to_round_trip_time(secret_file: Path) -> None:
         tries.append(now)
         return SimpleNamespace(
             name="far", peer="far", broken=None, welcome=None, watched=True, unsent=b"", read=lambda **_: [],
-            close=lambda **_: True,
+            close=lambda **_: True, connecting=False,
         )  # fmt: skip
 
     dialer = Dialer(Finder(settings, lambda: 0.0, lambda: None), settings.lease, connect=connect)
@@ -71,11 +74,40 @@ def test_dial_timeout_adapts_to_round_trip_time(secret_file: Path) -> None:
         dialer.drop(session, now, "cut", failed=False)
 
 
+def attempts_s(secret: Path, count: int, **state: Any) -> list[float]:
+    """How long the first attempts last among five replicas on other machines, whose links stay in that state."""
+    settings = Settings(
+        servers=tuple(f"192.0.2.{n}:7450" for n in range(1, 6)), namespace="test", lease=6.0, secret=secret
+    )
+    session: Any = SimpleNamespace(over=False, disconnected=lambda: None)
+    link: Any = SimpleNamespace(name="far", broken=None, close=lambda: True, **state)
+    dialer = Dialer(Finder(settings, lambda: 0.0, lambda: None), settings.lease, connect=lambda *_: link)
+    spans, now = [], 0.0
+    while len(spans) < count:
+        dialer.tick(session, now)
+        dialer._announced, began, now = session, now, dialer.next_at(session)
+        if dialer.current is not None:
+            spans.append(now - began)
+    return spans
+
+
+def test_time_to_connect_is_short_and_doubles_each_round(secret_file: Path) -> None:
+    """So the one reachable replica is found within the lease, and a distant one in the end."""
+    spans = attempts_s(secret_file, 25, connecting=True, watched=False, welcome=None)
+    assert spans == pytest.approx([seconds for seconds in (1 / 6, 1 / 3, 2 / 3, 1, 1) for _ in range(5)])
+
+
+def test_attempts_grow_only_after_a_round_if_replicas_welcome(secret_file: Path) -> None:
+    """Two replicas that are cut off from the leader would otherwise take half of the lease."""
+    spans = attempts_s(secret_file, 8, connecting=False, watched=True, welcome=Welcome("", 1, "", ()))
+    assert spans == pytest.approx([1, 1, 1, 1, 1, 1, 2, 4])
+
+
 def test_dropped_link_is_closed_once_its_writer_returns(monkeypatch: pytest.MonkeyPatch) -> None:
     """This also happens while the next link is healthy, since the dropped one uses a descriptor."""
     dialer = dialer_of(Settings(servers=("127.0.0.1:1",), namespace="test"))
     monkeypatch.setattr(dialer._route, "should_move", lambda *_: False)
-    session: Any = SimpleNamespace(over=False, state=SessionState.CONNECTED)
+    session: Any = SimpleNamespace(over=False, is_leaving=False, state=SessionState.CONNECTED)
     free = [False]
     stuck: Any = SimpleNamespace(close=lambda at_once: free[0] or at_once)
     dialer.link = SimpleNamespace(name="one", peer="one", broken=None, welcome=None, watched=False)  # type: ignore[assignment]

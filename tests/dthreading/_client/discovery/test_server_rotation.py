@@ -3,7 +3,9 @@
 
 from __future__ import annotations
 
-from dthreading._client.discovery.server_rotation import AVOID_S, DELAY_MAX_S, Route
+from itertools import pairwise
+
+from dthreading._client.discovery.server_rotation import AVOID_S, DELAY_MAX_S, MOVE_PAUSE_S_MAX, Route
 
 
 def route(*servers: str) -> Route:
@@ -60,6 +62,31 @@ def test_unreachable_leader_is_avoided_temporarily() -> None:
     assert way.next(1.0) == "a:1"
     assert not way.should_move("a:1", "a:1", 1.0)
     assert way.should_move("a:1", "a:1", AVOID_S + 0.1)
+
+
+def test_pause_between_failed_moves_doubles_to_limit() -> None:
+    way = route()
+    way.leads("b:1")
+    begun = []
+    for now in range(300):
+        if way.should_move("a:1", "a:1", now):
+            assert way.begin_move(now) == ("b:1", len(begun))
+            begun.append(now)
+    assert [later - earlier for earlier, later in pairwise(begun)] == [3, 6, 12, 24, 48, *[MOVE_PAUSE_S_MAX] * 3]
+
+
+def test_pause_between_moves_ends_with_new_leader_or_success() -> None:
+    way = route()
+    way.leads("b:1")
+    way.begin_move(0.0)
+    way.succeeded("a:1")
+    assert not way.should_move("a:1", "a:1", 1.0)
+    way.leads("c:1")
+    assert way.should_move("a:1", "a:1", 1.0)
+    assert way.begin_move(1.0) == ("c:1", 0)
+    way.succeeded("c:1")
+    assert way.should_move("a:1", "a:1", 2.0)
+    assert way.begin_move(2.0) == ("c:1", 0)
 
 
 def test_failed_server_is_retried_after_the_others() -> None:

@@ -34,6 +34,8 @@ RATES = (0.995, 1.005)
 class SimulatedClient:
     """One process with one session and several threads."""
 
+    line_class = Line
+
     def __init__(
         self,
         kernel: Kernel,
@@ -64,7 +66,7 @@ class SimulatedClient:
         self._news: list[PendingCall] = []
         self._owner: dict[int, Running] = {}
         self.session = self._new_session(None)
-        self.line = Line(kernel, network, node, replicas, ttl_ms, rng)
+        self.line = self.line_class(kernel, network, node, replicas, ttl_ms, rng)
         self._timer_us = -1
         network.attach(node, self._receive)
 

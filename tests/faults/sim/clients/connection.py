@@ -2,7 +2,8 @@
 """A simulated client's connection: the real Dialer and Route, over a link identified by a number in messages.
 
 The simulated network and counters in the messages provide TCP's behaviour (ordering, and a close that both sides
-eventually see). There is no handshake; a replica first says who the leader is.
+eventually see). The handshake takes no time, and a replica first says who the leader is; only `GreetedLine` waits for a
+replica's `Welcome`.
 """
 
 from __future__ import annotations
@@ -22,9 +23,9 @@ from dthreading.errors import ProtocolError, from_wire
 from dthreading.wire import codec, messages
 from tests.faults.sim.core.kernel import Kernel
 from tests.faults.sim.core.network import Network
-from tests.faults.sim.group.replica import ConnectionEnded, ToClient, ToReplica
+from tests.faults.sim.group.replica import ConnectionEnded, Dialed, Greeted, ToClient, ToReplica
 
-__all__ = ["Line"]
+__all__ = ["GreetedLine", "Line"]
 
 SEEN = {
     "did not answer within": "client: gave up a replica that did not answer",
@@ -51,6 +52,9 @@ class SimulatedFinder:
         self.name = self.route.next(now)
         return (self.name,)
 
+    def endpoint_of(self, server: str, *_: object) -> tuple[str]:
+        return (server,)
+
     def starts_group_check(self, *_: object) -> bool:
         """Return False, since a simulation has only one group."""
         return False
@@ -65,7 +69,7 @@ class SimulatedFinder:
 class SimulatedLink:
     """A stand-in for a Dialer's Link."""
 
-    wants_to_write = is_corrupt = catching_up = watched = False
+    connecting = wants_to_write = is_corrupt = catching_up = watched = False
     unsent = b""
     role = SimpleNamespace(ours=True)
 
@@ -103,7 +107,7 @@ class SimulatedLink:
         """Never called, since the link never blocks."""
         raise AssertionError
 
-    def close(self) -> bool:
+    def close(self, *, at_once: bool = False) -> bool:
         """Close the link, like `Link.close`."""
         self.broken = self.broken or "this client closed it"
         if not self.silent:
@@ -160,6 +164,16 @@ class Line:
         return self.dialer.current  # type: ignore[return-value]
 
     @property
+    def links(self) -> list[SimulatedLink]:
+        """That connection, and the one to the leader that is being made beside it."""
+        move: Any = self.dialer.move
+        return [link for link in (self.link, move and move.link) if link is not None]
+
+    def _link_of(self, connection: int) -> SimulatedLink | None:
+        """Return the link with that number, if it is open."""
+        return next((link for link in self.links if link.number == connection and link.broken is None), None)
+
+    @property
     def connection(self) -> int:
         """The number of the connection, or 0."""
         return 0 if self.link is None else self.link.number
@@ -182,17 +196,26 @@ class Line:
         self.dialer.tick(session, now)
         link = self.link
         if link is not None and link.welcome is None:
-            # Here a replica's first messages carry what a Welcome would. Until they arrive, use what is already known.
-            leader, servers = self._route._leader, tuple(self._route._servers)
-            link.welcome = messages.Welcome("", int(link.name[1:]), leader, servers)
-            self._take_in(session, now)
+            self._welcome(link)
+            self._take_in(link, session, now)
 
-    def _take_in(self, session: ClientSession, now: float) -> None:
-        self.dialer.serve(session, select.POLLIN, lambda: now)
+    def _welcome(self, link: SimulatedLink) -> None:
+        # Here a replica's first messages carry what a Welcome would. Until they arrive, use what is already known.
+        link.welcome = messages.Welcome("", int(link.name[1:]), self._route.leader, tuple(self._route._servers))
+
+    def _take_in(self, link: SimulatedLink, session: ClientSession, now: float) -> None:
+        if link is self.link:
+            self.dialer.serve(session, select.POLLIN, lambda: now)
+        else:
+            assert self.dialer.move is not None
+            self.dialer.move.serve(select.POLLIN)
         assert not isinstance(self.dialer.last_error, ProtocolError), self.dialer.last_error
 
     def _connect(self, server: str) -> SimulatedLink:
-        return SimulatedLink(server, self._kernel.fresh(), self._write)
+        link = SimulatedLink(server, self._kernel.fresh(), self._write)
+        if self.link is not None:
+            self._welcome(link)
+        return link
 
     def drop(self, session: ClientSession, now: float, *, silently: bool = False) -> None:
         """Break the connection. If `silently`, the replica does not notice, and messages in flight still arrive."""
@@ -207,16 +230,20 @@ class Line:
 
     def heard(self, message: ToClient | ConnectionEnded, session: ClientSession, now: float) -> bool:
         """Handle an incoming message. Return False if its connection is already closed."""
-        link = self.link
-        if link is None or message.connection != link.number or link.broken is not None:
+        link = self._link_of(message.connection)
+        if link is None:
             return False
         if isinstance(message, ConnectionEnded):
             link.broken = f"{link.name} closed the connection"
         elif message.count != link.heard + 1:
             link.broken = f"something that {link.name} said is lost"
-        else:
+        elif link is self.link:
             link.heard += 1
             self._obey(codec.decode(message.body), session, now)
+        else:
+            link.heard += 1
+            link.inbox.append(codec.decode(message.body))
+            self._take_in(link, session, now)
         return True
 
     def _obey(self, message: messages.Message, session: ClientSession, now: float) -> None:
@@ -224,7 +251,7 @@ class Line:
             message = messages.Leader("")
         assert self.link is not None
         self.link.inbox.append(message)
-        self._take_in(session, now)
+        self._take_in(self.link, session, now)
 
     def flush(self) -> None:
         """Send everything that the session has queued."""
@@ -232,8 +259,8 @@ class Line:
 
     def end(self) -> None:
         """Tell the other end that the connection is closed."""
-        if self.link is not None:
-            self._write(self.link, None)
+        for link in self.links:
+            self._write(link, None)
 
     def _write(self, link: SimulatedLink, body: bytes | None) -> None:
         said = ConnectionEnded(link.number) if body is None else ToReplica(link.number, link.said, body)
@@ -241,3 +268,29 @@ class Line:
 
     def _say(self, message: ToReplica | ConnectionEnded, replica: int) -> None:
         self._network.send(self._node, replica, message, message.connection)
+
+
+class GreetedLine(Line):
+    """A connection that takes a round trip to make, and is never made with a replica that cannot be reached."""
+
+    def __init__(self, *arguments: Any) -> None:
+        super().__init__(*arguments)
+        self._follows = True
+
+    def tend(self, session: ClientSession, now: float) -> None:
+        self.dialer.tick(session, now)
+
+    def _connect(self, server: str) -> SimulatedLink:
+        link = SimulatedLink(server, self._kernel.fresh(), self._write)
+        link.connecting = True
+        self._network.send(self._node, int(server[1:]), Dialed(link.number), link.number)
+        return link
+
+    def heard(self, message: ToClient | ConnectionEnded | Greeted, session: ClientSession, now: float) -> bool:
+        if not isinstance(message, Greeted):
+            return super().heard(message, session, now)
+        link = self._link_of(message.connection)
+        if link is not None:
+            link.connecting, link.welcome = False, message.welcome
+            self._take_in(link, session, now)
+        return link is not None

@@ -150,9 +150,9 @@ class GuestLine(Line):
 
     def tend(self, session: ClientSession, now: float) -> None:
         self.dialer.tick(session, now)
-        link = self.link
-        if isinstance(link, GuestLink) and link.binding is not None:
-            self._take_in(session, now)
+        for link in self.links:
+            if isinstance(link, GuestLink) and link.binding is not None:
+                self._take_in(link, session, now)
 
     def _connect(self, server: str) -> SimulatedLink:
         guest = self.guest
@@ -171,11 +171,11 @@ class GuestLine(Line):
     def heard(self, message: ToClient | ConnectionEnded | ShowsCertificate, session: ClientSession, now: float) -> bool:
         if not isinstance(message, ShowsCertificate):
             return super().heard(message, session, now)
-        link = self.link
-        if not isinstance(link, GuestLink) or link.number != message.connection or link.broken is not None:
+        link = self._link_of(message.connection)
+        if not isinstance(link, GuestLink):
             return False
         link.binding = message.binding
-        self._take_in(session, now)
+        self._take_in(link, session, now)
         return True
 
 

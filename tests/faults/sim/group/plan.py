@@ -112,6 +112,8 @@ class Plan(NamedTuple):
     """Whether its clients use batches and blocks (see scenarios/queue_blocks.py)."""
     database: bool = False
     """Whether a database keeps the log (see scenarios/database.py)."""
+    partitions: bool = False
+    """Whether its faults are lasting partitions (see scenarios/partitions.py)."""
 
     def without(self, names: Collection[str]) -> Plan:
         """Return the plan without the named parts."""

@@ -70,6 +70,19 @@ class ConnectionEnded(NamedTuple):
     connection: int
 
 
+class Dialed(NamedTuple):
+    """A client's half of a handshake."""
+
+    connection: int
+
+
+class Greeted(NamedTuple):
+    """The answer to `Dialed`."""
+
+    connection: int
+    welcome: messages.Welcome
+
+
 PLACES = ("the log", "a snapshot", "a fetched snapshot", "the log after a fetched snapshot", "recovery")
 """The disk activities during which the power can be cut."""
 
@@ -276,6 +289,10 @@ class GroupProgram:
             case ConnectionEnded(connection=connection):
                 if not self.drop(connection):
                     self._seen["network: a connection's end came late"] += 1
+            case Dialed(connection=connection):
+                if isinstance(core, Replica):
+                    welcome = messages.Welcome("", self.replica, core.leader_address, core.servers)
+                    self._to_send.append((source, Greeted(connection, welcome)))
             case FormationStatus():
                 self._answer(core, source, message)
             case _:

@@ -44,6 +44,7 @@ class Simulation:
     """Replicas, clients and their workloads, as planned."""
 
     ttl_us = TTL_MS * 1000
+    client_class = MonitoredClient
     settings = b""
     """The group's initial settings."""
 
@@ -119,13 +120,13 @@ class Simulation:
 
     def _play(self, part: Part) -> None:
         life = sum(other.name.startswith(f"{part.name}.") for other in self.everyone)
-        client = MonitoredClient(
+        client = self.client_class(
             self.watch,
             self.kernel,
             self.network,
             1000 + len(self.everyone),
             self._addresses(self.kernel.rng(f"list {part.name}.{life}")),
-            ttl_ms=TTL_MS,
+            ttl_ms=self.ttl_us // 1000,
             name=f"{part.name}.{life}",
             rate=RATES[0] if self._at_the_edge else None,
         )

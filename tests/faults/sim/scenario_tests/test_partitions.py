@@ -1,0 +1,18 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations of lasting partial partitions, during which clients must be served."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.faults.sim.runner import PARTITIONS, run_group
+
+SEEDS = 6
+"""Each shape with five replicas and with three."""
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, SEEDS))])
+def test_client_with_path_to_leader_is_served_during_partition(seed: int) -> None:
+    simulation = run_group(seed, PARTITIONS)
+    for fault in simulation.plan.faults:
+        assert simulation.kernel.seen[f"served in a partition: {fault.kind}"]
