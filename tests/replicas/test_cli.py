@@ -200,7 +200,7 @@ def test_systemd_notifications_and_json_logs(tmp_path: Path) -> None:
 def test_waiting_learner_keeps_notifying_systemd(tmp_path: Path, nobody: str) -> None:
     """A learner may wait long for an operator, and systemd stops a starting service after 90 seconds of silence."""
     program = (
-        "import sys; from replicas import cli; from replicas.daemon import lifecycle; lifecycle.ALIVE_S = 0.05;"
+        "import sys; from replicas import cli; from replicas.daemon import readiness; readiness.PROGRESS_S = 0;"
         "sys.exit(cli.main(sys.argv[1:]))"
     )
     (tmp_path / "secret").write_text("5e" * 32)
@@ -216,7 +216,7 @@ def test_waiting_learner_keeps_notifying_systemd(tmp_path: Path, nobody: str) ->
         ) as process:
             try:
                 first = notified.recv(4096).decode()
-                assert first == f"EXTEND_TIMEOUT_USEC=300000\nSTATUS=asking {nobody} to be let into the group"
+                assert first == f"EXTEND_TIMEOUT_USEC=90000000\nSTATUS=asking {nobody} to be let into the group"
                 while "STATUS=cannot join by way of" not in (said := notified.recv(4096).decode()):
                     assert said == first
                 process.send_signal(signal.SIGTERM)

@@ -128,6 +128,19 @@ def test_duplicate_call_after_reconnect_is_applied_once() -> None:
 # --- which connection may use a session
 
 
+@pytest.mark.parametrize("kind", ["call", "keepalive"])
+def test_message_for_expired_session_is_not_blamed_on_client(kind: str) -> None:
+    group = Group()
+    leader = group.leader()
+    session = group.open(leader, 7)
+    group.replicas[leader].expire(session)
+    group.deliver_all()
+    call = wire.Call(session, 0, 1, 1, "acquire", (True, 1), False)
+    group.send(leader, 7, call if kind == "call" else wire.Keepalive(session, 1))
+    assert wire.Ended(session) in group.received[7]
+    assert group.disconnected[7] == ""
+
+
 def test_call_for_another_session_disconnects_client() -> None:
     group = Group()
     leader = group.leader()

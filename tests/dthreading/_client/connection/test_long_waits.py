@@ -7,6 +7,7 @@ import logging
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from client_fake import Fake
@@ -123,6 +124,19 @@ def test_self_deadlock_is_logged(group: Group, logged: Any) -> None:
         client.call(one, "release", (None,), RELEASE)
     for caller in waiting:
         caller.result()
+
+
+@pytest.mark.parametrize(
+    ("waiters", "waiting", "holders"),
+    [([], 0, ""), ([(8, 1)], 1, ""), ([(7, 2)], 1, "this process"), ([(8, 1)], 99, "this process")],
+)
+def test_thread_is_not_blamed_by_replica_that_has_not_applied_its_acquire(
+    waiters: list[tuple[int, int]], waiting: int, holders: str
+) -> None:
+    """Its release was answered early, and the group has stopped since."""
+    listed = [{"session": session, "thread": thread} for session, thread in waiters]
+    known = {"kind": "Lock", "thread": 1, "holders": [{"session": 7}], "waiters": listed, "waiting": waiting}
+    assert long_waits._holders(known, Mock(session=Mock(id=7), arguments=(True, 1))) == holders
 
 
 def test_long_wait_log_lines_are_capped(group: Group, logged: Any) -> None:

@@ -4,14 +4,9 @@
 from __future__ import annotations
 
 from collections.abc import Callable
-from types import SimpleNamespace
-from typing import Any
 
-import pytest
-
-from replicas.daemon.metrics.figures import BEHIND_MAX, FRESH_S, FigureReader, Figures, unready
+from replicas.daemon.metrics.figures import FRESH_S, FigureReader, Figures
 from replicas.daemon.metrics.table import METRICS
-from replicas.paxos.consensus import Role
 from tests.replicas.daemon.harness import Running
 
 
@@ -73,19 +68,3 @@ def test_replica_without_group_reports_only_itself(forming: Running) -> None:
     assert not figures["ready"]
     assert [kind for (kind,), count in figures["worries"].items() if count] == ["no_group"]
     assert not {"leads", "sessions", "disk_used_bytes"} & figures.keys()
-
-
-@pytest.mark.parametrize(
-    ("changed", "why"),
-    [
-        ({}, ""),
-        ({"role": Role.LEARNER}, "it is no member of the group"),
-        ({"leader": None}, "it hears no leader"),
-        ({"told": 10 + BEHIND_MAX}, ""),
-        ({"told": 11 + BEHIND_MAX}, f"it has {BEHIND_MAX + 1} log entries to catch up with"),
-    ],
-)
-def test_readiness_reason_for_each_replica_state(changed: dict[str, Any], why: str) -> None:
-    paxos = SimpleNamespace(**{"role": Role.FOLLOWER, "leader": 2, "told": 10, **changed})
-    core: Any = SimpleNamespace(paxos=paxos, machine=SimpleNamespace(applied=10))
-    assert unready(core) == why

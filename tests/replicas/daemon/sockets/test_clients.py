@@ -39,9 +39,10 @@ from replicas.daemon.process.loop import Loop
 from replicas.daemon.sockets import clients as clients_module
 from replicas.daemon.sockets import connections as connections_module
 from replicas.daemon.sockets.clients import Clients
-from replicas.daemon.sockets.connections import Outgoing
+from replicas.daemon.sockets.connections import Connection, Outgoing
 from replicas.daemon.sockets.credentials import Credentials
-from replicas.daemon.sockets.streams import Server
+from replicas.daemon.sockets.streams import Server, Stream
+from tests.replicas.daemon.harness import Running
 
 SECRET = bytes(range(32))
 
@@ -437,3 +438,23 @@ def test_too_many_pending_queries_disconnect_operator() -> None:
         bench.clients.send(second, Answer(1, {}))
 
     run(scenario)
+
+
+def test_only_first_reason_for_disconnecting_is_logged(running: Running, logged: list[str]) -> None:
+    running.client()
+    (number,) = running.daemon.core.clients.connections
+    logged.clear()
+    for reason in ("its session has come back", "it speaks for session 1"):
+        running.loop.call(running.daemon.clients.disconnect, number, reason)
+    assert logged == ["WARNING ended the connection from a local socket: its session has come back"]
+
+
+def test_tcp_connection_keeps_its_name_after_it_is_closed(running: Running) -> None:
+    with socket.create_server(("127.0.0.1", 0)) as server, socket.create_connection(server.getsockname()) as end:
+        accepted, (_, port) = server.accept()
+        accepted.setblocking(False)
+        connection = Connection(Outgoing(running.loop.soon), limits.FRAME_BYTES_MAX)
+        Stream(running.loop, accepted, connection)
+        end.close()
+        running.loop.until(lambda: accepted.fileno() < 0)
+    assert connection.peer_name == f"127.0.0.1:{port}"

@@ -1,0 +1,115 @@
+# SPDX-License-Identifier: Apache-2.0
+"""When a replica is ready, and what it reports until then."""
+
+from __future__ import annotations
+
+from types import SimpleNamespace
+from typing import Any
+from unittest.mock import Mock
+
+import pytest
+
+from replicas.daemon import readiness
+from replicas.daemon.readiness import BEHIND_MAX, LEADERLESS_S, POLL_S, PROGRESS_S, Readiness, unready
+from replicas.paxos.consensus import Role
+from tests.cluster import Cluster
+from tests.replicas.daemon.harness import ManualLoop, Running
+
+WAITING = "; calls wait for the rest of the group, since "
+
+
+def follower(**changed: Any) -> Any:
+    """The core of a follower of three that has applied ten entries."""
+    members = SimpleNamespace(ids=(1, 2, 3), quorum=2)
+    paxos = {"role": Role.FOLLOWER, "leader": 2, "told": 10, "chosen": 10, "ballot": (1, 2), "configuration": members}
+    machine = SimpleNamespace(applied=10, ballot_in_force=(1, 2))
+    return SimpleNamespace(paxos=SimpleNamespace(**paxos | changed), machine=machine, servers="abc", after_entry=None)
+
+
+def start(loop: ManualLoop, core: Any) -> Any:
+    daemon = Mock(loop=loop, core=core, replica=1, peers=SimpleNamespace(absent=set()), about_database=dict)
+    daemon.stopping.is_set.return_value = False
+    loop.call(Readiness(daemon).start)
+    return daemon
+
+
+@pytest.fixture
+def notified(monkeypatch: pytest.MonkeyPatch) -> list[str]:
+    states: list[str] = []
+    monkeypatch.setattr(readiness, "notify_supervisor", states.append)
+    return states
+
+
+def reports(notified: list[str]) -> list[str]:
+    return [state for state in notified if state.startswith("READY=1")]
+
+
+@pytest.mark.parametrize(
+    ("changed", "why"),
+    [
+        ({}, ""),
+        ({"role": Role.LEARNER}, "it is no member of the group"),
+        ({"leader": None}, "it hears no leader"),
+        ({"told": 10 + BEHIND_MAX}, ""),
+        ({"told": 11 + BEHIND_MAX}, f"it has {BEHIND_MAX + 1} log entries to catch up with"),
+        ({"ballot": (2, 2)}, "it has not applied the leader's first entry"),
+    ],
+)
+def test_reason_for_each_replica_state(changed: dict[str, Any], why: str) -> None:
+    assert unready(follower(**changed)) == why
+
+
+def test_long_replay_is_logged_and_extends_the_timeout(
+    loop: ManualLoop, notified: list[str], logged: list[str]
+) -> None:
+    core = follower(leader=None, told=14, chosen=14)
+    daemon = start(loop, core)
+    for core.machine.applied in range(11, 15):
+        loop.now_s += PROGRESS_S / 2
+        core.after_entry()
+    assert logged == ["INFO applying the log: at entry 12 of 14"]
+    assert notified[0] == "EXTEND_TIMEOUT_USEC=90000000\nSTATUS=applying the log: at entry 12 of 14"
+    daemon.peers.absent = {3}
+    loop.advance(LEADERLESS_S)
+    assert not reports(notified)
+    core.paxos.leader = 2
+    loop.advance(POLL_S)
+    (report,) = reports(notified)
+    assert WAITING not in report
+    assert core.after_entry is None
+
+
+@pytest.mark.parametrize(("absent", "seconds"), [({2, 3}, POLL_S), (set(), LEADERLESS_S + POLL_S)])
+def test_member_without_the_others_says_that_calls_wait(
+    loop: ManualLoop, notified: list[str], absent: set[int], seconds: float
+) -> None:
+    """Its starter may start the others only afterwards."""
+    core = follower(leader=None)
+    start(loop, core).peers.absent = absent
+    loop.advance(seconds)
+    (report,) = reports(notified)
+    assert report.endswith(f"{WAITING}it hears no leader")
+    core.paxos.leader = 2
+    loop.advance(PROGRESS_S)
+    assert notified[-1] == report.removeprefix("READY=1\n").partition(WAITING)[0]
+
+
+def test_learner_waits_until_it_is_a_member(loop: ManualLoop, notified: list[str]) -> None:
+    start(loop, follower(role=Role.LEARNER, leader=None)).peers.absent = {2, 3}
+    loop.advance(2 * LEADERLESS_S)
+    assert notified == ["EXTEND_TIMEOUT_USEC=90000000\nSTATUS=it is no member of the group"]
+
+
+def test_founder_does_not_wait_for_the_other_founders(forming: Running, notified: list[str]) -> None:
+    forming.loop.call(Readiness(forming.daemon).start)
+    (report,) = notified
+    assert report.endswith(f"{WAITING}it is in no group yet")
+
+
+def test_group_is_restarted_one_member_at_a_time(three: Cluster) -> None:
+    first, second, _ = three.nodes
+    for node in three.nodes:
+        node.kill()
+    assert WAITING in first.start().ready_line
+    assert WAITING not in second.start().ready_line
+    assert second.ask("status")["ballot_in_force"][0] > 1
