@@ -114,11 +114,16 @@ def _log_holders(call: PendingCall, settings: Settings) -> None:
 
 
 def _holders(known: dict[str, Any], call: PendingCall) -> str:
-    """Describes the holders; empty if there are none any more."""
+    """Describes the holders. Empty if there are none any more, or if the replica has not applied the call: then the
+    wait is for the group, and the holders that it knows may have released long ago.
+    """
     here = call.session.id if call.session is not None else 0
+    threads = [waiter["thread"] for waiter in known["waiters"] if waiter["session"] == here]
+    if not threads and len(known["waiters"]) == known["waiting"]:  # a long list is cut
+        return ""
     if known["kind"] == "Lock" and [holder["session"] for holder in known["holders"]] == [here]:
         _, thread = call.arguments
-        if known["thread"] == thread:
+        if known["thread"] == thread and thread in threads:
             return "that very thread, which waits for itself: an RLock may be taken again by who has it, a Lock may not"
     names = [
         "this process" if holder["session"] == here else f"{holder['label'] or '?'!r} (session {holder['session']})"

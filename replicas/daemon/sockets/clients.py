@@ -158,9 +158,9 @@ class Clients:
         return connection.key, connection.grant, connection.name
 
     def disconnect(self, number: int, reason: str) -> None:
-        """Closes the connection, and logs the reason if there is one."""
+        """Closes the connection, and logs the reason if there is one. Later reasons only follow from the first."""
         connection = self._clients.get(number)
-        if connection is not None:
+        if connection is not None and not connection.closed:
             if reason:
                 self.complain(connection, reason)
             connection.disconnect()

@@ -136,6 +136,8 @@ class Connection(asyncio.BufferedProtocol):
     def peer_name(self) -> str:
         """Who is at the other end, for log lines."""
         name = self._transport.get_extra_info("peername") if self._transport is not None else None
+        if name is None:
+            return "an unknown address"
         return f"{name[0]}:{name[1]}" if isinstance(name, tuple) else "a local socket"
 
     @property

@@ -130,8 +130,8 @@ class Stream(asyncio.Transport):
     """The transport of one connected socket. Data is sent at once, or buffered until there is room."""
 
     __slots__ = (
-        "_closing", "_high", "_loop", "_lost", "_low", "_paused", "_protocol", "_socket", "_unsent", "_watched",
-        "_write_failed",
+        "_closing", "_high", "_loop", "_lost", "_low", "_paused", "_peer", "_protocol", "_socket", "_unsent",
+        "_watched", "_write_failed",
     )  # fmt: skip
 
     def __init__(self, loop: Loop, connected: socket.socket, protocol: BufferedProtocol) -> None:
@@ -148,6 +148,10 @@ class Stream(asyncio.Transport):
         """Nothing more is read or accepted for writing; buffered data is still sent."""
         self._write_failed = False
         self._lost = False
+        self._peer = None
+        """The address of the other end, which a socket that was reset or closed no longer has."""
+        with contextlib.suppress(OSError):
+            self._peer = connected.getpeername()
         if connected.family != socket.AF_UNIX:
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._watched = 0
@@ -195,9 +199,11 @@ class Stream(asyncio.Transport):
     def get_extra_info(self, name: str, default: Any = None) -> Any:
         if name == "socket":
             return self._socket
-        if name in {"peername", "sockname"}:
+        if name == "peername":
+            return self._peer
+        if name == "sockname":
             with contextlib.suppress(OSError):
-                return self._socket.getpeername() if name == "peername" else self._socket.getsockname()
+                return self._socket.getsockname()
         return default
 
     def set_protocol(self, protocol: asyncio.BaseProtocol) -> None:
