@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Starts the daemon and its services from the options, and shuts them down on a signal, each in the right order.
 
-Start: lock and read the directory, bind the port, read the secret, form or find the group, print the ready line.
+Start: lock and read the directory, bind the port, read the secret, form or find the group, report readiness.
 Shutdown: stop accepting, hand over leadership, make what was accepted durable, and unlock the directory last.
 """
 
@@ -24,6 +24,7 @@ from replicas.daemon.page.page_service import PageService
 from replicas.daemon.process.exits import ExitCode
 from replicas.daemon.process.log_output import configure_logging, log, notify_supervisor
 from replicas.daemon.process.loop import Loop
+from replicas.daemon.readiness import Readiness
 from replicas.daemon.server import Daemon
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets import listener
@@ -41,9 +42,6 @@ __all__ = ["run"]
 
 FLUSH_S: Final = 0.05
 """How long closed connections may take to flush, before the loop ends."""
-
-ALIVE_S: Final = 10.0
-"""How often a waiting learner extends systemd's start timeout."""
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
 
@@ -132,7 +130,7 @@ async def _serve(daemon: Daemon, listening: socket.socket) -> None:
     health.start()
     if dns is not None:
         dns.start()
-    _extend_start_timeout(daemon)
+    Readiness(daemon).start()
 
     await daemon.run()
 
@@ -162,14 +160,6 @@ async def _hand_over(daemon: Daemon, interrupt: asyncio.Event) -> None:
     await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
     for task in tasks:
         task.cancel()
-
-
-def _extend_start_timeout(daemon: Daemon) -> None:
-    """Keeps systemd waiting while a learner waits, perhaps for an operator or for other members."""
-    if awaited := daemon.awaited:
-        until = f"EXTEND_TIMEOUT_USEC={int(6 * ALIVE_S * 1_000_000)}"
-        notify_supervisor(f"{until}\nSTATUS={awaited}")
-        daemon.loop.call_later(ALIVE_S, _extend_start_timeout, daemon)
 
 
 def _crashed(daemon: Daemon, context: dict[str, Any]) -> None:

@@ -6,8 +6,9 @@ from __future__ import annotations
 from http import HTTPStatus
 from typing import TYPE_CHECKING, Final
 
-from replicas.daemon.metrics.figures import FigureReader, unready
+from replicas.daemon.metrics.figures import FigureReader
 from replicas.daemon.process.log_output import log
+from replicas.daemon.readiness import unready
 from replicas.daemon.sockets.http_server import HttpServer, Request, Response
 
 if TYPE_CHECKING:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Reads a replica's metrics and its readiness. It changes nothing."""
+"""Reads a replica's metrics. It changes nothing."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from dthreading.wire.admin.problems import Kind, problems_of
 from replicas.daemon.disk.data_directory import disk_bytes
 from replicas.daemon.process.distribution import version
 from replicas.daemon.process.timing import Durations
+from replicas.daemon.readiness import unready
 from replicas.machine.reports.census import Census
-from replicas.paxos.consensus import Role
 from replicas.replica.clients.quota_limits import Shares
 
 if TYPE_CHECKING:
@@ -23,14 +23,10 @@ if TYPE_CHECKING:
     from replicas.daemon.server import Daemon
     from replicas.replica.core import Replica
 
-__all__ = ["Figure", "FigureReader", "Figures", "unready"]
+__all__ = ["Figure", "FigureReader", "Figures"]
 
 LIMITS: Final = ("sessions_max", *(share.name for share in fields(Shares)))
 """Reported as 0 from the start, or a monitoring system would miss their first rise."""
-
-BEHIND_MAX: Final = 1000
-"""Entries that a replica may have yet to apply and be ready: a busy group makes as many in the time of a few
-heartbeats."""
 
 FRESH_S: Final = 1.0
 """Figures are cached for this long, so that many scrapers cost no more than one."""
@@ -42,19 +38,6 @@ Figure = float | Durations
 
 Figures = dict[str, Figure | Mapping[tuple[str, ...], Figure]]
 """By a metric's name: its value, or its values by their labels."""
-
-
-def unready(core: Replica | None) -> str:
-    """Why clients should not be sent here; "" if the replica is ready."""
-    if core is None:
-        return "it is in no group yet"
-    paxos = core.paxos
-    if paxos.role is Role.LEARNER:
-        return "it is no member of the group"
-    if paxos.leader is None:
-        return "it hears no leader"
-    behind = paxos.told - core.machine.applied
-    return f"it has {behind} log entries to catch up with" if behind > BEHIND_MAX else ""
 
 
 class FigureReader:

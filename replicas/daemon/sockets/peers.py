@@ -64,6 +64,8 @@ STABLE_S: Final = 1.0
 HANDSHAKE_S: Final = 5.0
 """From connect to welcome. A stopped process accepts connections in its kernel, and never answers."""
 
+SILENT: Final = f"it did not finish the handshake within {HANDSHAKE_S:g} s"
+
 UNREAD_BYTES_MAX: Final = 8 * limits.FRAME_BYTES_MAX
 """The most that is buffered for a replica. Beyond it, messages are dropped until a quarter is left."""
 
@@ -140,6 +142,11 @@ class Peers:
             if replica not in self._dialers:
                 self._dialers[replica] = dialer = _Dialer(self, replica, address, self._loop)
                 dialer.dial()
+
+    @property
+    def absent(self) -> set[int]:
+        """The replicas that could not be dialed. One that accepts connections and is silent may only be busy."""
+        return {replica for replica, dialer in self._dialers.items() if dialer.is_absent}
 
     def send(self, replica: int, message: PeerMessage) -> None:
         """Sends the message if the link is up and not clogged."""
@@ -277,6 +284,10 @@ class _Dialer:
         self._logged_up = False
         self._stable_timer: asyncio.TimerHandle | None = None
 
+    @property
+    def is_absent(self) -> bool:
+        return self.link is None and self._logged_reason not in {"", SILENT}
+
     def dial(self) -> None:
         """Makes one attempt. Whatever its outcome, `ended` schedules the next."""
         self._timer = None
@@ -407,7 +418,7 @@ class _Dialed(Connection):
             asyncio.get_running_loop().call_later(dead_peers.LOOK_S, self._check_alive, raw)
 
     def _too_slow(self) -> None:
-        self._why = f"it did not finish the handshake within {HANDSHAKE_S:g} s"
+        self._why = SILENT
         self.abort()
 
     def _handshake(self, body: bytes) -> None:
