@@ -1,6 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
 """Manager. CPython's own tests of its containers are in compat/."""
 
+import pickle
+
 import pytest
 
 from dthreading import Manager
@@ -28,3 +30,18 @@ def test_objects_outlive_shutdown():
     with Manager() as manager:
         results = manager.list([1])
     assert results == [1]
+
+
+def test_queue_copies_item_when_it_is_put():
+    batches, batch = Manager().Queue(), [1]
+    batches.put(batch)
+    batch.clear()
+    assert batches.get() == [1]
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock", "Condition"])
+def test_lock_takes_timeout_none_and_block(background, kind):
+    lock = pickle.loads(pickle.dumps(getattr(Manager(), kind)()))
+    assert lock.acquire(timeout=None)
+    assert not background(lambda: lock.acquire(block=False)).result()
+    lock.release()

@@ -119,3 +119,41 @@ async def test_cancelled_loop_of_writes_sends_no_further_write(group, is_in_own_
     await asyncio.wait([task])
     assert task.cancelled()
     assert await rows.size() == 2
+
+
+async def test_values_that_the_task_has_moved_or_removed_behave_as_in_a_list():
+    shared = List([{}, {}])
+    first, second = await shared[:]
+    await shared.reverse()
+    log = first["log"] = []
+    log.append(1)
+    await shared.delete(0)
+    second["n"] = 1
+    assert await shared.copy() == [{"log": [1]}]
+    await shared.clear()
+    first["n"] = 2
+    assert first == {"log": [1], "n": 2}
+
+
+async def test_missing_may_be_a_coroutine_function():
+    class Groups(Dict):
+        async def __missing__(self, key):
+            return await self.setdefault(key, [])
+
+    groups = Groups(private=True)
+    assert (await groups["a"], await groups.get("b"), await groups.keys()) == ([], None, ["a"])
+
+
+async def test_loop_warns_only_of_additions_by_its_own_task():
+    pages = List(["/"], private=True)
+    async for page in pages:
+        await asyncio.create_task(pages.append(page))
+    with pytest.warns(RuntimeWarning, match="added during it"):
+        [await pages.append(page) async for page in pages]
+
+
+async def test_text_of_array_is_awaited_and_not_assigned():
+    status = Array("c", b"ok\0!", private=True)
+    assert (await status.value, await status.raw) == (b"ok", b"ok\0!")
+    with pytest.raises(TypeError, match="cannot be awaited"):
+        status.value = b"done"

@@ -3,13 +3,14 @@
 
 import pytest
 
-from dthreading._client.containers import base, copies
+from dthreading._client.containers import base, copies, sources
 
 
 @pytest.fixture(autouse=True)
 def _on_a_group(_quiet_names, group):
     yield
     copies.watched.clear()
+    sources.with_loose_parts.clear()
 
 
 @pytest.fixture

@@ -1,12 +1,16 @@
 # SPDX-License-Identifier: Apache-2.0
 """What all containers have in common: initial content, predicates, `repr`, and the error for an old group."""
 
+import copy
 import dataclasses
+import itertools
+import pickle
 
 import pytest
 
 import dthreading
-from dthreading._client.containers import base
+import dthreading.asyncio
+from dthreading._client.containers import base, sequences, steps
 
 
 def test_small_initial_content_needs_no_call(calls):
@@ -43,3 +47,47 @@ def test_old_group_error_says_what_to_upgrade(group):
     group.machine.limits = dataclasses.replace(group.machine.limits, machine_version=3)
     with pytest.raises(TypeError, match=r"Dict 'counts' needs dthreading 0\.3\.0 or later"):
         dthreading.Dict(name="counts")["key"] = 1
+
+
+@pytest.mark.parametrize("module", [dthreading, dthreading.asyncio])
+def test_unknown_attribute_cannot_be_assigned_except_on_subclass(module):
+    for shared in module.Dict(), module.List(), module.Value(0), module.Array("i", 1):
+        with pytest.raises(AttributeError, match="no attribute 'valeu'"):
+            shared.valeu = 1
+    own = type("Own", (module.Dict,), {})()
+    own.label = "mine"
+    assert own.label == "mine"
+
+
+def test_large_initial_content_of_named_container_stays_out_of_pickles():
+    pickled = pickle.dumps(dthreading.List(range(5000), name="numbers"))
+    assert len(pickled) < 1000
+    assert len(pickle.loads(pickled)) == 5000
+
+
+@pytest.mark.parametrize("module", [dthreading, dthreading.asyncio])
+def test_deep_copy_is_not_shared(module):
+    made = [module.Dict(a=[1]), module.List([[1]]), module.Namespace(a=[1]), module.Value([1])]
+    for _ in range(2):
+        mapping, sequence, namespace, value = copy.deepcopy(made)
+        for part in mapping["a"], sequence[0], namespace.a, value.value:
+            assert (part, type(part)) == ([1], list)
+            part.append(2)
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "Array('B', 10**12)", "Array('q', count())", "List(count())", "List([1]).extend(count())",
+        "List([1])[:] = count()", "x = List([1]); x *= 10**12", "Dict.update(Dict(), dict.fromkeys(range(11), id))",
+    ],
+)  # fmt: skip
+def test_too_many_entries_are_refused_before_they_are_built(monkeypatch, calls, statement):
+    for module in steps, sequences:
+        monkeypatch.setattr(module, "ENTRIES_MAX", 10)
+    with pytest.raises(dthreading.LimitExceeded, match="ENTRIES_MAX"):
+        exec(
+            statement,
+            {"count": itertools.count, **{name: getattr(dthreading, name) for name in ("Array", "Dict", "List")}},
+        )
+    assert set(calls) <= {"rows"}

@@ -58,7 +58,7 @@ def test_name_of_another_kind_raises_object_mismatch():
 
 
 def test_positional_name_raises_type_error():
-    with pytest.raises(TypeError, match="name='jobs'"):
+    with pytest.raises(TypeError, match=r"write Dict\(name='jobs'\)"):
         Dict("jobs")
 
 
@@ -138,6 +138,38 @@ def test_change_writes_nothing_on_error():
     with pytest.raises(TypeError, match="return the new value"):
         shared.change("new", lambda log: log.append(2), default)
     assert (shared, default) == ({"log": [1]}, [])
+
+
+def test_change_that_returns_none_for_mutable_value_raises_although_nothing_changed():
+    shared = Dict(users={"ann"}, count=1)
+    with pytest.raises(TypeError, match="return the new value"):
+        shared.change("users", lambda users: users.discard("bob"))
+    shared.change("count", lambda _: None)
+    assert shared == {"users": {"ann"}, "count": None}
+
+
+def test_missing_is_asked_only_by_indexing():
+    class Groups(Dict):
+        def __missing__(self, key):
+            return self.setdefault(key, [])
+
+    groups = Groups()
+    groups["admins"].append("ann")
+    assert (groups.get("a"), "b" in groups, groups.pop("c", None), ("d", []) in groups.items()) == (
+        None,
+        False,
+        None,
+        False,
+    )
+    assert groups == {"admins": ["ann"]}
+
+
+def test_dict_is_a_cache_for_cachetools():
+    cachetools, asked = pytest.importorskip("cachetools"), []
+    price = cachetools.cached(Dict(), key=cachetools.keys.typedkey)(lambda thing, **_: asked.append(thing))
+    for _ in range(2):
+        price("tea", currency="EUR")
+    assert asked == ["tea"]
 
 
 def test_setdefault_keeps_value_that_another_caller_set_first(between):

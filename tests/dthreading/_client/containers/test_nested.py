@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
-"""A change of a dict, list or set that was read from a container is kept, or raises."""
+"""A change of a dict, list or set that was read from a container is kept, or raises after another writer's."""
 
+import contextlib
 import copy
 import dataclasses
 import gc
@@ -9,12 +10,14 @@ import json
 import pickle
 import random
 import weakref
+import xmlrpc.client
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from dthreading import Dict, List, Value
-from dthreading._client.containers import nested
+from dthreading._client.containers import sources, steps, values
+from dthreading.wire.classes.data import Data
 
 CHANGES = [
     "x['log'].append(1)", "x['log'].extend(n for n in (5, 4))", "x['log'] += [1]", "x['log'] *= 2", "x['log'].sort()",
@@ -28,7 +31,17 @@ CHANGES = [
     "rows = x['rows']; first = rows[0]; rows.sort(key=lambda row: -row['n']); first['n'] = 9",
     "rows = x['rows']; rows[0], rows[1] = rows[1], rows[0]; rows[0]['n'] = 9",
     "log = x['log']; x['log'] += [3]; x['n'] = 1; log.append(4)",
+    "log = x['new'] = []; assert x['new'] is log; log.append(1)", "new = []; x.setdefault('new', new); new.append(1)",
+    "row = {}; x['rows'].append(row); row['n'] = 1; x['rows'][-1]['m'] = 2; assert row == {'n': 1, 'm': 2}",
+    "old = x['log']; x['log'] = [0]; old.append(1)", "row = x['rows'][0]; x['rows'].remove(row); row['n'] = 9",
+    "log = x.pop('log'); assert type(log) is list", "log = x['log']; assert x.pop('log') is log; log.append(1)",
+    "x['rows'] = [row for row in x['rows'] if row['n']]; x['rows'][0]['n'] = 9",
 ]  # fmt: skip
+
+
+def written(shared, key):
+    """What the group has, without the check of inserted objects that precedes a call."""
+    return shared._proxy_decode(shared._proxy_drive(steps.fetch(shared._proxy_key(key))).value)
 
 
 def job():
@@ -47,7 +60,7 @@ def test_change_is_kept_and_shown(statement):
 @pytest.mark.parametrize(
     "read",
     [
-        lambda d: d.get("a"), lambda d: d.setdefault("a"), lambda d: next(iter(d.values())), lambda d: dict(d)["a"],
+        lambda d: d.get("a"), lambda d: d.setdefault("a"), lambda d: next(iter(d.values())),
         lambda d: dict(d.items())["a"], lambda d: d.wait_for("a"), lambda d: d.change("a", list),
     ],
 )  # fmt: skip
@@ -77,38 +90,176 @@ def test_concurrent_appends_lose_nothing():
 
 
 @pytest.mark.parametrize(
-    ("part", "other", "statement", "why"),
+    ("part", "rival", "statement", "why"),
     [
         ("['rows'][0]", "d['job']['rows'].pop(0)", "x['n'] = 9", "element of a list"),
         ("['pair'][1]", "d['job']['pair'] = (1, [])", "x.append(9)", "element of a list"),
         ("['log']", "d['job']['log'].pop(0)", "x[0] = 9", "the list has changed"),
         ("['log']", "d['job']['log'] = [7]", "x.clear()", "the list has changed"),
-        ("['log']", "del d['job']['log']", "x.append(9)", "removed from its entry"),
+        ("['log']", "del d['job']['log']", "x.append(9)", "removed or replaced"),
         ("['log']", "d['job']['log'] = {}", "x.append(9)", "replaced"),
         ("['log']", "d['job'] = d['job'].copy()", "x.append(9)", "assigned"),
         ("", "del d['job']", "x['n'] = 9", "removed"),
     ],
 )
-def test_change_of_outdated_part_raises_and_writes_nothing(part, other, statement, why):
-    shared = Dict(job=job())
+def test_change_of_part_that_another_writer_has_outdated_raises_and_writes_nothing(other, part, rival, statement, why):
+    shared = Dict(job=job(), name="d")
     names = {"d": shared}
-    exec(f"x = d['job']{part}; {other}", names)
+    exec(f"x = d['job']{part}", names)
+    with other:
+        exec(rival, {"d": Dict(name="d")})
     before = shared.copy()
-    with pytest.raises(RuntimeError, match=why):
-        exec(statement, names)
+    for _ in range(2):
+        with pytest.raises(RuntimeError, match=why):
+            exec(statement, names)
     assert shared.copy() == before
 
 
-def test_change_of_part_that_was_taken_out_raises():
-    read = Dict(job=job())["job"]
-    first = read["rows"][0]
-    read["rows"].remove(first)
-    with pytest.raises(RuntimeError, match="no longer a part"):
-        first["n"] = 9
+def test_changes_of_different_parts_by_two_writers_are_both_kept(other):
+    shared = Dict(job=job(), name="d")
+    read = shared["job"]
+    with other:
+        Dict(name="d")["job"]["log"].append(3)
+    read["rows"][0]["n"] = 9
+    assert read["log"] == [2, 1]
+    read["log"].append(4)
+    assert (shared["job"]["log"], read["log"], shared["job"]["rows"][0]) == ([2, 1, 3, 4], [2, 1, 3, 4], {"n": 9})
 
 
-def test_random_changes_never_reach_the_wrong_element():
-    rng, shared = random.Random(1), Dict(rows=[{"id": n} for n in range(8)])
+def test_earlier_read_keeps_its_content_after_another_writer(other):
+    shared = Dict(log=[1], name="d")
+    before = shared["log"]
+    with other:
+        Dict(name="d")["log"].append(2)
+    assert (shared["log"], before) == ([1, 2], [1])
+
+
+@pytest.mark.parametrize(
+    "statement",
+    [
+        "x.setdefault('new', []).append(1)", "x['new'] = []; x['new'].append(1)",
+        "new = []; x['new'] = new; del new; x['new'].append(1)", "x['new'] = [[1]]; x['new'][0] = 1",
+        "log = x['log']; del x['log']; log.clear(); x['new'] = log; log.append(1)",
+    ],
+)  # fmt: skip
+def test_inserted_object_that_the_program_has_dropped_writes_through_at_once(statement):
+    shared = Dict(job=job())
+    exec(statement, {"x": shared["job"]})
+    assert written(shared, "job")["new"] == [1]
+
+
+def test_inserted_object_is_written_by_next_call_and_forgotten_when_dropped(calls):
+    shared = Dict(job={})
+    log = shared["job"]["log"] = []
+    log.append(1)
+    len(List(name="any"))
+    assert written(shared, "job") == {"log": [1]}
+    log.append(2)
+    del log
+    calls.clear()
+    len(shared), len(shared)
+    assert (calls, sources.with_loose_parts) == (["entry", "store", "size", "size"], {})
+    assert shared["job"] == {"log": [1, 2]}
+
+
+def test_copy_has_changes_of_more_inserted_objects_than_one_call_compares(monkeypatch):
+    monkeypatch.setattr(sources, "COMPARED_MAX", 2)
+    shared, logs = Dict({n: {} for n in range(5)}), [[] for _ in range(5)]
+    for number, log in enumerate(logs):
+        shared[number]["log"] = log
+    for log in logs:
+        log.append(1)
+    assert shared.copy() == {n: {"log": [1]} for n in range(5)}
+
+
+def test_inserted_object_survives_another_writer_or_warns(other):
+    shared = Dict(job={}, name="d")
+    log = shared["job"]["log"] = []
+    with other:
+        rival = Dict(name="d")["job"]
+        rival["n"] = 1
+    log.append(1)
+    assert shared["job"] == {"log": [1], "n": 1}
+    rival["log"].append(2)
+    log.append(3)
+    with pytest.warns(RuntimeWarning, match="another writer has changed it"):
+        assert shared["job"]["log"] == [1, 2]
+    assert log == [1, 3]
+
+
+def test_inserted_object_that_cannot_be_written_warns_once():
+    shared = Dict(job={})
+    log = shared["job"]["log"] = []
+    log.append(lambda: None)
+    with pytest.warns(RuntimeWarning, match="was not written"):
+        len(shared)
+    assert shared["job"] == {"log": []}
+
+
+def test_assigning_back_stores_a_copy_of_inserted_objects():
+    shared, batch = Dict(batches=[]), []
+    for number in range(3):
+        batch.append(number)
+        batches = shared["batches"]
+        batches.append(batch)
+        shared["batches"] = batches
+        batch.clear()
+    assert shared["batches"] == [[0], [1], [2]]
+
+
+def test_inserted_object_is_written_when_reached_through_value_that_was_assigned_back():
+    shared = Dict(job={})
+    read = shared["job"]
+    log = read["log"] = []
+    log.append(1)
+    shared["job"] = read
+    read["log"].append(2)
+    assert shared["job"] == {"log": [1, 2]}
+
+
+def test_failed_change_changes_nothing():
+    shared = Dict(job=job())
+    read = shared["job"]
+    with pytest.raises(TypeError):
+        read["log"].append(lambda: None)
+    assert read == shared.copy()["job"] == job()
+
+
+def test_sort_sees_changes_of_other_objects():
+    shared = Dict(scores=[bytearray(b"b"), bytearray(b"c")])
+    scores = shared["scores"]
+    scores[1][:] = b"a"
+    scores.sort()
+    assert shared.copy()["scores"] == [b"a", b"b"]
+
+
+@pytest.mark.parametrize("make", [dict, lambda d: {**d}, Dict.copy, copy.deepcopy])
+def test_copy_of_container_is_plain(make):
+    assert xmlrpc.client.loads(xmlrpc.client.dumps((make(Dict(a={"b": [1]})),)))[0] == ({"a": {"b": [1]}},)
+
+
+def test_value_is_plain_data_for_replicated_classes():
+    data = Data({})
+    assert data.loads(data.dumps([Dict(job=job())["job"]])) == [job()]
+
+
+@pytest.mark.parametrize("wrap", [lambda inner: {"next": inner}, lambda inner: (inner,)])
+def test_deep_value_is_read_or_refused(wrap):
+    shared, value = Dict(), []
+    for depth in range(1, 1001):
+        value = wrap(value)
+        if depth in {300, 600, 1000}:
+            with contextlib.suppress(TypeError):
+                shared[depth] = value
+    assert 300 in shared
+    for depth, read in shared.items():
+        for _ in range(depth):
+            read = read[0 if type(read) is tuple else "next"]  # noqa: PLW2901
+        assert read == []
+
+
+def test_random_changes_never_reach_the_wrong_element(other):
+    rng, shared = random.Random(1), Dict(rows=[{"id": n} for n in range(8)], name="d")
     lists, kept = [shared["rows"]], 0
     rows = [*lists[0]]
     for number in range(8, 300):
@@ -121,7 +272,8 @@ def test_random_changes_never_reach_the_wrong_element():
                 lists.append(shared["rows"])
                 rows += lists[-1]
             else:
-                chosen = rng.choice(lists[-2:])
+                with other:
+                    chosen = rng.choice([*lists[-2:], Dict(name="d")["rows"]])
                 chosen.insert(rng.choice((0, 2)), {"id": number}) if len(chosen) < 8 else chosen.pop(0)
         except RuntimeError:
             continue
@@ -189,7 +341,7 @@ def test_change_by_heapq_warns_unless_stored(recwarn):
 
 def test_private_container_in_another_outlives_its_proxy(monkeypatch):
     monkeypatch.setattr("dthreading._client.proxies.lifetimes.LINGER_S", 0)
-    monkeypatch.setattr(nested, "_stored_proxies", {})
+    monkeypatch.setattr(values, "_stored_proxies", {})
     shared = Dict()
     shared["a"] = {"inner": List([1])}
     shared["a"]["inner"].append(2)

@@ -69,3 +69,49 @@ def test_wait_for_sees_all_elements(background, until_waiting):
     until_waiting(shared)
     shared.append(2)
     assert waiting.result() == [1, 2]
+
+
+@pytest.mark.parametrize("add", [List.append, lambda pages, page: pages.insert(9, page)])
+def test_loop_that_misses_own_additions_warns(add):
+    pages = List(["/"])
+    with pytest.warns(RuntimeWarning, match="without the elements that were added") as warned:
+        [add(pages, page + "a") for page in pages]
+    assert [warning.filename for warning in warned] == [__file__]
+
+
+def test_loop_does_not_warn_of_other_additions(background, recwarn):
+    pages, copies = List(["/"]), List()
+    pages.extend(pages)
+    for page in pages:
+        copies.append(page)
+        pages.extend([])
+        background(pages.append, page).result()
+    assert not recwarn
+
+
+def test_values_that_were_drained_beside_an_appender_are_local(other, between):
+    shared = List([{}, {}], name="l")
+    batch = shared[:2]
+
+    def append():
+        with other:
+            List(name="l").append({})
+
+    between("rows", append)
+    del shared[:2]
+    batch[0]["n"] = 1
+    assert (batch, shared) == ([{"n": 1}, {}], [{}])
+
+
+def test_value_that_another_writer_has_moved_out_of_a_removed_slice_still_writes_through(other, between):
+    shared = List([{}], name="l")
+    first = shared[0]
+
+    def insert():
+        with other:
+            List(name="l").insert(0, "new")
+
+    between("rows", insert)
+    del shared[:1]
+    first["n"] = 1
+    assert shared == [{"n": 1}]

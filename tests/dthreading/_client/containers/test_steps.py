@@ -5,6 +5,7 @@ import pytest
 
 from dthreading import Dict, LimitExceeded, List
 from dthreading._client.containers import steps
+from dthreading.wire.values import decode_item, encode_item
 from replicas.objects.kinds import container
 
 LARGE = bytes(range(256)) * 5
@@ -51,6 +52,32 @@ def test_large_value_that_changes_while_it_is_read_is_not_mixed(between, read):
     shared = Dict(a=LARGE)
     between("value_part", lambda: shared.update(a=LARGE[::-1]))
     assert read(shared) == LARGE[::-1]
+
+
+def test_pop_of_large_value_leaves_no_later_value_unseen(monkeypatch):
+    shared, delete = Dict(a=LARGE), steps.delete
+
+    def after_another_write(*arguments):
+        monkeypatch.setattr(steps, "delete", delete)
+        shared["a"] = "later"
+        return delete(*arguments)
+
+    monkeypatch.setattr(steps, "delete", after_another_write)
+    assert (shared.pop("a"), len(shared)) == ("later", 0)
+
+
+@pytest.mark.parametrize("first", [None, b"first", LARGE], ids=["missing", "small", "large"])
+def test_modify_starts_again_from_the_value_that_came_between(first):
+    shared, given = Dict({} if first is None else {"a": first}), []
+
+    def changed(row):
+        given.append(row and decode_item(row.value))
+        if len(given) == 1:
+            shared["a"] = LARGE[::-1]
+        return encode_item(len(given))
+
+    shared._proxy_run(steps.modify(b"sa", changed))
+    assert (given, shared["a"]) == ([first, LARGE[::-1]], 2)
 
 
 def test_interrupted_large_write_leaves_no_parts(group, between):

@@ -70,3 +70,46 @@ def test_array_converts_elements_and_keeps_its_length():
     with pytest.raises(TypeError, match="type code"):
         Array("int", 3)
     assert Array(ctypes.c_char, b"ab")[:] == [b"a", b"b"]
+
+
+@pytest.mark.parametrize(("code", "value"), [("i", 1.5), ("i", "1"), ("d", "1"), ("c", b"ab"), ("c", "a"), ("u", b"a")])
+def test_value_of_another_type_than_its_code_is_refused(code, value):
+    for statement in (
+        "Value(code, value)",
+        "Value(code).value = value",
+        "Value(code).change(lambda _: value)",
+        "Array(code, 1)[0] = value",
+    ):
+        with pytest.raises(TypeError):
+            exec(statement, {"Value": Value, "Array": Array, "code": code, "value": value})
+
+
+def test_value_converts_to_its_type_and_refuses_unknown_code():
+    assert [repr(Value(code, 1).value) for code in "d?c"] == ["1.0", "True", "b'\\x01'"]
+    assert Value("b", 2**40).value == 2**40
+    with pytest.raises(TypeError, match="not a type code"):
+        Value("hits", 0)
+
+
+@pytest.mark.parametrize("name", ["value", "raw"])
+@pytest.mark.parametrize("text", [b"", b"ok", b"a\0b", b"done", b"too long", "text"])
+def test_array_of_characters_has_text_as_in_ctypes(name, text):
+    def after_assignment(array):
+        try:
+            setattr(array, name, text)
+        except (TypeError, ValueError) as error:
+            return type(error)
+        return array.value, array.raw
+
+    shared = pickle.loads(pickle.dumps(Array("c", b"busy")))
+    assert after_assignment(shared) == after_assignment(ctypes.create_string_buffer(b"busy", 4))
+    assert not hasattr(Array("i", 1), name)
+
+
+def test_own_lock_takes_arguments_of_multiprocessing_and_is_pickled_as_rlock(background):
+    value = Value(0)
+    assert value.get_lock().acquire(block=True, timeout=None)
+    pickled = pickle.dumps(value)
+    assert not background(lambda: pickle.loads(pickled).acquire(block=False, timeout=1)).result()
+    assert b"managed_locks" not in pickled
+    value.release()

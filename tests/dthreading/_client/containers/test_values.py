@@ -1,0 +1,88 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Values that are refused when they are written, and containers that load no pickles."""
+
+import json
+import pickle
+import uuid
+
+import pytest
+
+from dthreading import Array, Dict, ItemUnreadable, List, Namespace, Value
+from dthreading._client.containers import steps
+from dthreading.wire.values import encode_item
+
+loaded = []
+
+
+class Json:
+    @staticmethod
+    def dumps(item):
+        return json.dumps(item).encode()
+
+    @staticmethod
+    def loads(data):
+        return json.loads(data)
+
+
+class Noisy(str):
+    __slots__ = ()
+
+    def __reduce__(self):
+        return note_load, ()
+
+
+def note_load():
+    loaded.append(True)
+
+
+class Celsius(float):
+    def __new__(cls, degrees, place):
+        return super().__new__(cls, degrees)
+
+
+@pytest.mark.parametrize("value", [Celsius(1, "here"), {"a": [Celsius(1, "here")]}])
+def test_value_that_cannot_be_read_back_is_refused(value):
+    shared = Dict(a=[])
+    for write in lambda: shared.update(b=value), lambda: shared["a"].append(value), lambda: List([value]):
+        with pytest.raises(TypeError, match="Celsius cannot be stored"):
+            write()
+    assert shared == {"a": []}
+
+
+def test_serializer_encodes_values_also_after_pickling():
+    shared = pickle.loads(pickle.dumps(Dict({(1, True): {"log": ()}}, serializer=Json, n=1)))
+    shared[1, True]["log"].append(2)
+    shared["copy"] = shared[1, True]
+    assert shared.change("n", lambda n: (n,)) == [1]
+    assert dict(shared) == {(1, True): {"log": [2]}, "n": [1], "copy": {"log": [2]}}
+    with pytest.raises(TypeError, match="would be pickled"):
+        shared[uuid.UUID(int=1)] = 1
+
+
+@pytest.mark.parametrize(
+    ("make", "write", "reads"),
+    [
+        (Dict, "x['a'] = noisy", "x['a']; x.copy(); dict(x); [*x.values()]; x.change('a', id)"),
+        (Dict, "x['a'] = noisy", "x.wait_for('a'); x.pop('a')"),
+        (Dict, "x[noisy] = 1", "list(x); x.copy(); [*x.items()]; x.popitem()"),
+        (List, "x += [noisy, noisy]", "x[0]; list(x); x.copy(); 1 in x; x.sort(); x.remove(1); x.pop()"),
+        (Namespace, "x.a = noisy", "x.a; str(x)"),
+        (Value, "x.value = noisy", "x.value; x.change(id)"),
+        (lambda **named: Array("i", 1, **named), "x._proxy_run(steps.store(0, body))", "x[0]; x[:]"),
+    ],
+)  # fmt: skip
+def test_container_with_serializer_loads_no_pickle(make, write, reads):
+    names = {"x": make(name="x"), "noisy": Noisy("a"), "steps": steps, "body": encode_item(Noisy("a"))}
+    exec(write, names)
+    for read in reads.split("; "):
+        with pytest.raises((TypeError, ItemUnreadable), match="pickled"):
+            exec(read, {"x": make(name="x", serializer=Json)})
+    assert not loaded
+
+
+def test_serializer_keyword_without_its_methods_is_an_entry_or_an_error():
+    assert Dict(serializer="json") == {"serializer": "json"}
+    assert Dict({"serializer": Json}) == {"serializer": Json}
+    assert Namespace(serializer=None).serializer is None
+    with pytest.raises(TypeError, match="dumps and loads"):
+        List(serializer="json")
