@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dthreading import queue
 from dthreading._client.containers import mappings, sequences, variables
-from dthreading._client.primitives import conditions, locks, signals
+from dthreading._client.primitives import conditions, locks, managed_locks, signals
 
 if TYPE_CHECKING:
     from typing import SupportsIndex
@@ -38,6 +38,10 @@ class ManagedDict(mappings.Dict[Any, Any]):
         return list(self._proxy_run(self._proxy_items()))
 
 
+class ManagedQueue(queue.Queue[Any]):
+    """A queue that is in the group from the start, as any subclass is. So `put` always copies its item."""
+
+
 class Manager:
     """Makes shared objects as the manager of `multiprocessing` does.
 
@@ -55,9 +59,9 @@ class Manager:
         """Return a `List` with the elements of the iterable `content`."""
         return sequences.List(iter(content), private=True)
 
-    def Value(self, typecode: Any, value: T, lock: Any = True) -> variables.Value[T]:
-        """Return a `Value` that begins as `value`. `typecode` and `lock` are as for `dthreading.Value`."""
-        return variables.Value(typecode, value, lock, private=True)
+    def Value(self, typecode: Any, value: T, lock: Any = True) -> variables.Value[T]:  # noqa: ARG002
+        """Return a `Value` that begins as `value`. `typecode` is ignored, and `lock` is as for `dthreading.Value`."""
+        return variables.Value(object, value, lock, private=True)
 
     def Array(self, typecode: Any, sequence: SupportsIndex | Iterable[T], lock: Any = True) -> variables.Array[T]:
         """Return an `Array` with the elements of `sequence`. `typecode` and `lock` are as for `dthreading.Array`."""
@@ -65,7 +69,7 @@ class Manager:
 
     def Namespace(self, /, **attributes: Any) -> mappings.Namespace:
         """Return a `Namespace` with these initial `attributes`, one of which may be called `name`."""
-        reserved = {name: attributes.pop(name) for name in ("name", "private") if name in attributes}
+        reserved = {name: attributes.pop(name) for name in ("name", "private", "serializer") if name in attributes}
         namespace = mappings.Namespace(private=True, **attributes)
         for name, value in reserved.items():
             setattr(namespace, name, value)
@@ -73,15 +77,15 @@ class Manager:
 
     def Lock(self) -> locks.Lock:
         """Return a `Lock`."""
-        return locks.Lock(private=True)
+        return managed_locks.ManagedLock(private=True)
 
     def RLock(self) -> locks.RLock:
         """Return an `RLock`."""
-        return locks.RLock(private=True)
+        return managed_locks.ManagedRLock(private=True)
 
     def Condition(self, lock: locks.Lock | locks.RLock | None = None) -> conditions.Condition:
         """Return a `Condition` that uses `lock`, or by default an `RLock` of its own."""
-        return conditions.Condition(lock, private=True)
+        return managed_locks.ManagedCondition(lock, private=True)
 
     def Semaphore(self, value: int = 1) -> signals.Semaphore:
         """Return a `Semaphore` with `value` permits."""
@@ -103,7 +107,7 @@ class Manager:
 
     def Queue(self, maxsize: int = 0) -> queue.Queue[Any]:
         """Return a `queue.Queue` that holds at most `maxsize` items, or any number if that is 0."""
-        return queue.Queue(maxsize, private=True)
+        return ManagedQueue(maxsize, private=True)
 
     JoinableQueue = Queue
 

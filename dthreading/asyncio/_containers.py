@@ -16,9 +16,8 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Iterable
 from typing import TYPE_CHECKING, Any, Final, Generic, Never, NoReturn, SupportsIndex, TypeVar, overload
 
 from dthreading._client.calls import event_loops
-from dthreading._client.containers import copies, steps
+from dthreading._client.containers import copies, sources, steps
 from dthreading._client.containers.base import MISSING, Container
-from dthreading._client.containers.keys import encode_key
 from dthreading._client.containers.mappings import DictBase, Keyed, NamespaceBase
 from dthreading._client.containers.sequences import Indexed, ListBase
 from dthreading._client.containers.steps import Step, Steps
@@ -62,6 +61,8 @@ class _Awaited(Container):
 
     async def _proxy_await(self, work: Steps[T]) -> T:
         """As `_proxy_run`."""
+        if sources.with_loose_parts:
+            sources.flush(sources.COMPARED_MAX)
         try:
             step = next(work)
             while True:
@@ -78,6 +79,9 @@ class _Awaited(Container):
     async def _proxy_await_change(self, place: object, work: Steps[Any]) -> Any:
         async with _changing.setdefault((require_loop(), id(self), place), asyncio.Lock()):
             return await self._proxy_await(work)
+
+    def _proxy_caller(self) -> object:
+        return asyncio.current_task()
 
     def _proxy_refuse(self, what: str, instead: str) -> NoReturn:
         raise TypeError(f"{what} cannot be awaited: write `{instead}` for a {type(self).__name__} of coroutines")
@@ -140,7 +144,7 @@ class _ByKey(_Awaited, Keyed, Generic[K, V]):
 
     async def set(self, key: K, value: V) -> None:
         """Set `key` to `value`."""
-        await self._proxy_await(self._proxy_set(encode_key(key), value))
+        await self._proxy_await(self._proxy_set(self._proxy_key(key), value))
 
     async def delete(self, key: K) -> None:
         """Remove `key`. Raises KeyError if it is missing."""
@@ -148,7 +152,7 @@ class _ByKey(_Awaited, Keyed, Generic[K, V]):
 
     async def contains(self, key: K) -> bool:
         """Whether `key` exists."""
-        return await self._proxy_await(steps.exists(encode_key(key)))
+        return await self._proxy_await(steps.exists(self._proxy_key(key)))
 
     async def update(self, other: Any = (), /, **more: V) -> None:
         """Set the keys of the mapping or pairs `other`, and the keywords `more`, in one atomic step."""
@@ -163,7 +167,7 @@ class _ByKey(_Awaited, Keyed, Generic[K, V]):
 
         `function` is a plain function, not a coroutine function. It gets `default` if the key is missing.
         """
-        value: V = await self._proxy_await_change(encode_key(key), self._proxy_change_key(key, function, default))
+        value: V = await self._proxy_await_change(self._proxy_key(key), self._proxy_change_key(key, function, default))
         return value
 
     async def wait_for(self, key: K, predicate: Callable[[V], object] | None = None, timeout: float | None = None) -> V:
@@ -171,7 +175,7 @@ class _ByKey(_Awaited, Keyed, Generic[K, V]):
 
         See `dthreading.Dict.wait_for`. Raises TimeoutError after `timeout` seconds.
         """
-        value: V = await self._proxy_await(self._proxy_wait_for(encode_key(key), predicate, timeout))
+        value: V = await self._proxy_await(self._proxy_wait_for(self._proxy_key(key), predicate, timeout))
         return value
 
 
@@ -184,7 +188,10 @@ class Dict(DictBase[K, V], _Collection, _ByKey[K, V]):
     __module__ = "dthreading.asyncio"
 
     async def __getitem__(self, key: K) -> V:
-        value: V = await self._proxy_await(self._proxy_lookup(key))
+        value: V = await self._proxy_await(self._proxy_get(self._proxy_key(key)))
+        if value is MISSING:
+            made = self._proxy_missing(key)
+            value = await made if asyncio.iscoroutine(made) else made
         return value
 
     async def __aiter__(self) -> AsyncIterator[K]:
@@ -223,7 +230,7 @@ class Dict(DictBase[K, V], _Collection, _ByKey[K, V]):
 
     async def clear(self) -> None:
         """Remove all entries."""
-        await self._proxy_await(steps.cut())
+        await self._proxy_await(self._proxy_clear())
 
 
 class Namespace(NamespaceBase, _ByKey[str, Any]):
@@ -251,7 +258,7 @@ class _ByIndex(_Collection, Indexed, Generic[T]):
         return await self._proxy_await(self._proxy_at(where))
 
     async def __aiter__(self) -> AsyncIterator[T]:
-        for value in await self._proxy_await(self._proxy_values()):
+        for value in self._proxy_loop(await self._proxy_await(self._proxy_values())):
             yield value
 
     async def set(self, where: SupportsIndex | slice, value: T | Iterable[T]) -> None:
@@ -286,7 +293,7 @@ class _ByIndex(_Collection, Indexed, Generic[T]):
 class List(ListBase[T], _ByIndex[T]):
     """`dthreading.List` for coroutines. `await x[index]` reads an element or a slice.
 
-    `content`, `name` and `private` are as for `dthreading.List`.
+    `content`, `name`, `private` and `serializer` are as for `dthreading.List`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -318,11 +325,11 @@ class List(ListBase[T], _ByIndex[T]):
 
     async def clear(self) -> None:
         """Remove all elements."""
-        await self._proxy_await(steps.cut())
+        await self._proxy_await(self._proxy_clear())
 
     async def reverse(self) -> None:
         """Reverse the order."""
-        await self._proxy_await(steps.rewrite(list.reverse))
+        await self._proxy_await(self._proxy_rewrite(list.reverse))
 
     async def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
         """Sort the elements. `key` and `reverse` are as for `list.sort`."""
@@ -359,7 +366,7 @@ class _Synchronized(WithLock):
 class Value(ValueBase[T], _Synchronized, _Awaited):
     """`dthreading.Value` for coroutines. `async with` holds its lock.
 
-    `typecode`, `value`, `lock`, `name` and `private` are as for `dthreading.Value`.
+    `typecode`, `value`, `lock`, `name`, `private` and `serializer` are as for `dthreading.Value`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -400,9 +407,21 @@ class Value(ValueBase[T], _Synchronized, _Awaited):
 
 
 class Array(ArrayBase, _Synchronized, _ByIndex[T]):
-    """`dthreading.Array` for coroutines. `await x[index]` reads an element or a slice.
+    """`dthreading.Array` for coroutines. `await x[index]` reads an element or a slice, and `await x.value` its text.
 
-    `typecode`, `size_or_content`, `lock`, `name` and `private` are as for `dthreading.Array`.
+    `typecode`, `size_or_content`, `lock`, `name`, `private` and `serializer` are as for `dthreading.Array`.
     """
 
     __module__ = "dthreading.asyncio"
+
+    if not TYPE_CHECKING:
+
+        def __getattr__(self, name: str) -> Any:
+            return (
+                self._proxy_await(self._proxy_text(name)) if self._proxy_is_text(name) else self.__getattribute__(name)
+            )
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            if self._proxy_is_text(name):
+                self._proxy_refuse("an assignment", "await x.set(slice(len(text)), text)")
+            super().__setattr__(name, value)

@@ -8,14 +8,15 @@ from types import CoroutineType, GenericAlias
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of unpickled containers
-from dthreading._client.containers import copies, nested, steps
-from dthreading._client.containers.steps import Row, Step, Steps
+from dthreading._client.containers import copies, keys, nested, parts, sources, steps, values
+from dthreading._client.containers.steps import WHOLE, Row, Step, Steps
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import ItemUnreadable
+from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from dthreading.wire.messages import Lifetime
-from dthreading.wire.values import decode_item, encode_item
+from dthreading.wire.values import Serializer, decode_item
 
 __all__ = ["MISSING", "Container", "holds"]
 
@@ -24,8 +25,8 @@ T = TypeVar("T")
 MISSING: Final[Any] = object()
 """The default of an argument for which None is a value."""
 
-PRIVATE_INITIAL_BYTES_MAX: Final = 4096
-"""The largest initial content that a private container keeps until its first use. It is in each pickle of it."""
+PICKLED_INITIAL_BYTES_MAX: Final = 4096
+"""The largest initial content that is in each pickle of a container. A private one writes more at once."""
 
 
 def holds(predicate: Callable[[Any], object], value: object) -> bool:
@@ -42,24 +43,66 @@ class Container(Proxy):
 
     __slots__ = ("__dict__",)
     _proxy_probe = ("size", ())
+    _proxy_serializer: Serializer | None = None
 
     if not TYPE_CHECKING:
         __class_getitem__ = classmethod(
             GenericAlias
         )  # `Generic` would put a frame between a constructor and its caller
 
+        def __setattr__(self, name: str, value: Any) -> None:
+            """Refuses an unknown attribute, which would stay in this process. A subclass may have any."""
+            cls = type(self)
+            if not name.startswith("_") and not hasattr(cls, name) and cls.__module__.split(".")[0] == "dthreading":
+                raise AttributeError(f"{cls.__name__!r} object has no attribute {name!r}, and would not share it")
+            super().__setattr__(name, value)
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        """Leaves out large initial content, which the group has by then."""
+        revive, (cls, group, (namespace, name, kind, arguments, lifetime), state) = super().__reduce_ex__(protocol)
+        if arguments and len(arguments[0][0]) > PICKLED_INITIAL_BYTES_MAX:
+            arguments = ()
+        return revive, (cls, group, (namespace, name, kind, arguments, lifetime), state)
+
+    # --- keys and values as bytes
+
+    def _proxy_set_serializer(self, serializer: Serializer | None) -> None:
+        if serializer is not None:
+            if not values.is_serializer(serializer):
+                raise TypeError(f"serializer= needs the methods dumps and loads, which {serializer!r} lacks")
+            self._proxy_serializer = serializer
+
+    def _proxy_encode_value(self, value: object) -> bytes:
+        return values.encode(value, self._proxy_serializer)
+
+    def _proxy_decode(self, body: bytes) -> Any:
+        return decode_item(body, self._proxy_serializer)
+
+    def _proxy_key(self, key: object) -> bytes:
+        return keys.encode_key(key, self._proxy_serializer)
+
+    def _proxy_decode_key(self, key: bytes) -> Any:
+        return keys.decode_key(key, self._proxy_serializer)
+
+    # --- calls
+
     def _proxy_set_initial(self, strings: list[bytes]) -> None:
         """Sets the initial content. As a rule it travels with the attachment, so that a constructor does no I/O."""
         if not strings:
             return
         batch, target = pack_strings(strings), self._proxy_target
-        if len(batch) <= (PRIVATE_INITIAL_BYTES_MAX if target.lifetime == Lifetime.PRIVATE else ITEM_BYTES_MAX):
+        if len(batch) <= (PICKLED_INITIAL_BYTES_MAX if target.lifetime == Lifetime.PRIVATE else ITEM_BYTES_MAX):
             target.arguments = ((batch,),)  # a bare string counts as a name, and replicas disconnect at a long one
         else:
             self._proxy_run(steps.update(strings, only_first=True))
 
     def _proxy_run(self, work: Steps[T]) -> T:
         """Makes the calls of an operation, and returns its result. It blocks the thread."""
+        if sources.with_loose_parts:
+            sources.flush(sources.COMPARED_MAX)
+        return self._proxy_drive(work)
+
+    def _proxy_drive(self, work: Steps[T]) -> T:
         try:
             step = next(work)
             while True:
@@ -78,6 +121,15 @@ class Container(Proxy):
             copies.check()
         return self._proxy_call(*step).value
 
+    def _proxy_rows(self, where: slice = WHOLE) -> Steps[list[Row]]:
+        """The entries in a slice without a step, at one moment."""
+        sources.flush()
+        return (yield from steps.snapshot(where)).rows
+
+    def _proxy_clear(self) -> Steps[None]:
+        yield from steps.cut()
+        nested.release(self)
+
     # --- operations on one entry
 
     def _proxy_get(self, place: steps.Place) -> Steps[Any]:
@@ -86,14 +138,14 @@ class Container(Proxy):
         return MISSING if row is None else nested.load(self, row)
 
     def _proxy_set(self, key: bytes, value: object) -> Steps[None]:
-        row = yield from steps.store(key, nested.encode(value))
+        row = yield from steps.store(key, self._proxy_encode_value(value))
         assert row is not None
-        nested.note_stored(self, row, value)
+        nested.stored(self, row, value)
 
     def _proxy_popped(self, row: Row) -> Any:
         """The value of an entry that was removed."""
         try:
-            return decode_item(row.value)
+            return nested.popped(self, row)
         except Exception as error:
             what = f"a value was removed from {self._proxy_target} and cannot be read here"
             raise ItemUnreadable(f"{what} (its bytes are this error's `payload`): {error!r}", row.value) from error
@@ -102,23 +154,31 @@ class Container(Proxy):
         self, place: steps.Place, function: Callable[[Any], Any], missing: Callable[[], Any]
     ) -> Steps[Any]:
         """Applies `function` atomically. `missing` returns the value of a missing entry, or raises."""
+        follow, result = None, None
 
         def changed(row: Row | None) -> bytes:
-            value = decode_item(encode_item(missing()) if row is None else row.value)
-            before = value if type(value) in nested.SCALARS else encode_item(value)
+            nonlocal follow, result
+            value = self._proxy_decode(self._proxy_encode_value(missing()) if row is None else row.value)
+            follow = None if row is None or type(value) in parts.SCALARS else nested.follow_change(self, row, value)
             result = function(value)
-            if result is None and before is not value and encode_item(value) != before:
-                raise TypeError("the function of change() changed its argument and returned None: return the new value")
-            return nested.encode(result)
+            if result is None and not is_immutable(value):
+                raise TypeError(
+                    f"the function of change() got a {type(value).__name__} and returned None: return the new value,"
+                    " also after changing it in place. To store None, assign it"
+                )
+            return self._proxy_encode_value(result)
 
-        return nested.load(self, (yield from steps.modify(place, changed)))
+        row = yield from steps.modify(place, changed)
+        if follow is not None:
+            follow(row, result)
+        return nested.load(self, row)
 
     def _proxy_wait_for(
         self, key: bytes, predicate: Callable[[Any], object] | None, timeout: float | None
     ) -> Steps[Any]:
         def judge(rows: list[Row]) -> list[Any]:
-            values = [nested.load(self, row) for row in rows]
-            return [value for value in values if predicate is None or holds(predicate, value)]
+            loaded = [nested.load(self, row) for row in rows]
+            return [value for value in loaded if predicate is None or holds(predicate, value)]
 
         return steps.wait_for(key, judge, timeout)
 

@@ -9,23 +9,20 @@ import _thread
 import sys
 from collections import deque
 from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, Mapping, MutableMapping, ValuesView
+from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NoReturn, Self, TypeAlias, TypeVar
 
-from dthreading._client.containers import nested, steps
+from dthreading._client.containers import nested, steps, values
 from dthreading._client.containers.base import MISSING, Container
-from dthreading._client.containers.keys import decode_key, encode_key
 from dthreading._client.containers.steps import Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
-from dthreading.wire.values import decode_item
 
 __all__ = ["Dict", "DictBase", "KeyList", "Keyed", "Namespace", "NamespaceBase"]
 
 K = TypeVar("K")
 V = TypeVar("V")
 
-
-def _encode_pairs(pairs: dict[Any, Any]) -> list[bytes]:
-    return [string for key, value in pairs.items() for string in (encode_key(key), nested.encode(value))]
+_ABSENT: Final = object()
 
 
 def _or_default(value: Any, default: Any, key: object) -> Any:
@@ -37,42 +34,60 @@ def _or_default(value: Any, default: Any, key: object) -> Any:
 class Keyed(Container):
     """The operations by key, for threads and coroutines."""
 
+    def _proxy_encode_pairs(self, pairs: dict[Any, Any]) -> list[bytes]:
+        steps.check_size(len(pairs))
+        encode = self._proxy_encode_value
+        return [string for key, value in pairs.items() for string in (self._proxy_key(key), encode(value))]
+
+    def _proxy_take_serializer(self, keywords: dict[str, Any]) -> None:
+        """Takes `serializer=` out of a constructor's keywords. Anything else of that name is an entry."""
+        if values.is_serializer(keywords.get("serializer")):
+            self._proxy_serializer = keywords.pop("serializer")
+
     def _proxy_lookup(self, key: object, default: Any = MISSING) -> Steps[Any]:
-        return _or_default((yield from self._proxy_get(encode_key(key))), default, key)
+        return _or_default((yield from self._proxy_get(self._proxy_key(key))), default, key)
 
     def _proxy_delete(self, key: object) -> Steps[None]:
-        if not (yield from steps.delete(encode_key(key))):
+        if (removed := (yield from steps.delete(self._proxy_key(key)))) is None:
             raise KeyError(key)
+        nested.release(self, [removed])
 
     def _proxy_pop(self, key: object, default: Any) -> Steps[Any]:
-        row = yield from steps.pop(encode_key(key))
+        row = yield from steps.pop(self._proxy_key(key))
         return _or_default(MISSING if row is None else self._proxy_popped(row), default, key)
 
     def _proxy_popitem(self) -> Steps[Any]:
         row = yield from steps.pop(-1)
         if row is None:
             raise KeyError("popitem(): dictionary is empty")
-        return decode_key(row.key), self._proxy_popped(row)
+        return self._proxy_decode_key(row.key), self._proxy_popped(row)
 
     def _proxy_setdefault(self, key: object, default: object) -> Steps[Any]:
-        row = yield from steps.modify(encode_key(key), lambda row: nested.encode(default) if row is None else row.value)
-        return nested.load(self, row)
+        def first(row: Row | None) -> bytes:
+            return self._proxy_encode_value(default) if row is None else row.value
+
+        return nested.load(self, (yield from steps.modify(self._proxy_key(key), first)))
 
     def _proxy_update(self, pairs: dict[Any, Any]) -> Steps[None]:
-        return steps.update(_encode_pairs(pairs))
+        yield from steps.update(strings := self._proxy_encode_pairs(pairs))
+        if nested.has_values(self):
+            for key, body, value in zip(strings[::2], strings[1::2], pairs.values(), strict=True):
+                nested.stored(self, Row(key, body, 0, 0), value)
 
     def _proxy_change_key(self, key: object, function: Callable[[Any], Any], default: Any) -> Steps[Any]:
-        return self._proxy_change(encode_key(key), function, lambda: _or_default(MISSING, default, key))
+        return self._proxy_change(self._proxy_key(key), function, lambda: _or_default(MISSING, default, key))
 
     def _proxy_keys(self) -> Steps[list[Any]]:
-        return [decode_key(row.key) for row in (yield from steps.snapshot(with_values=False)).rows]
+        return [self._proxy_decode_key(row.key) for row in (yield from steps.snapshot(with_values=False)).rows]
 
     def _proxy_items(self) -> Steps[Iterator[tuple[Any, Any]]]:
-        rows = (yield from steps.snapshot()).rows
-        return ((decode_key(row.key), nested.load(self, row)) for row in rows)
+        rows = yield from self._proxy_rows()
+        return ((self._proxy_decode_key(row.key), nested.load(self, row)) for row in rows)
 
     def _proxy_copy(self) -> Steps[dict[Any, Any]]:
-        return {decode_key(row.key): decode_item(row.value) for row in (yield from steps.snapshot()).rows}
+        return {
+            self._proxy_decode_key(row.key): self._proxy_decode(row.value) for row in (yield from self._proxy_rows())
+        }
 
 
 class DictBase(Keyed, Generic[K, V]):
@@ -90,9 +105,19 @@ class DictBase(Keyed, Generic[K, V]):
         private: bool = False,
         **more: V,
     ) -> None:
-        strings = _encode_pairs({**dict(content), **more})
+        self._proxy_take_serializer(more)
+        strings = self._proxy_encode_pairs({**dict(content), **more})
         self._proxy_init(name, private=private)
         self._proxy_set_initial(strings)
+
+    def __deepcopy__(self, memo: object) -> dict[K, V]:
+        return self._proxy_run(self._proxy_copy())
+
+    def _proxy_missing(self, key: K) -> Any:
+        """What a subclass's `__missing__` returns."""
+        if (missing := getattr(type(self), "__missing__", None)) is None:
+            raise KeyError(key)
+        return missing(self, key)
 
 
 class Dict(DictBase[K, V], MutableMapping[K, V]):
@@ -100,13 +125,15 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
 
     Values are sent as queue items are. A dict, list or set that is read from it writes its changes through, as in
     `jobs[key]["log"].append(line)`; any other object is a copy. Keys are strings, numbers, bytes, None, members of an
-    Enum, UUIDs, dates, datetimes, paths, and tuples of these.
+    Enum, classes, UUIDs, dates, times, durations, paths, IP addresses, and tuples, frozensets and frozen dataclasses of
+    these. A subclass may define `__missing__`.
 
     Args:
         content: the initial content, as for `dict`. It is used only if nothing was ever written under this name.
         name: as for `Lock`.
         private: as for `Lock`.
-        **more: further initial entries.
+        **more: further initial entries. `serializer=` with an object that has `dumps` and `loads` is not an entry: it
+            encodes the values, as for `queue.Queue`, and the Dict then loads no pickle.
 
     Raises:
         TypeError: a key or value cannot be sent.
@@ -117,17 +144,21 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
 
     def __getitem__(self, key: K) -> V:
         row = _prefetch.take(self, key, sys._getframe().f_back) if _prefetch.rows else None
-        value: V = self._proxy_run(self._proxy_lookup(key)) if row is None else nested.load(self, row)
+        value: V = (
+            self._proxy_run(self._proxy_get(self._proxy_key(key))) if row is None else self._proxy_decode(row.value)
+        )
+        if value is MISSING:
+            value = self._proxy_missing(key)
         return value
 
     def __setitem__(self, key: K, value: V) -> None:
-        self._proxy_run(self._proxy_set(encode_key(key), value))
+        self._proxy_run(self._proxy_set(self._proxy_key(key), value))
 
     def __delitem__(self, key: K) -> None:
         self._proxy_run(self._proxy_delete(key))
 
     def __contains__(self, key: object) -> bool:
-        return self._proxy_run(steps.exists(encode_key(key)))
+        return self._proxy_run(steps.exists(self._proxy_key(key)))
 
     def __len__(self) -> int:
         return self._proxy_run(steps.size())
@@ -156,6 +187,10 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
 
     if not TYPE_CHECKING:  # they have the overloads of `MutableMapping`
 
+        def get(self, key: K, default: Any = None) -> V:
+            """Return the value of `key`, or `default` if the key is missing."""
+            return self._proxy_run(self._proxy_lookup(key, default))
+
         def pop(self, key: K, default: Any = MISSING) -> V:
             """Remove `key` and return its value, or else `default`. Only one caller gets the value.
 
@@ -180,7 +215,7 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
 
     def clear(self) -> None:
         """Remove all entries."""
-        self._proxy_run(steps.cut())
+        self._proxy_run(self._proxy_clear())
 
     def change(self, key: K, function: Callable[[V], V], default: V = MISSING) -> V:
         """Set the key to `function(value)` atomically, and return the new value.
@@ -211,7 +246,7 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
             TimeoutError: the time has run out.
 
         """
-        value: V = self._proxy_run(self._proxy_wait_for(encode_key(key), predicate, timeout))
+        value: V = self._proxy_run(self._proxy_wait_for(self._proxy_key(key), predicate, timeout))
         return value
 
     @classmethod
@@ -231,9 +266,6 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
 
     def _getvalue(self) -> dict[K, V]:
         """A plain copy, as from a proxy of `multiprocessing`."""
-        return self._proxy_run(self._proxy_copy())
-
-    def __deepcopy__(self, memo: object) -> dict[K, V]:
         return self._proxy_run(self._proxy_copy())
 
     def __str__(self) -> str:
@@ -258,7 +290,7 @@ class _Prefetch(_thread._local):
 
     def begin(self, owner: Dict[Any, Any], site: _Site) -> Iterator[Any]:
         """Reads all entries for the instruction at `site`, and returns their keys."""
-        rows = deque((decode_key(row.key), row) for row in owner._proxy_run(steps.snapshot()).rows)
+        rows = deque((owner._proxy_decode_key(row.key), row) for row in owner._proxy_run(owner._proxy_rows()))
         self.rows, self.reader = rows, (id(owner), site)
         return iter([key for key, _ in rows])
 
@@ -314,6 +346,11 @@ class _Items(ItemsView[Any, Any]):
     def __repr__(self) -> str:
         return f"dict_items({list(self)})"
 
+    def __contains__(self, pair: Any) -> bool:
+        key, value = pair
+        found = self._mapping.get(key, _ABSENT)
+        return found is not _ABSENT and (found is value or bool(found == value))
+
     def __iter__(self) -> Iterator[tuple[Any, Any]]:
         return self._mapping._proxy_run(self._mapping._proxy_items())
 
@@ -342,9 +379,13 @@ class NamespaceBase(Keyed):
 
     @named_by_keyword
     def __init__(self, *, name: str | None = None, private: bool = False, **attributes: Any) -> None:
-        strings = _encode_pairs(attributes)
+        self._proxy_take_serializer(attributes)
+        strings = self._proxy_encode_pairs(attributes)
         self._proxy_init(name, private=private)
         self._proxy_set_initial(strings)
+
+    def __deepcopy__(self, memo: object) -> SimpleNamespace:
+        return SimpleNamespace(**self._proxy_run(self._proxy_copy()))
 
 
 class Namespace(NamespaceBase):
@@ -357,6 +398,7 @@ class Namespace(NamespaceBase):
         name: as for `Lock`.
         private: as for `Lock`.
         **attributes: the initial attributes. They are used only if nothing was ever written under this name.
+            `serializer=` is as for `Dict`.
 
     """
 
@@ -376,26 +418,32 @@ class Namespace(NamespaceBase):
 
     @name.setter
     def name(self, value: Any) -> None:
-        self._proxy_run(self._proxy_set(encode_key("name"), value))
+        self._proxy_run(self._proxy_set(self._proxy_key("name"), value))
 
     def __getattr__(self, name: str) -> Any:
-        value = MISSING if name.startswith("_") else self._proxy_run(self._proxy_get(encode_key(name)))
+        value = MISSING if name.startswith("_") else self._proxy_run(self._proxy_get(self._proxy_key(name)))
         return self._proxy_no_attribute(name) if value is MISSING else value
 
     def __setattr__(self, name: str, value: Any) -> None:
         if name.startswith("_") or hasattr(type(self), name):
             super().__setattr__(name, value)
         else:
-            self._proxy_run(self._proxy_set(encode_key(name), value))
+            self._proxy_run(self._proxy_set(self._proxy_key(name), value))
 
     def __delattr__(self, name: str) -> None:
         if name.startswith("_"):
             super().__delattr__(name)
-        elif not self._proxy_run(steps.delete(encode_key(name))):
+        elif (removed := self._proxy_run(steps.delete(self._proxy_key(name)))) is None:
             self._proxy_no_attribute(name)
+        else:
+            nested.release(self, [removed])
 
     def _proxy_no_attribute(self, name: str) -> NoReturn:
         raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
+
+    def _getvalue(self) -> SimpleNamespace:
+        """A plain copy, as from a proxy of `multiprocessing`."""
+        return self.__deepcopy__(None)
 
     def __dir__(self) -> list[str]:
         return [*(name for name in super().__dir__() if name != "name"), *self._proxy_run(self._proxy_keys())]

@@ -3,16 +3,20 @@
 
 from __future__ import annotations
 
+import _thread
 import operator
 from collections.abc import Callable, Iterable, Iterator, MutableSequence
-from typing import TYPE_CHECKING, Any, ClassVar, Generic, Self, SupportsIndex, TypeVar, overload
+from contextlib import suppress
+from itertools import islice
+from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, SupportsIndex, TypeVar, overload
+from weakref import WeakValueDictionary
 
-from dthreading._client.containers import nested, steps
+from dthreading._client.containers import copies, nested, steps
 from dthreading._client.containers.base import MISSING, Container, holds
 from dthreading._client.containers.steps import WHOLE, Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
 from dthreading.wire.limits import ENTRIES_MAX
-from dthreading.wire.values import decode_item
+from dthreading.wire.values import Serializer, decode_items
 
 __all__ = ["Indexed", "List", "ListBase", "SharedSequence"]
 
@@ -31,19 +35,58 @@ def _contiguous(where: slice) -> slice | None:
     return slice(*(None if bound is None else _index(bound) for bound in (where.start, where.stop)))
 
 
+def listed(values: Iterable[T]) -> list[T]:
+    """The values as a list. An endless or too long iterable is refused."""
+    steps.check_size(len(found := list(islice(values, ENTRIES_MAX + 1))))
+    return found
+
+
+class _Loop:
+    """Stands for the loops of one thread or task over one List."""
+
+    additions = 0
+
+
+_loops: Final[WeakValueDictionary[tuple[object, str, str], _Loop]] = WeakValueDictionary()
+
+
 class Indexed(Container):
     """The operations by index, for threads and coroutines."""
 
     def _proxy_encode(self, values: Iterable[Any]) -> list[bytes]:
-        return [nested.encode(value) for value in values]
+        return [self._proxy_encode_value(value) for value in listed(values)]
+
+    def _proxy_caller(self) -> object:
+        return _thread.get_ident()
+
+    def _proxy_loop_key(self) -> tuple[object, str, str]:
+        return self._proxy_caller(), self._proxy_target.namespace, self._proxy_target.name
+
+    def _proxy_loop(self, values: Iterator[Any]) -> Iterator[Any]:
+        """Yields the values. At their end it warns if the caller has added others, which a list would yield too."""
+        loop = _loops.setdefault(self._proxy_loop_key(), _Loop())
+        additions = loop.additions
+        yield from values
+        if loop.additions != additions:
+            copies.warn(
+                f"a loop over {self._proxy_target} has ended without the elements that were added during it. Loop by"
+                " index to reach them, or over a copy() to leave them out"
+            )
+
+    def _proxy_note_addition(self) -> None:
+        if _loops and (loop := _loops.get(self._proxy_loop_key())) is not None:
+            loop.additions += 1
 
     def _proxy_values(self, where: slice = WHOLE) -> Steps[Iterator[Any]]:
         contiguous = _contiguous(where)
-        rows = (yield from steps.snapshot(contiguous or WHOLE)).rows
+        rows = yield from self._proxy_rows(contiguous or WHOLE)
         return (nested.load(self, row) for row in (rows if contiguous else rows[where]))
 
     def _proxy_copy(self) -> Steps[list[Any]]:
-        return [decode_item(row.value) for row in (yield from steps.snapshot()).rows]
+        return decode_items([row.value for row in (yield from self._proxy_rows())], self._proxy_serializer)
+
+    def __deepcopy__(self, memo: object) -> list[Any]:
+        return self._proxy_run(self._proxy_copy())
 
     def _proxy_at(self, where: SupportsIndex | slice) -> Steps[Any]:
         if isinstance(where, slice):
@@ -59,11 +102,50 @@ class Indexed(Container):
             row = yield from steps.store(_index(where), body)
             if row is None:
                 raise IndexError("list assignment index out of range")
-            nested.note_stored(self, row, value)
-        elif (contiguous := _contiguous(where)) is not None:
-            yield from steps.splice(contiguous, self._proxy_encode(value))
-        else:
-            yield from steps.rewrite(operator.methodcaller("__setitem__", where, self._proxy_encode(value)))
+            nested.stored(self, row, value)
+            return
+        bodies = self._proxy_encode(value := listed(value))
+        if (contiguous := _contiguous(where)) is not None and contiguous != WHOLE:
+            yield from self._proxy_replacing(contiguous, steps.splice(contiguous, bodies))
+            return
+        assign = operator.methodcaller("__setitem__", where, bodies)
+        work = steps.rewrite(assign) if contiguous is None else steps.splice(WHOLE, bodies)
+        new = [Row(b"", body, 0, 0) for body in bodies]
+        rows = yield from self._proxy_rearranging(work, lambda before, _: before.__setitem__(where, new))
+        for row, one in zip(rows[: len(bodies)] if contiguous else rows[where], value, strict=False):
+            nested.stored(self, row, one)
+
+    # --- The values that this process holds must learn what a write of many elements has done to them.
+
+    def _proxy_replacing(self, where: slice, work: Steps[object]) -> Steps[None]:
+        """Does `work`, which removes or replaces a slice without a step."""
+        is_held = where != WHOLE and nested.has_values(self)
+        keys = [row.key for row in (yield from steps.snapshot(where, with_values=False)).rows] if is_held else []
+        yield from work
+        if where == WHOLE:
+            nested.release(self)
+        elif keys and not (yield from steps.exists(keys[0])) and not (yield from steps.exists(keys[-1])):
+            nested.release(self, keys)  # otherwise another writer has moved the slice
+
+    def _proxy_rearranging(
+        self, work: Steps[object], arrange: Callable[[list[Row], list[Row]], object]
+    ) -> Steps[list[Row]]:
+        """Does `work`. `arrange` gets the rows before and after it, and changes them so that they correspond.
+
+        Returns the new rows; none if no values are held, or if another writer has interfered.
+        """
+        before = (yield from self._proxy_rows()) if nested.has_values(self) else []
+        yield from work
+        if not before:
+            return []
+        after, keys = (yield from self._proxy_rows()), {row.key for row in before}
+        with suppress(ValueError):  # an extended slice of another length
+            arrange(before, after)
+        if [row.value for row in before] != [row.value for row in after[: len(before)]]:
+            return []
+        nested.move(self, zip(before, after, strict=False))
+        nested.release(self, keys - {row.key for row in before})
+        return after
 
     def _proxy_change_at(self, index: SupportsIndex, function: Callable[[Any], Any]) -> Steps[Any]:
         def missing() -> None:
@@ -86,7 +168,7 @@ class SharedSequence(Indexed):
         return self._proxy_run(steps.size())
 
     def __iter__(self) -> Iterator[Any]:
-        yield from self._proxy_run(self._proxy_values())
+        yield from self._proxy_loop(self._proxy_run(self._proxy_values()))
 
     def __reversed__(self) -> Iterator[Any]:
         yield from self._proxy_run(self._proxy_values(slice(None, None, -1)))
@@ -111,9 +193,6 @@ class SharedSequence(Indexed):
         """A plain copy, as from a proxy of `multiprocessing`."""
         return self._proxy_run(self._proxy_copy())
 
-    def __deepcopy__(self, memo: object) -> list[Any]:
-        return self._proxy_run(self._proxy_copy())
-
     def __str__(self) -> str:
         return str(self._proxy_run(self._proxy_copy()))
 
@@ -124,25 +203,42 @@ class ListBase(Indexed, Generic[T]):
     _proxy_kind: ClassVar = "List"
 
     @named_by_keyword
-    def __init__(self, content: Iterable[T] = (), /, *, name: str | None = None, private: bool = False) -> None:
+    def __init__(
+        self,
+        content: Iterable[T] = (),
+        /,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        serializer: Serializer | None = None,
+    ) -> None:
+        self._proxy_set_serializer(serializer)
         strings = self._proxy_encode(content)
         self._proxy_init(name, private=private)
         self._proxy_set_initial(strings)
 
     def _proxy_extend(self, values: Iterable[Any]) -> Steps[None]:
-        return steps.update(self._proxy_encode(values))
+        if bodies := self._proxy_encode(values):
+            yield from steps.update(bodies)
+            self._proxy_note_addition()
 
     def _proxy_insert(self, index: SupportsIndex, value: object) -> Steps[None]:
-        return self._proxy_assign(slice(_index(index), _index(index)), [value])
+        yield from steps.splice(slice(_index(index), _index(index)), self._proxy_encode([value]))
+        self._proxy_note_addition()
 
     def _proxy_delete(self, where: SupportsIndex | slice) -> Steps[None]:
         if not isinstance(where, slice):
-            if not (yield from steps.delete(_index(where))):
+            if (key := (yield from steps.delete(_index(where)))) is None:
                 raise IndexError("list assignment index out of range")
+            nested.release(self, [key])
         elif (contiguous := _contiguous(where)) is not None:
-            yield from steps.cut(contiguous)
+            yield from self._proxy_replacing(contiguous, steps.cut(contiguous))
         else:
-            yield from steps.rewrite(operator.methodcaller("__delitem__", where))
+            yield from self._proxy_rewrite(operator.methodcaller("__delitem__", where))
+
+    def _proxy_rewrite(self, function: Callable[[list[Any]], object]) -> Steps[None]:
+        """Lets `function` move, repeat or remove elements, without looking at them."""
+        yield from self._proxy_rearranging(steps.rewrite(function), lambda before, _: function(before))
 
     def _proxy_pop(self, index: SupportsIndex) -> Steps[Any]:
         row = yield from steps.pop(_index(index))
@@ -152,18 +248,25 @@ class ListBase(Indexed, Generic[T]):
 
     def _proxy_remove(self, value: object) -> Steps[None]:
         while True:
-            rows = (yield from steps.snapshot()).rows
-            index = next((at for at, row in enumerate(rows) if decode_item(row.value) == value), None)
+            rows = yield from self._proxy_rows()
+            index = next((at for at, row in enumerate(rows) if self._proxy_decode(row.value) == value), None)
             if index is None:
                 raise ValueError("list.remove(x): x not in list")
             if (yield from steps.delete(index, rows[index].version)):
+                nested.release(self, [rows[index].key])
                 return
 
     def _proxy_sort(self, key: Callable[[Any], Any] | None, reverse: bool) -> Steps[None]:
         def rank(body: bytes) -> Any:
-            return decode_item(body) if key is None else key(decode_item(body))
+            return self._proxy_decode(body) if key is None else key(self._proxy_decode(body))
 
-        return steps.rewrite(lambda bodies: bodies.sort(key=rank, reverse=reverse))
+        def arrange(*both: list[Row]) -> None:  # equal elements keep their order
+            for rows in both:
+                rows.sort(key=operator.attrgetter("value"))
+
+        yield from self._proxy_rearranging(
+            steps.rewrite(lambda bodies: bodies.sort(key=rank, reverse=reverse)), arrange
+        )
 
 
 class List(ListBase[T], SharedSequence, MutableSequence[T]):
@@ -175,6 +278,7 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
         content: the initial elements. They are used only if nothing was ever written under this name.
         name: as for `Lock`.
         private: as for `Lock`.
+        serializer: encodes the elements, as for `queue.Queue`. The List then loads no pickle.
 
     Raises:
         TypeError: an element cannot be sent.
@@ -229,11 +333,11 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
 
     def clear(self) -> None:
         """Remove all elements."""
-        self._proxy_run(steps.cut())
+        self._proxy_run(self._proxy_clear())
 
     def reverse(self) -> None:
         """Reverse the order. It reads and writes the whole List."""
-        self._proxy_run(steps.rewrite(list.reverse))
+        self._proxy_run(self._proxy_rewrite(list.reverse))
 
     def sort(self, *, key: Callable[[T], Any] | None = None, reverse: bool = False) -> None:
         """Sort the elements. `key` and `reverse` are as for `list.sort`. It reads and writes the whole List."""
@@ -276,5 +380,9 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
     __rmul__ = __mul__
 
     def __imul__(self, times: SupportsIndex) -> Self:
-        self._proxy_run(steps.rewrite(operator.methodcaller("__imul__", operator.index(times))))
+        def repeat(elements: list[Any]) -> None:
+            steps.check_size(len(elements) * operator.index(times))
+            elements *= times
+
+        self._proxy_run(self._proxy_rewrite(repeat))
         return self

@@ -136,6 +136,12 @@ def wait_for(key: bytes | None, judge: Callable[[list[Row]], list[T]], timeout: 
 # --- writes
 
 
+def check_size(entries: int) -> None:
+    """Refuses more entries than a container can have, before anything is built."""
+    if entries > ENTRIES_MAX:
+        raise LimitExceeded(f"a container has at most {ENTRIES_MAX} entries (ENTRIES_MAX)")
+
+
 def _write(operation: str, before: tuple[Any, ...], data: bytes, last: object) -> Steps[Any]:
     """Calls `operation(*before, data, last)`. Data that is too large for one call is sent ahead in parts."""
     if len(data) <= ITEM_BYTES_MAX:
@@ -186,8 +192,6 @@ def modify(place: Place, function: Callable[[Row | None], bytes]) -> Steps[Row]:
 
 def update(strings: Sequence[bytes], *, only_first: bool = False) -> Steps[None]:
     """Adds values to a sequence, or alternating keys and values to a mapping; as initial content if `only_first`."""
-    if len(strings) > 2 * ENTRIES_MAX:
-        raise LimitExceeded(f"a container has at most {ENTRIES_MAX} entries (ENTRIES_MAX)")
     if strings:
         yield from _write("update", (), pack_strings(strings), only_first)
 
@@ -212,9 +216,10 @@ def cut(where: slice = WHOLE) -> Steps[None]:
     yield Step("cut", (where.start, where.stop), CALL)
 
 
-def delete(place: Place, expected: int | None = None) -> Steps[bool]:
-    """Removes an entry. False: there is none, or its version is not `expected`."""
-    return (yield Step("remove", (place, False, expected), CALL)) is not None
+def delete(place: Place, expected: int | None = None) -> Steps[bytes | None]:
+    """Removes an entry, and returns its key. None: there is none, or its version is not `expected`."""
+    answer = yield Step("remove", (place, False, expected), CALL)
+    return None if answer is None else Row(*answer).key
 
 
 def pop(place: Place) -> Steps[Row | None]:

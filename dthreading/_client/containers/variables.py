@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import copy
 import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, SupportsIndex, TypeVar, overload
@@ -12,11 +13,11 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, SupportsIndex, 
 from dthreading._client.containers import steps
 from dthreading._client.containers.base import MISSING, Container
 from dthreading._client.containers.keys import encode_key
-from dthreading._client.containers.nested import encode
-from dthreading._client.containers.sequences import Indexed, SharedSequence
+from dthreading._client.containers.sequences import Indexed, SharedSequence, listed
 from dthreading._client.containers.steps import Steps
 from dthreading._client.primitives.locks import RLock
-from dthreading.wire.values import decode_item
+from dthreading._client.primitives.managed_locks import ValueLock
+from dthreading.wire.values import Serializer, encode_items
 
 if TYPE_CHECKING:
     from dthreading._client.naming.names import Name
@@ -39,11 +40,29 @@ _ZEROS: Final = dict.fromkeys(_NUMBER_CODES, 0) | {
 }
 """By type code, the value of a variable that was given none."""
 
+_TEXT_ATTRIBUTES: Final = {"c": ("value", "raw"), "u": ("value",), "w": ("value",)}
+
 
 def _code_of(kind: Any) -> str | None:
     """The type code for a code of `array` or a simple type of `ctypes`; None for anything else."""
     code = getattr(kind, "_type_", None) if isinstance(kind, type) else kind
     return code if isinstance(code, str) and code in _ZEROS else None
+
+
+def _converted(code: str, value: Any) -> Any:
+    """The value as a variable of that type code holds it. An int is not limited to the type's range."""
+    if code in _NUMBER_CODES or code == "g":
+        if code in "fdg" and not hasattr(value, "__float__"):
+            raise TypeError(f"must be a real number, not {type(value).__name__}")
+        return float(value) if code in "fdg" else int(operator.index(value))
+    if code == "?":
+        return bool(value)
+    if code == "c" and isinstance(value, int | bytearray):
+        value = bytes([value] if isinstance(value, int) else value)
+    kind = bytes if code == "c" else str
+    if not isinstance(value, kind) or len(value) != 1:
+        raise TypeError(f"must be one character as {kind.__name__}, not {value!r}")
+    return value
 
 
 class WithLock(Container):
@@ -64,7 +83,10 @@ class WithLock(Container):
     def _proxy_get_lock(self) -> Any:
         if self._proxy_lock is False:
             raise AttributeError(f"this {type(self).__name__} was made with lock=False")
-        return self._proxy_lock
+        lock = self._proxy_lock
+        if type(lock) is RLock and lock._proxy_get_name() == f"{self._proxy_get_name()}.lock":
+            lock.__class__ = ValueLock
+        return lock
 
 
 class _Synchronized(WithLock):
@@ -94,12 +116,28 @@ class ValueBase(WithLock, Generic[T]):
     """The constructor and the operations of both classes named Value."""
 
     _proxy_kind: ClassVar = "Value"
+    _proxy_code: str | None = None
 
     @overload
-    def __init__(self, value: T = ..., *, lock: Any = True, name: str | None = None, private: bool = False) -> None: ...
+    def __init__(
+        self,
+        value: T = ...,
+        *,
+        lock: Any = True,
+        name: str | None = None,
+        private: bool = False,
+        serializer: Serializer | None = None,
+    ) -> None: ...
     @overload
     def __init__(
-        self, typecode: str | type, value: T, lock: Any = True, *, name: str | None = None, private: bool = False
+        self,
+        typecode: str | type,
+        value: T,
+        lock: Any = True,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        serializer: Serializer | None = None,
     ) -> None: ...
     def __init__(  # type: ignore[misc]  # a value that stands alone arrives as `typecode`
         self,
@@ -109,14 +147,29 @@ class ValueBase(WithLock, Generic[T]):
         *,
         name: str | None = None,
         private: bool = False,
+        serializer: Serializer | None = None,
     ) -> None:
+        self._proxy_set_serializer(serializer)
+        code = _code_of(typecode)
         if value is MISSING:
-            code = _code_of(typecode)
             value = _ZEROS[code] if code is not None else typecode
-        strings = [] if value is MISSING else [_KEY, encode(value)]
+        elif code is None and isinstance(typecode, str):
+            raise TypeError(f"{typecode!r} is not a type code, such as 'i' or 'd'. A name is given as name=")
+        self._proxy_code = code
+        strings = [] if value is MISSING else [_KEY, self._proxy_encode_value(value)]
         self._proxy_init(name, private=private)
         self._proxy_set_lock(lock)
         self._proxy_set_initial(strings)
+
+    def _proxy_encode_value(self, value: object) -> bytes:
+        return super()._proxy_encode_value(value if self._proxy_code is None else _converted(self._proxy_code, value))
+
+    def __deepcopy__(self, memo: object) -> Any:
+        """A plain Value of `multiprocessing.managers`, as its proxies give."""
+        from multiprocessing import managers  # noqa: PLC0415 - few programs need it
+
+        value = copy.deepcopy(self._proxy_run(self._proxy_read()))
+        return managers.Value(self._proxy_code, value)  # type: ignore[attr-defined]
 
     def _proxy_read(self) -> Steps[Any]:
         value = yield from self._proxy_get(_KEY)
@@ -139,13 +192,14 @@ class Value(ValueBase[T], _Synchronized):
     `change` needs no lock.
 
     Args:
-        typecode: a type code or `ctypes` type, which is not enforced. Alone, it means that the initial value is zero.
-            Anything else that stands alone here is the initial value.
+        typecode: a type code or `ctypes` type. Values must then be of its type, though an int may be of any size.
+            Alone, it means that the initial value is zero. Anything else that stands alone here is the initial value.
         value: the initial value, which is used only if none was ever written under this name. Without one, it reads as
             None until it is set.
         lock: what `get_lock` returns. True makes an RLock named `<name>.lock`, and False makes none.
         name: as for `Lock`.
         private: as for `Lock`.
+        serializer: as for `List`.
 
     """
 
@@ -184,6 +238,10 @@ class Value(ValueBase[T], _Synchronized):
         value: T = self._proxy_run(self._proxy_wait_for_value(predicate, timeout))
         return value
 
+    def _getvalue(self) -> Any:
+        """A plain copy, as from a proxy of `multiprocessing`."""
+        return self.__deepcopy__(None)
+
     def __repr__(self) -> str:
         try:
             return self._proxy_repr(f"value={self._proxy_run(self._proxy_read())!r}")
@@ -204,14 +262,20 @@ class ArrayBase(WithLock, Indexed):
         *,
         name: str | None = None,
         private: bool = False,
+        serializer: Serializer | None = None,
     ) -> None:
+        self._proxy_set_serializer(serializer)
         code = _code_of(typecode)
         if code is None:
             raise TypeError(f"{typecode!r} is neither a type code, such as 'i' or 'd', nor a simple type of ctypes")
         self._proxy_code = code
         if not isinstance(size_or_content, Iterable):
-            size_or_content = [_ZEROS[code]] * operator.index(size_or_content)
-        strings = self._proxy_encode(size_or_content)
+            steps.check_size(size := operator.index(size_or_content))
+            if size < 0:
+                raise ValueError(f"an Array cannot have {size} elements")
+            strings = self._proxy_encode([_ZEROS[code]]) * size
+        else:
+            strings = self._proxy_encode(size_or_content)
         self._proxy_init(name, private=private)
         self._proxy_set_lock(lock)
         self._proxy_set_initial(strings)
@@ -220,26 +284,48 @@ class ArrayBase(WithLock, Indexed):
         import array  # noqa: PLC0415 - few programs need it
 
         if self._proxy_code in _NUMBER_CODES:
-            values = array.array(self._proxy_code, list(values))
-        elif self._proxy_code == "c":
-            values = [bytes([value]) if isinstance(value, int) else value for value in values]
-        return super()._proxy_encode(values)
+            values = array.array(self._proxy_code, listed(values))
+        else:
+            values = [_converted(self._proxy_code, value) for value in listed(values)]
+        return encode_items(list(values), self._proxy_serializer)
+
+    def _proxy_is_text(self, name: str) -> bool:
+        """Whether `name` is the `value` or `raw` of an Array of characters."""
+        return name in _TEXT_ATTRIBUTES.get(vars(self).get("_proxy_code", ""), ()) and not hasattr(type(self), name)
+
+    def _proxy_text(self, name: str) -> Steps[Any]:
+        zero: Any = _ZEROS[self._proxy_code]
+        text = zero[:0].join((yield from self._proxy_copy()))
+        return text if name == "raw" else text.partition(zero)[0]
+
+    def _proxy_set_text(self, name: str, text: Any) -> Steps[None]:
+        zero: Any = _ZEROS[self._proxy_code]
+        text = bytes(memoryview(text)) if name == "raw" else text
+        if not isinstance(text, type(zero)):
+            raise TypeError(f"{type(zero).__name__} expected instead of {type(text).__name__} instance")
+        if len(text) > (size := (yield from steps.size())):
+            raise ValueError(f"a string of {len(text)} characters is too long for an Array of {size}")
+        text = text if name == "raw" else (text + zero)[:size]
+        yield from steps.splice(slice(len(text)), self._proxy_encode(text))
 
     def _proxy_assign(self, where: SupportsIndex | slice, value: Any) -> Steps[None]:
         if isinstance(where, slice):
-            value = list(value)
+            value = listed(value)
             if len(value) != len(range((yield from steps.size()))[where]):
                 raise ValueError("Can only assign sequence of same size")  # as in `multiprocessing`
         yield from super()._proxy_assign(where, value)
 
     def _proxy_change_at(self, index: SupportsIndex, function: Callable[[Any], Any]) -> Steps[Any]:
-        return super()._proxy_change_at(index, lambda value: decode_item(self._proxy_encode([function(value)])[0]))
+        return super()._proxy_change_at(
+            index, lambda value: self._proxy_decode(self._proxy_encode([function(value)])[0])
+        )
 
 
 class Array(ArrayBase, _Synchronized, SharedSequence, Sequence[T]):
     """A fixed number of numbers or characters for all processes that use the group, as in `multiprocessing`.
 
-    Elements and slices can be read and assigned, each atomically. A slice is a plain list.
+    Elements and slices can be read and assigned, each atomically. A slice is a plain list. An Array of characters also
+    has `value`, the text up to the first NUL, and one of bytes has `raw`, all of it. Both can be assigned.
 
     Args:
         typecode: a type code of `array`, or a simple `ctypes` type. Numbers are checked and converted as `array` does.
@@ -247,6 +333,7 @@ class Array(ArrayBase, _Synchronized, SharedSequence, Sequence[T]):
         lock: as for `Value`.
         name: as for `Lock`.
         private: as for `Lock`.
+        serializer: as for `List`.
 
     Raises:
         TypeError: the type code is unknown, or an element does not have its type.
@@ -257,8 +344,21 @@ class Array(ArrayBase, _Synchronized, SharedSequence, Sequence[T]):
     __module__ = "dthreading"
 
     if TYPE_CHECKING:
+        value: Any
+        raw: bytes
 
         def __iter__(self) -> Iterator[T]: ...
+
+    else:
+
+        def __getattr__(self, name: str) -> Any:
+            return self._proxy_run(self._proxy_text(name)) if self._proxy_is_text(name) else self.__getattribute__(name)
+
+        def __setattr__(self, name: str, value: Any) -> None:
+            if self._proxy_is_text(name):
+                self._proxy_run(self._proxy_set_text(name, value))
+            else:
+                super().__setattr__(name, value)
 
     @overload
     def __getitem__(self, where: SupportsIndex) -> T: ...

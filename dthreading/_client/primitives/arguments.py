@@ -125,5 +125,9 @@ def _advice(kind: str, init: Callable[..., None], given: str) -> str:
     if first.kind is first.VAR_POSITIONAL:
         return f"{kind}({given!r}): to name it, write {kind}(name={given!r})"
     takes = "" if first.kind is first.KEYWORD_ONLY else f"the first argument is its {first.name}; "
-    needed = "".join(f"{each.name}, " for each in (first, *others) if each.default is each.empty)
+    needed = "".join(
+        f"{each.name}, "
+        for each in (first, *others)
+        if each.default is each.empty and each.kind is not each.VAR_KEYWORD
+    )
     return f"{kind}({given!r}): {takes}to name it, write {kind}({needed}name={given!r})"
