@@ -6,14 +6,14 @@ import pytest
 from dthreading import Dict, LimitExceeded, List
 from dthreading._client.containers import steps
 from dthreading.wire.values import decode_item, encode_item
-from replicas.objects.kinds import container
+from replicas.objects.kinds import container, container_entries
 
 LARGE = bytes(range(256)) * 5
 
 
 @pytest.fixture(autouse=True)
 def _small_limits(monkeypatch):
-    for module in steps, container:
+    for module in steps, container, container_entries:
         monkeypatch.setattr(module, "ITEM_BYTES_MAX", 1000)
         monkeypatch.setattr(module, "PART_BYTES", 300)
     monkeypatch.setattr(container, "PAGE_ROWS_MAX", 4)
