@@ -30,6 +30,8 @@ _SUPERVISED: Final = """\
 WatchdogSec=30
 Restart=on-failure
 RestartSec=5
+# The replica ends its own helpers. Those that outlive it are killed at once, or they would delay its restart.
+KillMode=mixed
 # Exit codes that need a person: a restart would hide them.
 RestartPreventExitStatus=3 4 5 6 7
 LimitNOFILE=65536
