@@ -72,6 +72,7 @@ if TYPE_CHECKING:
 
     from dthreading._client.containers.mappings import Dict, Namespace
     from dthreading._client.containers.sequences import List
+    from dthreading._client.containers.sets import Set
     from dthreading._client.containers.variables import Array, Value
     from dthreading._client.loader import PrivateNameWarning, delete
     from dthreading._client.primitives.conditions import Condition
@@ -120,6 +121,7 @@ __all__ = [
     "RLock",
     "ReadWriteLock",
     "Semaphore",
+    "Set",
     "TasksLost",
     "Thread",
     "ThreadError",

@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dthreading import queue
-from dthreading._client.containers import mappings, sequences, variables
+from dthreading._client.containers import mappings, sequences, sets, variables
 from dthreading._client.primitives import conditions, locks, managed_locks, signals
 
 if TYPE_CHECKING:
@@ -58,6 +58,10 @@ class Manager:
     def list(self, content: Iterable[T] = (), /) -> sequences.List[T]:
         """Return a `List` with the elements of the iterable `content`."""
         return sequences.List(iter(content), private=True)
+
+    def set(self, content: Iterable[T] = (), /) -> sets.Set[T]:
+        """Return a `Set` with the elements of the iterable `content`."""
+        return sets.Set(iter(content), private=True)
 
     def Value(self, typecode: Any, value: T, lock: Any = True) -> variables.Value[T]:  # noqa: ARG002
         """Return a `Value` that begins as `value`. `typecode` is ignored, and `lock` is as for `dthreading.Value`."""

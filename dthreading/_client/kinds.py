@@ -62,6 +62,7 @@ KINDS: Final = {
         Kind("Dict", Family.CONTAINER, "_client.containers.mappings", model="containers"),
         Kind("Namespace", Family.CONTAINER, "_client.containers.mappings", model="containers"),
         Kind("List", Family.CONTAINER, "_client.containers.sequences", model="containers"),
+        Kind("Set", Family.CONTAINER, "_client.containers.sets", model="containers"),
         Kind("Value", Family.CONTAINER, "_client.containers.variables", model="containers"),
         Kind("Array", Family.CONTAINER, "_client.containers.variables", model="containers"),
     )

@@ -22,7 +22,7 @@ _OURS = frozenset({
 })  # fmt: skip
 """Imported on first use. Other names are looked up in asyncio each time, since tools patch them there."""
 
-_CONTAINERS = frozenset({"Array", "Dict", "List", "Namespace", "Value"})
+_CONTAINERS = frozenset({"Array", "Dict", "List", "Namespace", "Set", "Value"})
 
 _ALL = [*_asyncio.__all__, "ReadWriteLock", *sorted(_CONTAINERS)]
 

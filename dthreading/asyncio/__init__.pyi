@@ -53,6 +53,7 @@ from dthreading.asyncio._containers import Array as Array
 from dthreading.asyncio._containers import Dict as Dict
 from dthreading.asyncio._containers import List as List
 from dthreading.asyncio._containers import Namespace as Namespace
+from dthreading.asyncio._containers import Set as Set
 from dthreading.asyncio._containers import Value as Value
 from dthreading.asyncio.classes import Barrier as Barrier
 from dthreading.asyncio.classes import BoundedSemaphore as BoundedSemaphore

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Dict, List, Value, Array and Namespace for coroutines: the objects that threads reach under the same names.
+"""Dict, List, Set, Value, Array and Namespace for coroutines: the objects that threads reach under the same names.
 
 What cannot be awaited, such as `d[key] = value`, `in` and `len`, is a method here. A write cannot be undone, so one
 that is cancelled waits for its outcome: if it has happened it returns, and the task is cancelled at its next await.
@@ -20,6 +20,7 @@ from dthreading._client.containers import copies, sources, steps
 from dthreading._client.containers.base import MISSING, Container
 from dthreading._client.containers.mappings import DictBase, Keyed, NamespaceBase
 from dthreading._client.containers.sequences import Indexed, ListBase
+from dthreading._client.containers.sets import SetBase
 from dthreading._client.containers.steps import Step, Steps
 from dthreading._client.containers.variables import ArrayBase, ValueBase, WithLock
 from dthreading._client.process.coroutines import require_loop
@@ -30,7 +31,7 @@ from dthreading.asyncio.classes import Lock
 if TYPE_CHECKING:
     from dthreading._client.naming.names import Name
 
-__all__ = ["Array", "Dict", "List", "Namespace", "Value"]
+__all__ = ["Array", "Dict", "List", "Namespace", "Set", "Value"]
 
 T = TypeVar("T")
 K = TypeVar("K")
@@ -186,6 +187,24 @@ class Dict(DictBase[K, V], _Collection, _ByKey[K, V]):
     """
 
     __module__ = "dthreading.asyncio"
+    _proxy_later_methods = ("add", "touch", "increment")
+
+    async def set(self, key: K, value: V, ttl: float | None = None) -> None:
+        """Set `key` to `value`. The entry expires after `ttl` seconds; with None it stays."""
+        await self._proxy_await(self._proxy_store(self._proxy_key(key), value, ttl))
+
+    async def add(self, key: K, value: V, ttl: float | None = None) -> bool:
+        """Set `key` to `value` for `ttl` seconds if it is missing, and return whether it was."""
+        return await self._proxy_await(self._proxy_store(self._proxy_key(key), value, ttl, 0))
+
+    async def touch(self, key: K, ttl: float | None) -> bool:
+        """Let `key` expire `ttl` seconds from now, or never if that is None. Return whether it exists."""
+        return await self._proxy_await(self._proxy_touch(self._proxy_key(key), ttl))
+
+    async def increment(self, key: K, n: Any = 1, ttl: float | None = None) -> V:
+        """Add the number `n` to the value of `key`, and return the sum. A new key expires after `ttl` seconds."""
+        total: V = await self._proxy_await(self._proxy_increment(self._proxy_key(key), n, ttl))
+        return total
 
     async def __getitem__(self, key: K) -> V:
         value: V = await self._proxy_await(self._proxy_get(self._proxy_key(key)))
@@ -245,6 +264,64 @@ class Namespace(NamespaceBase, _ByKey[str, Any]):
         if not name.startswith("_"):
             self._proxy_refuse("an assignment", f"await x.set({name!r}, value)")
         super().__setattr__(name, value)
+
+
+class Set(SetBase[T], _Collection):
+    """`dthreading.Set` for coroutines. For a union, a comparison and the like, use a `copy`.
+
+    `content`, `name`, `private` and `serializer` are as for `dthreading.Set`.
+    """
+
+    __module__ = "dthreading.asyncio"
+
+    async def __aiter__(self) -> AsyncIterator[T]:
+        for element in await self._proxy_await(self._proxy_copy()):
+            yield element
+
+    async def contains(self, value: object) -> bool:
+        """Whether `value` is an element."""
+        return await self._proxy_await(steps.exists(self._proxy_sought(value)))
+
+    async def add(self, value: T) -> bool:
+        """Add the element `value`, and return whether it was new."""
+        return await self._proxy_await(self._proxy_add(value))
+
+    async def discard(self, value: T) -> None:
+        """Remove the element `value`, if it is present."""
+        await self._proxy_await(steps.delete(self._proxy_sought(value)))
+
+    async def remove(self, value: T) -> None:
+        """Remove the element `value`. Raises KeyError if it is missing."""
+        await self._proxy_await(self._proxy_remove(value))
+
+    async def pop(self) -> T:
+        """Remove and return an element. Raises KeyError if there is none."""
+        element: T = await self._proxy_await(self._proxy_pop())
+        return element
+
+    async def clear(self) -> None:
+        """Remove all elements."""
+        await self._proxy_await(steps.cut())
+
+    async def copy(self) -> set[T]:
+        """A plain copy."""
+        return await self._proxy_await(self._proxy_copy())
+
+    async def update(self, *others: Iterable[T]) -> None:
+        """Add the elements of all `others`."""
+        await self._proxy_await(self._proxy_update(others))
+
+    async def difference_update(self, *others: Iterable[Any]) -> None:
+        """Remove the elements of all `others`."""
+        await self._proxy_await(self._proxy_subtract(others))
+
+    async def intersection_update(self, *others: Iterable[Any]) -> None:
+        """Keep only the elements that are in all `others`."""
+        await self._proxy_await(self._proxy_intersect(others))
+
+    async def symmetric_difference_update(self, other: Iterable[T]) -> None:
+        """Remove the elements of `other` that are present, and add the rest."""
+        await self._proxy_await(self._proxy_toggle(other))
 
 
 class _ByIndex(_Collection, Indexed, Generic[T]):
@@ -370,6 +447,7 @@ class Value(ValueBase[T], _Synchronized, _Awaited):
     """
 
     __module__ = "dthreading.asyncio"
+    _proxy_later_methods = ("increment",)
 
     @property
     def value(self) -> Coroutine[Any, Any, T]:
@@ -388,6 +466,11 @@ class Value(ValueBase[T], _Synchronized, _Awaited):
     async def set(self, value: T) -> None:
         """Replace the current value with `value`."""
         await self._proxy_await(self._proxy_write(value))
+
+    async def increment(self, n: Any = 1) -> T:
+        """Add the number `n` atomically, and return the sum."""
+        total: T = await self._proxy_await(self._proxy_increment_value(n))
+        return total
 
     async def change(self, function: Callable[[T], T]) -> T:
         """Set it to `function(value)` atomically, and return the new value.

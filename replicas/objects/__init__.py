@@ -12,7 +12,7 @@ from typing import Final
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.barrier import Barrier
 from replicas.objects.kinds.condition import Condition
-from replicas.objects.kinds.container import Array, Dict, List, Namespace, Value
+from replicas.objects.kinds.container import Array, Dict, List, Namespace, Set, Value
 from replicas.objects.kinds.event import Event
 from replicas.objects.kinds.lock import Lock, RLock
 from replicas.objects.kinds.queue import LifoQueue, PriorityQueue, Queue
@@ -25,7 +25,7 @@ __all__ = ["KINDS", "OPERATION_NAMES", "READ_NAMES"]
 
 _CLASSES: Final[tuple[type[Replicated], ...]] = (
     Lock, RLock, ReadWriteLock, Condition, Semaphore, BoundedSemaphore, Event, Barrier,
-    Queue, LifoQueue, PriorityQueue, SimpleQueue, UserObject, Dict, Namespace, Value, List, Array,
+    Queue, LifoQueue, PriorityQueue, SimpleQueue, UserObject, Dict, Namespace, Value, List, Array, Set,
 )  # fmt: skip
 
 KINDS: Final = {cls.kind: cls for cls in _CLASSES}

@@ -8,7 +8,7 @@ from types import CoroutineType, GenericAlias
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of unpickled containers
-from dthreading._client.containers import copies, keys, nested, parts, sources, steps, values
+from dthreading._client.containers import copies, keys, nested, parts, sources, steps, turns, values
 from dthreading._client.containers.steps import WHOLE, Row, Step, Steps
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import ItemUnreadable
@@ -168,7 +168,7 @@ class Container(Proxy):
                 )
             return self._proxy_encode_value(result)
 
-        row = yield from steps.modify(place, changed)
+        row = yield from turns.modify(place, changed, self._proxy_target.name)
         if follow is not None:
             follow(row, result)
         return nested.load(self, row)

@@ -12,8 +12,9 @@ from collections.abc import Callable, ItemsView, Iterable, Iterator, KeysView, M
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, NoReturn, Self, TypeAlias, TypeVar
 
-from dthreading._client.containers import nested, steps, values
+from dthreading._client.containers import nested, steps, turns, values
 from dthreading._client.containers.base import MISSING, Container
+from dthreading._client.containers.expiring import Expiring
 from dthreading._client.containers.steps import Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
 
@@ -66,7 +67,7 @@ class Keyed(Container):
         def first(row: Row | None) -> bytes:
             return self._proxy_encode_value(default) if row is None else row.value
 
-        return nested.load(self, (yield from steps.modify(self._proxy_key(key), first)))
+        return nested.load(self, (yield from turns.modify(self._proxy_key(key), first)))
 
     def _proxy_update(self, pairs: dict[Any, Any]) -> Steps[None]:
         yield from steps.update(strings := self._proxy_encode_pairs(pairs))
@@ -90,7 +91,7 @@ class Keyed(Container):
         }
 
 
-class DictBase(Keyed, Generic[K, V]):
+class DictBase(Keyed, Expiring, Generic[K, V]):
     """The constructor of both classes named Dict."""
 
     _proxy_kind: ClassVar = "Dict"
@@ -141,6 +142,7 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
     """
 
     __module__ = "dthreading"
+    _proxy_later_methods = ("set", "add", "touch", "increment")
 
     def __getitem__(self, key: K) -> V:
         row = _prefetch.take(self, key, sys._getframe().f_back) if _prefetch.rows else None
@@ -216,6 +218,26 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
     def clear(self) -> None:
         """Remove all entries."""
         self._proxy_run(self._proxy_clear())
+
+    def set(self, key: K, value: V, ttl: float | None = None) -> None:
+        """Set `key` to `value`. The entry expires after `ttl` seconds; with None it stays, as after an assignment."""
+        self._proxy_run(self._proxy_store(self._proxy_key(key), value, ttl))
+
+    def add(self, key: K, value: V, ttl: float | None = None) -> bool:
+        """Set `key` to `value` for `ttl` seconds if it is missing, and return whether it was. One caller gets True."""
+        return self._proxy_run(self._proxy_store(self._proxy_key(key), value, ttl, 0))
+
+    def touch(self, key: K, ttl: float | None) -> bool:
+        """Let `key` expire `ttl` seconds from now, or never if that is None. Return whether it exists."""
+        return self._proxy_run(self._proxy_touch(self._proxy_key(key), ttl))
+
+    def increment(self, key: K, n: Any = 1, ttl: float | None = None) -> V:
+        """Add the number `n` to the value of `key` atomically, and return the sum.
+
+        A missing key counts as 0, and then expires after `ttl` seconds. An existing one keeps its time to live.
+        """
+        total: V = self._proxy_run(self._proxy_increment(self._proxy_key(key), n, ttl))
+        return total
 
     def change(self, key: K, function: Callable[[V], V], default: V = MISSING) -> V:
         """Set the key to `function(value)` atomically, and return the new value.

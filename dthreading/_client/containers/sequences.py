@@ -11,7 +11,7 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, SupportsIndex, TypeVar, overload
 from weakref import WeakValueDictionary
 
-from dthreading._client.containers import copies, nested, steps
+from dthreading._client.containers import copies, nested, sources, steps, turns
 from dthreading._client.containers.base import MISSING, Container, holds
 from dthreading._client.containers.steps import WHOLE, Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
@@ -32,7 +32,11 @@ def _contiguous(where: slice) -> slice | None:
     """The same slice with plain bounds; None if it has a step."""
     if where.step is not None and operator.index(where.step) != 1:
         return None
-    return slice(*(None if bound is None else _index(bound) for bound in (where.start, where.stop)))
+    return _bounded(slice(where.start, where.stop))
+
+
+def _bounded(where: slice) -> slice:
+    return slice(*(None if bound is None else _index(bound) for bound in (where.start, where.stop, where.step)))
 
 
 def listed(values: Iterable[T]) -> list[T]:
@@ -109,7 +113,7 @@ class Indexed(Container):
             yield from self._proxy_replacing(contiguous, steps.splice(contiguous, bodies))
             return
         assign = operator.methodcaller("__setitem__", where, bodies)
-        work = steps.rewrite(assign) if contiguous is None else steps.splice(WHOLE, bodies)
+        work = turns.rewrite(assign) if contiguous is None else steps.splice(WHOLE, bodies)
         new = [Row(b"", body, 0, 0) for body in bodies]
         rows = yield from self._proxy_rearranging(work, lambda before, _: before.__setitem__(where, new))
         for row, one in zip(rows[: len(bodies)] if contiguous else rows[where], value, strict=False):
@@ -234,11 +238,13 @@ class ListBase(Indexed, Generic[T]):
         elif (contiguous := _contiguous(where)) is not None:
             yield from self._proxy_replacing(contiguous, steps.cut(contiguous))
         else:
-            yield from self._proxy_rewrite(operator.methodcaller("__delitem__", where))
+            if (where := _bounded(where)).step == 0:
+                raise ValueError("slice step cannot be zero")
+            yield from self._proxy_rearranging(turns.thin(where), lambda before, _: before.__delitem__(where))
 
     def _proxy_rewrite(self, function: Callable[[list[Any]], object]) -> Steps[None]:
         """Lets `function` move, repeat or remove elements, without looking at them."""
-        yield from self._proxy_rearranging(steps.rewrite(function), lambda before, _: function(before))
+        yield from self._proxy_rearranging(turns.rewrite(function), lambda before, _: function(before))
 
     def _proxy_pop(self, index: SupportsIndex) -> Steps[Any]:
         row = yield from steps.pop(_index(index))
@@ -247,14 +253,8 @@ class ListBase(Indexed, Generic[T]):
         return self._proxy_popped(row)
 
     def _proxy_remove(self, value: object) -> Steps[None]:
-        while True:
-            rows = yield from self._proxy_rows()
-            index = next((at for at, row in enumerate(rows) if self._proxy_decode(row.value) == value), None)
-            if index is None:
-                raise ValueError("list.remove(x): x not in list")
-            if (yield from steps.delete(index, rows[index].version)):
-                nested.release(self, [rows[index].key])
-                return
+        sources.flush()
+        nested.release(self, [(yield from turns.remove_first(lambda row: self._proxy_decode(row.value) == value))])
 
     def _proxy_sort(self, key: Callable[[Any], Any] | None, reverse: bool) -> Steps[None]:
         def rank(body: bytes) -> Any:
@@ -265,7 +265,7 @@ class ListBase(Indexed, Generic[T]):
                 rows.sort(key=operator.attrgetter("value"))
 
         yield from self._proxy_rearranging(
-            steps.rewrite(lambda bodies: bodies.sort(key=rank, reverse=reverse)), arrange
+            turns.rewrite(lambda bodies: bodies.sort(key=rank, reverse=reverse)), arrange
         )
 
 

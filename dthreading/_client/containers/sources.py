@@ -27,7 +27,7 @@ from enum import Enum
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
 from dthreading._client.calls import runtime
-from dthreading._client.containers import copies, parts, steps
+from dthreading._client.containers import copies, parts, turns
 from dthreading._client.containers.nodes import NODE_OF, Node
 from dthreading._client.containers.parts import BASE_OF, Survey
 from dthreading._client.containers.steps import Row, Steps
@@ -229,7 +229,7 @@ class Source:
 
         try:
             self.is_writing = True
-            row = self.owner._proxy_drive(steps.modify(self.row.key, encoded))
+            row = self.owner._proxy_drive(turns.modify(self.row.key, encoded))
         finally:
             self.is_writing = False
         if self.row is not base:  # a signal handler or a greenlet has used it meanwhile

@@ -164,30 +164,19 @@ def _write(operation: str, before: tuple[Any, ...], data: bytes, last: object) -
 def store(place: Place, value: bytes) -> Steps[Row | None]:
     """Sets a value, and returns the new entry. None: the index is out of range."""
     _, entry = yield from _write("store", (place,), value, None)
-    return None if entry is None else _stored(entry, value)
+    return None if entry is None else Row(entry[0], value, *entry[2:])
 
 
-def _stored(entry: tuple[Any, ...], value: bytes) -> Row:
-    key, _, assigned, version = entry
-    return Row(key, value, assigned, version)
+def store_if(
+    place: Place, value: bytes, expected: int | None, ttl_us: int | None = None
+) -> Steps[tuple[bool, Row | None]]:
+    """Sets a value if the entry's version is `expected`: 0 for a missing entry, None for any.
 
-
-def modify(place: Place, function: Callable[[Row | None], bytes]) -> Steps[Row]:
-    """Replaces an entry's value by what `function` makes of the entry, atomically, and returns the new entry.
-
-    The function is called again whenever another write came first. For a missing element of a sequence it must raise.
+    Returns whether it did, and the entry as it is now. The value of another writer is empty if it is large.
     """
-    row = yield from fetch(place)
-    while True:
-        value = function(row)
-        if row is not None and value == row.value:
-            return row
-        is_stored, entry = yield from _write("store", (place,), value, 0 if row is None else row.version)
-        if is_stored:
-            return _stored(entry, value)
-        row = None if entry is None else Row(*entry)
-        if row is not None and not row.value:
-            row = yield from fetch(place)
+    operation, before = ("store", (place,)) if ttl_us is None else ("store_for", (place, ttl_us))
+    is_stored, entry = yield from _write(operation, before, value, expected)
+    return is_stored, entry and Row(entry[0], value if is_stored else entry[1], *entry[2:])
 
 
 def update(strings: Sequence[bytes], *, only_first: bool = False) -> Steps[None]:
@@ -201,14 +190,9 @@ def splice(where: slice, values: Sequence[bytes], expected: int | None = None) -
     return _write("splice", (where.start, where.stop), pack_strings(values), expected)
 
 
-def rewrite(function: Callable[[list[bytes]], object]) -> Steps[None]:
-    """Lets `function` change the list of a sequence's values in place, atomically. It may be called more than once."""
-    while True:
-        rows, version = yield from snapshot()
-        values = [row.value for row in rows]
-        function(values)
-        if (yield from splice(WHOLE, values, version)):
-            return
+def revise(strings: Sequence[bytes], expected: int | None = None) -> Steps[bool]:
+    """As `update` of a mapping, but an empty value removes its key. False: its version is not `expected`."""
+    return _write("revise" if any(strings[1::2]) else "discard", (), pack_strings(strings), expected)
 
 
 def cut(where: slice = WHOLE) -> Steps[None]:

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, SupportsIndex, 
 
 from dthreading._client.containers import steps
 from dthreading._client.containers.base import MISSING, Container
+from dthreading._client.containers.expiring import Expiring
 from dthreading._client.containers.keys import encode_key
 from dthreading._client.containers.sequences import Indexed, SharedSequence, listed
 from dthreading._client.containers.steps import Steps
@@ -112,7 +113,7 @@ class _Synchronized(WithLock):
         self._proxy_get_lock().__exit__(*error)
 
 
-class ValueBase(WithLock, Generic[T]):
+class ValueBase(WithLock, Expiring, Generic[T]):
     """The constructor and the operations of both classes named Value."""
 
     _proxy_kind: ClassVar = "Value"
@@ -181,6 +182,11 @@ class ValueBase(WithLock, Generic[T]):
     def _proxy_change_value(self, function: Callable[[Any], Any]) -> Steps[Any]:
         return self._proxy_change(_KEY, function, lambda: None)
 
+    def _proxy_increment_value(self, n: Any) -> Steps[Any]:
+        if self._proxy_code is not None and self._proxy_code not in _NUMBER_CODES | {"g"}:
+            raise TypeError(f"a Value of type {self._proxy_code!r} holds no number")
+        return self._proxy_increment(_KEY, n if self._proxy_code is None else _converted(self._proxy_code, n), None)
+
     def _proxy_wait_for_value(self, predicate: Callable[[Any], object] | None, timeout: float | None) -> Steps[Any]:
         return self._proxy_wait_for(_KEY, predicate, timeout)
 
@@ -204,6 +210,7 @@ class Value(ValueBase[T], _Synchronized):
     """
 
     __module__ = "dthreading"
+    _proxy_later_methods = ("increment",)
 
     @property
     def value(self) -> T:
@@ -222,6 +229,11 @@ class Value(ValueBase[T], _Synchronized):
     def set(self, value: T) -> None:
         """Replace the current value with `value`."""
         self.value = value
+
+    def increment(self, n: Any = 1) -> T:
+        """Add the number `n` atomically, and return the sum. A Value that was never set counts as 0."""
+        total: T = self._proxy_run(self._proxy_increment_value(n))
+        return total
 
     def change(self, function: Callable[[T], T]) -> T:
         """Set it to `function(value)` atomically, as `Dict.change` does, and return the new value."""

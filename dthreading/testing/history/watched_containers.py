@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Wrappers of Dict, List, Value, Array and Namespace that record each call and its outcome in a history.
+"""Wrappers of the containers that record each call and its outcome in a history.
 
 They return plain copies of the values: a change that is written through would be missing from the history.
 """
@@ -131,6 +131,18 @@ class _Collection(_Wrapper):
 
 
 class _Dict(_Collection):
+    def set(self, key: Any, value: Any, ttl: float | None = None) -> None:
+        self._record("set", (key, value, ttl), lambda: self.watched.set(key, value, ttl))
+
+    def add(self, key: Any, value: Any, ttl: float | None = None) -> Any:
+        return self._record("add", (key, value, ttl), lambda: self.watched.add(key, value, ttl))
+
+    def touch(self, key: Any, ttl: float | None) -> Any:
+        return self._record("touch", (key, None, ttl), lambda: self.watched.touch(key, ttl))
+
+    def increment(self, key: Any, n: Any = 1, ttl: float | None = None) -> Any:
+        return self._record("increment", (key, n, ttl), lambda: self.watched.increment(key, n, ttl))
+
     def keys(self) -> Any:
         return self._content().keys()
 
@@ -155,6 +167,16 @@ class _List(_Collection):
 
     def wait_for(self, predicate: Any, timeout: float | None = None) -> Any:
         return self._record("wait_for", (), lambda: self.watched.wait_for(predicate, timeout))
+
+
+class _Set(_Collection):
+    def __getattr__(self, attribute: str) -> Any:
+        if attribute in {"add", "discard"}:
+            return lambda value: self._record(attribute, (value,), lambda: getattr(self.watched, attribute)(value))
+        if attribute.endswith("update"):
+            method = getattr(self.watched, attribute)
+            return lambda *others: self._record(attribute, sets := (*map(set, others),), lambda: method(*sets))
+        return super().__getattr__(attribute)
 
 
 class _Namespace(_Wrapper):
@@ -195,6 +217,9 @@ class _Value(_Wrapper):
     def set(self, value: Any) -> None:
         self._record("setitem", ("value", value), lambda: self.watched.set(value))
 
+    def increment(self, n: Any = 1) -> Any:
+        return self._record("increment", ("value", n, None), lambda: self.watched.increment(n))
+
     def get_lock(self) -> Any:
         return self.watched.get_lock()
 
@@ -205,5 +230,5 @@ class _Value(_Wrapper):
         return self._record("wait_for", ("value",), lambda: self.watched.wait_for(predicate, timeout))
 
 
-WRAPPERS: Final = {"Dict": _Dict, "List": _List, "Array": _List, "Namespace": _Namespace, "Value": _Value}
+WRAPPERS: Final = {"Dict": _Dict, "List": _List, "Array": _List, "Namespace": _Namespace, "Value": _Value, "Set": _Set}
 """By kind."""

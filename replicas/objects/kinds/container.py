@@ -18,15 +18,15 @@ from math import isnan
 from typing import Any, Final
 
 from dthreading.errors import ProtocolError
+from dthreading.wire.codec import pack, unpack
 from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_strings
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.limits import DELAY_US_MAX, ENTRIES_MAX, ITEM_BYTES_MAX, PART_BYTES
-from dthreading.wire.values import PLAIN, decode_item, encode_item
 from replicas.objects.base import Caller, Refused, Services, Waiter, operation
 from replicas.objects.kinds.container_batches import ContainerBatches, check_key, lengths_in
 from replicas.objects.kinds.container_entries import SERIAL_BYTES, Entry, Row, version_of
 
-__all__ = ["Array", "Container", "Dict", "List", "Namespace", "Value"]
+__all__ = ["Array", "Container", "Dict", "List", "Namespace", "Set", "Value"]
 
 PAGE_ROWS_MAX: Final = 32_768
 """The rows of one answer of `rows`. Other calls wait while it is made, for some twenty milliseconds."""
@@ -37,8 +37,9 @@ PAGE_BYTES_MAX: Final = ITEM_BYTES_MAX + 4 * 1024 * 1024
 _ROW_BYTES: Final = 32
 """The size in a page of a row without its key and value."""
 
-_NUMBER_BYTES_MAX: Final = 64
-"""The size of an encoded number that `increment` adds; larger ones are left to the client."""
+_PLAIN: Final = b"m"
+_NUMBER_BYTES_MAX: Final = 10
+"""The first byte of a value that is msgpack (see `wire.values`), and the most that such an int or float takes."""
 
 
 class Container(ContainerBatches):
@@ -155,7 +156,7 @@ class Container(ContainerBatches):
         """
         self._check_mapping(ttl_us)
         found = self._find(key)
-        total = _sum(PLAIN + b"\0" if found is None else found.value, amount)
+        total = _sum(_PLAIN + pack(0) if found is None else found.value, amount)
         if total is not None and found is None:
             self._set_ttl(self._add(key, total, call.session), ttl_us)
         elif total is not None:
@@ -347,16 +348,16 @@ def _matches(entry: Entry | None, expected: int | None) -> bool:
 
 
 def _sum(first: bytes, second: bytes) -> bytes | None:
-    """The encoded sum of two encoded numbers. None if either is something else, or the result depends on the host."""
-    if max(len(first), len(second)) > _NUMBER_BYTES_MAX or not first[:1] == second[:1] == PLAIN:
+    """The encoded sum of two ints or floats. None for other values, beyond 64 bits, and for NaN, whose bits vary."""
+    if max(len(first), len(second)) > _NUMBER_BYTES_MAX or not first[:1] == second[:1] == _PLAIN:
         return None
     try:
-        numbers = decode_item(first), decode_item(second)
-    except (ProtocolError, TypeError):
+        numbers = unpack(first[1:]), unpack(second[1:])
+    except ProtocolError:
         return None
     if not {int, float}.issuperset(map(type, numbers)) or isnan(total := numbers[0] + numbers[1]):
         return None
-    return encode_item(total)
+    return _PLAIN + pack(total) if type(total) is float or -(1 << 63) <= total < 1 << 64 else None
 
 
 # The names differ so that an operator sees what a program has made, and a name that is used for two of them is refused.
@@ -372,6 +373,11 @@ class Namespace(Container):
 
 class Value(Container):
     kind = "Value"
+
+
+class Set(Container):
+    kind = "Set"
+    since = 5
 
 
 class List(Container):

@@ -119,6 +119,8 @@ class ContainerBatches(ContainerTurns):
         return change.removals + change.count // (1 if self.is_sequence else 2) > AT_ONCE and self._has_clock
 
     def _begin(self, change: Change) -> None:
+        if self.rewriter:
+            self._end_turn(None)  # also if nothing changes
         if self._is_large(change):
             self.change, self.is_written = change, True
             self._set_alarm()

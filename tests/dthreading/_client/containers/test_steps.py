@@ -4,7 +4,7 @@
 import pytest
 
 from dthreading import Dict, LimitExceeded, List
-from dthreading._client.containers import steps
+from dthreading._client.containers import steps, turns
 from dthreading.wire.values import decode_item, encode_item
 from replicas.objects.kinds import container, container_entries
 
@@ -76,7 +76,7 @@ def test_modify_starts_again_from_the_value_that_came_between(first):
             shared["a"] = LARGE[::-1]
         return encode_item(len(given))
 
-    shared._proxy_run(steps.modify(b"sa", changed))
+    shared._proxy_run(turns.modify(b"sa", changed))
     assert (given, shared["a"]) == ([first, LARGE[::-1]], 2)
 
 

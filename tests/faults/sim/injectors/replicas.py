@@ -152,7 +152,9 @@ def _hand_over(simulation: Simulation, rng: random.Random) -> None:
 
 def _jump(simulation: Simulation, rng: random.Random) -> None:
     """Make a running replica's clock jump forward, beyond any drift that leases allow for."""
-    any_host(simulation, rng).suspend(-rng.randint(10_000, simulation.ttl_us))
+    host, span_us = any_host(simulation, rng), rng.randint(10_000, simulation.ttl_us)
+    host.suspend(-span_us)
+    simulation.kernel.seen["microseconds that clocks have jumped"] += span_us
 
 
 INJECTORS: dict[str, tuple[float, Injector]] = {

@@ -15,5 +15,7 @@ def test_writes_are_atomic_and_happen_once(seed: int) -> None:
     """The reference checks each log entry, and the programs check their threads' results."""
     seen = run_group(seed, CONTAINERS).kernel.seen
     assert seen["container: a write came too late"]
+    assert seen["container: an entry has expired"]
+    assert seen["container: a change waits for its turn"]
     assert seen["containers: a wait has ended"]
     assert seen["containers: a wait has timed out"]

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Scenario in which programs' threads share a Dict and a List through outages about as long as their leases."""
+"""Scenario in which programs' threads share containers through outages about as long as their leases."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, ClassVar
 from unittest import mock
 
 import dthreading
-from dthreading._client.containers import steps
+from dthreading._client.containers import steps, turns
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from tests.faults.sim.checkers.invariants.documented_errors import heard
 from tests.faults.sim.clients.programs import LOSSES, Program
@@ -67,7 +67,7 @@ class Counting(Program):
                     process.saw("containers: a wait has timed out")
                 return
             self._begun += 1
-            result = counts.change("runs", increment)
+            result = counts.increment("runs") if rng.random() < 0.2 else counts.change("runs", increment)
             assert result not in self._results, f"two increments have made {result}"
             assert known < result <= 100 + self._begun, f"{result} after {known}, of {self._begun} increments"
             self._results.add(result)
@@ -124,6 +124,8 @@ class Popping(Program):
         with writing(process), suppress(IndexError):
             if way < 0.4:
                 work.insert(rng.choice((0, 1, 99)), next(self._tokens))
+            elif way < 0.45:
+                del work[4::2]
             elif way < 0.6:
                 work.sort(key=slowly)
             else:
@@ -151,14 +153,71 @@ class Depositing(Program):
             self._balances.add(amount)
 
 
+class Leasing(Program):
+    """An entry never expires early, whatever happens to leaders and their clocks, and `add` admits one caller."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._taken_until_us: dict[int, float] = {}
+
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.Dict(name="leases"))
+
+    def _now_us(self) -> int:
+        """True time, plus the jumps of monotonic clocks, which no replica can tell from time that has passed."""
+        return self.scene.kernel.now_us + self.scene.kernel.seen["microseconds that clocks have jumped"]
+
+    def _turn(self, process: Process, rng: random.Random, leases: dthreading.Dict[int, None]) -> None:
+        key, ttl, began_us = rng.randrange(3), rng.choice((0.1, 2.0, 8.0)), self._now_us()
+        until_us = self._taken_until_us.get(key, 0)
+        with writing(process):
+            if leases.add(key, None, ttl):
+                early_us = until_us - self._now_us()
+                assert early_us <= 0, f"{key} has expired {early_us} us early"
+                # A simulated clock may be 1 % fast, and is read in whole milliseconds.
+                self._taken_until_us[key] = max(self._taken_until_us.get(key, 0), began_us + ttl * 985_000 - 2000)
+
+
+class Visiting(Program):
+    """`Set.add` tells one caller that an element is new, even while others remove different ones."""
+
+    def __init__(self, scene: Scene) -> None:
+        super().__init__(scene)
+        self._visited: set[int] = set()
+
+    def begin(self, process: Process, rng: random.Random) -> Callable[[], None]:
+        return partial(self._turn, process, rng, dthreading.Set(name="visited"))
+
+    def _turn(self, process: Process, rng: random.Random, visited: dthreading.Set[int]) -> None:
+        with writing(process):
+            if rng.random() < 0.3:
+                visited.symmetric_difference_update((-1, -rng.randint(2, 4)))
+            elif rng.random() < 0.1:
+                visited.difference_update((-1, -2))
+            elif visited.add(page := rng.randrange(len(self._visited) + 2)):
+                assert page not in self._visited, f"{page} was new twice"
+                self._visited.add(page)
+
+
 class ContainersSimulation(ProgramsSimulation):
     """A simulation of programs that share containers."""
 
-    kinds: ClassVar = {"counting": Counting, "logging": Logging, "popping": Popping, "depositing": Depositing}
+    kinds: ClassVar = {
+        "counting": Counting,
+        "logging": Logging,
+        "popping": Popping,
+        "depositing": Depositing,
+        "leasing": Leasing,
+        "visiting": Visiting,
+    }
     settings = Limits(machine_version=MACHINE_VERSION).to_settings()
 
     def run(self) -> None:
-        with mock.patch.object(steps, "monotonic", self._now_s):
+        with (
+            mock.patch.object(steps, "monotonic", self._now_s),
+            mock.patch.object(turns, "monotonic", self._now_s),
+            mock.patch.dict(turns._contended, clear=True),
+        ):
             super().run()
 
     def _now_s(self) -> float:

@@ -213,7 +213,10 @@ class Dict(Model):
             self.reference.said.append((*caller[:3], int(Status.PARKED), None))
             self.park(caller, self.deferred, 0, arguments)
             return WAITS
+        uses_turn = self.rewriter and caller.operation in {"splice", "revise", "discard"}
         answer = super().call(caller, arguments)
+        if uses_turn:
+            self._pass_on(None)
         self._wake()
         return answer
 
@@ -273,6 +276,10 @@ class Namespace(Dict):
 
 class Value(Dict):
     kind = "Value"
+
+
+class Set(Dict):
+    kind = "Set"
 
 
 class List(Dict):
