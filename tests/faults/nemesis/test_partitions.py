@@ -5,13 +5,16 @@ from __future__ import annotations
 
 import os
 import random
+import shutil
 import sys
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Any
 
 import pytest
 
 from dthreading.testing.machines import MachineGroup
+from dthreading.testing.machines.group import PORT
 from dthreading.testing.nemesis import NEMESES
 from dthreading.testing.pipes import TEXT_PIPES
 from tests.faults.nemesis.harness import have_machines, reaching_only
@@ -71,3 +74,21 @@ def test_client_that_reaches_one_follower_stays_there(group: MachineGroup) -> No
     leader = group.wait_until_ready()
     follower = [replica for replica in group.replicas if replica is not leader][-1]
     assert connections_during(group, "far", lambda: reaching_only(group, "far", follower)) == 1
+
+
+@pytest.mark.skipif(not shutil.which("ip"), reason="needs iproute2")
+def test_follower_that_cannot_dial_its_peers_serves_its_client(group: MachineGroup) -> None:
+    """A firewall lets connections to it pass, but none from it."""
+    leader = group.wait_until_ready()
+    follower = next(replica for replica in group.replicas if replica is not leader)
+    rule = ("ipproto", "tcp", "dport", str(PORT), "prohibit")
+
+    @contextmanager
+    def fault() -> Iterator[None]:
+        follower.site.host.run("ip", "rule", "add", *rule)
+        with reaching_only(group, "near", follower):
+            yield
+        assert "no link to replica" in follower.log()
+        follower.site.host.run("ip", "rule", "del", *rule)
+
+    assert connections_during(group, "near", fault) == 1

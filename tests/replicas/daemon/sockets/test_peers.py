@@ -48,6 +48,7 @@ class FakeReplica:
         self.ups: list[int] = []
         self.gone: set[int] = set()
         self.others_are_old = False
+        self.shares_links = True
         self.told_removed: list[str] = []
         self.changed = asyncio.Event()
         self.loop = loop = asyncio.get_running_loop()
@@ -192,6 +193,60 @@ def test_version_0_1_0_leader_is_acknowledged_on_outgoing_link() -> None:
         assert leader.heard == [(2, accepted(2))]
         leader.close()
         follower.close()
+
+    run(scenario)
+
+
+async def without_own_link(nobody: str) -> tuple[FakeReplica, FakeReplica]:
+    """Two replicas, of which the second has been dialed by the first, and cannot dial it."""
+    first, second = FakeReplica(1), FakeReplica(2)
+    second.peers.link({1: Address.parse(nobody)})
+    first.peers.link({2: await second.listen()})
+    await first.until(lambda: first.ups == [2])
+    first.peers.send(2, ConfirmKeepalive(7, 1))
+    await second.until(lambda: second.heard)
+    return first, second
+
+
+def test_replica_that_cannot_dial_sends_on_incoming_connection(nobody: str) -> None:
+    """Also after that connection was replaced."""
+    messages = [Forward(1, 0, (bytes(1 << 20),)), ConfirmKeepalive(7, 2)]
+
+    async def scenario() -> None:
+        first, second = await without_own_link(nobody)
+        second.peers.send_all([(1, message) for message in messages])
+        await first.until(lambda: len(first.heard) == 2)
+        first.peers.introduce_again()
+        await first.until(lambda: first.ups == [2, 2])
+        first.peers.send(2, ConfirmKeepalive(7, 1))
+        await second.until(lambda: len(second.heard) == 2)
+        second.peers.send(1, messages[1])
+        await first.until(lambda: len(first.heard) == 3)
+        assert first.heard == [(2, message) for message in (*messages, messages[1])]
+        assert second.peers.linked == (), "operators are still told of the missing link"
+        first.close()
+        second.close()
+
+    run(scenario)
+
+
+@pytest.mark.parametrize("why", ["an older peer", "removed", "another id", "no group"])
+def test_incoming_connection_carries_only_acknowledgements_if_not_allowed(why: str, nobody: str) -> None:
+    """A replica of version 0.3.0 would close the connection, and one that is refused must have no vote."""
+
+    async def scenario() -> None:
+        first, second = await without_own_link(nobody)
+        second.shares_links = why != "an older peer"
+        first.gone = {2} if why == "removed" else set()
+        second.number = 3 if why == "another id" else 2
+        second.cluster = "" if why == "no group" else "c"
+        second.peers.send(1, ConfirmKeepalive(7, 2))
+        second.peers.send_synced([(1, accepted(1))])
+        await first.until(lambda: first.heard)
+        assert first.heard == [(2, accepted(1))]
+        assert first.ups == [2]
+        first.close()
+        second.close()
 
     run(scenario)
 
