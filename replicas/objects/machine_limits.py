@@ -26,6 +26,9 @@ WORKERS_SINCE: Final = 3
 VERSION_IN_ERRORS_SINCE: Final = 4
 """From this version on, a refusal with TypeError carries the group's version."""
 
+SHARED_LINKS_SINCE: Final = 5
+"""Every replica that knows this version accepts any message on a connection that it has dialed."""
+
 CLOCK_SINCE: Final = 5
 """The version that added the group's clock."""
 

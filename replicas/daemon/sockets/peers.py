@@ -4,6 +4,9 @@
 So each link has one owner, which redials it, and two ends never disagree about which connection counts. A message for a
 link that is down or clogged is dropped: Paxos resends what matters, and a long queue would only delay newer messages.
 
+While its own link is down, as behind a firewall that passes only one direction, a replica introduces itself on the
+connection that the peer has dialed, and sends there. Messages may overtake each other then, which the protocol allows.
+
 A network can cut a link silently, by losing packets or forgetting a NAT mapping. So the dialer also checks that the
 peer's machine shows signs of life (`dead_peers`).
 """
@@ -73,6 +76,8 @@ UNREAD_BYTES_MAX: Final = 8 * limits.FRAME_BYTES_MAX
 ACCEPTED_PREFIX: Final = codec.encode(Accepted(Ballot(1, 1), 1, 1, 0))[:2]
 """How every encoded `Accepted` begins: the number of fields, and the tag."""
 
+INTRODUCTION_PREFIX: Final = introductions.encode(Introduction("", 1, b"", 1))[:2]
+
 
 def dialable(addresses: dict[int, str]) -> dict[int, Address]:
     """The addresses that parse. The log cannot be corrected, so an invalid address in it must not end the process."""
@@ -87,6 +92,10 @@ def dialable(addresses: dict[int, str]) -> dict[int, Address]:
 
 class PeersHandler(Protocol):
     """What the links need of the daemon around them."""
+
+    @property
+    def shares_links(self) -> bool:
+        """Whether all members accept any message on a connection that they have dialed."""
 
     def introduction(self, to: int) -> Introduction: ...
     def removed(self, message: str) -> None:
@@ -149,7 +158,7 @@ class Peers:
         return {replica for replica, dialer in self._dialers.items() if dialer.is_absent}
 
     def send(self, replica: int, message: PeerMessage) -> None:
-        """Sends the message if the link is up and not clogged."""
+        """Sends the message if there is a connection that is not clogged."""
         self.send_all([(replica, message)])
 
     def send_all(self, messages: list[tuple[int, PeerMessage]]) -> None:
@@ -157,8 +166,10 @@ class Peers:
         encoded, framed = None, b""
         for replica, message in messages:
             dialer = self._dialers.get(replica)
-            link = None if dialer is None else dialer.link
-            if link is None or link.clogged:
+            if dialer is None or (dialer.link is not None and dialer.link.clogged):
+                continue
+            link = dialer.link or self._borrow_link(dialer)
+            if link is None:
                 continue
             if message is not encoded:
                 encoded, framed = message, frame(codec.encode(message))
@@ -166,6 +177,16 @@ class Peers:
                 link.send_now(framed)
             else:
                 link.send_framed(framed)
+
+    def _borrow_link(self, dialer: _Dialer) -> Connection | None:
+        """The connection that the peer has dialed, if we may send on it."""
+        incoming = self._incoming.get(dialer.replica)
+        if incoming is None or incoming.closed or not incoming.both_ways or not self.handler.shares_links:
+            return None
+        if dialer.borrowed is not incoming:
+            dialer.borrowed = incoming
+            incoming.send(introductions.encode(self.handler.introduction(dialer.replica)))
+        return incoming
 
     def send_synced(self, messages: list[tuple[int, PeerMessage]]) -> None:
         """Sends what has waited for the disk. An acknowledgement leaves at once, on the connection that its Accept came
@@ -195,7 +216,7 @@ class Peers:
 
     @property
     def linked(self) -> tuple[int, ...]:
-        """The replicas that we can send to now."""
+        """The replicas to which our own link is up."""
         return tuple(replica for replica, dialer in self._dialers.items() if dialer.link is not None)
 
     @property
@@ -270,6 +291,8 @@ class _Dialer:
         self.address = address
         self.link: _Dialed | None = None
         """The connection that is ready to send, once the other side has welcomed us."""
+        self.borrowed: Connection | None = None
+        """The peer's connection on which we have introduced ourselves since `link` was last up."""
         self._loop = loop
         self._current: _Dialed | None = None
         self._pause_s = DIAL_S_MIN
@@ -318,7 +341,7 @@ class _Dialer:
 
     def up(self, link: _Dialed) -> None:
         """The other side has welcomed us."""
-        self.link = link
+        self.link, self.borrowed = link, None
         if self.was_refused:
             # A refusal comes after the welcome, so logging now would give two lines for each attempt.
             self._stable_timer = self._loop.call_later(STABLE_S, self._log_up)
@@ -373,9 +396,9 @@ class _Dialer:
 
 
 class _Dialed(Connection):
-    """A connection that we dialed: handshake and introduction, then our messages out and acknowledgements in."""
+    """A connection that we dialed: handshake and introduction, then our messages out and the peer's in."""
 
-    __slots__ = ("_connector", "_deadline", "_dialer", "_why", "clogged")
+    __slots__ = ("_connector", "_deadline", "_dialer", "_is_admitted", "_why", "clogged")
 
     def __init__(self, dialer: _Dialer, identity: Identity | None) -> None:
         super().__init__(dialer.peers.outgoing, limits.HANDSHAKE_FRAME_BYTES_MAX)
@@ -383,6 +406,8 @@ class _Dialed(Connection):
         self._why = CLOSED
         self._connector = Connector(Role.REPLICA, identity, os.urandom(16))
         self._deadline: asyncio.TimerHandle | None = None
+        self._is_admitted: bool | None = None
+        """Whether the peer may send more than acknowledgements; None until it has introduced itself."""
         self.clogged = False
         self.on_frame = self._handshake
 
@@ -438,14 +463,20 @@ class _Dialed(Connection):
             assert self._deadline is not None
             self._deadline.cancel()
             self.on_frame = self._received
+            self.expect_bodies_up_to(limits.FRAME_BYTES_MAX)
             self._why = ""
             self.send(introductions.encode(self._dialer.peers.handler.introduction(self._dialer.replica)))
             self._dialer.up(self)
 
     def _received(self, body: bytes) -> None:
-        if body.startswith(ACCEPTED_PREFIX):
-            self._dialer.peers.from_member(self._dialer.replica, body)
-        else:
+        peers, replica = self._dialer.peers, self._dialer.replica
+        if body.startswith(INTRODUCTION_PREFIX):
+            said = introductions.decode(body)
+            is_member = said.replica == replica and bool(said.cluster)
+            self._is_admitted = is_member and peers.handler.introduced(said) is None
+        elif self._is_admitted or body.startswith(ACCEPTED_PREFIX):
+            peers.from_member(replica, body)
+        elif self._is_admitted is None:
             self._refused(decode(body))
 
     def _refused(self, message: object) -> None:
