@@ -4,12 +4,14 @@
 from __future__ import annotations
 
 import copy
+import functools
 import random
 from pathlib import Path
 
 import pytest
 
 from tests.replicas.classes.harness import Plain, Replica, module_of, outcome_of
+from tests.tracing import step_ratio
 
 STORE = """
 import copy, json
@@ -86,3 +88,26 @@ def test_call_cost_is_proportional_to_change(tmp_path: Path) -> None:
     replica.call("do", [("note", 7), ("append", 9), ("put", 6_000), ("use", 3), ("through", 0)], False)
     assert replica.logged_since(before) < 1_500
     assert len(replica.object("it").image) < 1_000
+
+
+LINKED = """
+class Node:
+    def __init__(self, before): self.before, self.after = before, None
+
+class Chain:
+    def __init__(self, count):
+        self.nodes, last = {}, Node(None)
+        for key in range(count):
+            last.after = self.nodes[key] = Node(last)
+            last = last.after
+    def size(self): return len(self.nodes)
+"""
+
+
+def test_linked_entries_take_linear_time(tmp_path: Path) -> None:
+    cls = module_of(LINKED, tmp_path).Chain
+
+    def make(count: int) -> None:
+        assert Replica(cls, count).call("size") == count
+
+    assert step_ratio(lambda count: functools.partial(make, count), 300, 1500) < 8
