@@ -51,12 +51,13 @@ class Tracker:
     def prepare(self, dumps: Callable[[Any], bytes], root: object) -> int:
         """Pickles what was touched; returns how many bytes of it are new."""
         prepared, size = {}, 0
+        shared: set[int] = set()
         for key in self.touched:
             row = None if key in self.gone else self.rows.get(key)
             if row is None:
                 self._serial += 1
                 row = _Row(self._serial, key, b"?")
-            is_alone = is_immutable(key) and self._is_alone(key, root)
+            is_alone = is_immutable(key) and self._is_alone(key, root, shared)
             piece = dumps((row.key, self.base.__getitem__(self.table, key))) if is_alone else b""
             if piece != row.piece:
                 prepared[key] = _Row(row.serial, row.key, piece)
@@ -92,15 +93,21 @@ class Tracker:
         else:
             self.resident[row.key] = None
 
-    def _is_alone(self, key: Any, root: object) -> bool:
-        """Whether only the table refers to the mutable parts of that value."""
+    def _is_alone(self, key: Any, root: object, shared: set[int]) -> bool:
+        """Whether only the table refers to the mutable parts of that value.
+
+        `shared` collects the ids of the parts of values that are not alone, so that linked entries are walked once.
+        """
         if is_immutable(self.base.__getitem__(self.table, key)):
             return True
         # An empty list shows how many references the counting itself makes, on this interpreter.
         start: list[Any] = [self.base.__getitem__(self.table, key), []]
-        parts, inside = _parts(start, root)
+        parts, inside = _parts(start, root, shared)
         outside = [sys.getrefcount(part) - inside[id(part)] for part in parts]
-        return bool(parts) and sum(outside) == len(outside) * outside[0] + 1
+        if parts and sum(outside) == len(outside) * outside[0] + 1:
+            return True
+        shared.update(inside.keys() - {id(start[1])})
+        return False
 
     # --- and back
 
@@ -138,15 +145,15 @@ class Tracker:
         self.touched, self.gone, self._prepared = {}, set(), {}
 
 
-def _parts(start: list[Any], root: object) -> tuple[list[Any], dict[int, int]]:
+def _parts(start: list[Any], root: object, shared: set[int]) -> tuple[list[Any], dict[int, int]]:
     """The mutable objects reachable from the value in `start`, after its probe, and the references to each from among
-    them. Empty if they lead to the instance, a table or a function.
+    them. No objects if they lead to the instance, a table, a function or one whose id is in `shared`.
     """
     value, probe = start
     parts, inside = [probe, value], {id(probe): 1, id(value): 1}
     for part in parts:
-        if part is root or isinstance(part, Table | FunctionType):
-            return [], {}
+        if part is root or id(part) in shared or isinstance(part, Table | FunctionType):
+            return [], inside
         for inner in gc.get_referents(part):
             if type(inner) in ATOMS:
                 continue
