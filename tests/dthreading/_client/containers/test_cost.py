@@ -1,0 +1,43 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The client's work grows in proportion to what is read or written."""
+
+import copy
+import functools
+
+import pytest
+
+from dthreading import Array, Dict, List
+from replicas.objects.kinds import container
+from tests.tracing import step_ratio
+
+
+@pytest.mark.parametrize(
+    ("make", "read"),
+    [
+        (lambda size: Dict({n: [n] for n in range(size)}), read)
+        for read in (list, dict, Dict.copy, lambda d: [*d.items()])
+    ]
+    + [(lambda size: List([{}] * size), read) for read in (list, copy.deepcopy, List.reverse)]
+    + [(lambda size: Array("d", size), list)],
+)
+def test_ten_times_the_entries_take_at_most_twelve_times_the_steps(monkeypatch, make, read):
+    monkeypatch.setattr(container, "PAGE_ROWS_MAX", 16)
+    assert step_ratio(lambda size: functools.partial(read, make(size)), 50, 500) <= 12
+
+
+def test_call_does_not_depend_on_values_that_are_held():
+    def prepare(size):
+        shared = Dict({n: {"log": []} for n in range(size)})
+        held = [*shared.values()]
+        return lambda: (held[0]["log"].append(1), shared.pop(1), shared.update({2: None}))
+
+    assert step_ratio(prepare, 10, 300) < 1.5
+
+
+def test_loop_over_inserted_objects_is_linear():
+    def prepare(size):
+        rows, inserted = Dict(rows=[])["rows"], [{} for _ in range(size)]
+        rows.extend(inserted)
+        return lambda: [row is inserted[0] for row in rows]
+
+    assert step_ratio(prepare, 50, 500) <= 12
