@@ -42,6 +42,7 @@ SIMULATIONS: Final = {
     "database": ("database",),
     "changed_limits": ("limits",),
     "keeping": ("keeping",),
+    "partitions": ("partitions",),
     "endings": ("programs",),
     "transport": ("guests",),
     "naming": (),  # no simulation has name servers

@@ -139,6 +139,12 @@ def _keeping() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.KEEPING)
 
 
+def _partitions() -> Callable[[int], Any]:
+    """Return a runner for the simulations of lasting partitions."""
+    running = importlib.import_module("tests.faults.sim.runner")
+    return lambda seed: running.run_group(seed, running.PARTITIONS)
+
+
 def _limits() -> Callable[[int], Any]:
     """Return a runner for the simulations in which the limits of semaphores and queues change."""
     scenario = importlib.import_module("tests.faults.sim.scenarios.changed_limits")
@@ -166,6 +172,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "deadlocks": _deadlocks,
     "keeping": _keeping,
     "limits": _limits,
+    "partitions": _partitions,
 }
 
 
