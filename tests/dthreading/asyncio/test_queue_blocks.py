@@ -184,3 +184,32 @@ async def test_waiting_getters_of_private_queue_share_batch_equally(kind, count,
     await jobs.put_many(range(count))
     for getter, share in zip(getters, shares, strict=True):
         assert len(await getter) == share
+
+
+@KINDS
+@pytest.mark.parametrize("wraps", [False, True])
+async def test_returned_item_does_not_pass_through_hooks_again(kind, wraps):
+    class Unique(getattr(asyncio, kind)):
+        def _put(self, item):
+            assert item not in seen
+            seen.append(item)
+            super()._put([item] if wraps else item)
+
+        if wraps:
+
+            def _get(self):
+                return super()._get()[0]
+
+    jobs, seen = Unique(), []
+    await fill(jobs, kind, [1, 2])
+    assert [await fail(jobs.task()) for _ in range(4)] == [1, 1, 1, 2]
+    assert (jobs.qsize(), await drain(jobs)) == (2, [2, 1])
+
+
+@pytest.mark.parametrize("kind", ["LifoQueue", "PriorityQueue"])
+async def test_item_that_keeps_failing_comes_in_batch_of_its_own(make_queue, kind):
+    jobs = make_queue(kind)
+    await jobs.put(0)
+    assert [await fail(jobs.tasks(9)) for _ in range(3)] == [[0]] * 3
+    await fill(jobs, kind, [1, 2])
+    assert [await jobs.get_many(9), await jobs.get_many(9)] == [[1, 2], [0]]
