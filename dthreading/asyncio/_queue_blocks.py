@@ -10,23 +10,25 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import heapq
 from collections import deque
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import event_loops
-from dthreading._client.local.returns import Returns, Taken
+from dthreading._client.local.queue_blocks import LocalBlocks
 from dthreading._client.primitives import queue_batches, queue_tasks
 from dthreading._client.primitives.queue_items import Timer
-from dthreading._client.primitives.queue_tasks import Block
+from dthreading.asyncio._shareable import DONE
 from dthreading.asyncio.task_holds import task_token
 from dthreading.errors import DThreadingError, ShutDown
-from dthreading.wire.values import encode_item
 
 if TYPE_CHECKING:
-    from collections.abc import AsyncIterator, Coroutine, Iterable
+    from collections.abc import Awaitable, Callable, Coroutine, Iterable
 
-__all__ = ["LocalBlocks", "TaskBlock", "get_many", "put_many"]
+    from dthreading._client.primitives.queue_tasks import Block
+
+__all__ = ["AsyncLocalBlocks", "AsyncTaskBlock", "get_many", "put_many"]
 
 
 def _overrides(queue: Any, *names: str) -> bool:
@@ -36,13 +38,12 @@ def _overrides(queue: Any, *names: str) -> bool:
     return any(getattr(cls, name) is not getattr(ours, name) for name in names)
 
 
-@contextlib.asynccontextmanager
-async def _until(timer: Timer, late: type[Exception]) -> AsyncIterator[None]:
-    """Raises `late` when the time is up."""
+async def _in_time(timer: Timer, late: type[Exception], steps: Callable[[], Awaitable[None]]) -> None:
+    """Awaits the steps, and raises `late` when the time is up."""
     timeout = asyncio.timeout(timer.left())
     try:
         async with timeout:
-            yield
+            await steps()
     except TimeoutError:
         if timeout.expired():
             raise late from None
@@ -56,7 +57,8 @@ async def put_many(queue: Any, items: Iterable[Any], waits: bool, seconds: float
         if queue._proxy_methods is not None and not _overrides(queue, "put", "put_nowait"):
             await queue._proxy_put_many(items, timer, progress)
             return
-        async with _until(timer, asyncio.QueueFull):
+
+        async def put_each() -> None:
             for item in items:
                 if timer.waits:
                     await queue.put(item)
@@ -64,145 +66,154 @@ async def put_many(queue: Any, items: Iterable[Any], waits: bool, seconds: float
                     queue.put_nowait(item)
                 progress.put += 1
 
+        await _in_time(timer, asyncio.QueueFull, put_each)
+
 
 def get_many(
     queue: Any, most: int, waits: bool, timeout: float | None, block: Block | None = None
 ) -> Coroutine[Any, Any, list[Any]]:
-    """See `Queue.get_many`. `block`: the block that takes the items. Else they are the calling task's, even if another
-    task runs the coroutine, as under `wait_for`.
-    """
+    """See `Queue.get_many`. `block`: the block that takes the items."""
     most, timer = queue_batches.as_count(most, "max_items", 1), Timer.of(waits, timeout)
     if queue._proxy_methods is None or _overrides(queue, "get", "get_nowait"):
         return _get_singly(queue, most, timer, block)
-    steps: Coroutine[Any, Any, list[Any]] = queue._proxy_get_many(most, timer, block)
+    steps: Coroutine[Any, Any, list[Any]] = queue._proxy_take(most, timer, block)
     return steps
 
 
 async def _get_singly(queue: Any, most: int, timer: Timer, block: Block | None) -> list[Any]:
-    if timer.waits and _overrides(queue, "get"):
-        most = 1  # `get_nowait` would bypass it, and a second `get` might wait
-    with queue_tasks.taking(block, queue), queue_batches.keeping_items() as items:
-        queue._local_getters += 1
+    items: list[Any] = []
+    local = queue._local_blocks = queue._local_blocks or AsyncLocalBlocks()
+
+    async def get_first() -> None:
+        local.getters += 1
         try:
-            async with _until(timer, asyncio.QueueEmpty):
-                items.append(await queue.get() if timer.waits else queue.get_nowait())
+            items.append(await queue.get() if timer.waits else queue.get_nowait())
         finally:
-            queue._local_getters -= 1
-        if queue._local_getters and queue._proxy_methods is None:  # leave them equal shares
-            most = min(most, 1 + queue.qsize() // (1 + queue._local_getters))
-        with contextlib.suppress(asyncio.QueueEmpty, getattr(asyncio, "QueueShutDown", ShutDown)):
-            while len(items) < most:
-                items.append(queue.get_nowait())
+            local.getters -= 1
+
+    try:
+        with queue_tasks.TakingFor(block, queue):
+            await _in_time(timer, asyncio.QueueEmpty, get_first)
+            if timer.waits and _overrides(queue, "get"):
+                most = 1  # `get_nowait` would bypass it, and a second `get` might wait
+            elif queue._proxy_methods is None:
+                most = min(most, 1 + local.rest_of_batch(queue))
+            with contextlib.suppress(asyncio.QueueEmpty, getattr(asyncio, "QueueShutDown", ShutDown)):
+                while len(items) < most:
+                    items.append(queue.get_nowait())
+    except BaseException as error:
+        if queue._proxy_methods is None and not _overrides(queue, "get", "get_nowait", "_get"):
+            local.put_back_into(queue, items if block is None else [])
+        elif items:  # they have passed through the subclass, so they cannot go back
+            vars(error)["items"] = items
+        raise
     return items
 
 
-class TaskBlock:
-    """The context manager of `tasks`, or without `most` that of `task`."""
-
-    def __init__(self, queue: Any, most: int | None, waits: bool, timeout: float | None) -> None:
-        self._queue = queue
-        self._most = None if most is None else queue_batches.as_count(most, "max_items", 1)
-        self._waits, self._timeout = waits, timeout
-        self._block: Block | None = None
+class AsyncTaskBlock(queue_tasks.BaseTaskBlock):
+    """The result of a task's `task()` or `tasks()`."""
 
     async def __aenter__(self) -> Any:
-        if self._block is not None:
-            raise RuntimeError("the result of task() can be entered only once; call task() for each item")
-        queue = self._queue
-        self._block = block = Block(task_token())
-        if queue._proxy_methods is None and queue._local_blocks is None:
-            queue._local_blocks = LocalBlocks()
+        block = self._begin(task_token())
         try:
-            items = await get_many(queue, self._most or 1, self._waits, self._timeout, block)
+            items = await get_many(self._queue, self._most or 1, self._waits, self._timeout, block)
+            return items if self._most else items[0]
         except BaseException as error:
-            await self.__aexit__(type(error))
+            await self._end_awaited(type(error))
             raise
-        return items if self._most else items[0]
 
-    async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        queue, block = self._queue, self._block
-        assert block is not None
-        if queue._proxy_methods is None:
-            queue._local_blocks.end(queue, block, is_done=kind is None)
-        elif not block.session or block.is_inherited:
-            return
-        elif kind is None:
-            queue._proxy_end_block(block, is_done=True)
-        else:
-            with contextlib.suppress(DThreadingError):  # the session has ended, which has returned the items
-                await event_loops.wait_at_exit(queue._proxy_end_block(block, is_done=False), kind)
+    @queue_tasks.guarded
+    def __aexit__(self, kind: type[BaseException] | None, *_: object) -> Any:
+        return self._end_awaited(kind)
+
+    def _end_awaited(self, kind: type[BaseException] | None) -> Awaitable[None]:
+        """Ends the block at once. After an error, the result waits until the group has the items back."""
+        sent = self._end(kind)
+        return DONE if sent is None else _wait_quietly(sent, kind)
 
 
-def _can_push(heap: list[Any], item: Any) -> bool:
-    """Tries the comparisons of `heappush`, which leaves the item in the heap if one of them raises."""
+async def _wait_quietly(sent: Awaitable[None], kind: type[BaseException] | None) -> None:
+    with contextlib.suppress(DThreadingError):  # the session has ended, which has returned the items
+        await event_loops.wait_at_exit(sent, kind)
+
+
+def _push(heap: list[Any], item: Any) -> None:
+    """`heappush`, which would leave the item in the heap if a comparison raised. This raises TypeError instead."""
     position = len(heap)
     try:
         while position and item < heap[parent := (position - 1) // 2]:
             position = parent
-    except Exception:  # noqa: BLE001 - it is the item's own `__lt__`; NumPy's arrays cause a ValueError
-        return False
-    return True
+    except Exception as error:  # it is the item's own `__lt__`; NumPy's arrays cause a ValueError
+        raise TypeError from error
+    for _ in map(heapq.heappush, [heap], [item]):  # no interrupt comes after it
+        return
 
 
-class LocalBlocks:
-    """The open blocks of a private queue, and its items that have come back."""
+_TO_HEAD: Final[dict[tuple[Any, type], Callable[[Any, Any], object]]] = {
+    (asyncio.Queue._get, deque): deque.appendleft,
+    (asyncio.LifoQueue._get, list): list.append,
+    (asyncio.PriorityQueue._get, list): _push,
+}
+"""How an item goes back to the head, by the queue's `_get` and the type of its storage."""
+
+
+class AsyncLocalBlocks(LocalBlocks):
+    """The open blocks of a private queue, and those of its items that have come back and are not in its storage."""
 
     def __init__(self) -> None:
-        self.blocks: dict[Block, list[Taken]] = {}
+        super().__init__(task_token)
+        self.head: deque[Any] = deque()
+        """The head of a subclass that stores items in its own way. They do not pass through its methods again."""
         self.postponed: deque[Any] = deque()
-        """The tail of a PriorityQueue. These items come when its heap is empty."""
-        self._returns = Returns()
+        """The tail of a queue that is not FIFO: these items come when there are no others."""
+        self.getters = 0
+        """How many tasks wait for the first item of a batch or a block."""
+        self._took_postponed = False
+        self._gone: list[Any] = []
 
-    @property
-    def count(self) -> int:
-        """How many items the blocks have."""
-        return sum(map(len, self.blocks.values()))
+    def take(self, queue: Any) -> Any:
+        """Removes the next item from a queue that is not empty."""
+        self.forget(self._gone)  # not at once, since an interrupt would then lose the item
+        self._gone, block = [], queue_tasks.taking_block(queue)
+        taken = self.open.setdefault(block, []) if block is not None else self._gone if self.returns else []
+        self._took_postponed = 0 < len(self.postponed) == queue.qsize()
+        if source := self.postponed if self._took_postponed else self.head:
+            item = source[0]
+            del source[0]
+        else:
+            item = queue._local_pop()
+        taken += (item,)
+        return item
 
-    def took(self, queue: Any, item: Any) -> None:
-        """Called for each item that leaves the queue."""
-        if (block := queue_tasks.taking_block(queue)) is not None:
-            self.blocks.setdefault(block, []).extend(self._returns.take([item], are_last=queue.empty()))
-
-    def check_task_done(self, queue: Any, n: int) -> None:
-        """Raises if `task_done(n)` would count an item of a block."""
-        others = queue._unfinished_tasks - self.count
-        if others <= queue.qsize():
-            queue_tasks.refuse_task_done(self.blocks, task_token())
-        if n > others:
-            raise ValueError("task_done() called too many times")
+    def rest_of_batch(self, queue: Any) -> int:
+        """How many items may follow the one just taken: no postponed one among others, and a share for each getter."""
+        size: int = queue.qsize()
+        postponed = len(self.postponed)
+        return min(postponed if self._took_postponed else size - postponed, size // (1 + self.getters))
 
     def end(self, queue: Any, block: Block, *, is_done: bool) -> None:
         """Ends the tasks of a block, or puts its items back."""
-        taken = self.blocks.pop(block, [])
+        taken = self.open.get(block, [])
         block.forget()  # a move may have failed after it had taken the block's items
         if is_done or queue._local_discards:
-            for _ in range(min(len(taken), queue._unfinished_tasks)):
-                asyncio.Queue.task_done(queue)
-            return
-        self._put_back(queue, *self._returns.give_back(taken))
-        for _ in taken:
-            queue._wakeup_next(queue._getters)
-
-    def _put_back(self, queue: Any, head: list[Any], tail: list[Any]) -> None:
-        if _overrides(queue, "_init", "_put", "_get"):
-            for item in head + tail:
-                queue._put(item)
-        elif queue._proxy_kind == "Queue":
-            queue._queue.extendleft(reversed(head))
-            queue._queue.extend(tail)
-        elif queue._proxy_kind == "LifoQueue":
-            queue._queue.extend(reversed(head))
-            queue._queue[:0] = reversed(tail)
+            self.forget(taken)
+            queue._local_finish(len(taken))
+            taken.clear()
         else:
-            for item in head:
-                if _can_push(queue._queue, item):
-                    heapq.heappush(queue._queue, item)
-                else:
-                    tail.append(item)
-            self.postponed.extend(tail)
+            self.count_returns(taken)
+            self.put_back_into(queue, taken)
+        self.open.pop(block, None)
 
-    def move(self, proxy: Any) -> None:
-        """Gives the open blocks their items in the group, where the queue is still empty and unbounded."""
-        for block, taken in self.blocks.items():
-            bodies = [encode_item(item, proxy._serializer) for item, _ in taken]
-            queue_batches.move_block(proxy, block, bodies, [proxy._proxy_priority(item) for item, _ in taken])
+    def put_back_into(self, queue: Any, items: list[Any]) -> None:
+        """Moves the items from the list to the queue."""
+        for _ in items:
+            queue._wakeup_next(queue._getters)
+        if not hasattr(queue, "_queue"):  # the subclass counts its items itself, so there is no other way in
+            while items:
+                queue._put(items[0])
+                del items[0]
+        elif (to_head := _TO_HEAD.get((type(queue)._get, type(queue._queue)))) is None:
+            self.put_back(items, self.head.appendleft, self.postponed)
+        else:
+            tail = queue._queue if isinstance(queue._queue, deque) else self.postponed
+            self.put_back(items, functools.partial(to_head, queue._queue), tail)

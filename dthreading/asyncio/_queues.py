@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import asyncio
+import heapq
 import operator
 import sys
 from typing import TYPE_CHECKING, Any, Final, TypeVar
@@ -21,7 +22,8 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Coroutine, Iterable
     from contextlib import AbstractAsyncContextManager
 
-    from dthreading.asyncio._queue_blocks import LocalBlocks
+    from dthreading._client.primitives.queue_tasks import Block
+    from dthreading.asyncio._queue_blocks import AsyncLocalBlocks
     from dthreading.wire.values import Serializer
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue"]
@@ -29,6 +31,13 @@ __all__ = ["LifoQueue", "PriorityQueue", "Queue"]
 T = TypeVar("T")
 
 _SHUT_DOWN: Final[type[Exception]] = getattr(asyncio, "QueueShutDown", ShutDown)
+
+_POPS: Final[dict[Any, Callable[[Any], Any]]] = {
+    asyncio.Queue._get: operator.methodcaller("popleft"),
+    asyncio.LifoQueue._get: operator.methodcaller("pop"),
+    asyncio.PriorityQueue._get: heapq.heappop,
+}
+"""What each `_get` of asyncio does to the storage, as a C function."""
 
 
 def _blocks() -> Any:
@@ -75,14 +84,17 @@ class Queue(Shareable, asyncio.Queue[T]):
     _proxy_failed: Queue[T] | None = None
 
     # While private:
-    _local_blocks: LocalBlocks | None = None
-    """Made by the first `task()`."""
+    _local_blocks: AsyncLocalBlocks | None = None
+    """Made by the first batch or block."""
     _local_discards = False
     """After an immediate shutdown, items that would come back are discarded."""
-    _local_getters = 0
-    """How many tasks wait for the first item of a batch or a block."""
     _local_is_shutdown = False
     _unfinished_tasks: int
+    _queue: Any
+    _getters: Any
+    _putters: Any
+    _finished: asyncio.Event
+    _wakeup_next: Callable[[Any], None]
 
     def __init__(
         self,
@@ -129,14 +141,44 @@ class Queue(Shareable, asyncio.Queue[T]):
             pass
         await self._proxy_methods.join(self)
 
+    def put_nowait(self, item: T) -> None:
+        """Put `item` into the queue; raise QueueFull if there is no room."""
+        if self._local_is_shutdown:
+            raise _SHUT_DOWN
+        size, unfinished = self.qsize(), self._unfinished_tasks
+        try:
+            super().put_nowait(item)
+        except BaseException:
+            if self.qsize() > size:  # it was interrupted with the item in the queue
+                self._unfinished_tasks = unfinished + 1
+                self._finished.clear()
+                self._wakeup_next(self._getters)
+            raise
+
     def get_nowait(self) -> T:
         """Remove and return the next item; raise QueueEmpty if there is none."""
-        if self._local_is_shutdown and self.empty():
-            raise _SHUT_DOWN
-        item: T = super().get_nowait()
-        if self._local_blocks is not None:
-            self._local_blocks.took(self, item)
+        if self.empty():
+            raise _SHUT_DOWN if self._local_is_shutdown else asyncio.QueueEmpty
+        if self._putters:
+            self._wakeup_next(self._putters)  # first, so that no interrupt comes after the item is taken
+        item: T = self._local_pop() if self._local_blocks is None else self._local_blocks.take(self)
         return item
+
+    def _local_pop(self) -> Any:
+        if (pop := _POPS.get(type(self)._get)) is not None:
+            for item in map(pop, (self._queue,)):  # as `_get`, which could be interrupted with the item in hand
+                return item
+        return self._get()
+
+    def qsize(self) -> int:
+        """The number of items at this moment."""
+        blocks = self._local_blocks
+        return len(self._queue) if blocks is None else len(self._queue) + len(blocks.head) + len(blocks.postponed)
+
+    def empty(self) -> bool:
+        """Whether it has no items at this moment."""
+        blocks = self._local_blocks
+        return not self._queue and (blocks is None or not (blocks.head or blocks.postponed))
 
     async def put_many(self, items: Iterable[T], block: bool = True, timeout: float | None = None) -> None:  # noqa: ASYNC109
         """Put `items` in order, as `dthreading.queue.Queue.put_many` does.
@@ -173,7 +215,7 @@ class Queue(Shareable, asyncio.Queue[T]):
             LockLost: at the end; the session has ended meanwhile, and the item will be delivered again.
 
         """
-        manager: AbstractAsyncContextManager[T] = _blocks().TaskBlock(self, None, block, timeout)
+        manager: AbstractAsyncContextManager[T] = _blocks().AsyncTaskBlock(self, None, block, timeout)
         return manager
 
     def tasks(
@@ -183,9 +225,8 @@ class Queue(Shareable, asyncio.Queue[T]):
 
         `max_items`, `block` and `timeout` are as for `get_many`.
         """
-        manager: AbstractAsyncContextManager[list[T]] = _blocks().TaskBlock(
-            self, operator.index(max_items), block, timeout
-        )
+        most = operator.index(max_items)
+        manager: AbstractAsyncContextManager[list[T]] = _blocks().AsyncTaskBlock(self, most, block, timeout)
         return manager
 
     def task_done(self, n: int = 1) -> Sent:
@@ -195,29 +236,35 @@ class Queue(Shareable, asyncio.Queue[T]):
             ValueError: it was called more often than items were put, or inside `async with task()`.
 
         """
-        if self._local_blocks is not None:
-            self._local_blocks.check_task_done(self, n)
-        if n == 1:
-            asyncio.Queue.task_done(self)
-            return DONE
-        if operator.index(n) < 0:
+        if n != 1 and operator.index(n) < 0:
             raise ValueError(f"'n' must be at least 0, not {n}")
+        if n and self._local_blocks is not None:
+            self._local_blocks.check_task_done(n, self._unfinished_tasks, self.qsize())
         if n > self._unfinished_tasks:
             raise ValueError("task_done() called too many times")
-        for _ in range(n):
-            asyncio.Queue.task_done(self)
+        self._local_finish(n)
         return DONE
+
+    def _local_finish(self, n: int) -> None:
+        left = max(0, self._unfinished_tasks - n)
+        if not left:
+            self._finished.set()
+        self._unfinished_tasks = left
+
+    def _proxy_end_block(self, block: Block, *, is_done: bool, waits: bool) -> None:  # noqa: ARG002 - for shared queues
+        if self._local_blocks is not None:
+            self._local_blocks.end(self, block, is_done=is_done)
 
     def resize(self, maxsize: int) -> Sent:
         """Set `maxsize`, as `dthreading.queue.Queue.resize` does. The result can be awaited."""
         self._maxsize = as_maxsize(maxsize)
         _, options = self._proxy_arguments
         self._proxy_arguments = (self._maxsize,), options
-        putters = self._putters  # type: ignore[attr-defined]
+        putters = self._putters
         for _ in range(self._maxsize - self.qsize() if self._maxsize > 0 else len(putters)):
             if not putters:
                 break
-            self._wakeup_next(putters)  # type: ignore[attr-defined]
+            self._wakeup_next(putters)
         return DONE
 
     def shutdown(self, immediate: bool = False) -> Sent:
@@ -231,20 +278,13 @@ class Queue(Shareable, asyncio.Queue[T]):
         self._local_discards |= bool(immediate)
         while immediate and not self.empty():
             Queue.get_nowait(self)
-            if self._unfinished_tasks:
-                asyncio.Queue.task_done(self)
-        for waiters in (self._getters, self._putters):  # type: ignore[attr-defined]
+            self._local_finish(1)
+        for waiters in (self._getters, self._putters):
             while waiters:
-                self._wakeup_next(waiters)  # type: ignore[attr-defined]
+                self._wakeup_next(waiters)
         return DONE
 
     if sys.version_info < (3, 13):
-
-        def put_nowait(self, item: T) -> None:
-            """Put `item` into the queue; raise QueueFull if there is no room."""
-            if self._local_is_shutdown:
-                raise _SHUT_DOWN
-            super().put_nowait(item)
 
         def _get_loop(self) -> Any:
             """Called by asyncio's `put` and `get` each time before they wait."""
@@ -290,16 +330,3 @@ class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
         options = {"redeliver": redeliver, "max_deliveries": max_deliveries, "serializer": serializer, "key": key}
         if self._proxy_init(named, maxsize, **options):
             asyncio.Queue.__init__(self, maxsize)
-
-    def qsize(self) -> int:
-        """The number of items at this moment."""
-        return super().qsize() + (0 if self._local_blocks is None else len(self._local_blocks.postponed))
-
-    def empty(self) -> bool:
-        """Whether it has no items at this moment."""
-        return super().empty() and (self._local_blocks is None or not self._local_blocks.postponed)
-
-    def _get(self) -> Any:
-        if self._local_blocks is not None and super().empty():
-            return self._local_blocks.postponed.popleft()
-        return super()._get()

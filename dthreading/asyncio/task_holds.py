@@ -214,8 +214,9 @@ class Grants(Record):
     def note(self, grant: Grant) -> None:
         """Records a grant."""
         with self._updating:
-            token = grant.token
-            self._all[token] = self._by_task.setdefault(grant.task, OrderedDict())[token] = grant
+            token, own = grant.token, self._by_task.get(grant.task) or OrderedDict()
+            self._all[token] = own[token] = grant
+            self._by_task[grant.task] = own
             if len(self._all) > GRANTS_MAX:
                 self.forget(next(iter(self._all.values())))
             if self._outlives_proxies:

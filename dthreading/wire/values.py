@@ -112,7 +112,7 @@ def decode_items(bodies: list[bytes], serializer: Serializer | None = None) -> l
     """`decode_item` of each body. Short plain values are unpacked together: see the benchmark `queue_rates`."""
     count = len(bodies)
     if count > 1 and max(map(len, bodies)) <= SHORT_BYTES:
-        with suppress(Exception):  # damaged bytes, for which `decode_item` has the error
+        with suppress(ProtocolError, *_DAMAGED):  # damaged bytes, for which `decode_item` has the error
             if bytes(map(itemgetter(0), bodies)) == PLAIN * count:
                 # To msgpack, PLAIN is a small int. So the bodies form an array in which every other value is an item.
                 data = b"".join([_ARRAY, (2 * count).to_bytes(4), *bodies])
@@ -189,6 +189,9 @@ def _unpack_extension(depth: int, code: int, inner: bytes) -> Any:
     return tuple(elements)
 
 
+_DAMAGED: Final = (ValueError, TypeError, IndexError, OverflowError, RecursionError, msgpack.UnpackException)
+"""What damaged bytes make msgpack raise. Any other exception, as from a signal handler, must reach the caller."""
+
 _HOOK_AT_DEPTH: Final = [partial(_unpack_extension, depth) for depth in range(NESTING_MAX + 1)]
 
 
@@ -198,9 +201,9 @@ def _unpack(data: bytes, depth: int) -> Any:
         check_cost(data)
     try:
         return msgpack.unpackb(data, strict_map_key=False, ext_hook=_HOOK_AT_DEPTH[depth])
-    except (ProtocolError, _Newer, MemoryError):
+    except (ProtocolError, _Newer):
         raise
-    except Exception as error:  # noqa: BLE001 - msgpack raises half a dozen types, all of them mean this
+    except _DAMAGED as error:
         raise ProtocolError(f"an item of damaged bytes: {type(error).__name__}") from None
 
 

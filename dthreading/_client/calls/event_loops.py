@@ -93,7 +93,8 @@ class AsyncCall:
                 await sleeper.future
             finally:
                 self._sleeper = None
-            answer = self._client.collect(self._calls.pop())
+            answer = self._client.collect(call)
+            self._calls.clear()  # only now, so that `leave` finds a call whose collection was interrupted
             if answer is not None:
                 return answer
 

@@ -40,6 +40,7 @@ from dthreading._system.os_calls import monotonic
 from dthreading.errors import GroupUnreachable
 
 if TYPE_CHECKING:
+    from collections import deque
     from collections.abc import Callable
 
     from dthreading._client.session.calls import CallPolicy
@@ -100,6 +101,8 @@ class Monitor(_threading.Condition):
 
     """
 
+    _waiters: deque[Any]
+
     def __init__(self, lock: Any = None, *, notify_suffices: bool = False) -> None:
         self.lock = _thread.allocate_lock() if lock is None else lock
         super().__init__(self.lock)
@@ -108,7 +111,7 @@ class Monitor(_threading.Condition):
         self._notify_suffices = notify_suffices
         self._sleepers: dict[Any, Sleeper] = {}
         self._closed_for_good: Callable[[], Exception] | None = None
-        """The value of `closed` apart from any move, such as a queue's ShutDown."""
+        """The value of `closed` apart from any move, as for a queue that has stayed with the parent process."""
         self.evicted: list[Sleeper] = []
         """The threads that were waiting when it closed, in order."""
         self.closed: Callable[[], Exception] | None = None
@@ -124,7 +127,7 @@ class Monitor(_threading.Condition):
         if why is not Moved:
             self._closed_for_good = why
         self.closed = why
-        self.evicted = [self._sleepers[waiter] for waiter in self._waiters]  # type: ignore[attr-defined]
+        self.evicted = [self._sleepers[waiter] for waiter in self._waiters]
         try:
             self._evict()
         except BaseException:  # an interrupt must not leave some of them asleep
@@ -141,10 +144,6 @@ class Monitor(_threading.Condition):
         self.closed = self._closed_for_good
         for sleeper in self.evicted:
             sleeper.leave()
-
-    def revive(self) -> None:
-        """Takes back a closing that was not for a move. The lock must be held."""
-        self.closed = self._closed_for_good = None
 
     def check(self) -> None:
         """Raises if the monitor is closed."""
@@ -177,23 +176,27 @@ class Monitor(_threading.Condition):
         begun = 0.0 if timeout is None else monotonic()
         waiter = _thread.allocate_lock()
         waiter.acquire()
-        sleeper = self._sleepers[waiter] = Sleeper()
-        self._waiters.append(waiter)  # type: ignore[attr-defined]
-        if unless is not None and unless():
-            self.notify_all()
-        self.lock.release()
-        notified = False
+        sleeper, is_locked = Sleeper(), True
         try:
+            self._sleepers[waiter] = sleeper
+            self._waiters.append(waiter)
+            if unless is not None and unless():
+                self.notify_all()
+            is_locked = False
+            self.lock.release()
             if timeout is None:
-                notified = waiter.acquire()
-            else:
-                notified = waiter.acquire(True, timeout) if timeout > 0 else waiter.acquire(False)
+                waiter.acquire()
+            elif timeout > 0:
+                waiter.acquire(True, timeout)
+            is_locked = self._reacquire()
+            notified = self._remove(waiter)
         except BaseException:
             sleeper.leave()
-            if self._reacquire(waiter, notified=notified):
+            if not is_locked:
+                self.lock.acquire()
+            if self._remove(waiter):
                 self.notify()
             raise
-        notified = self._reacquire(waiter, notified=notified)
         if sleeper.evicted or (self.closed is not None and not self._notify_suffices):
             raise self._closed_error(sleeper, None if timeout is None else max(0.0, timeout - (monotonic() - begun)))
         return notified
@@ -204,14 +207,28 @@ class Monitor(_threading.Condition):
             error.sleeper, error.remaining = sleeper, remaining
         return error
 
-    def _reacquire(self, waiter: Any, *, notified: bool) -> bool:
-        """Reacquires the lock. Returns whether the waiter was notified, perhaps only just now."""
-        self.lock.acquire()
-        notified = notified or waiter.acquire(False)
-        if waiter in self._waiters:  # type: ignore[attr-defined]
-            self._waiters.remove(waiter)  # type: ignore[attr-defined]
-        del self._sleepers[waiter]
-        return notified
+    def _reacquire(self) -> bool:
+        """Acquires the lock, and returns True before an interrupt can come."""
+        for taken in self._taker:
+            break
+        return taken
+
+    def _remove(self, waiter: Any) -> bool:
+        """Takes a waiter off the lists. Returns whether it was notified, perhaps only just now."""
+        self._sleepers.pop(waiter, None)
+        if waiter not in self._waiters:
+            return True
+        self._waiters.remove(waiter)
+        return False
+
+    def notify(self, n: int = 1) -> None:
+        """As `threading.Condition.notify`, but no interrupt comes between removing a waiter and waking it."""
+        waiters = self._waiters
+        while waiters and n > 0:
+            waiter = waiters[0]
+            del waiters[0]
+            n -= 1
+            waiter.release()
 
 
 class Monitored(Local):

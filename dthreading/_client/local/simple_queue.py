@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import _thread
 import contextlib
+import operator
 from collections import deque
 from itertools import repeat
 from queue import Empty
@@ -21,7 +22,7 @@ from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.primitives import queue_items
 from dthreading._client.primitives.arguments import timeout_in_seconds
 from dthreading._client.primitives.simple_queue import SimpleQueue
-from dthreading._client.process.interpreter import run_uninterrupted
+from dthreading._client.process.interpreter import exhaust, run_uninterrupted
 from dthreading._client.proxies.local import moving_counterpart, sharing
 from dthreading._client.session.calls import PUT_SIMPLE
 from dthreading._system.os_calls import monotonic
@@ -32,7 +33,7 @@ if TYPE_CHECKING:
 
 __all__ = ["LineQueue"]
 
-_NOTHING: Final = object()
+_release: Final = operator.methodcaller("release")
 
 
 def move_all(items: deque[Any], into: list[Any] | deque[Any]) -> None:
@@ -58,7 +59,7 @@ class Line:
     def wake(self) -> None:
         """Wakes the first waiter."""
         with contextlib.suppress(IndexError):
-            self.waiting.popleft().release()
+            exhaust(map(_release, map(operator.call, (self.waiting.popleft,))))
 
     def close(self, why: Callable[[], Exception]) -> None:
         """Closes the line and wakes all waiters. A `put` that is under way still appends its item."""
@@ -67,21 +68,19 @@ class Line:
         while self.waiting:
             self.wake()
 
-    def get(self, waits: bool, seconds: float | None) -> Any:
-        """The first item."""
+    def get(self, taken: list[Any], waits: bool, seconds: float | None) -> Any:
+        """Moves the first item into the list, and returns it."""
         begun = monotonic() if seconds else 0.0
         waiter: Any = None
         try:
             while True:
-                with self.taking:
-                    try:
-                        item = self.items.popleft() if self.closed is None else _NOTHING
-                    except IndexError:
-                        item = _NOTHING
-                if item is not _NOTHING:
+                with self.taking, contextlib.suppress(IndexError):
+                    if self.closed is None:
+                        run_uninterrupted((self.items.popleft,), taken)
+                if taken:
                     if self.waiting and self.items:
                         self.wake()  # the getter woken for the next item may have timed out, or not slept yet
-                    return item
+                    return taken[0]
                 if self.closed is not None:
                     moved = self.closed()
                     if seconds and isinstance(moved, Moved):
@@ -124,29 +123,39 @@ class LineQueue(SharedOnDemand):
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
         # As in the shared class: nothing so far has allocated an object that could start the garbage collector.
         line = self._local
-        line.items.append(item)
-        if line.waiting:
+        try:
+            line.items.append(item)
+            if line.waiting:
+                line.wake()
+        except BaseException:
             line.wake()
-        if line.closed is not None and _takes_back(self, line, item):
-            _retry_target(self, line).put(item)
+            raise
+        if line.closed is not None:
+            _follow_move(self, line, item)
 
     def get(self, block: bool = True, timeout: float | None = None) -> Any:
         line, seconds = self._local, None
-        if block and timeout is not None:
-            if timeout < 0:
-                raise ValueError("'timeout' must be a non-negative number")
-            seconds = timeout_in_seconds(timeout)
-        elif line.items and not line.waiting:  # as in `Line.get`, where there is nobody to wake
-            try:
-                with line.taking:
-                    if line.closed is None:
-                        return line.items.popleft()
-            except IndexError:
-                pass
+        taken: list[Any] = []
         try:
-            return line.get(bool(block) and seconds != 0, seconds)
+            if block and timeout is not None:
+                if timeout < 0:
+                    raise ValueError("'timeout' must be a non-negative number")
+                seconds = timeout_in_seconds(timeout)
+            elif line.items and not line.waiting:  # as in `Line.get`, where there is nobody to wake
+                with line.taking:
+                    if line.closed is None and line.items:
+                        taken.extend(map(operator.call, (line.items.popleft,)))
+                        return taken[0]
+            return line.get(taken, bool(block) and seconds != 0, seconds)
         except Moved as moved:
             timeout = moved.left(timeout)
+        except BaseException:
+            for item in taken:
+                line.items.appendleft(item)
+                line.wake()
+                if line.closed is not None:
+                    _follow_move(self, line, item)
+            raise
         return moved_to(self).get(block, timeout)
 
     def qsize(self) -> int:
@@ -207,6 +216,12 @@ def _retry_target(queue: Any, line: Line) -> Any:
     if not isinstance(why, Moved):
         raise why
     return moved_to(queue)
+
+
+def _follow_move(queue: Any, line: Line, item: Any) -> None:
+    """Passes on an item that was just put into a closed line."""
+    if _takes_back(queue, line, item):
+        _retry_target(queue, line).put(item)
 
 
 def _takes_back(queue: Any, line: Line, item: Any) -> bool:

@@ -5,24 +5,32 @@
 
 from __future__ import annotations
 
+import functools
 import os
+import weakref
 from collections import Counter, deque
-from contextlib import contextmanager
+from contextlib import suppress
 from contextvars import ContextVar
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from dthreading._client.calls import runtime
+from dthreading._client.primitives.queue_batches import as_count
+from dthreading._client.primitives.queue_items import Timer
+from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.process.thread_ids import new_token
 from dthreading._client.proxies.process_records import Record, outliving, record_of
-from dthreading._client.session.calls import GIVE_BACK
-from dthreading.errors import LockLost
+from dthreading.errors import DThreadingError, LockLost
 
 if TYPE_CHECKING:
-    from collections.abc import Iterable, Iterator
+    from collections.abc import Callable, Iterable
 
     from dthreading._client.proxies.proxy import Proxy
 
-__all__ = ["Block", "blocks_of", "refuse_task_done", "taking", "taking_block"]
+__all__ = [
+    "BaseTaskBlock", "Block", "TakingFor", "TaskBlock", "blocks_of", "guarded", "refuse_task_done", "taking_block",
+]  # fmt: skip
+
+F = TypeVar("F", bound="Callable[..., Any]")
 
 _recent: Final[deque[Record]] = deque(maxlen=16)
 """Keeps the records of the latest blocks alive, or a loop would make a new record for each block."""
@@ -36,7 +44,7 @@ class Block:
 
     """
 
-    __slots__ = ("_process", "_record", "count", "owner", "session", "taking_from", "token")
+    __slots__ = ("_process", "_record", "count", "guard", "owner", "session", "taking_from", "token")
 
     def __init__(self, owner: int) -> None:
         self.owner = owner
@@ -45,6 +53,8 @@ class Block:
         """The session that has its items; 0 while it has none from the group."""
         self.count = 0
         self.taking_from: object = None
+        self.guard: object = None
+        """A weak reference whose callback ends the block: see `guarded`."""
         self._process = os.getpid()
         self._record: _OpenBlocks | None = None
 
@@ -69,39 +79,105 @@ class Block:
     def end_arguments(self, queue: Proxy, *, is_done: bool) -> tuple[Any, ...]:
         """Forgets the block, and returns the arguments of `end_block`. Raises LockLost if its session has ended."""
         self.forget()
-        if self.session and not runtime.client().holds_are_valid(self.session):
+        if not runtime.client().holds_are_valid(self.session):
             raise LockLost(
                 f"{queue._proxy_target}: the items of this block went back when session {self.session} ended, and will"
                 " be delivered again"
             )
         return self.token, self.session, is_done
 
-    def end(self, queue: Proxy, *, is_done: bool, waits: bool) -> None:
-        """Ends the block of a thread. `waits`: whether to wait for the answer even if the call can be sent at once."""
-        arguments, client = self.end_arguments(queue, is_done=is_done), runtime.client()
-        # Without a session it was interrupted, perhaps just after the answer: then it does no harm to tell the group.
-        if not waits and client.tell(queue._proxy_target, "end_block", arguments, GIVE_BACK, self.session):
-            return
-        if self.session:
-            queue._proxy_call("end_block", arguments, GIVE_BACK, within=self.session)
+
+def guarded(exit_method: F) -> F:
+    """Makes a block end even if an interrupt comes before the first statement of this `__exit__` or `__aexit__`.
+
+    The `with` statement looks the method up before it enters, and gets an object that nothing else refers to. If it
+    drops that object while the block is open, the items go back.
+    """
+
+    def bind(manager: BaseTaskBlock) -> object:
+        method = functools.partial(exit_method, manager)
+        manager._exit_method = weakref.ref(method)
+        return method
+
+    return cast("F", Forwarded(bind))
+
+
+class BaseTaskBlock:
+    """What the context managers of threads and tasks have in common. `most` is None for that of `task`."""
+
+    _exit_method: Callable[[], object] | None = None
+    _block: Block
+
+    def __init__(self, queue: Any, most: int | None, waits: bool, timeout: float | None) -> None:
+        self._queue, self._waits, self._timeout = queue, waits, timeout
+        self._most = None if most is None else as_count(most, "max_items", 1)
+
+    def _begin(self, owner: int) -> Block:
+        if hasattr(self, "_block"):
+            raise RuntimeError("the result of task() can be entered only once; call task() for each item")
+        self._block = block = Block(owner)
+        watched = self._exit_method and self._exit_method()  # an ExitStack looks it up only at the end
+        block.guard = weakref.ref(watched or self, functools.partial(_end_quietly, self._queue, block, False))
+        return block
+
+    def _end(self, kind: type[BaseException] | None) -> Any:
+        """Ends a block that has raised `kind`, if anything. Ending a block twice does no harm."""
+        queue, block, is_done = self._queue, self._block, kind is None
+        try:
+            waits = kind is not None and issubclass(kind, Exception)
+            return queue._proxy_end_block(block, is_done=is_done, waits=waits)
+        except DThreadingError:  # the session has ended, which has returned the items
+            if is_done:
+                raise
+            return None
+        except BaseException:
+            _end_quietly(queue, block, is_done)
+            raise
+        finally:
+            block.guard = block.taking_from = None
+
+
+def _end_quietly(queue: Any, block: Block, is_done: bool, _reference: object = None) -> None:
+    block.guard = block.taking_from = None
+    with suppress(DThreadingError):
+        queue._proxy_end_block(block, is_done=is_done, waits=False)
+
+
+class TaskBlock(BaseTaskBlock):
+    """The result of a thread's `task()` or `tasks()`."""
+
+    def __enter__(self) -> Any:
+        timer, block = Timer.of(self._waits, self._timeout), self._begin(runtime.thread_token())
+        try:
+            items = self._queue._proxy_get_many(self._most or 1, timer, block)
+            return items if self._most else items[0]
+        except BaseException as error:
+            self._end(type(error))
+            raise
+
+    @guarded
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        self._end(kind)
 
 
 _taking: Final[ContextVar[Block | None]] = ContextVar("dthreading.taking", default=None)
 
 
-@contextmanager
-def taking(block: Block | None, queue: object) -> Iterator[None]:
+class TakingFor:
     """Inside this, each get of that queue is made for the block. So a subclass's `get` can be called as it is."""
-    if block is None:
-        yield
-        return
-    former = _taking.set(block)
-    try:
-        block.taking_from = queue
-        yield
-    finally:
-        block.taking_from = None
-        _taking.reset(former)
+
+    def __init__(self, block: Block | None, queue: object) -> None:
+        self._block, self._queue = block, queue
+
+    def __enter__(self) -> None:
+        if self._block is not None:
+            self._former = _taking.set(self._block)
+            self._block.taking_from = self._queue
+
+    def __exit__(self, *_: object) -> None:
+        if self._block is not None:
+            self._block.taking_from = None
+            _taking.reset(self._former)
 
 
 def taking_block(queue: object) -> Block | None:

@@ -6,14 +6,15 @@ A subclass may refuse or wrap items in `_put` and `_get`; it cannot keep them it
 
 from __future__ import annotations
 
+import operator
 import threading
-from contextlib import contextmanager, suppress
+from contextlib import suppress
 from queue import Empty
 from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming.names import Name
-from dthreading._client.primitives import queue_batches, queue_items, queue_tasks, queue_warnings
+from dthreading._client.primitives import queue_batches, queue_gets, queue_items, queue_tasks, queue_warnings
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
 from dthreading._client.primitives.queue_items import Calls, Timer
@@ -22,13 +23,13 @@ from dthreading._client.proxies.local import Local
 from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, READ, Target
 from dthreading._client.settings import config
 from dthreading._system import standard_types
-from dthreading.errors import DThreadingError, ShutDown
+from dthreading.errors import ShutDown
 from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item, encode_items, priority_of
 
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterable, Iterator
+    from collections.abc import Callable, Iterable
     from contextlib import AbstractContextManager
 
     from dthreading.wire.values import Priority, Serializer
@@ -249,7 +250,7 @@ class Queue(Taking, standard_types.Queue[T]):
             LockLost: at the end, if the session has ended meanwhile. The item will be delivered again.
 
         """
-        return self._proxy_run_block(None, block, timeout)
+        return queue_tasks.TaskBlock(self, None, block, timeout)
 
     def tasks(
         self, max_items: int, block: bool = True, timeout: float | None = None
@@ -258,7 +259,7 @@ class Queue(Taking, standard_types.Queue[T]):
 
         `max_items`, `block` and `timeout` are as for `get_many`.
         """
-        return self._proxy_run_block(queue_batches.as_count(max_items, "max_items", 1), block, timeout)
+        return queue_tasks.TaskBlock(self, operator.index(max_items), block, timeout)
 
     def task_done(self, n: int = 1) -> None:
         """Mark `n` fetched items as processed: this thread's oldest, else this process's. If this process fetched them,
@@ -286,7 +287,7 @@ class Queue(Taking, standard_types.Queue[T]):
                 taken_in, count = parts[0]
                 # For items that were taken here the call cannot be one too many, so there is no need to wait.
                 if not (giving.is_all_on_record and self._proxy_tell_done(token, taken_in, count)):
-                    queue_items.run(queue_batches.tasks_done(Calls(self), taken_in, count))
+                    queue_items.run(queue_batches.tasks_done, Calls(self), taken_in, count)
                 parts.popleft()
 
     def join(self) -> None:
@@ -362,16 +363,13 @@ class Queue(Taking, standard_types.Queue[T]):
     def _put(self, item: T) -> None:
         seconds = self._current_call().seconds
         body, priority = encode_item(item, self._serializer), self._proxy_priority(item)
-        queue_items.run(queue_items.put(Calls(self), body, priority, Timer(seconds)))
+        queue_items.run(queue_items.put, Calls(self), body, priority, Timer(seconds))
 
     def _get(self) -> T:
         call = self._current_call()
         call.reached.append(True)
-        if (block := queue_tasks.taking_block(self)) is not None:
-            return self._proxy_get_batch(1, Timer(call.seconds), block)[0]
-        answer = queue_items.run(queue_items.get(Calls(self), Timer(call.seconds)))
-        self._proxy_note_taken(answer.session, 1)
-        item: T = queue_items.decode(self, answer.value, self._serializer)
+        block = queue_tasks.taking_block(self)
+        item: T = queue_items.run(queue_gets.take, Calls(self), 1, Timer(call.seconds), block)[0]
         return item
 
     # --- inside
@@ -383,7 +381,8 @@ class Queue(Taking, standard_types.Queue[T]):
                 self.put(item, timer.waits, timer.left())
                 progress.put += 1
             return
-        queue_items.run(queue_batches.put_many(Calls(self), *self._proxy_encode_many(items), timer, progress))
+        bodies, priorities = self._proxy_encode_many(items)
+        queue_items.run(queue_batches.put_many, Calls(self), bodies, priorities, timer, progress)
 
     def _proxy_encode_many(self, items: list[T]) -> tuple[list[bytes], list[Priority | None] | None]:
         priorities = list(map(self._proxy_priority, items)) if self._proxy_kind == "PriorityQueue" else None
@@ -391,19 +390,19 @@ class Queue(Taking, standard_types.Queue[T]):
 
     def _proxy_get_many(self, most: int, timer: Timer, block: queue_tasks.Block | None) -> list[T]:
         if not self._proxy_overrides("get", "_get"):
-            return self._proxy_get_batch(most, timer, block)
-        with queue_tasks.taking(block, self), queue_batches.keeping_items() as items:
-            items.append(self.get(timer.waits, timer.left()))
-            with suppress(Empty, ShutDown):
-                while len(items) < most:
-                    items.append(self.get(False, None))
+            return queue_items.run(queue_gets.take, Calls(self), most, timer, block)
+        items: list[T] = []
+        try:
+            with queue_tasks.TakingFor(block, self):
+                items.append(self.get(timer.waits, timer.left()))
+                with suppress(Empty, ShutDown):
+                    while len(items) < most:
+                        items.append(self.get(False, None))
+        except BaseException as error:
+            if items:  # they have passed through the subclass, so they cannot go back
+                vars(error)["items"] = items
+            raise
         return items
-
-    def _proxy_get_batch(self, most: int, timer: Timer, block: queue_tasks.Block | None) -> list[T]:
-        bodies, session = queue_items.run(queue_batches.get_many(Calls(self), most, timer, block))
-        if block is None:
-            self._proxy_note_taken(session, len(bodies))
-        return queue_batches.decode_many(self, bodies, self._serializer)
 
     def _proxy_overrides(self, method: str, hook: str) -> bool:
         """Whether a subclass or a mock has replaced one of these methods, so that each item has to pass through it."""
@@ -412,6 +411,10 @@ class Queue(Taking, standard_types.Queue[T]):
         return not is_original and not isinstance(self, Local)
 
     def _proxy_note_taken(self, session: int, n: int) -> None:
+        if n < 0:
+            self._proxy_taken.given_back(-n)
+            queue_warnings.thread_gave_back(self._proxy_taken, -n)
+            return
         self._proxy_taken.note(session, n)
         if queue_warnings.redelivers(self._proxy_target):
             queue_warnings.thread_took(self._proxy_target, self._proxy_taken, session, n)
@@ -421,23 +424,12 @@ class Queue(Taking, standard_types.Queue[T]):
         operation, arguments = ("tasks_done", (token, taken_in, n)) if n > 1 else ("task_done", (token, taken_in))
         return runtime.client().tell(self._proxy_target, operation, arguments, GIVE_BACK, taken_in)
 
-    @contextmanager
-    def _proxy_run_block(self, most: int | None, waits: bool, timeout: float | None) -> Iterator[Any]:
-        """The `with` block of `tasks`, or without `most` that of `task`."""
-        timer, block = Timer.of(waits, timeout), queue_tasks.Block(runtime.thread_token())
-        try:
-            items = self._proxy_get_many(most or 1, timer, block)
-            yield items if most else items[0]
-        except BaseException as error:
-            if not block.is_inherited:
-                with suppress(DThreadingError):  # the session has ended, which has returned the items
-                    self._proxy_end_block(block, is_done=False, waits=isinstance(error, Exception))
-            raise
-        if not block.is_inherited:
-            self._proxy_end_block(block, is_done=True, waits=False)
-
     def _proxy_end_block(self, block: queue_tasks.Block, *, is_done: bool, waits: bool) -> None:
-        block.end(self, is_done=is_done, waits=waits)
+        """`waits`: whether to wait for the answer even if the call can be sent at once."""
+        if block.session and not block.is_inherited:
+            arguments = block.end_arguments(self, is_done=is_done)
+            if waits or not runtime.client().tell(self._proxy_target, "end_block", arguments, GIVE_BACK, block.session):
+                self._proxy_call("end_block", arguments, GIVE_BACK, within=block.session)
 
     def _proxy_get_failed(self) -> Queue[T]:
         if not isinstance(self, Local) and not self._proxy_resolved:

@@ -7,7 +7,7 @@ import threading
 from collections import deque
 from typing import TYPE_CHECKING, Any, ClassVar, TypeVar
 
-from dthreading._client.primitives import queue_items
+from dthreading._client.primitives import queue_gets, queue_items
 from dthreading._client.primitives.arguments import named_by_keyword
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.process.logger import logger
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 
 class _Outbox(threading.local):
-    """What this thread is about to put into one SimpleQueue, in order. (Made per thread on first use.)"""
+    """What was put into one SimpleQueue during this thread's put, in order. (Made per thread on first use.)"""
 
     def __init__(self) -> None:
         self.items: deque[Any] = deque()
@@ -58,37 +58,30 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
 
     def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
         """Put `item` into the queue. It never waits for room; `block` and `timeout` exist for compatibility."""
-        # The first statement makes no object that the garbage collector counts, so no finalizer comes before it.
-        self._proxy_outbox.items.append(item)
-        if not self._proxy_outbox.sending:
-            self._send_all()
-
-    def _send_all(self) -> None:
+        # Until `sending` is set, no object is made that the garbage collector counts, so no finalizer comes first.
         outbox = self._proxy_outbox
-        first = True
+        if outbox.sending:
+            outbox.items.append(item)
+            return
         outbox.sending = True
-        failure: BaseException | None = None
         try:
-            while outbox.items:
-                try:
-                    body = encode_item(outbox.items.popleft(), self._serializer)
-                    queue_items.run(queue_items.put(Calls(self), body, None, Timer(0), PUT_SIMPLE))
-                except Exception as error:
-                    if first:
-                        failure = error  # of the item that this call was given
-                    else:
-                        logger.exception("an item that a finalizer or signal handler put into %r", self._proxy_target)
-                first = False
+            self._proxy_send(item)
         finally:
-            outbox.sending = False
-        if failure is not None:
-            raise failure
+            try:
+                while outbox.items:
+                    try:
+                        self._proxy_send(outbox.items.popleft())
+                    except Exception:
+                        logger.exception("an item that a finalizer or signal handler put into %r", self._proxy_target)
+            finally:
+                outbox.sending = False
+
+    def _proxy_send(self, item: T) -> None:
+        queue_items.run(queue_items.put, Calls(self), encode_item(item, self._serializer), None, Timer(0), PUT_SIMPLE)
 
     def get(self, block: bool = True, timeout: float | None = None) -> T:
         """Take the next item out. `block`, `timeout` and the errors are as for `Queue.get`."""
-        timer = Timer.of(block, timeout)
-        answer = queue_items.run(queue_items.get(Calls(self), timer))
-        item: T = queue_items.decode(self, answer.value, self._serializer)
+        item: T = queue_items.run(queue_gets.take, Calls(self), 1, Timer.of(block, timeout), None)[0]
         return item
 
     def put_nowait(self, item: T) -> None:
@@ -106,6 +99,9 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
     def empty(self) -> bool:
         """Whether it has no items at this moment."""
         return not self.qsize()
+
+    def _proxy_note_taken(self, session: int, n: int) -> None:
+        """Does nothing: it has no tasks."""
 
     def _proxy_revived(self, state: dict[str, Any]) -> None:
         super()._proxy_revived(state)

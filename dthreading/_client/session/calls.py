@@ -4,6 +4,7 @@
 The policies say how each operation behaves at a timeout, an interrupt, and the loss of its session (see `endings`).
 """
 
+from collections.abc import Callable
 from itertools import count
 from typing import Any, Final, NamedTuple, Protocol
 
@@ -51,6 +52,8 @@ class CallPolicy(NamedTuple):
     """It only returns what was taken, so it is made even if its caller has lost a lock: see `fencing`."""
     expired: str = ""
     """The error code of a timed call that expires before it is sent or retried. With "" it returns False."""
+    receiver: Callable[[Any], object] | None = None
+    """A C function that gets the answer before its item is acknowledged. From then on an interrupt undoes nothing."""
 
 
 ACQUIRE: Final = CallPolicy(parks=True, hands_out=True, patience=True, gives_way=True, on_lost=TAKES)
@@ -183,9 +186,9 @@ class PendingCall:
 
     __slots__ = (
         "abandoned", "arguments", "call_slot", "completed", "due", "error", "expired", "finished", "frame", "is_copy",
-        "is_deadlocked", "is_long", "lost", "noted", "number", "operation", "others", "parked_at", "policy",
-        "read_until", "reading", "sent", "sequence", "session", "status", "taking", "target", "tell", "unconfirmed",
-        "unwaited", "value", "wake", "withdrawn", "within",
+        "is_deadlocked", "is_long", "is_received", "lost", "noted", "number", "operation", "others", "parked_at",
+        "policy", "read_until", "reading", "sent", "sequence", "session", "status", "taking", "target", "tell",
+        "unconfirmed", "unwaited", "value", "wake", "withdrawn", "within",
     )  # fmt: skip
 
     def __init__(
@@ -209,7 +212,7 @@ class PendingCall:
         self.reading: Any = None
         self.taking = False
         self.read_until = 0.0
-        self.is_long = self.is_deadlocked = False
+        self.is_long = self.is_deadlocked = self.is_received = False
         self.session: CallSession | None = None
         self.call_slot: CallSlot | None = None
         self.number = 0

@@ -7,7 +7,6 @@ Everything else is the unmodified product and standard library.
 from __future__ import annotations
 
 import _thread
-import queue
 import threading
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
@@ -17,6 +16,7 @@ from typing import Any, ClassVar
 from unittest import mock
 
 from dthreading._client.local import conditions, locks, monitor, signals, simple_queue
+from dthreading._client.primitives import queue_items
 from dthreading._client.proxies import local
 from tests.faults.stateful.scheduler import FreeLock, ScheduledLock, Scheduler, Worker, current
 
@@ -152,7 +152,7 @@ def local_objects(scheduler: Scheduler) -> Iterator[None]:
         return ScheduledLock(scheduler) if ours else _thread.allocate_lock()
 
     sharing = ScheduledRLock(scheduler)
-    real_queue, real_signals = queue.threading, signals._threading
+    real_signals = signals._threading
     changes: list[tuple[Any, dict[str, Any]]] = [
         (local, {"sharing": sharing}),
         (locks, {"sharing": sharing, "monotonic": _clock, "POLL_S": POLL_S, "POLL_S_MAX": POLL_S}),
@@ -164,7 +164,7 @@ def local_objects(scheduler: Scheduler) -> Iterator[None]:
         (conditions, {"_thread": _replaced(_thread, RLock=partial(ScheduledRLock, scheduler), allocate_lock=lock)}),
         (conditions, {"sharing": sharing, "monotonic": _clock, "Waiter": ScheduledWaiter}),
         (signals, {"_threading": _replaced(real_signals, RLock=partial(BarrierLock, scheduler)), "monotonic": _clock}),
-        (queue, {"threading": _replaced(real_queue, Lock=lock), "time": _clock}),
+        (queue_items, {"monotonic": _clock}),
         (threading, {"_time": _clock}),
     ]
     former = set(local.local_objects)

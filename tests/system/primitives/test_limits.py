@@ -69,18 +69,21 @@ def test_large_item_keeps_order_among_small_items(start: Programs) -> None:
 def test_failed_put_or_get_leaves_no_partial_large_item(group: Group, start: Programs) -> None:
     """The cases are a put that finds no room, and a get that is interrupted after the last part."""
     program = """
-    from dthreading._client.primitives import queue_items
+    import contextlib
+    from dthreading._client.primitives import queue_gets
     line = queue.Queue(1, name="images")
     line.put(image)
     try:
         line.put_nowait(image)
     except queue.Full:
         say("full")
-    has_arrived, queue_items.has_arrived = queue_items.has_arrived, lambda *_: signal.raise_signal(signal.SIGINT)
-    try:
+    confirm = queue_gets.confirm
+    def interrupted(*_):
+        queue_gets.confirm = confirm
+        signal.raise_signal(signal.SIGINT)
+    queue_gets.confirm = interrupted
+    with contextlib.suppress(KeyboardInterrupt):
         line.get()
-    except KeyboardInterrupt:
-        queue_items.has_arrived = has_arrived
     say(line.get_nowait() == image)
     line.task_done()
     say(line.unfinished_tasks)

@@ -7,9 +7,7 @@ A pair whose reason ends with "hangs" is not run; `--runxfail` runs all.
 KNOWN_FAULTS: dict[str, str] = {
     "interrupt-*": "several faults, of which one hangs",
     "lost_hold-asyncio.*": "a task that swallows its cancellation hangs",
-    "cancel*-asyncio.*Queue-shared": "task(timeout=...) loses a cancellation, or hangs",
     "cancel_in_loop-asyncio.[DNVA]*": "a deferred cancellation comes after the next call, or hangs",
     "cancel_in_loop-asyncio.List-*": "a deferred cancellation comes after the next call, or hangs",
     "cancel_in_loop-awaited.*": "a deferred cancellation comes after the next call, or hangs",
-    "subclass-asyncio.*Queue-private": "an item that goes back passes through _put again",
 }

@@ -227,11 +227,12 @@ class Giving:
     stack than an acquire: a RecursionError in between would leak a permit.
     """
 
-    __slots__ = ("_taken", "is_all_on_record", "parts")
+    __slots__ = ("_on_record", "_taken", "is_all_on_record", "parts")
 
     def __init__(self, taken: Taken, n: int) -> None:
         self._taken = taken
-        given = taken.given_back(n)
+        self._on_record = taken.given_back(n)
+        given = self._on_record.copy()
         self.is_all_on_record = 0 not in given
         if len(given) > 1 and (unknown := given.pop(0, 0)):
             given[max(given)] += unknown  # one call, so that a bounded semaphore refuses all or none
@@ -244,9 +245,9 @@ class Giving:
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
         if kind is LockLost:
             self.parts.popleft()
-        for session, count in self.parts:
+        for session, _count in self.parts:
             if session:
-                self._taken.note_failed(session, count)
+                self._taken.note_failed(session, self._on_record[session])
 
 
 _parents: Final[list[object]] = []

@@ -2,8 +2,11 @@
 """Private queues: the same order private and shared, and their items and tasks across a move to the group."""
 
 import copy
+import importlib.util
 import operator
 import random
+import subprocess
+import sys
 import threading
 import time
 from fractions import Fraction
@@ -12,7 +15,7 @@ import pytest
 
 import dthreading
 import dthreading.queue
-from dthreading._client.local import queues as local_queues
+from dthreading._client.local import queue_contents, queue_move
 from tests.call_helpers import until
 from tests.dthreading._client.local.moves import emptied, is_local, moved
 
@@ -44,7 +47,7 @@ def test_priority_queue_order_is_same_private_and_shared(late_group):
 
 def test_priority_queue_order_across_blocks(monkeypatch):
     """The items span several blocks, and gets are mixed with puts."""
-    monkeypatch.setattr(local_queues, "BLOCK_MAX", 8)
+    monkeypatch.setattr(queue_contents, "BLOCK_MAX", 8)
     line, expected = dthreading.queue.PriorityQueue(), []
     for serial in range(2000):
         item = (random.randrange(50), serial)
@@ -102,20 +105,17 @@ def test_unpicklable_item_keeps_queue_private_and_intact(late_group, background)
     assert copy.copy(line).get() == "third"
 
 
-def test_queue_migration_with_many_unfinished_tasks(late_group):
-    """Most programs never call `task_done`. In those that do, each task counts."""
-    counted, uncounted = dthreading.queue.Queue(), dthreading.queue.Queue()
-    for line, passed in ((counted, local_queues.TAKEN_MAX + 20), (uncounted, 100_000)):
-        for number in range(passed):
-            line.put(number)
-            line.get()
-    counted.task_done()
-    copied = copy.copy(uncounted)
-    assert copied.unfinished_tasks == local_queues.TAKEN_MAX
-    copied = copy.copy(counted)
-    for _ in range(local_queues.TAKEN_MAX + 19):
-        counted.task_done()
-    copied.join()
+def test_move_keeps_unfinished_tasks_up_to_a_limit(late_group, monkeypatch):
+    """Most programs never call `task_done`."""
+    monkeypatch.setattr(queue_move, "TASKS_MAX", 5000)
+    few, many = dthreading.queue.Queue(), dthreading.queue.Queue()
+    for line, passed in ((few, 4999), (many, 5001)):
+        line.put_many(range(passed))
+        line.get_many(passed)
+    assert copy.copy(many).unfinished_tasks == 5000
+    copied = copy.copy(few)
+    few.task_done(4998)
+    assert copied.unfinished_tasks == 1
 
 
 def test_queue_containing_itself_migrates(late_group):
@@ -168,3 +168,23 @@ def test_waiting_getters_share_batch_equally(background, kind, count, shares):
     jobs.put_many(range(count))
     jobs.shutdown()
     assert sorted(len(getter.result()) for getter in getters) == shares
+
+
+GREEN_PROGRAM = """
+import dthreading.queue as queue, threading
+for kind in (queue.Queue, queue.LifoQueue, queue.PriorityQueue, queue.SimpleQueue):
+    jobs = kind(private=True)
+    threading.Thread(target=jobs.put, args=(1,)).start()
+    assert jobs.get() == 1
+    if kind is not queue.SimpleQueue:
+        threading.Thread(target=jobs.task_done).start()
+        jobs.join()
+"""
+
+
+@pytest.mark.parametrize(("module", "function"), [("gevent.monkey", "patch_all"), ("eventlet", "monkey_patch")])
+def test_private_queues_work_with_green_threads(module, function):
+    if importlib.util.find_spec(module.partition(".")[0]) is None:
+        pytest.skip("it is not installed")
+    program = f"import {module}; {module}.{function}()" + GREEN_PROGRAM
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=100)

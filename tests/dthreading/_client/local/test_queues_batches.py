@@ -7,16 +7,15 @@ import gc
 import pytest
 
 import dthreading.queue
-from dthreading._client.local.queues import TAKEN_MAX
 from dthreading.wire.limits import NESTING_MAX
 
 pytestmark = pytest.mark.usefixtures("_quiet_names")
 
 
 @pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
-@pytest.mark.parametrize("maxsize", [0, 3 * TAKEN_MAX])
+@pytest.mark.parametrize("maxsize", [0, 300])
 def test_move_keeps_the_tasks_of_large_batches(late_group, kind, maxsize):
-    jobs, size = getattr(dthreading.queue, kind)(maxsize), 3 * TAKEN_MAX
+    jobs, size = getattr(dthreading.queue, kind)(maxsize), 300
     for _ in range(2):
         jobs.put_many(range(size))
         assert len(jobs.get_many(size)) == size
