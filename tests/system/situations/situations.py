@@ -3,11 +3,12 @@
 
 from __future__ import annotations
 
+import functools
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 
 from dthreading.testing import local
-from tests.system.situations import cancellations, interrupts, trials, variations
+from tests.system.situations import cancellations, interrupts, processes, trials, variations
 from tests.system.situations.table import Subject, Use
 
 
@@ -50,6 +51,14 @@ def each_use(check: Callable[[Subject, Use], Awaitable[None]]) -> Callable[..., 
     return in_process(lambda subject, _: trials.for_each_use(subject, check))
 
 
+def in_child(name: str) -> Situation:
+    return Situation(name, functools.partial(processes.in_child, name), is_batch=True)
+
+
+def shared_only(subject: Subject) -> str:
+    return "a private object has no name" if subject.is_private else ""
+
+
 def threads_only(subject: Subject) -> str:
     return "Ctrl-C reaches a task as a cancellation" if subject.row.is_async else ""
 
@@ -73,4 +82,8 @@ SITUATIONS = [
     Situation("lost_hold", in_process(variations.check_hold_lost), holders_only),
     Situation("subclass", each_use(variations.check_subclass)),
     Situation("pickle", each_use(variations.check_pickled)),
+    Situation("longest_name", in_process(variations.check_longest_name), shared_only),
+    *map(in_child, ["gevent", "eventlet", "fork", "spawn", "parent_exited", "main_thread_ended"]),
+    Situation("pause", processes.pause, is_batch=True),
+    Situation("failover", processes.failover, is_batch=True),
 ]

@@ -32,7 +32,8 @@ class Use:
         returns: what that returns.
         raises: what it raises instead.
         leaves: the row's `state` afterwards.
-        given: prepares the object, in the thread or task that then uses it.
+        given: gives the object its data, perhaps in another process or session.
+        holding: takes what belongs to the caller, such as a lock, in the thread or task that then makes the call.
         meanwhile: what another thread or task does, for which `call` waits.
         stopped: its effect if it is interrupted or cancelled. By default that of the row.
         partly: further states that it may leave then.
@@ -45,6 +46,7 @@ class Use:
     raises: type[Exception] | None = None
     leaves: Any = UNCHANGED
     given: Callable[[Any], Any] | None = None
+    holding: Callable[[Any], Any] | None = None
     meanwhile: Callable[[Any], Any] | None = None
     stopped: Stopped | None = None
     partly: Sequence[Any] = ()

@@ -3,7 +3,11 @@
 
 from __future__ import annotations
 
+import fcntl
 import fnmatch
+import functools
+import json
+import traceback
 
 import pytest
 
@@ -22,9 +26,41 @@ def pair(situation: Situation, subject: Subject):
     return pytest.param(situation, subject, id=label, marks=marks)
 
 
+@pytest.fixture(scope="module")
+def batch_failures(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFactory):
+    """Runs a situation once for all its selected subjects, even if several workers of xdist ask for it."""
+    folder = tmp_path_factory.getbasetemp()
+    folder = folder.parent if hasattr(request.config, "workerinput") else folder
+    selected = [
+        item.callspec.params
+        for item in request.session.items
+        if getattr(item, "function", None) is test_pair
+        and not item.get_closest_marker("skip")
+        and not any(mark.kwargs.get("run") is False for mark in item.iter_markers("xfail"))
+    ]
+
+    @functools.cache
+    def failures(situation: Situation) -> dict[str, list[str]]:
+        with (folder / f"{situation.name}.json").open("a+") as file:
+            fcntl.flock(file, fcntl.LOCK_EX)
+            file.seek(0)
+            if text := file.read():
+                return json.loads(text)
+            subjects = [pair["subject"] for pair in selected if pair["situation"] is situation]
+            try:
+                found = situation.failures(subjects)
+            except Exception:
+                found = {str(subject): [traceback.format_exc()] for subject in subjects}
+            json.dump(found, file)
+            return found
+
+    return failures
+
+
 @pytest.mark.parametrize(
     ("situation", "subject"), [pair(situation, subject) for situation in SITUATIONS for subject in SUBJECTS.values()]
 )
-def test_pair(situation: Situation, subject: Subject) -> None:
-    if failures := situation.failures([subject])[str(subject)]:
+def test_pair(situation: Situation, subject: Subject, batch_failures) -> None:
+    found = batch_failures(situation) if situation.is_batch else situation.failures([subject])
+    if failures := found[str(subject)]:
         pytest.fail("\n".join(failures), pytrace=False)

@@ -59,11 +59,19 @@ class Trial:
     async def state(self) -> Any:
         return await resolved(self.row.state(self.observed))
 
-    async def prepare(self) -> Trial:
+    async def fill(self) -> Trial:
         if self.use.given is not None:
             await resolved(self.use.given(self.used))
+        return self
+
+    async def begin(self) -> Trial:
+        if self.use.holding is not None:
+            await resolved(self.use.holding(self.used))
         self.before = await self.state()
         return self
+
+    async def prepare(self) -> Trial:
+        return await (await self.fill()).begin()
 
     @contextlib.asynccontextmanager
     async def accompanied(self) -> AsyncIterator[None]:

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The situations that vary the object: it is a copy from a pickle or an instance of a subclass, or it loses a hold."""
+"""The situations that vary the object: a copy from a pickle, a subclass, the longest name, and a hold that is lost."""
 
 from __future__ import annotations
 
@@ -15,9 +15,10 @@ import pytest
 import dthreading
 from dthreading.objects.class_proxy import Shared
 from dthreading.testing.local import LocalGroup
+from dthreading.wire.limits import NAME_BYTES_MAX
 from tests.system.situations import subclasses
 from tests.system.situations.table import Row, Subject, Use
-from tests.system.situations.trials import Trial, resolved, run, try_use
+from tests.system.situations.trials import Trial, for_each_use, resolved, run, try_use
 
 
 async def check_pickled(subject: Subject, use: Use) -> None:
@@ -62,6 +63,23 @@ async def check_subclass(subject: Subject, use: Use) -> None:
     row = subject.row
     hooks = None if row.is_async and not subject.is_private else row.hooks  # a shared asyncio queue refuses them
     await try_use(row, use, subject.make(_subclass(row.cls, hooks)))
+
+
+def check_longest_name(subject: Subject, _: LocalGroup) -> list[str]:
+    """The client refuses a name that is too long, also with a suffix, and the longest that it accepts works."""
+    row = subject.row
+
+    async def is_refused(name_bytes: int) -> bool:
+        try:
+            await resolved(row.state(subject.make(name_bytes=name_bytes)))
+        except (ValueError, dthreading.LimitExceeded):
+            return True
+        return False
+
+    assert run(row, is_refused(NAME_BYTES_MAX + 1))
+    lengths = [NAME_BYTES_MAX - len(suffix) for suffix in ("", ".lock", ".failed")]
+    longest = next(length for length in lengths if not run(row, is_refused(length)))
+    return for_each_use(subject, lambda _, use: try_use(row, use, subject.make(name_bytes=longest)))
 
 
 async def _lose_session_in_block(row: Row, held: Any, group: LocalGroup) -> None:

@@ -142,7 +142,7 @@ ASYNC_WITH_LOCK = [Use(async_block, returns=0), Use(lambda x: async_block(x.get_
 
 
 def with_lock(content):
-    return [*WITH_LOCK, Use(lambda x: x.release(), given=lambda x: x.acquire(), leaves=content)]
+    return [*WITH_LOCK, Use(lambda x: x.release(), holding=lambda x: x.acquire(), leaves=content)]
 
 
 def unless_locked(state):

@@ -3,6 +3,7 @@
 
 import inspect
 import warnings
+from unittest.mock import ANY
 
 import dthreading
 from dthreading import asyncio
@@ -63,7 +64,7 @@ def acquirable(free, held, block, body, side=itself):
         Use(lambda x: side(x).acquire(), returns=True, leaves=held, stopped=UNDONE),
         Use(lambda x: side(x).acquire(False), returns=True, leaves=held, stopped=UNDONE),
         Use(lambda x: side(x).acquire(timeout=LONG_S), returns=True, leaves=held, stopped=UNDONE),
-        Use(lambda x: side(x).release(), given=lambda x: side(x).acquire(), leaves=free),
+        Use(lambda x: side(x).release(), holding=lambda x: side(x).acquire(), returns=ANY, leaves=free),
         Use(lambda x: block(side(x)), returns=0),
         Use(lambda x: block(side(x), fail), raises=KeyError),
         Use(lambda x: block(side(x).within(LONG_S)), returns=0),
@@ -74,23 +75,23 @@ def acquirable(free, held, block, body, side=itself):
 def contended(block, free):
     """The uses of what has no owner, so that a second acquire waits and anybody may release."""
     return [
-        Use(lambda x: x.acquire(timeout=BRIEF_S), given=acquire, returns=False),
-        Use(lambda x: block(x.within(0)), given=acquire, raises=dthreading.Busy),
-        Use(acquire, given=acquire, meanwhile=lambda x: x.release(), returns=True, partly=[free]),
+        Use(lambda x: x.acquire(timeout=BRIEF_S), holding=acquire, returns=False),
+        Use(lambda x: block(x.within(0)), holding=acquire, raises=dthreading.Busy),
+        Use(acquire, holding=acquire, meanwhile=lambda x: x.release(), returns=True, partly=[free]),
     ]
 
 
 def lock_uses(block, body):
-    return [*acquirable(False, True, block, body), Use(lambda x: x.fence > 0, given=acquire, returns=True)]
+    return [*acquirable(False, True, block, body), Use(lambda x: x.fence > 0, holding=acquire, returns=True)]
 
 
 def side_uses(block, body):
     return [
         *acquirable((False, False), (True, False), block, body, lambda x: x.reader),
         *acquirable((False, False), (False, True), block, body, lambda x: x.writer),
-        Use(lambda x: block(x.reader), given=lambda x: x.reader.acquire(), returns=0),
-        Use(lambda x: block(x.reader), given=lambda x: x.writer.acquire(), returns=0),
-        Use(lambda x: x.writer.fence > 0, given=lambda x: x.writer.acquire(), returns=True),
+        Use(lambda x: block(x.reader), holding=lambda x: x.reader.acquire(), returns=0),
+        Use(lambda x: block(x.reader), holding=lambda x: x.writer.acquire(), returns=0),
+        Use(lambda x: x.writer.fence > 0, holding=lambda x: x.writer.acquire(), returns=True),
     ]
 
 
@@ -150,8 +151,8 @@ def notifying(block):
 CONDITION = [
     *lock_uses(block, zero),
     *notifying(block),
-    Use(lambda x: deprecated(x.notifyAll), given=acquire),
-    Use(lambda x: x.wait(BRIEF_S), given=acquire, returns=False),
+    Use(lambda x: deprecated(x.notifyAll), holding=acquire),
+    Use(lambda x: x.wait(BRIEF_S), holding=acquire, returns=False),
     Use(lambda x: block(x, lambda: x.wait_for(bool, BRIEF_S)), returns=False),
 ]
 

@@ -77,13 +77,13 @@ LOG = [
 ]
 MEMBERS = [
     Use(lambda x: x.join("a"), leaves=["a"]),
-    Use(lambda x: x.leave(), given=lambda x: x.join("a"), leaves=[]),
+    Use(lambda x: x.leave(), holding=lambda x: x.join("a"), leaves=[]),
     Use(lambda x: x.here(), returns=[]),
-    Use(lambda x: x.changed(), given=lambda x: x.join("a"), returns=(1, ["a"])),
+    Use(lambda x: x.changed(), holding=lambda x: x.join("a"), returns=(1, ["a"])),
 ]
 ELECTION = [
     Use(lambda x: x.lead("a"), returns=1, leaves=("a", 1)),
-    Use(lambda x: x.resign(), given=lambda x: x.lead("a"), leaves=None),
+    Use(lambda x: x.resign(), holding=lambda x: x.lead("a"), leaves=None),
     Use(lambda x: x.leader()),
 ]
 CONFIG = [
@@ -127,7 +127,7 @@ ROWS = [
     *rows(Shelf, lambda x: x.state(), SHELF, threads=SHELF_OF_THREADS, tasks=[Use(async_block, returns=0)]),
     *rows(ready.Counter, lambda x: x.value(), COUNTER),
     *rows(ready.Stack, of_owner(len), STACK, threads=[Use(lambda x: len(x) + 1, returns=1)]),
-    *rows(ready.Log, of_owner(lambda x: len(x.read())), LOG),
+    *rows(ready.Log, of_owner(lambda x: len(x.read(-1))), LOG),
     *rows(ready.Members, lambda x: x.here(), MEMBERS),
     *rows(ready.Election, lambda x: x.leader(), ELECTION),
     *rows(ready.Config, lambda x: x.get("a"), CONFIG),

@@ -1,0 +1,181 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What the process of each situation does. It prints one line for each subject: its label and failures, in JSON."""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import functools
+import json
+import multiprocessing
+import os
+import sys
+import threading
+from collections.abc import Awaitable, Callable
+from concurrent.futures import Future
+from multiprocessing.connection import Connection
+from typing import Any
+
+import dthreading
+from tests.system.situations.rows import SUBJECTS
+from tests.system.situations.table import Subject, Use
+from tests.system.situations.trials import Trial, check_plain, failure_of, for_each_use, run
+
+Objects = dict[str, list[Any]]
+"""By the label of a subject, an object for each of its uses."""
+
+
+def report(subject: Subject, failures: list[str]) -> None:
+    print(json.dumps([str(subject), failures]), flush=True)
+
+
+def wait_for_test() -> None:
+    """Let the test do its part."""
+    print("ready", flush=True)
+    sys.stdin.readline()
+
+
+def make_objects(subjects: list[Subject]) -> Objects:
+    """Return objects with the data that their uses are given."""
+
+    async def make(subject: Subject) -> list[Any]:
+        return [(await Trial(subject.row, use, subject.make()).fill()).used for use in subject.row.uses]
+
+    return {str(subject): run(subject.row, make(subject)) for subject in subjects}
+
+
+def for_each_trial(subject: Subject, objects: Objects, check: Callable[[Trial, int], Awaitable[None]]) -> list[str]:
+    """Run `check` with a trial of each of the subject's objects, and its index."""
+    numbered = enumerate(objects[str(subject)])
+
+    async def check_next(_: Subject, use: Use) -> None:
+        index, used = next(numbered)
+        await check(Trial(subject.row, use, used), index)
+
+    return for_each_use(subject, check_next)
+
+
+async def complete(trial: Trial, _: int) -> None:
+    await (await trial.begin()).complete()
+
+
+def plain(subjects: list[Subject]) -> None:
+    for subject in subjects:
+        report(subject, for_each_use(subject, check_plain))
+
+
+def _use_for_parent(objects: Objects, parent: Connection) -> None:
+    """Make the uses, and stay until the parent has seen their states, which may include this process's holds."""
+    for label in objects:
+        states = {}
+
+        async def complete_and_note(trial: Trial, index: int) -> None:
+            await complete(trial, index)
+            states[index] = trial.after
+
+        parent.send((for_each_trial(SUBJECTS[label], objects, complete_and_note), states))
+    parent.recv()
+
+
+def _share_with_child(method: str, subjects: list[Subject]) -> None:
+    """A child uses its parent's objects, and the parent sees what it has done."""
+    objects, context = make_objects(subjects), multiprocessing.get_context(method)
+    ours, theirs = context.Pipe()
+    child = context.Process(target=_use_for_parent, args=(objects, theirs))
+    child.start()
+    theirs.close()
+    for subject in subjects:
+        failures, states = ours.recv()
+
+        async def expect_state(trial: Trial, index: int) -> None:
+            is_copy = getattr(trial.used, "_proxy_methods", ...) is None  # a fork copies asyncio's private objects
+            if index in states and not is_copy:
+                await trial.expect(states[index])
+
+        report(subject, failures + [f"in the parent: {one}" for one in for_each_trial(subject, objects, expect_state)])
+    ours.send("done")
+    child.join()
+
+
+fork = functools.partial(_share_with_child, "fork")
+spawn = functools.partial(_share_with_child, "spawn")
+
+
+def _states(subject: Subject, objects: Objects) -> dict[int, Any]:
+    states = {}
+
+    async def note_state(trial: Trial, index: int) -> None:
+        states[index] = await trial.state()
+
+    assert not for_each_trial(subject, objects, note_state)
+    return states
+
+
+def _report_data_kept(subject: Subject, objects: Objects, states: dict[int, Any]) -> None:
+    """Check that the objects are in these states, and make their uses."""
+
+    async def check(trial: Trial, index: int) -> None:
+        await trial.expect(states[index])
+        await complete(trial, index)
+
+    report(subject, for_each_trial(subject, objects, check))
+
+
+def parent_exited(subjects: list[Subject]) -> None:
+    """A forked child first uses the objects when their maker has exited, as a daemon does."""
+    states = [_states(subject, make_objects([subject])) for subject in subjects]  # of others, since reading is a use
+    objects = make_objects(subjects)
+    reading, writing = os.pipe()
+    if os.fork():
+        return
+    os.close(writing)
+    os.read(reading, 1)
+    for subject, expected in zip(subjects, states, strict=True):
+        _report_data_kept(subject, objects, expected)
+
+
+def pause(subjects: list[Subject]) -> None:
+    """The objects keep their data while the test pauses this process until its session has expired."""
+    objects = make_objects(subjects)
+    states = [_states(subject, objects) for subject in subjects]
+    try:
+        with dthreading.Lock(name="pause"):
+            wait_for_test()
+    except dthreading.LockLost:
+        for subject, expected in zip(subjects, states, strict=True):
+            _report_data_kept(subject, objects, expected)
+
+
+def failover(subjects: list[Subject]) -> None:
+    """All uses are made at once, each by its own thread or task, while the test pauses the leader and then kills it."""
+    pairs = [(subject, use) for subject in subjects for use in subject.row.uses]
+    prepared, has_paused = threading.Semaphore(0), Future()
+    has_paused.set_running_or_notify_cancel()
+
+    async def check(subject: Subject, use: Use) -> None:
+        try:
+            trial = await Trial(subject.row, use, subject.make()).prepare()
+        finally:
+            prepared.release()
+        if subject.row.is_async:
+            await asyncio.wrap_future(has_paused)
+        has_paused.result()
+        await trial.complete()
+
+    loop = asyncio.new_event_loop()
+    threading.Thread(target=loop.run_forever, daemon=True).start()
+    results: dict[str, list[Future[list[str]]]] = {str(subject): [] for subject in subjects}
+    with concurrent.futures.ThreadPoolExecutor(len(pairs)) as threads:
+        for subject, use in pairs:
+            steps = failure_of(use, check(subject, use))
+            results[str(subject)].append(
+                asyncio.run_coroutine_threadsafe(steps, loop)
+                if subject.row.is_async
+                else threads.submit(run, subject.row, steps)
+            )
+            prepared.acquire()
+        wait_for_test()
+        has_paused.set_result(None)
+        print("begun", flush=True)
+        for subject in subjects:
+            report(subject, [failure for result in results[str(subject)] for failure in result.result()])

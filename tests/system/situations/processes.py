@@ -1,0 +1,83 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The test's part in the situations that need a process. All subjects share that process, which runs `child`."""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import signal
+from collections.abc import Iterator
+from pathlib import Path
+
+from tests.cluster import ROOT, Cluster
+from tests.system.programs import Program, Programs, temporary_home, unconfigured_environment
+from tests.system.situations.table import Subject
+
+LONG_LEASE_S = 300
+"""For a process whose session must not end, however long other greenlets or a busy machine keep it from running."""
+SHORT_LEASE_S = 5
+"""For the process that is paused."""
+
+
+@contextlib.contextmanager
+def _child(start: Programs, situation: str, subjects: list[Subject], lease_s: int = LONG_LEASE_S) -> Iterator[Program]:
+    arguments = ["-m", "tests.system.situations.child", situation, *map(str, subjects)]
+    child = start.run(arguments, situation, PYTHONPATH=ROOT, DTHREADING_LEASE=lease_s, DTHREADING_PATIENCE=lease_s)
+    try:
+        yield child
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.killpg(child.pid, signal.SIGKILL)  # with its own children
+
+
+@contextlib.contextmanager
+def _embedded_group() -> Iterator[Programs]:
+    with (
+        temporary_home() as home,
+        Programs(unconfigured_environment(home, DTHREADING_NAMESPACE="table"), home) as start,
+    ):
+        yield start
+
+
+def _reports(child: Program, subjects: list[Subject]) -> dict[str, list[str]]:
+    """Read the failures of each subject. If the child ends or hangs, that is the failure of all that are left."""
+    found = {}
+    try:
+        for _ in subjects:
+            label, failures = json.loads(child.hears())
+            found[label] = failures
+    except AssertionError as error:
+        return {str(subject): [str(error)] for subject in subjects} | found
+    return found
+
+
+def in_child(situation: str, subjects: list[Subject]) -> dict[str, list[str]]:
+    with _embedded_group() as start, _child(start, situation, subjects) as child:
+        return _reports(child, subjects)
+
+
+def pause(subjects: list[Subject]) -> dict[str, list[str]]:
+    with _embedded_group() as start, _child(start, "pause", subjects, SHORT_LEASE_S) as child:
+        child.hears("ready")
+        child.stop()
+        start("threading.Lock(name='pause').acquire()").ends()  # which it gets when the child's session has expired
+        child.go_on()
+        child.tell()
+        return _reports(child, subjects)
+
+
+def failover(subjects: list[Subject]) -> dict[str, list[str]]:
+    with Cluster(3, memory=True) as cluster, Programs(cluster.client_environment(), Path(cluster.directory)) as start:
+        add_class = ["-m", "dthreading.commands", "objects", "add", "tests.system.situations.shelf:Shelf"]
+        adding = start.run(add_class, PYTHONPATH=ROOT)
+        adding.hears()
+        adding.ends()
+        with _child(start, "failover", subjects) as child:
+            child.hears("ready")
+            leader = cluster.leader()
+            cluster.pause(leader)
+            child.tell()
+            child.hears("begun")
+            cluster.kill(leader)
+            return _reports(child, subjects)
