@@ -301,9 +301,8 @@ class Dialer:
             self.drop(session, now, f"{link.name} has acknowledged no keepalive for half a lease")
         elif session.is_leaving:
             self._end_move()  # its last messages are for this connection
-        elif self.move is not None or self._begins_move(link, now):
-            assert self.move is not None
-            self._check_move(self.move, link, session, now)
+        elif move := self._ensure_move(link, now):
+            self._check_move(move, link, session, now)
 
     def _time_out(self, link: Link, session: ClientSession, now: float) -> None:
         waited_s = self._attempt_s - (self._give_up_at - self._dial_deadline(link))
@@ -312,11 +311,12 @@ class Dialer:
             self._attempt_s = min(2 * self._attempt_s, ATTEMPT_S_FAR)
         self.drop(session, now, f"{link.name} did not answer within {waited_s:.3g} s")
 
-    def _begins_move(self, link: Link, now: float) -> bool:
-        if self._route.should_move(self._finder.name, link.peer, now):
+    def _ensure_move(self, link: Link, now: float) -> Move | None:
+        """The move away from `link`, which is begun if it is due."""
+        if self.move is None and self._route.should_move(self._finder.name, link.peer, now):
             assert link.welcome is not None
             self.move = Move(self._finder, self._connect, link.welcome.cluster, self._attempt_s, now)
-        return self.move is not None
+        return self.move
 
     def _check_move(self, move: Move, link: Link, session: ClientSession, now: float) -> None:
         """Leaves `link` if the leader is reached, and stays on it if the leader cannot be."""
@@ -411,7 +411,7 @@ class Dialer:
         if cluster or not self.cluster:  # a replica that has lost its disk knows no members
             self._route.told(link.welcome.servers)
         self._route.leads(link.welcome.leader)
-        if self._route.is_first_attempt and self._begins_move(link, now):
+        if self._route.is_first_attempt and self._ensure_move(link, now):
             return  # a session opened here would move at once; after a failed attempt it has no time to wait
         if session is not None and not session.over:
             self._announce(link, session, now)
