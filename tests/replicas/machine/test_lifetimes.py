@@ -1,0 +1,381 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Which runs and processes keep unnamed and private objects, and who is told when they end."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+from dthreading.errors import ObjectGone, TasksLost
+from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.notes import Note
+from replicas.machine import lifetimes
+from replicas.machine.core import Machine
+from replicas.machine.log_commands import Died, Reset, Time
+from replicas.objects import owners
+from replicas.objects.owners import UNUSED_US_MAX
+from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
+
+DAY_S = UNUSED_US_MAX // 10**6
+
+
+@pytest.fixture
+def bench() -> Iterator[Bench]:
+    """Afterwards, a snapshot of any slot must lead to the same state."""
+    made = bench_of(5)
+    yield made
+    copy = bench_of(5)
+    for entry in made.log[1:]:
+        copy.machine = Machine.restore([copy.machine.dump()])
+        copy.apply(entry.value, entry.kind)
+    assert copy.machine.dump() == made.machine.dump()
+
+
+def wait(bench: Bench, seconds: int) -> None:
+    now_us = bench.machine.clock.now_us + seconds * 10**6
+    bench.do(Time(now_us, 1, 0, 2, 0, *bench.machine.ballot_in_force, is_leaders=True))
+
+
+def finish(bench: Bench) -> None:
+    """Does what a leader does one lease after the last sessions."""
+    wait(bench, 10)
+    for key in list(bench.machine.registry.owners.idle):
+        bench.do(lifetimes.ending(bench.machine, key))
+
+
+class Process:
+    """A client that sends notes, and begins now."""
+
+    def __init__(self, bench: Bench, token: str, program: str = "") -> None:
+        self.bench, self._note, self._began_us = bench, Note(token, program), bench.machine.clock.now_us
+        self.client = bench.open(token)
+
+    def note(self, name: str = "", lifetime: int = Lifetime.PRIVATE, **fields: Any) -> None:
+        age_ms = (self.bench.machine.clock.now_us - self._began_us) // 1000
+        self.bench.do(self._note._replace(age_ms=age_ms, **fields).about(self.client.id, "n", name, lifetime))
+
+    def unnamed(self, name: str = "crawl.pages", owner: str = "crawl") -> Handle:
+        self.note(name, Lifetime.AUTOMATIC, owner=owner)
+        return self.client.attach("Queue", name, 0, False, lifetime=Lifetime.AUTOMATIC)
+
+    def private(self, *, create: bool = False, **fields: Any) -> Handle:
+        handle = self.client.attach("Queue", "p", 0, False, lifetime=Lifetime.PRIVATE, create=create)
+        self.note("p", **fields)
+        return handle
+
+    def wake(self) -> None:
+        self.client = self.bench.open()
+        self.note()
+
+
+def died(client: Client) -> None:
+    machine = client.bench.machine
+    client.bench.do(Died(client.id, machine.sessions[client.id].epoch, *machine.ballot_in_force))
+
+
+def left_one_item(bench: Bench, program: str = "") -> None:
+    first = Process(bench, "first", program)
+    first.unnamed().put(False, b"item")
+    first.client.close()
+
+
+def paused_with_one_item(bench: Bench) -> Process:
+    paused = Process(bench, "paused")
+    paused.unnamed().put(False, b"item")
+    bench.expire(paused.client)
+    finish(bench)
+    return paused
+
+
+# --- runs ------------------------------------------------------------------------------------------------------------
+
+
+def test_new_run_starts_afresh_beside_other_module(bench: Bench) -> None:
+    other = Process(bench, "other").unnamed("service.jobs", "service")
+    other.put(False, b"item")
+    left_one_item(bench)
+    finish(bench)
+    assert (Process(bench, "second").unnamed().qsize(), other.qsize()) == (0, 1)
+
+
+def test_quick_restart_finds_the_data(bench: Bench) -> None:
+    left_one_item(bench)
+    wait(bench, 5)
+    assert Process(bench, "second").unnamed().qsize() == 1
+
+
+def test_older_process_finds_the_data_however_late(bench: Bench) -> None:
+    parent = Process(bench, "parent")
+    left_one_item(bench)
+    finish(bench)
+    wait(bench, 3600)
+    assert parent.unnamed().qsize() == 1
+
+
+def test_later_process_of_same_program_finds_the_data(bench: Bench) -> None:
+    left_one_item(bench, "server")
+    finish(bench)
+    assert Process(bench, "worker", "server").unnamed().qsize() == 1
+
+
+def test_any_object_of_module_keeps_the_others(bench: Bench) -> None:
+    Process(bench, "staying").unnamed("crawl.Site.queue")
+    left_one_item(bench)
+    finish(bench)
+    assert Process(bench, "second").unnamed().qsize() == 1
+
+
+def test_object_without_module_is_a_run_of_its_own(bench: Bench) -> None:
+    staying, first = Process(bench, "staying"), Process(bench, "first")
+    staying.unnamed("other", "")
+    first.unnamed("jobs", "").put(False, b"item")
+    first.client.close()
+    finish(bench)
+    assert Process(bench, "second").unnamed("jobs", "").qsize() == 0
+
+
+def test_stale_finish_is_ignored(bench: Bench) -> None:
+    left_one_item(bench)
+    stale = lifetimes.ending(bench.machine, "n\0crawl")
+    left_one_item(bench)
+    bench.do(stale)
+    assert Process(bench, "third").unnamed().qsize() == 2
+
+
+def test_run_is_dropped_after_a_day(bench: Bench) -> None:
+    left_one_item(bench)
+    finish(bench)
+    wait(bench, DAY_S - 1)
+    assert bench.object("crawl.pages") is not None
+    wait(bench, 1)
+    assert not bench.machine.registry.objects
+    assert not bench.machine.registry.owners
+    assert not bench.machine.registry.owners.losses
+
+
+def test_session_leaves_runs_without_objects(monkeypatch: pytest.MonkeyPatch) -> None:
+    bench = bench_of(5)
+    monkeypatch.setattr(lifetimes, "OWNERS_UNCHECKED_MAX", 5)
+    process = Process(bench, "server")
+    process.unnamed().put(False, b"item")
+    for number in range(30):
+        process.unnamed(f"reply {number}", "").detach()
+    assert len(bench.machine.registry.owners) < 10
+    assert not bench.machine.registry.owners.idle
+
+
+# --- clients and groups of release 0.3.0 -----------------------------------------------------------------------------
+
+
+def test_client_without_notes_shares_and_resets_a_run(bench: Bench) -> None:
+    left_one_item(bench)
+    old = bench.open()
+    assert old.attach("Queue", "crawl.pages", 0, False, lifetime=Lifetime.AUTOMATIC).qsize() == 1
+    assert not bench.machine.registry.owners.idle
+    old.close()
+    finish(bench)
+    assert bench.open().attach("Queue", "crawl.pages", 0, False, lifetime=Lifetime.AUTOMATIC).qsize() == 0
+
+
+def test_object_of_namespace_passes_to_run_with_its_data(bench: Bench) -> None:
+    bench.open("unrelated")
+    old = bench.open()
+    old.attach("Queue", "crawl.pages", 0, False, lifetime=Lifetime.AUTOMATIC).put(False, b"item")
+    old.close()
+    first = Process(bench, "first")
+    assert first.unnamed().qsize() == 1
+    first.client.close()
+    finish(bench)
+    assert Process(bench, "second").unnamed().qsize() == 0
+
+
+def test_version_4_ignores_notes_and_deaths() -> None:
+    bench = bench_of(4)
+    process = Process(bench, "process")
+    process.private(create=True).put(False, b"item")
+    died(process.client)
+    assert list(bench.machine.registry.owners) == ["n"]
+    bench.expire(process.client)
+    assert not bench.machine.registry.objects
+
+
+def test_malformed_note_is_ignored(bench: Bench) -> None:
+    bench.do(Attach(bench.open().id, 0, "n", "x", "", ("process", 1), Lifetime.AUTOMATIC, create=True))
+    assert list(bench.machine.registry.owners) == ["n"]
+
+
+# --- private objects -------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("items", [0, 1])
+@pytest.mark.parametrize("is_closed", [False, True])
+def test_private_object_outlasts_session_until_exit(bench: Bench, items: int, is_closed: bool) -> None:
+    process = Process(bench, "process")
+    handle = process.private(create=True, is_outlived=is_closed)
+    for _ in range(items):
+        handle.put(False, b"item")
+    process.client.close() if is_closed else bench.expire(process.client)
+    finish(bench)
+    process.wake()
+    wait(bench, 2 * DAY_S)
+    assert process.private().qsize() == items
+    process.client.close()
+    assert not bench.machine.registry.objects
+
+
+def test_private_object_ends_when_process_dies(bench: Bench) -> None:
+    process = Process(bench, "process")
+    process.private(create=True).put(False, b"item")
+    died(process.client)
+    assert not bench.machine.registry.objects
+
+
+def test_forked_children_keep_private_object_until_last_exits(bench: Bench) -> None:
+    parent = Process(bench, "parent")
+    parent.private(create=True, is_outlived=True).put(False, b"item")
+    died(parent.client)
+    for token, ended in ("first", ""), ("last", "parent"):
+        child = Process(bench, token)
+        assert child.private().qsize() == 1
+        child.note(ended=ended)
+        child.client.close()
+    assert not bench.machine.registry.objects
+
+
+def test_parent_whose_children_have_exited_keeps_nothing(bench: Bench) -> None:
+    parent = Process(bench, "parent")
+    parent.private(create=True, is_outlived=True)
+    parent.note(ended="parent")
+    parent.client.close()
+    assert not bench.machine.registry.objects
+
+
+def test_workers_object_lasts_as_long_as_its_manager(bench: Bench) -> None:
+    manager, worker = Process(bench, "manager"), Process(bench, "worker")
+    manager.note()
+    worker.private(create=True, owner="manager").put(False, b"item")
+    worker.client.close()
+    finish(bench)
+    wait(bench, 2 * DAY_S)
+    manager.private().detach()
+    assert bench.object("p").size == 1
+    manager.client.close()
+    assert not bench.machine.registry.objects
+
+
+# --- losses ----------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("reason", ["a new run", "unused for a day", "a quota"])
+def test_loss_is_reported_until_process_has_raised_it(bench: Bench, reason: str) -> None:
+    paused = paused_with_one_item(bench)
+    if reason == "a new run":
+        Process(bench, "second").unnamed()
+    elif reason == "a quota":
+        bench.do(Reset("n\0crawl", bench.machine.registry.owners.idle["n\0crawl"], *bench.machine.ballot_in_force))
+    else:
+        wait(bench, DAY_S)
+    for _ in range(2):
+        paused.wake()
+        with pytest.raises(ObjectGone, match=reason):
+            paused.unnamed().qsize()
+    paused.note("crawl.pages", is_told=True)
+    assert paused.unnamed().qsize() == 0
+
+
+@pytest.mark.parametrize("is_reset", [False, True])
+def test_process_absent_for_days_is_told_only_of_a_reset(bench: Bench, is_reset: bool) -> None:
+    other = Process(bench, "other")
+    other.unnamed()
+    paused = paused_with_one_item(bench)
+    wait(bench, DAY_S)
+    if is_reset:
+        other.client.close()
+        finish(bench)
+        Process(bench, "second").unnamed()
+    paused.wake()
+    if is_reset:
+        with pytest.raises(ObjectGone):
+            paused.unnamed().qsize()
+    else:
+        assert paused.unnamed().qsize() == 1
+
+
+def test_empty_object_is_no_loss(bench: Bench) -> None:
+    paused = Process(bench, "paused")
+    paused.unnamed("crawl.empty")
+    left_one_item(bench)
+    bench.expire(paused.client)
+    finish(bench)
+    Process(bench, "second").unnamed()
+    paused.wake()
+    assert paused.unnamed("crawl.empty").qsize() == 0
+
+
+def test_returned_process_keeps_its_run_without_using_it(bench: Bench) -> None:
+    paused_with_one_item(bench).wake()
+    finish(bench)
+    assert Process(bench, "second").unnamed().qsize() == 1
+
+
+def test_oldest_losses_are_forgotten(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(owners, "LOSSES_MAX", 1)
+    bench = bench_of(5)
+    paused = Process(bench, "paused")
+    for name in "crawl.a", "crawl.b":
+        paused.unnamed(name).put(False, b"item")
+    bench.expire(paused.client)
+    finish(bench)
+    Process(bench, "second").unnamed()
+    assert [name for _, _, name in bench.machine.registry.owners.losses] == ["crawl.b"]
+
+
+# --- lost tasks ------------------------------------------------------------------------------------------------------
+
+
+def took_a_task(bench: Bench, lifetime: int = Lifetime.NAMED) -> Client:
+    worker = bench.open()
+    jobs = worker.attach("Queue", "jobs", 0, False, lifetime=lifetime)
+    jobs.put(False, b"item")
+    jobs.get(False)
+    worker.acknowledge(worker.last)
+    return worker
+
+
+@pytest.mark.parametrize("lifetime", [Lifetime.NAMED, Lifetime.AUTOMATIC])
+def test_later_join_reports_lost_tasks_once(bench: Bench, lifetime: int) -> None:
+    for _ in range(2):
+        died(took_a_task(bench, lifetime))
+    jobs = bench.open().attach("Queue", "jobs", 0, False, lifetime=lifetime)
+    with pytest.raises(TasksLost) as caught:
+        jobs.join()
+    assert caught.value.count == 2
+    assert jobs.join() is True
+
+
+def test_loss_that_a_joiner_heard_is_not_repeated(bench: Bench) -> None:
+    worker, jobs = took_a_task(bench), bench.open().attach("Queue", "jobs", 0, False)
+    joining = jobs.parked("join")
+    died(worker)
+    with pytest.raises(TasksLost):
+        joining.outcome()
+    assert jobs.join() is True
+
+
+def test_empty_named_queue_is_kept_only_for_a_day_after_a_death(bench: Bench) -> None:
+    took_a_task(bench).close()
+    assert bench.object("jobs") is None
+    died(took_a_task(bench))
+    finish(bench)
+    assert bench.object("jobs") is not None
+    wait(bench, DAY_S)
+    assert bench.object("jobs") is None
+
+
+def test_version_4_forgets_lost_tasks() -> None:
+    bench = bench_of(4)
+    jobs = bench.open().attach("Queue", "jobs", 0, False)
+    bench.expire(took_a_task(bench))
+    assert jobs.join() is True

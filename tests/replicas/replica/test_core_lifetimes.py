@@ -1,0 +1,107 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a replica proposes for runs: their end, the time, room under a quota, and the embedded group's upgrade."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pytest
+
+from dthreading.wire import messages as wire
+from dthreading.wire.messages import Lifetime
+from dthreading.wire.notes import NOTES_SINCE, Note
+from replicas.objects import owners
+from replicas.replica.clients.quota_limits import Shares
+from tests.replicas.replica.harness import TTL_MS, Group, other_than
+
+TERM_MS = 6_000
+
+
+class Process:
+    """A client with the unnamed queue of a module."""
+
+    def __init__(self, group: Group, at: int, module: str = "crawl", age_ms: int = 0) -> None:
+        self.group, self.at, self._calls = group, at, 0
+        self.connection = len(group.received) + 1
+        self.session = group.open(at, self.connection)
+        self.send(wire.Keepalive(self.session, 1))
+        name, note = f"{module}.items", Note(f"process {self.connection}", age_ms=age_ms, owner=module)
+        self.send(note.about(self.session, "test", name, Lifetime.AUTOMATIC, has_data=True))
+        self.send(wire.Attach(self.session, 1, "test", name, "SimpleQueue", (), Lifetime.AUTOMATIC, True))
+
+    def send(self, message: Any) -> None:
+        self.group.send(self.at, self.connection, message)
+        self.group.pass_ms(20)
+
+    def call(self, operation: str, *arguments: Any) -> Any:
+        self._calls += 1
+        self.send(wire.Call(self.session, 0, self._calls, 1, operation, arguments, False))
+        return self.group.replies(self.connection)[-1].value
+
+
+def run(group: Group, module: str = "crawl") -> None:
+    """Leaves an item, and waits until the run has finished."""
+    process = Process(group, group.leader(), module)
+    assert process.call("put", False, bytes(100)) is None
+    process.send(wire.Close(process.session))
+    group.pass_ms(TERM_MS, step_ms=50)
+
+
+@pytest.mark.parametrize(("age_ms", "size"), [(1_000, 0), (8_000, 1)])
+@pytest.mark.parametrize("fails_over", [False, True])
+def test_age_decides_at_a_follower(age_ms: int, size: int, fails_over: bool) -> None:
+    group = Group(version=NOTES_SINCE)
+    run(group)
+    first = group.leader()
+    if fails_over:
+        group.replicas[first].hand_over()
+    group.pass_ms(3_000, step_ms=50)
+    assert (group.leader() != first) is fails_over
+    assert Process(group, other_than(first, group.leader()), age_ms=age_ms).call("qsize") == size
+
+
+def test_leader_drops_run_after_the_limit(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(owners, "UNUSED_US_MAX", 3_000_000)
+    group = Group(1, version=NOTES_SINCE)
+    run(group)
+    assert group.replicas[1].machine.registry.objects
+    group.pass_ms(3_000, step_ms=50)
+    assert not group.replicas[1].machine.registry.objects
+
+
+@pytest.mark.parametrize("shares", [Shares(objects_per_namespace_max=3), Shares(queued_bytes_per_namespace_max=250)])
+def test_quota_drops_the_oldest_run_before_it_refuses(shares: Shares) -> None:
+    group = Group(1, version=NOTES_SINCE)
+    core = group.replicas[1]
+    core.quotas.shares = shares
+    for module in "abcd":
+        run(group, module)
+    assert [name for _, name in core.machine.registry.objects] == ["b.items", "c.items", "d.items"]
+    answers = [Process(group, 1, module).call("put", False, bytes(100)) for module in "efgh"]
+    assert answers[:3] == [None] * 3
+    assert answers[3][0] == "limit"
+
+
+@pytest.mark.parametrize(("has_data", "version"), [(False, 3), (True, NOTES_SINCE)])
+def test_embedded_group_upgrades_only_for_data(has_data: bool, version: int) -> None:
+    group = Group(1, version=3, on_demand=True)
+    group.send(1, 1, Note("process").about(group.open(group.leader(), 1), "test", has_data=has_data))
+    group.pass_ms(100)
+    (session,) = group.replicas[1].machine.sessions.values()
+    assert (group.replicas[1].machine.limits.machine_version, bool(session.process)) == (version, has_data)
+
+
+@pytest.mark.parametrize(("is_closed", "is_alone"), [(False, True), (True, False), (True, True)])
+def test_embedded_group_upgrades_ahead_of_tasks_that_a_join_may_miss(is_closed: bool, is_alone: bool) -> None:
+    group = Group(1, version=3, on_demand=True)
+    sessions = [group.open(group.leader(), connection) for connection in ((1,) if is_alone else (1, 2))]
+    for connection, session in enumerate(sessions, 1):
+        group.attach(1, connection, session, "Queue", 0, False)
+    for number, (operation, *arguments) in enumerate([("put", False, b"item"), ("get", False), ("put", False, b"")], 1):
+        group.send(1, 1, wire.Call(sessions[0], 0, number, 1, operation, tuple(arguments), False))
+    if is_closed:
+        group.send(1, 1, wire.Close(sessions[0]))
+    group.pass_ms(100 if is_closed else 2 * TTL_MS + 500, step_ms=50)  # an upgrade begins a new leadership
+    machine, is_kept = group.replicas[1].machine, not (is_closed and is_alone)
+    assert machine.registry.objects["test", "x"].lost_tasks == is_kept
+    assert machine.limits.machine_version == (NOTES_SINCE if is_kept else 3)
