@@ -8,14 +8,15 @@ since pids are reused.
 
 import contextlib
 import os
+from collections.abc import Iterator
 from io import open
 from typing import Final, NamedTuple
 
 from dthreading._system.nonces import RANDOM_BYTES, marked, nonce, pid_space_in, process_in
 
 __all__ = [
-    "PRESENT", "Process", "contained", "find", "fresh_nonce", "is_alive", "lock_file", "nonce_of", "pid_space",
-    "stack_of",
+    "PRESENT", "Process", "contained", "find", "forks_of", "fresh_nonce", "is_alive", "lock_file", "nonce_of",
+    "own_program", "pid_space", "program_of", "stack_of",
 ]  # fmt: skip
 
 PRESENT: Final = "present"
@@ -23,6 +24,10 @@ PRESENT: Final = "present"
 
 NEWEST: Final = 200
 """How many of the newest processes are searched for a session's process in a container; takes up to a millisecond."""
+
+FORK_SERVER: Final = "from multiprocessing.forkserver import"
+SPAWNED: Final = ("from multiprocessing.spawn import", FORK_SERVER)
+"""How the `-c` argument begins with which `multiprocessing` starts an interpreter."""
 
 
 class Process(NamedTuple):
@@ -68,6 +73,34 @@ def is_alive(name: str) -> bool:
     """Whether the process of that name, as `str` gives it, still runs."""
     pid, _, _ = name.partition(".")
     return pid.isdecimal() and str(find(int(pid))) == name
+
+
+def program_of(pid: int) -> Iterator[str]:
+    """That process, and its ancestors that forked it or started it through `multiprocessing`."""
+    process = find(pid)
+    while process is not None:
+        words = process.words
+        if not any(word.startswith(FORK_SERVER) for word in words):  # the fork server briefly outlives its program
+            yield str(process)
+        above = find(process.parent)
+        if above is None:
+            return
+        is_forked = process.stack == above.stack != 0
+        if not is_forked and not any(word.startswith(SPAWNED) for word in words):
+            return
+        process = above
+
+
+def own_program() -> str:
+    """Names the first process of this one's program, uniquely among all machines; "" if the system does not tell."""
+    program = list(program_of(os.getpid())) if _is_our_proc() else []
+    return f"{pid_space().decode()} {program[-1]}" if program else ""
+
+
+def forks_of(stack: int) -> list[str]:
+    """The running processes whose stack has that address, which only a fork passes on."""
+    processes = map(find, map(int, filter(str.isdecimal, os.listdir("/proc"))))
+    return [str(process) for process in processes if process is not None and process.stack == stack]
 
 
 def pid_space() -> bytes:

@@ -19,7 +19,10 @@ __all__ = ["warning_for"]
 
 def warning_for(machine: Machine, wanted: Attach) -> str | None:
     """The warning for the session that is attaching to that Event, if one is due."""
-    setter: bytes = getattr(machine.registry.find(wanted.namespace, wanted.name), "setter", b"")
+    found = machine.registry.find(wanted.namespace, wanted.name)
+    if found is None or found.run in machine.registry.owners.finished:  # it is reset, or the process is older
+        return None
+    setter: bytes = getattr(found, "setter", b"")
     session = machine.sessions.get(wanted.session)
     if not setter or session is None or machine.sessions.opened_with(setter) is not None:
         return None

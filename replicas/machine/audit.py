@@ -132,7 +132,7 @@ def _unreadable(error: Exception) -> bytes:
 
 def _head(machine: Machine) -> Image:
     registry = machine.registry
-    counts = (len(machine.sessions), len(registry.objects), len(registry.namespaces))
+    counts = (len(machine.sessions), len(registry.objects), len(registry.owners))
     return iter([counts, *image_of_head(machine)])
 
 
@@ -141,8 +141,8 @@ def _is_alive(obj: Replicated) -> bool:
 
 
 def _session(machine: Machine, session: Session, handles: tuple[int, ...]) -> Image:
-    namespaces = machine.registry.namespaces
-    uses = [(name, namespaces[name].sessions, namespaces[name].epoch) for name in session.namespaces]
+    owners = machine.registry.owners
+    uses = [(name, owners[name].sessions, owners[name].epoch) for name in session.namespaces]
     counts = (len(session.handles), len(session.holdings), *uses)
     return iter([counts, *image_of_session(session, _is_alive, handles)])
 

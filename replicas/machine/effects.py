@@ -36,7 +36,7 @@ class Effects:
     expired: tuple[Session, Sequence[Replicated]] | None = None
     """The session whose lease has expired, and what it held."""
     idle: Sequence[str] = _NOTHING
-    """Namespaces whose last session has ended and that have automatic objects to reset one lease later."""
+    """The owners whose last session has ended, and that have objects."""
     refused: Sequence[tuple[int, bytes]] = _NOTHING
     """(session, nonce) of a Resume with the wrong nonce. The session's real client must not be told."""
     rejected: Sequence[tuple[bytes, Rejected]] = _NOTHING

@@ -7,22 +7,25 @@ A leader's commands carry the proposer's ballot inside the value. The ballot of 
 
 from __future__ import annotations
 
-from typing import Final, NamedTuple, TypeAlias
+from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading.errors import ProtocolError
 from dthreading.wire import messages
-from dthreading.wire.codec import TAGS, Codec
+from dthreading.wire.codec import TAGS, Codec, pack
 from replicas.objects.clock import Time
 from replicas.objects.kinds.user_object import Ran
 
 __all__ = [
+    "ENDING",
     "Admit",
     "Adopt",
     "Audit",
     "Define",
     "Delete",
+    "Died",
     "Dismiss",
     "Expire",
+    "Finish",
     "Forced",
     "Forget",
     "Hears",
@@ -51,15 +54,36 @@ class Expire(NamedTuple):
     replica: int
 
 
-class Reset(NamedTuple):
-    """The leader of ballot (round, replica) has seen no session of `namespace` for one lease: its automatic objects are
-    dropped.
+class Died(NamedTuple):
+    """An `Expire` for a process that is known to have exited. From machine version 5 on."""
 
-    Ignored unless that ballot is in force and `epoch` is the namespace's: a session that joined since has raised it.
+    session: int
+    epoch: int
+    round: int
+    replica: int
+
+
+class Reset(NamedTuple):
+    """Drops what an idle owner has: a namespace that has had no session for one lease, or any to make room.
+
+    Ignored unless the ballot (round, replica) is in force and `epoch` is the owner's: a session that joined since has
+    raised it.
     """
 
-    namespace: str
+    owner: str
     epoch: int
+    round: int
+    replica: int
+
+
+class Finish(NamedTuple):
+    """An idle run or process is taken to have ended `ago_ms` before the preceding `Time`. Ignored as a `Reset` is, and
+    below machine version 5.
+    """
+
+    owner: str
+    epoch: int
+    ago_ms: int
     round: int
     replica: int
 
@@ -176,13 +200,14 @@ class Forced(NamedTuple):
 
 Logged: TypeAlias = (
     messages.Command | Expire | Reset | Delete | Admit | Dismiss | Audit | Define | Forget | Tick | Move | Inherit
-    | Hears | Forced | Ran | Adopt | Time
+    | Hears | Forced | Ran | Adopt | Time | Died | Finish
 )  # fmt: skip
 
-_CLIENT_TAGS: Final = {tag: cls for tag, cls in TAGS.items() if cls in messages.COMMANDS}
+_CLIENT_TAGS: Final[dict[int, Any]] = {tag: cls for tag, cls in TAGS.items() if cls in messages.COMMANDS}
 _INTERNAL_TAGS: Final[dict[int, type]] = {
     200: Expire, 201: Reset, 202: Delete, 203: Admit, 204: Dismiss, 205: Audit, 206: Define, 207: Forget, 208: Tick,
-    209: Move, 210: Inherit, 211: Hears, 212: Forced, 213: Ran, 214: Adopt, 215: Time,
+    209: Move, 210: Inherit, 211: Hears, 212: Forced, 213: Ran, 214: Adopt, 215: Time, 216: Died,
+    217: Finish,
 }  # fmt: skip
 
 codec: Final[Codec[Logged]] = Codec(_CLIENT_TAGS | _INTERNAL_TAGS)
@@ -195,6 +220,14 @@ def decode_or_none(body: bytes) -> Logged | None:
         return codec.decode(body)
     except ProtocolError:
         return None
+
+
+ENDING: Final = tuple(
+    bytes([0x90 + 1 + len(cls._fields)]) + pack(tag)  # msgpack's header of a short array, and the tag
+    for tag, cls in (_CLIENT_TAGS | _INTERNAL_TAGS).items()
+    if cls in {messages.Attach, messages.Close, Expire, Finish}
+)
+"""The first bytes of the commands that may end a session or a run. Much cheaper to test than decoding."""
 
 
 def may_be_method_call(body: bytes) -> bool:

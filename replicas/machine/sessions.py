@@ -8,6 +8,7 @@ is stale. This module only holds the data; `core` has the rules.
 
 from __future__ import annotations
 
+from collections import OrderedDict
 from dataclasses import dataclass, field
 
 from dthreading.wire.messages import Reply, Status
@@ -77,6 +78,12 @@ class Session:
     """By call slot, its parked calls in the order they parked."""
     namespaces: dict[str, None] = field(default_factory=dict)
     """Its own namespace, and those of all objects that it has attached to."""
+    owners: OrderedDict[str, None] = field(default_factory=OrderedDict)
+    """The keys of the runs and processes that it has joined."""
+    process: str = ""
+    """The key of its own process, once a note has come."""
+    is_outlived: bool = False
+    """See `Note.is_outlived`."""
 
 
 class Sessions(dict[int, Session]):

@@ -18,12 +18,13 @@ from typing import Any, Final, TypeAlias
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack_state, unpack_state
-from dthreading.wire.messages import Reply
+from dthreading.wire.messages import Lifetime, Reply
 from replicas.machine.sessions import CallSlot, Session
 from replicas.machine.state import State
 from replicas.objects import KINDS
 from replicas.objects.base import Refused, Replicated, Waiter
-from replicas.objects.registry import GONE, Namespace
+from replicas.objects.owners import Owner, Owners
+from replicas.objects.registry import GONE
 
 __all__ = [
     "Image",
@@ -50,7 +51,7 @@ Image: TypeAlias = Iterator[tuple[Any, ...]]
 
 class _Record(IntEnum):
     STATE = 0
-    NAMESPACE = 1
+    OWNER = 1
     SESSION = 2
     CALL_SLOT = 3
     WAIT = 4
@@ -68,6 +69,15 @@ class _Record(IntEnum):
     INHERITED = 16
     TIME = 17
     ALARM = 18
+    FINISHED = 19
+    LOSS = 20
+    PROCESS = 21
+    JOINED = 22
+
+
+_OF_SESSION: Final = frozenset(
+    {_Record.CALL_SLOT, _Record.WAIT, _Record.HANDLE, _Record.HOLDING, _Record.USES, _Record.PROCESS, _Record.JOINED}
+)
 
 
 def weight(record: tuple[Any, ...], body: bytes) -> int:
@@ -98,10 +108,7 @@ class SnapshotWriter:
         self._unsaved_objects = dict(self._objects)
         self._images: dict[int, Image] = {}
         """Images taken ahead of their turn: a session's under its id, an object's under minus its number."""
-        namespaces = [
-            (_Record.NAMESPACE, name, one.sessions, one.epoch) for name, one in state.registry.namespaces.items()
-        ]
-        self._records = self._in_order([*image_of_head(state), *namespaces])
+        self._records = self._in_order([*image_of_head(state), *_image_of_owners(state.registry.owners)])
 
     def save_session(self, session: Session) -> None:
         """Takes its image, if that is still needed."""
@@ -173,6 +180,12 @@ def image_of_head(state: State) -> Image:
         yield (_Record.INHERITED, state.registry.inherited)
 
 
+def _image_of_owners(owners: Owners) -> Image:
+    yield from ((_Record.OWNER, key, one.sessions, one.epoch, *one.programs) for key, one in owners.items())
+    yield from ((_Record.FINISHED, *finished) for finished in owners.finished.items())
+    yield from ((_Record.LOSS, *loss) for loss in owners.losses.items())
+
+
 def image_of_session(
     session: Session, is_alive: Callable[[Replicated], bool], handles: Iterable[int] | None = None
 ) -> Image:
@@ -181,7 +194,7 @@ def image_of_session(
     Args:
         session: in its current state.
         is_alive: whether an object that it refers to has not been dropped.
-        handles: only these handles, and no holdings, which may be as many; None: all handles and holdings.
+        handles: only these handles, and no holdings or owners, which may be as many; None: everything.
 
     """
     records: list[tuple[Any, ...]] = [
@@ -208,6 +221,9 @@ def image_of_session(
             records.append((_Record.HANDLE, handle, 0, GONE.value))
     if handles is None:
         records.extend((_Record.HOLDING, holding.number) for holding in session.holdings.values() if is_alive(holding))
+        records.extend((_Record.JOINED, key) for key in session.owners)
+    if session.process:
+        records.append((_Record.PROCESS, session.process, session.is_outlived))
     records.extend((_Record.USES, name) for name in session.namespaces)
     return iter(records)
 
@@ -216,7 +232,8 @@ def image_of_object(saved: Replicated) -> Image:
     """An object's records."""
     identity = (saved.number, saved.namespace, saved.name, saved.kind, saved.arguments, saved.lifetime)
     fault = None if saved.fault is None else saved.fault.value
-    header = (_Record.OBJECT, *identity, saved.attached, fault, saved.dump())
+    owners = (saved.run, *saved.keepers) if saved.keepers or saved.run not in {None, saved.namespace} else ()
+    header = (_Record.OBJECT, *identity, saved.attached, fault, saved.dump(), *owners)
     queued = [
         (_Record.QUEUED, index, waiter.session, waiter.call_slot)
         for index, queue in enumerate(saved.queues)
@@ -301,13 +318,17 @@ class _Loader:
                 self._state.registry.moved[namespace, name] = to
             case _Record.INHERITED:
                 (self._state.registry.inherited,) = fields
-            case _Record.NAMESPACE:
-                name, sessions, epoch = fields
-                self._state.registry.namespaces[name] = Namespace(sessions, epoch)
+            case _Record.OWNER:
+                key, sessions, epoch = fields[:3]
+                self._state.registry.owners[key] = Owner(sessions, epoch, fields[3:])
+            case _Record.FINISHED:
+                self._state.registry.owners.finished.update([fields])
+            case _Record.LOSS:
+                self._state.registry.owners.losses.update([fields])
             case _Record.SESSION:
                 self._session = Session(*fields)
                 self._state.sessions.add(self._session)
-            case _Record.CALL_SLOT | _Record.WAIT | _Record.HANDLE | _Record.HOLDING | _Record.USES:
+            case _ if kind in _OF_SESSION:
                 assert self._session is not None
                 self._links.append((self._session, record))
             case _Record.OBJECT:
@@ -338,11 +359,14 @@ class _Loader:
 
     def _new_object(
         self, number: int, namespace: str, name: str, kind: str, arguments: tuple[Any, ...], lifetime: int,
-        attached: int, fault: Any, state: tuple[Any, ...],
+        attached: int, fault: Any, state: tuple[Any, ...], *owners: Any,
     ) -> None:  # fmt: skip
         made = self._object = KINDS[kind](self._state, *arguments)
         made.number, made.namespace, made.name = number, namespace, name
         made.lifetime, made.attached, made.fault = lifetime, attached, _refusal(fault)
+        if lifetime == Lifetime.AUTOMATIC:
+            made.run = owners[0] if owners else namespace
+        made.keepers = owners[1:]
         made.load(state)
         self._state.registry.put(made)
 
@@ -354,7 +378,7 @@ class _Loader:
         for obj, index, session_id, call_slot in self._queued:
             obj.queues[index].park(self._waiters.pop((session_id, call_slot)))
         assert not self._waiters, "every waiter stands in a queue"
-        self._state.registry.find_idle()
+        self._state.registry.owners.find_idle()
         for made in self._objects.values():
             made.restored()
 
@@ -376,6 +400,10 @@ class _Loader:
                 session.handles[handle] = refusal if refusal is not None else self._objects[number]
             case _Record.HOLDING, [number]:
                 session.holdings[number] = self._objects[number]
+            case _Record.PROCESS, [key, is_outlived]:
+                session.process, session.is_outlived = key, is_outlived
+            case _Record.JOINED, [key]:
+                session.owners[key] = None
             case _, [name]:
                 session.namespaces[name] = None
             case _:

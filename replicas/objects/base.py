@@ -450,6 +450,12 @@ class Replicated:
     may_defer = False
     """Whether `defers` has to be asked. It is not part of the state."""
 
+    lost_tasks = 0
+    """How many of a queue's tasks were lost that no `join` has reported yet."""
+    run: str | None = None
+    keepers: tuple[str, ...] = ()
+    """The keys of its owners, which the registry sets: an AUTOMATIC object's run or namespace, and processes."""
+
     def __init_subclass__(cls, **kwargs: Any) -> None:
         super().__init_subclass__(**kwargs)
         members = inspect.getmembers(cls, inspect.isfunction)

@@ -1,24 +1,25 @@
 # SPDX-License-Identifier: Apache-2.0
 """Objects by name, and their lifetimes: the only module that makes or drops one.
 
-An object exists while it has attachments or waiters. After that a PRIVATE one is dropped, and so is any other that is
-in its initial state, since making it again would change nothing. AUTOMATIC ones are dropped whatever their state one
-lease after the last session that used their namespace (`reset`).
+An object exists while it has attachments or waiters. After that it is dropped if it is in its initial state, since
+making it again would change nothing. Otherwise a PRIVATE one lasts while a process keeps it, and an AUTOMATIC one as
+long as its run: see `owners`.
 """
 
 from __future__ import annotations
 
-from dataclasses import dataclass, field
 from typing import Final
 
 from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.limits import OP_BYTES_MAX
 from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.notes import NOTES_SINCE
 from replicas.objects import KINDS
 from replicas.objects.base import Refused, Replicated, Services
+from replicas.objects.owners import Owners
 from replicas.objects.usage import NOWHERE, Usage
 
-__all__ = ["GONE", "Namespace", "Registry"]
+__all__ = ["GONE", "Registry"]
 
 _LIFETIMES: Final = tuple(map(int, Lifetime))
 
@@ -26,16 +27,6 @@ ARGUMENTS_SHOWN: Final = 200
 """The most characters of an object's arguments in an error."""
 
 GONE: Final = Refused("gone", "the object was deleted, or has ended with the last session that used it")
-
-
-@dataclass(slots=True)
-class Namespace:
-    """The number of sessions that use a namespace, and the objects that are dropped one lease after the last."""
-
-    sessions: int = 0
-    epoch: int = 0
-    """The slot in which a session last joined, which makes any Reset proposed earlier stale."""
-    automatic: dict[int, Replicated] = field(default_factory=dict)
 
 
 class Registry:
@@ -46,9 +37,7 @@ class Registry:
         self.objects: dict[tuple[str, str], Replicated] = {}
         self.numbers: dict[int, Replicated] = {}
         """The same by number, in the order of creation."""
-        self.namespaces: dict[str, Namespace] = {}
-        self.idle: dict[str, int] = {}
-        """Namespaces without sessions that have automatic objects, with their epochs: what a leader may reset."""
+        self.owners = Owners()
         self.made = 0
         """How many objects have ever been made: the latest one's number."""
         self.inherited: int | None = None
@@ -100,12 +89,16 @@ class Registry:
         limit = self._machine.limits.name_bytes_max
         if len(wanted.name.encode()) > limit or len(wanted.namespace.encode()) > limit:
             raise Refused("limit", f"a name or namespace of more than {limit} bytes (name_bytes_max)")
+        has_runs = self._machine.limits.machine_version >= NOTES_SINCE
         if not wanted.create:
-            raise Refused("gone", f"{wanted.kind} {wanted.name!r} has ended with the last session that used it")
+            why = "process that used it, or was unused for a day" if has_runs else "session that used it"
+            raise Refused("gone", f"{wanted.kind} {wanted.name!r} has ended with the last {why}")
         made = KINDS[wanted.kind](self._machine, *wanted.arguments)
         self.made += 1
         made.number = self.made
         made.namespace, made.name, made.lifetime = wanted.namespace, wanted.name, wanted.lifetime
+        if made.lifetime == Lifetime.AUTOMATIC:
+            made.run = (has_runs and self.owners.run_of(made.namespace, made.name)) or made.namespace
         made.created()
         self.put(made)
         return made
@@ -139,8 +132,8 @@ class Registry:
         self.objects[made.namespace, made.name] = made
         self.numbers[made.number] = made
         self._count(made)
-        if made.lifetime == Lifetime.AUTOMATIC:
-            self.namespaces[made.namespace].automatic[made.number] = made
+        for key in made.keepers if made.run is None else (made.run, *made.keepers):
+            self.owners[key].objects[made.number] = made
 
     def _count(self, obj: Replicated) -> None:
         usage = self.usages.get(obj.namespace)
@@ -162,11 +155,15 @@ class Registry:
             del self.usages[obj.namespace]
 
     def _extend_lifetime(self, found: Replicated, lifetime: int) -> None:
-        if found.lifetime == Lifetime.AUTOMATIC:
-            del self.namespaces[found.namespace].automatic[found.number]
         found.lifetime = lifetime
-        if lifetime == Lifetime.AUTOMATIC:
-            self.namespaces[found.namespace].automatic[found.number] = found
+        self._set_run(found, found.namespace if lifetime == Lifetime.AUTOMATIC else None)
+
+    def _set_run(self, obj: Replicated, run: str | None) -> None:
+        if obj.run is not None:
+            self.owners.disown(obj.run, obj)
+        obj.run = run
+        if run is not None:
+            self.owners[run].objects[obj.number] = obj
 
     def release(self, obj: Replicated) -> None:
         """One attachment or pin less."""
@@ -187,13 +184,20 @@ class Registry:
             for obj in marked:
                 if obj.attached or any(obj.queues) or obj.fault is GONE:
                     continue
-                initial = obj.fault is None and obj.is_initial()
+                if obj.lifetime == Lifetime.PRIVATE and obj.keepers:
+                    continue
+                has_news = obj.lost_tasks and (obj.keepers or obj.run is not None)
+                initial = obj.fault is None and obj.is_initial() and not has_news
                 if initial or (obj.lifetime == Lifetime.PRIVATE and not obj.is_needed()):
                     self.drop(obj)
 
-    def drop(self, dropped: Replicated) -> None:
-        """Removes an object that has no waiters."""
+    def drop(self, dropped: Replicated, reason: str = "") -> None:
+        """Removes an object that has no waiters. With a `reason`, the absent processes that knew it are told."""
         self._machine.touch(dropped)
+        for process in dropped.keepers:
+            self.owners.disown(process, dropped)
+            if reason:
+                self.owners.note_loss(process, dropped, reason)
         for session in tuple(dropped.holders()):
             self._machine.remove_holder(session, dropped)
         dropped.fault = GONE
@@ -202,50 +206,38 @@ class Registry:
         del self.objects[dropped.namespace, dropped.name]
         del self.numbers[dropped.number]
         self._discount(dropped)
-        if dropped.lifetime == Lifetime.AUTOMATIC:
-            del self.namespaces[dropped.namespace].automatic[dropped.number]
-            self._check_idle(dropped.namespace)
+        self._set_run(dropped, None)
 
-    # --- namespaces
+    # --- owners
 
-    def join(self, namespace: str, slot: int) -> None:
-        """A session begins to use the namespace."""
-        known = self.namespaces.get(namespace)
-        if known is None:
-            known = self.namespaces[namespace] = Namespace()
-        known.sessions += 1
-        known.epoch = slot
-        self.idle.pop(namespace, None)
+    def keep(self, process: str, obj: Replicated) -> None:
+        """Makes that process an owner of the object."""
+        kept = self.owners[process].objects
+        if obj.number not in kept:
+            self._machine.touch(obj)
+            obj.keepers += (process,)
+            kept[obj.number] = obj
 
-    def leave(self, namespace: str) -> bool:
-        """A session that used the namespace has ended. True when it was the last and left something to reset."""
-        known = self.namespaces[namespace]
-        assert known.sessions > 0
-        known.sessions -= 1
-        self._check_idle(namespace)
-        return namespace in self.idle
+    def move_to_run(self, namespace: str, name: str) -> None:
+        """Takes an unnamed object from its namespace, if nobody is attached to it."""
+        found, run = self.objects.get((namespace, name)), self.owners.run_of(namespace, name)
+        if found is not None and run and found.run == namespace and not (found.attached or any(found.queues)):
+            self._machine.touch(found)
+            self._set_run(found, run)
 
-    def _check_idle(self, namespace: str) -> None:
-        known = self.namespaces[namespace]
-        if known.sessions:
-            return
-        if known.automatic:
-            self.idle[namespace] = known.epoch
-        else:
-            self.idle.pop(namespace, None)
-            del self.namespaces[namespace]
-
-    def find_idle(self) -> None:
-        """Computes `idle` after a restore."""
-        self.idle = {name: known.epoch for name, known in self.namespaces.items() if not known.sessions}
-
-    def reset(self, namespace: str, epoch: int) -> None:
-        """Drops the automatic objects of an idle namespace, unless a session has joined since `epoch`."""
-        if self.idle.get(namespace) != epoch:
-            return
-        for automatic in list(self.namespaces[namespace].automatic.values()):
-            assert not automatic.attached, "whoever attaches uses the namespace"
-            self.drop(automatic)
+    def end_owner(self, key: str, reason: str = "") -> None:
+        """Drops the objects of an idle run or namespace, or takes a process's from it. `reason` is as for `drop`."""
+        for _, obj in sorted(self.owners[key].objects.items()) if key in self.owners else ():
+            if obj.run == key:
+                assert not obj.attached, "whoever attaches joins the run"
+                self.drop(obj, reason)
+                continue
+            self._machine.touch(obj)
+            obj.keepers = tuple([other for other in obj.keepers if other != key])
+            self.owners.disown(key, obj)
+            self.mark_for_sweep(obj)
+            if reason and obj.lifetime != Lifetime.NAMED:
+                self.owners.note_loss(key, obj, reason)
 
 
 def _mismatch(found: Replicated, wanted: Attach) -> str:

@@ -1,7 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """The replica of the embedded group: a daemon that knows the programs which use it, since they are on its own machine.
 
-Unnamed objects are reset with each run of a program, not one lease later.
+A run finishes when its last process exits, not one lease after its last session.
 """
 
 from __future__ import annotations
@@ -16,7 +16,8 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.messages import NOTICE, Answer, Attach, Open, Query, Resume, ToReplica
+from dthreading.wire.messages import NOTICE, Answer, Attach, Lifetime, Open, Query, Resume, ToReplica
+from dthreading.wire.notes import note_in
 from replicas.daemon.embedded.legacy_names import LegacyNames
 from replicas.daemon.embedded.namespace_users import NamespaceUsers
 from replicas.daemon.embedded.presence import Presence
@@ -24,6 +25,9 @@ from replicas.daemon.embedded.projects import Projects, is_in_project
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import Daemon
 from replicas.daemon.sockets import listener
+from replicas.machine import lifetimes
+from replicas.machine.log_commands import Reset
+from replicas.objects.owners import is_process, process_key
 
 if TYPE_CHECKING:
     from replicas.replica.core import Replica
@@ -49,8 +53,8 @@ class EmbeddedDaemon(Daemon):
         self._users = NamespaceUsers(self.options.lease_s)
         self._legacy: LegacyNames | None = None
         self._projects: Projects | None = None
-        self._resetting: dict[str, int] = {}
-        """The epochs of the idle namespaces whose reset may not be applied yet."""
+        self._ending: dict[str, int] = {}
+        """The epochs of the idle owners whose end may not be applied yet."""
         self._presence = Presence(self.options.data_dir.parent)
         self._sweep_at_s: float | None = None
         """None until the first client has its session; by then the state of this replica's last run is recovered."""
@@ -87,11 +91,15 @@ class EmbeddedDaemon(Daemon):
         super()._carry_out_rare(core, output)
 
     def _is_idle(self) -> bool:
-        """Whether no client is connected, no session lives, and all objects are in their initial state."""
+        """Whether no client is connected, no session lives, and all objects belong to finished runs or processes."""
         if self.core is None or len(self.clients) or not self.log.idle:
             return False
         machine = self.core.machine
-        return not machine.sessions and not machine.registry.objects
+        owners = machine.registry.owners
+        if machine.sessions or len(owners.finished) < len(owners):
+            return False
+        objects = machine.registry.objects.values()
+        return all(obj.lifetime != Lifetime.NAMED or (obj.keepers and obj.is_initial()) for obj in objects)
 
     def on_client_message(self, connection: int, message: ToReplica, body: bytes) -> None:
         if self.core is not None:
@@ -99,14 +107,17 @@ class EmbeddedDaemon(Daemon):
                 self._expire_ended()
             match message:
                 case Attach(namespace=namespace):
-                    self._used(connection, namespace)
-                    if not self._move_legacy(message) and is_in_project(message):
+                    self._used(connection, namespace, *lifetimes.runs_of(self.core.machine, message))
+                    if (note := note_in(message)) is not None:
+                        self._used(connection, process_key(note.process))
+                    elif not self._move_legacy(message) and is_in_project(message):
                         self._check_projects(message)
                 case Open(namespace=namespace):  # clients of version 0.1.0 name it here
                     self._used(connection, namespace)
                 case Resume(session=session) if session in self.core.machine.sessions:
-                    for namespace in self.core.machine.sessions[session].namespaces:
-                        self._used(connection, namespace)
+                    known = self.core.machine.sessions[session]
+                    runs = [key for key in known.owners if key == known.process or not is_process(key)]
+                    self._used(connection, *known.namespaces, *runs)
         super().on_client_message(connection, message, body)
 
     def asked(self, connection: int, query: Query, body: bytes) -> None:
@@ -135,10 +146,11 @@ class EmbeddedDaemon(Daemon):
                 self._wake()
                 self.core.expire(session.id)
 
-    def _used(self, connection: int, namespace: str) -> None:
-        """Notes that a program uses the namespace, after resetting what ended programs have left there."""
-        self._reset_if_unused(namespace)
-        self._users.uses(self.clients.process(connection), namespace)
+    def _used(self, connection: int, *keys: str) -> None:
+        """Notes that a program counts for these owners, after ending those whose programs have exited."""
+        for key in keys:
+            self._end_if_unused(key)
+            self._users.uses(self.clients.process(connection), key, time.monotonic())
 
     def _move_legacy(self, wanted: Attach) -> bool:
         """Moves the object here, if programs of version 0.1.0 have left it in another namespace; says whether."""
@@ -173,8 +185,8 @@ class EmbeddedDaemon(Daemon):
 
     def _warn_of_stale_event(self, connection: int, wanted: Attach) -> None:
         assert self.core is not None
-        epoch = self._resetting.get(wanted.namespace)
-        if epoch is None or epoch != self.core.machine.idle_namespaces.get(wanted.namespace):
+        found = self.core.machine.registry.find(wanted.namespace, wanted.name)
+        if found is None or found.run is None or not self._is_ending(found.run):
             super()._warn_of_stale_event(connection, wanted)
 
     def _legacy_names(self) -> LegacyNames:
@@ -186,36 +198,53 @@ class EmbeddedDaemon(Daemon):
                 self.core.inherit()
         return self._legacy
 
-    def _reset_if_unused(self, namespace: str) -> None:
+    def _is_ending(self, key: str) -> bool:
         assert self.core is not None
-        if namespace in self.core.machine.idle_namespaces and not self._users.keep(namespace, time.monotonic()):
-            self._wake()
-            self._resetting[namespace] = self.core.machine.idle_namespaces[namespace]
-            self.core.put_back(namespace)
-            self._users.forget(namespace)
+        return key in self._ending and self._ending[key] == self.core.machine.registry.owners.idle.get(key)
+
+    def _end_if_unused(self, key: str) -> None:
+        assert self.core is not None
+        machine, now_s = self.core.machine, time.monotonic()
+        owners = machine.registry.owners
+        if key not in owners.idle or key in owners.finished or self._users.keep(key, now_s):
+            return
+        seen_s = self._users.last_seen_s(key)
+        command = lifetimes.ending(
+            machine, key, int(1000 * (self.options.lease_s if seen_s is None else now_s - seen_s))
+        )
+        if is_process(key) and seen_s is not None:
+            command = Reset(key, owners.idle[key], *machine.ballot_in_force)
+        self._wake()
+        self._ending[key] = owners.idle[key]
+        self.core.end_owner(command)
+        self._users.forget(key)
 
     def _poll(self) -> None:
         self.loop.call_later(POLL_S, self._poll)
         if self.core is not None and not self._halted:
-            idle = self.core.machine.idle_namespaces
-            self._resetting = {name: epoch for name, epoch in self._resetting.items() if name in idle}
-            for namespace in list(idle):
-                self._reset_if_unused(namespace)
+            owners = self.core.machine.registry.owners
+            self._ending = {key: epoch for key, epoch in self._ending.items() if key in owners.idle}
+            self._users.look(time.monotonic())
+            for key in owners.idle.keys() - owners.finished.keys():
+                self._end_if_unused(key)
             if self._projects is not None:
                 self._warn(self._projects.recheck())
             if self._sweep_at_s is not None and time.monotonic() >= self._sweep_at_s:
                 self._sweep_at_s = time.monotonic() + SWEEP_S
+                if self.log.idle:
+                    self._users.sweep(owners)
                 self._presence.sweep(session.nonce for session in self.core.machine.sessions.values())
 
     def _queues_lost_with(self, pid: int) -> list[tuple[str, str, int]]:
         """The unnamed queues that end with that process although there are items in them: (kind, name, items)."""
         if self.core is None:
             return []
-        namespaces = self.core.machine.registry.namespaces
+        owners = self.core.machine.registry.owners
         queues = [
             (known.kind, known.name, known.summary().get("size", 0))
-            for namespace in self._users.ends(pid)
-            if namespace in namespaces
-            for known in namespaces[namespace].automatic.values()
+            for key in self._users.ends(pid)
+            if key in owners
+            for known in owners[key].objects.values()
+            if known.run == key
         ]
         return [(kind, name, size) for kind, name, size in queues if size]

@@ -9,26 +9,23 @@ again finds them as new.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
 from dthreading._system.modules.module_names import run_in
-from dthreading._system.processes import find, is_alive
+from dthreading._system.processes import find, forks_of, is_alive, program_of
+from replicas.objects.owners import is_process
 
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    from collections.abc import Container
 
 __all__ = ["NamespaceUsers"]
 
-FORK_SERVER: Final = "from multiprocessing.forkserver import"
-SPAWNED: Final = ("from multiprocessing.spawn import", FORK_SERVER)
-"""How the `-c` argument begins with which `multiprocessing` starts an interpreter."""
-
 
 class NamespaceUsers:
-    """The processes that use each namespace.
+    """The processes that use each namespace, or count for another owner.
 
     Args:
-        grace_s: how long a namespace without known users is kept. It was used before this replica started, or by
+        grace_s: how long an owner without known users is kept. It was used before this replica started, or by
             processes that it cannot see.
 
     """
@@ -38,27 +35,68 @@ class NamespaceUsers:
         self._users: dict[str, set[str]] = {}
         self._unknown_since: dict[str, float] = {}
         self._ending: set[str] = set()
+        self._alive_s: dict[str, float] = {}
+        """When each user that may still run was last seen running."""
+        self._ended_s: dict[str, float] = {}
+        """The same for those that have exited."""
+        self._stacks: dict[str, int] = {}
+        """By the key of a process, the address that it shares with its forks."""
 
-    def uses(self, pid: int, namespace: str) -> None:
-        """Notes that the process's program uses the namespace. `pid` 0: a process that the kernel cannot name."""
-        if str(find(pid)) not in self._users.get(namespace, ()) and (program := set(program_of(pid))):
-            self._users.setdefault(namespace, set()).update(program)
+    def uses(self, pid: int, key: str, now_s: float) -> None:
+        """Notes that the process's program counts for that owner. `pid` 0: a process that the kernel cannot name."""
+        if (process := find(pid)) is None or (is_process(key) and not process.stack):  # its forks could not be found
+            return
+        if str(process) not in self._users.get(key, ()):
+            program = list(program_of(pid))
+            self._users.setdefault(key, set()).update(program)
+            self._alive_s.update(dict.fromkeys(program, now_s))
+            if is_process(key):
+                self._stacks[key] = process.stack
+        self._alive_s[str(process)] = now_s
 
-    def keep(self, namespace: str, now_s: float) -> bool:
-        """Whether a namespace without sessions still has a live user."""
-        run = run_in(namespace)
+    def look(self, now_s: float) -> None:
+        """Notes which users are running now."""
+        for user in list(self._alive_s):
+            if is_alive(user):
+                self._alive_s[user] = now_s
+            else:
+                self._ended_s[user] = self._alive_s.pop(user)
+
+    def keep(self, key: str, now_s: float) -> bool:
+        """Whether an owner without sessions still has a live user. A process's forks count for it."""
+        run = run_in(key)
         if run:
             return is_alive(run)
-        users = self._users.get(namespace)
+        users = self._users.get(key)
         if users is None:
-            return now_s - self._unknown_since.setdefault(namespace, now_s) < self._grace_s
-        self._users[namespace] = users = {user for user in users if is_alive(user)}
-        return bool(users)
+            return now_s - self._unknown_since.setdefault(key, now_s) < self._grace_s
+        if any(user in self._alive_s and is_alive(user) for user in users):
+            return True
+        forks = forks_of(self._stacks[key]) if key in self._stacks else []
+        users.update(forks)
+        self._alive_s.update(dict.fromkeys(forks, now_s))
+        return bool(forks)
 
-    def forget(self, namespace: str) -> None:
-        """Forgets a namespace that was reset."""
-        self._users.pop(namespace, None)
-        self._unknown_since.pop(namespace, None)
+    def last_seen_s(self, key: str) -> float | None:
+        """When a user of that owner was last seen running; None if none is known."""
+        times = [self._alive_s.get(user) or self._ended_s.get(user, 0.0) for user in self._users.get(key, ())]
+        return max(times, default=None)
+
+    def forget(self, key: str) -> None:
+        """Forgets an owner whose users have ended."""
+        for table in self._users, self._unknown_since, self._stacks:
+            table.pop(key, None)
+
+    def sweep(self, keys: Container[str]) -> None:
+        """Forgets all owners but these, and all but the last to have exited among the users of each."""
+        for key in [key for key in (*self._users, *self._unknown_since) if key not in keys]:
+            self.forget(key)
+        ended_s, self._ended_s = self._ended_s, {}
+        for users in self._users.values():
+            if ended := {user: ended_s[user] for user in users if user in ended_s}:
+                last = max(ended, key=ended.__getitem__)
+                users -= ended.keys() - {last}  # noqa: PLW2901 - in place
+                self._ended_s[last] = ended[last]
 
     def ends(self, pid: int) -> list[str]:
         """Notes that the process is about to end. Returns the namespaces of which it is the last user."""
@@ -69,19 +107,3 @@ class NamespaceUsers:
             for namespace, users in self._users.items()
             if process in users and not any(user not in self._ending and is_alive(user) for user in users)
         ]
-
-
-def program_of(pid: int) -> Iterator[str]:
-    """That process, and its ancestors that forked it or started it through `multiprocessing`."""
-    process = find(pid)
-    while process is not None:
-        words = process.words
-        if not any(word.startswith(FORK_SERVER) for word in words):  # the fork server briefly outlives its program
-            yield str(process)
-        above = find(process.parent)
-        if above is None:
-            return
-        is_forked = process.stack == above.stack != 0
-        if not is_forked and not any(word.startswith(SPAWNED) for word in words):
-            return
-        process = above

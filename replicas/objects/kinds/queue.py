@@ -14,6 +14,7 @@ from dthreading.wire.kinds.batches import (
 )
 from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
 from dthreading.wire.limits import NESTING_MAX
+from dthreading.wire.notes import NOTES_SINCE
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.objects.kinds.deliveries import COUNT
 from replicas.objects.kinds.entries import Entry
@@ -94,7 +95,10 @@ class Queue(SimpleQueue, Resizable):
 
     @operation(takes=True)
     def join(self, call: Caller, thread: int = 0) -> Any:
-        """Answers True when no task is unfinished."""
+        """Answers True when no task is unfinished. Reports the tasks that were lost while nobody was waiting."""
+        if self.lost_tasks:
+            lost, self.lost_tasks = self.lost_tasks, 0
+            raise self._tasks_lost(lost)
         return call.park(self.joiners, None, thread) if self.unfinished else True
 
     @operation
@@ -183,12 +187,15 @@ class Queue(SimpleQueue, Resizable):
                 waiter.answer(True)
 
     def _lose_tasks(self, n: int) -> None:
-        message = (
-            f"{n} of the tasks of {self.kind} {self.name!r} were taken by a client that ended before they were done"
-        )
+        if not self.joiners and self.machine.limits.machine_version >= NOTES_SINCE:
+            self.lost_tasks += n
         for waiter in self.joiners.unpark_all():
-            waiter.refuse(Refused("tasks_lost", message, n))
+            waiter.refuse(self._tasks_lost(n))
         self._finish_tasks(n)
+
+    def _tasks_lost(self, n: int) -> Refused:
+        what = f"{n} of the tasks of {self.kind} {self.name!r}"
+        return Refused("tasks_lost", f"{what} were taken by a client that ended before they were done", n)
 
     def withdrawn(self, waiter: Waiter) -> None:
         if waiter.queue is self.joiners:
@@ -207,9 +214,12 @@ class Queue(SimpleQueue, Resizable):
         return super().is_initial() and self.maxsize == self.arguments[0]
 
     def dump(self) -> tuple[Any, ...]:
-        return (*super().dump(), self.resized) if self.resized else super().dump()
+        added = (self.resized, self.lost_tasks) if self.lost_tasks else (self.resized,) if self.resized else ()
+        return (*super().dump(), *added)
 
     def load(self, state: tuple[Any, ...]) -> None:
+        if type(state[-2]) is tuple:
+            state, self.lost_tasks = state[:-1], state[-1]
         if type(state[-1]) is tuple:
             state, self.resized = state[:-1], state[-1]
         super().load(state)

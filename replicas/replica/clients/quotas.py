@@ -15,12 +15,16 @@ from collections import Counter
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.limits import ITEM_BYTES_MAX
+from dthreading.wire.messages import Lifetime
+from replicas.machine.log_commands import Reset
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.container import Container
 from replicas.replica.clients.quota_limits import Shares
 
 if TYPE_CHECKING:
+    from collections.abc import Callable
+
     from dthreading.wire.messages import Attach, Call
     from replicas.machine.core import Machine
     from replicas.machine.sessions import Session
@@ -62,9 +66,12 @@ TOLD_MAX: Final = 20
 
 
 class Quotas:
-    """The recent usage of one replica's clients."""
+    """The recent usage of one replica's clients. `submit` puts a command into the log."""
 
-    def __init__(self) -> None:
+    def __init__(self, submit: Callable[[Reset], None]) -> None:
+        self._submit = submit
+        self._all_in_use: dict[str, int] = {}
+        """By namespace, when it was last searched in vain for objects that nobody uses."""
         self.shares = Shares()
         self._window_ms = 0
         self._calls: dict[int | str, int] = {}
@@ -91,7 +98,7 @@ class Quotas:
         batch = 1 if self._is_near(session, target) else BATCH
         if batch == 1 and _takes(target, call) and not _is_copy(session, call):
             why = self._excess(session, target, stores=call.operation in STORING)
-            if why:
+            if why and not self._makes_room(machine, target.namespace, why, now_ms):
                 return 0, why
         for whose in (session.id, target.namespace):
             self._calls[whose] = self._calls.get(whose, 0) + batch
@@ -128,7 +135,7 @@ class Quotas:
         }
         return self._first_reached(used, session, namespace)
 
-    def refuses_object(self, machine: Machine, attach: Attach) -> str:
+    def refuses_object(self, machine: Machine, attach: Attach, now_ms: int) -> str:
         """Why one more object is refused; "" if it is not, or exists already."""
         session = machine.sessions.get(attach.session)
         if session is None or attach.handle <= session.handle_top:
@@ -141,7 +148,27 @@ class Quotas:
         }
         why = self._first_reached(used, session, attach.namespace)
         # An object that exists may be held by this very session, which has to reach it to release it.
-        return why if why and machine.registry.find(attach.namespace, attach.name) is None else ""
+        is_refused = why and machine.registry.find(attach.namespace, attach.name) is None
+        return why if is_refused and not self._makes_room(machine, attach.namespace, why, now_ms) else ""
+
+    def _makes_room(self, machine: Machine, namespace: str, why: str, now_ms: int) -> bool:
+        """If the namespace is full, ends the owner that finished first of those that take room in it. Returns whether
+        there was one.
+        """
+        has_bytes = why.startswith("queued_bytes_per_namespace_max")
+        if not (has_bytes or why.startswith("objects_per_namespace_max")):
+            return False
+        if now_ms - self._all_in_use.get(namespace, -WINDOW_MS) < WINDOW_MS:
+            return False
+        owners = machine.registry.owners
+        for key in owners.finished:
+            for obj in owners[key].objects.values():
+                would_end = obj.run == key or (obj.lifetime == Lifetime.PRIVATE and not obj.attached)
+                if would_end and obj.namespace == namespace and (obj.stored or not has_bytes):
+                    self._submit(Reset(key, owners.idle[key], *machine.ballot_in_force))
+                    return True
+        self._all_in_use[namespace] = now_ms
+        return False
 
     def _first_reached(self, used: dict[str, int], session: Session, namespace: str) -> str:
         """`used` has the amounts by the names of their limits in `Shares`."""

@@ -9,6 +9,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX, OP_BYTES_MAX
 from replicas.machine.core import Machine
+from replicas.machine.log_commands import Logged
 from replicas.machine.prechecks import refusal_reason
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.quotas import Quotas
@@ -24,10 +25,10 @@ class Refusals:
     """One replica's checks. Each `refuses_...` method tells the client if it returns True."""
 
     def __init__(
-        self, clients: ClientTable, disconnect: Callable[[int, str], None], submit: Callable[[wire.Command], None]
+        self, clients: ClientTable, disconnect: Callable[[int, str], None], submit: Callable[[Logged], None]
     ) -> None:
         self._clients, self._disconnect, self._submit = clients, disconnect, submit
-        self.quotas = Quotas()
+        self.quotas = Quotas(submit)
         self.rights: dict[int, Rights] = {}
         """Kept until the connection has ended: messages still read after a hang-up must not gain rights."""
 
@@ -55,7 +56,7 @@ class Refusals:
             self.reject(connection, wire.Rejected(code, f"{reason} (LABEL_BYTES_MAX)"), output)
         return bool(code)
 
-    def refuses_attach(self, connection: int, attach: wire.Attach, machine: Machine) -> bool:
+    def refuses_attach(self, connection: int, attach: wire.Attach, machine: Machine, now_ms: int) -> bool:
         """An object that the client may not use does not end its session: each call on that handle is told why."""
         link = self._clients.link(connection)
         forbidden = link.forbidden
@@ -71,7 +72,7 @@ class Refusals:
             return True
         if link.repeats or attach.session != link.session:
             return False
-        if why := self.quotas.refuses_object(machine, attach):
+        if why := self.quotas.refuses_object(machine, attach, now_ms):
             if len(forbidden) >= FORBIDDEN_MAX:
                 del forbidden[next(iter(forbidden))]  # its client has been told, and asks again with another handle
             forbidden[attach.handle] = ("limit", why)

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable
 from typing import Final, NamedTuple
 
 from dthreading.wire.messages import Call
-from replicas.machine import log_commands
+from replicas.machine import lifetimes, log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.paxos.values import Ballot
 from replicas.replica.leases.deadlines import LATE_MS, Leases
@@ -56,7 +56,7 @@ class LeaderTasks:
     Args:
         machine: the state in which this replica's LEADS was just applied; a leader never replaces it.
         ballot: the one in force.
-        namespace_term_ms: how long after its last session a namespace's automatic objects are reset.
+        namespace_term_ms: how long after its last session a run finishes, or a namespace is reset.
         now_ms: when it begins.
         last_heard: what this replica knows of the time before.
 
@@ -70,7 +70,7 @@ class LeaderTasks:
         self._ballot = ballot
         self._namespace_term_ms = namespace_term_ms
         self._sessions: Leases[int] = Leases()
-        self._namespaces: Leases[str] = Leases()
+        self._owners: Leases[str] = Leases()
         # Sessions for which an Expire was proposed. None of their keepalives is acknowledged any more: a client must
         # not believe in a lease that the log is about to end.
         self._expiring: set[int] = set()
@@ -83,8 +83,8 @@ class LeaderTasks:
         self._has_logged = not machine.sessions
         for session in machine.sessions:
             self._renew(session, last_heard.since_ms(session, now_ms))
-        for namespace in machine.idle_namespaces:
-            self._namespaces.renew(namespace, now_ms, namespace_term_ms)
+        for key in machine.registry.owners.idle:
+            self._owners.renew(key, now_ms, namespace_term_ms)
 
     # --- leases
 
@@ -98,8 +98,8 @@ class LeaderTasks:
             self._expiring.discard(session)
             self._sessions.drop(session)
             self.grace.in_grace_period.pop(session, None)
-        for namespace in effects.idle:
-            self._namespaces.renew(namespace, now_ms, self._namespace_term_ms)
+        for key in effects.idle:
+            self._owners.renew(key, now_ms, self._namespace_term_ms)
         logged = [self._unlogged.pop(session, None) for session in effects.heard or ()]
         return [keepalive for keepalive in logged if keepalive is not None and self.serves(keepalive.session)]
 
@@ -152,7 +152,7 @@ class LeaderTasks:
         """
         if late_ms > LATE_MS:
             self._sessions.extend_all(late_ms)
-            self._namespaces.extend_all(late_ms)
+            self._owners.extend_all(late_ms)
             return []
         proposals: list[bytes] = []
         for session in self._sessions.due(now_ms, ENDED_AT_ONCE):
@@ -161,11 +161,10 @@ class LeaderTasks:
                 self._sessions.renew(session, now_ms, LOOK_MS)
             elif known is not None:
                 proposals.append(self._expire(session))
-        for namespace in self._namespaces.due(now_ms, ENDED_AT_ONCE):
-            epoch = self._machine.idle_namespaces.get(namespace)
-            if epoch is not None:
-                proposals.append(log_commands.codec.encode(log_commands.Reset(namespace, epoch, *self._ballot)))
-        return proposals
+        owners = self._machine.registry.owners
+        due = [key for key in self._owners.due(now_ms, ENDED_AT_ONCE) if key in owners.idle]
+        endings = [lifetimes.ending(self._machine, key) for key in due if key not in owners.finished]
+        return [*proposals, *map(log_commands.codec.encode, endings)]
 
     def ahead_of(self, bodies: Iterable[bytes]) -> list[bytes]:
         """The `Expire` entries to propose before these commands, for sessions in their grace period that are in their

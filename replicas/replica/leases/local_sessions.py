@@ -16,14 +16,21 @@ from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 from dthreading._system.nonces import is_marked, process_in
+from dthreading.wire.notes import NOTES_SINCE
 from replicas.machine.core import Effects, Machine
-from replicas.machine.log_commands import Expire
+from replicas.machine.log_commands import Died, Expire
 from replicas.replica.clients.acknowledgements import HOLD_MS
 
-__all__ = ["ELSEWHERE_MS", "LocalSessions"]
+__all__ = ["ELSEWHERE_MS", "LocalSessions", "death_of"]
 
 ELSEWHERE_MS: Final = 4 * HOLD_MS
 """How long another replica may take to forward a client's messages, of which it holds some for up to `2 * HOLD_MS`."""
+
+
+def death_of(machine: Machine, session: int) -> Expire | Died:
+    """The command that ends the session of a process that has exited."""
+    command = Died if machine.limits.machine_version >= NOTES_SINCE else Expire
+    return command(session, machine.sessions[session].epoch, *machine.ballot_in_force)
 
 
 class _Death(NamedTuple):
@@ -94,7 +101,7 @@ class LocalSessions:
         if session in self._living:
             self._dead.setdefault(session, None)
 
-    def due(self, machine: Machine, is_here: Callable[[int], bool], now_ms: int) -> Iterator[Expire]:
+    def due(self, machine: Machine, is_here: Callable[[int], bool], now_ms: int) -> Iterator[Expire | Died]:
         """The commands that end the sessions whose wait is over.
 
         Args:
@@ -111,5 +118,5 @@ class LocalSessions:
             has_said_all = self._came.get(session) == epoch and not is_here(session)
             if not death.told and (has_said_all or now_ms - death.since_ms >= ELSEWHERE_MS):
                 death = death._replace(told=True)
-                yield Expire(session, epoch, *ballot)
+                yield death_of(machine, session)
             self._dead[session] = death

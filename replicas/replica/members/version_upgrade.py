@@ -15,10 +15,12 @@ from typing import Final
 from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.limits import COMMAND_BYTES_MAX
 from dthreading.wire.messages import Attach, Call, Query, ToReplica
+from dthreading.wire.notes import NOTES_SINCE, note_in
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
+from replicas.objects.kinds.queue import Queue
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION, WORKERS_SINCE
 from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
@@ -79,10 +81,23 @@ class VersionUpgrade:
             found = machine.registry.find(message.namespace, message.name)
             if found is not None and found.kind == message.kind and found.differs_in_limit(message.arguments):
                 needed = max(needed, RESIZE_SINCE)
+        elif type(message) is Attach and message.create and note_in(message):
+            needed = NOTES_SINCE
         elif type(message) is Query and message.name == "objects.add":
             needed = WORKERS_SINCE
         if needed == CLASSES_SINCE:
             needed = WORKERS_SINCE  # no group goes on to version 2 any more
+        self._demand(needed, machine, output)
+
+    def note_end(self, ended: int, machine: Machine, output: ReplicaOutput, *, is_closed: bool) -> None:
+        """Upgrades the group ahead of a session's end, if it loses tasks that a later `join` may have to report."""
+        session = machine.sessions.get(ended)
+        for queue in () if session is None else session.holdings.values():
+            taker = queue.deliveries.takers.get(ended) if isinstance(queue, Queue) else None
+            if taker is not None and taker.count and not (is_closed and machine.is_alone(ended, queue)):
+                self._demand(NOTES_SINCE, machine, output)
+
+    def _demand(self, needed: int, machine: Machine, output: ReplicaOutput) -> None:
         if needed > max(1, self.wanted, machine.limits.machine_version):
             self.wanted, self.holds_back = needed, True
             self.advance(machine, output)

@@ -85,7 +85,7 @@ class Chaos:
         if chance < 0.045:
             return self._end(session.id, session.epoch)
         if chance < 0.06:
-            idle = list(self.machine.idle_namespaces.items())
+            idle = list(self.machine.registry.owners.idle.items())
             if idle:
                 namespace, epoch = self.random.choice(idle)
                 return log_commands.Reset(namespace, epoch, self.round, 1)
@@ -261,11 +261,11 @@ def check(machine: Machine) -> None:
         kept = known.attached or any(known.queues) or not known.is_initial()
         assert kept, f"{known.kind} {known.name} is in its initial state but was not dropped"
     _check_usages(machine)
-    for name, namespace in machine.registry.namespaces.items():
+    for name, namespace in machine.registry.owners.items():
         users = sum(name in session.namespaces for session in machine.sessions.values())
         assert users == namespace.sessions
-        assert users or namespace.automatic
-        assert (name in machine.idle_namespaces) == (not users)
+        assert users or namespace.objects
+        assert (name in machine.registry.owners.idle) == (not users)
 
 
 def _check_object(known: object) -> None:

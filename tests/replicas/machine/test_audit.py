@@ -76,7 +76,7 @@ def corruptions(bench: Bench) -> dict[str, Any]:
         "an answer": lambda: setattr(next(iter(machine.sessions[ann.id].call_slots.values())), "number", 77),
         "a handle's object": lambda: machine.sessions[ann.id].handles.__setitem__(1, items),
         "a holding": machine.sessions[ann.id].holdings.clear,
-        "users of a namespace": lambda: setattr(machine.registry.namespaces["n"], "sessions", 1),
+        "users of a namespace": lambda: setattr(machine.registry.owners["n"], "sessions", 1),
         "the counter of fences": lambda: setattr(machine, "fence", 0),
         "a learner": lambda: setattr(machine.roster, "top", 40),
         "an object that is gone": lambda: machine.registry.numbers.pop(items.number),

@@ -108,7 +108,7 @@ class Users(Chaos):
         chance = self.random.random()
         if self._leaving:
             return wire.Close(self._leaving.pop())
-        idle = tuple(self.machine.idle_namespaces.items())
+        idle = tuple(self.machine.registry.owners.idle.items())
         self._were_idle.extend(idle)
         if chance < EVERYBODY_LEAVES:
             self._leaving = list(self.machine.sessions)
@@ -174,7 +174,7 @@ class Users(Chaos):
         for key, model in reference.objects.items():
             view = tuple([getattr(objects[key], read)(None) for read in model.reads])
             assert view == model.view(), (case, key, view, model.view())
-        assert self.machine.idle_namespaces == self._idle(), case
+        assert self.machine.registry.owners.idle == self._idle(), case
         self.seen.update(reference.seen)
         self._exchange(entry)
 
@@ -187,7 +187,7 @@ class Users(Chaos):
     def _exchange(self, entry: Entry) -> None:
         """Replaces the machine by a snapshot that was written while it changed, plus the log since then."""
         if self._writer is None:
-            if self.random.random() < (0.3 if self.machine.idle_namespaces else SNAPSHOT):
+            if self.random.random() < (0.3 if self.machine.registry.owners.idle else SNAPSHOT):
                 self._writer, self._chunks, self._since = self.machine.snapshot(), [], []
             return
         self._since.append(entry)

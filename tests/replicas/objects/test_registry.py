@@ -201,14 +201,14 @@ def test_longest_lifetime_wins(bench: Bench, ann: Client, bob: Client) -> None:
     ann.close()
     assert not bob.close().idle
     assert bench.object("x").flag
-    assert not bench.machine.registry.namespaces
+    assert not bench.machine.registry.owners
 
 
 # --- automatic -------------------------------------------------------------------------------------------------------
 
 
 def reset(bench: Bench, namespace: str = "n", epoch: int | None = None) -> None:
-    known = bench.machine.idle_namespaces.get(namespace, 0) if epoch is None else epoch
+    known = bench.machine.registry.owners.idle.get(namespace, 0) if epoch is None else epoch
     bench.do(log_commands.Reset(namespace, known, *bench.machine.ballot_in_force))
 
 
@@ -218,9 +218,9 @@ def test_automatic_objects_are_reset_after_namespace_goes_idle(bench: Bench, ann
     ann.attach("Event", "named").set()
     assert not ann.close().idle
     assert list(bob.close().idle) == ["n"]
-    epoch = bench.machine.idle_namespaces["n"]
+    epoch = bench.machine.registry.owners.idle["n"]
     carol = bench.open("carol")
-    assert "n" not in bench.machine.idle_namespaces
+    assert "n" not in bench.machine.registry.owners.idle
     reset(bench, epoch=epoch)
     assert carol.attach("Event", "x", lifetime=Lifetime.AUTOMATIC).is_set() is True
     assert list(carol.close().idle) == ["n"]
@@ -229,14 +229,14 @@ def test_automatic_objects_are_reset_after_namespace_goes_idle(bench: Bench, ann
     reset(bench)
     assert bench.object("x") is None
     assert bench.object("named") is not None
-    assert not bench.machine.idle_namespaces
-    assert not bench.machine.registry.namespaces
+    assert not bench.machine.registry.owners.idle
+    assert not bench.machine.registry.owners
 
 
 def test_reset_from_deposed_leader_is_ignored(bench: Bench, ann: Client) -> None:
     ann.attach("Event", "x", lifetime=Lifetime.AUTOMATIC).set()
     ann.close()
-    epoch = bench.machine.idle_namespaces["n"]
+    epoch = bench.machine.registry.owners.idle["n"]
     bench.leads(2, 2)
     bench.do(log_commands.Reset("n", epoch, 1, 1))
     assert bench.object("x") is not None
@@ -247,7 +247,7 @@ def test_attach_from_other_namespace_prevents_reset(bench: Bench, ann: Client) -
     ann.attach("Event", "x", lifetime=Lifetime.AUTOMATIC).set()
     event = foreign.attach("Event", "x", lifetime=Lifetime.AUTOMATIC)
     assert not ann.close().idle
-    reset(bench, epoch=bench.machine.registry.namespaces["n"].epoch)
+    reset(bench, epoch=bench.machine.registry.owners["n"].epoch)
     assert event.is_set() is True
     assert list(foreign.close().idle) == ["n"]
 
@@ -258,7 +258,7 @@ def test_namespaces_are_isolated_and_dropped_when_empty(bench: Bench) -> None:
     assert bob.attach("Lock", "x", namespace="b").acquire(False, 1)
     ann.close()
     bob.close()
-    assert not bench.machine.registry.namespaces
+    assert not bench.machine.registry.owners
     assert not bench.machine.registry.objects
 
 
@@ -377,7 +377,7 @@ def test_namespaces_per_session_are_limited(bench: Bench) -> None:
     client = bench.open(namespace="own")
     for number in range(10):
         client.attach("Lock", "l", namespace=f"n{number}").detach()
-    assert len(bench.machine.registry.namespaces) == 3
+    assert len(bench.machine.registry.owners) == 3
     with pytest.raises(LimitExceeded, match="attachments_per_session_max"):
         client.attach("Lock", "l", namespace="one more").locked()
     assert client.attach("Lock", "l", namespace="n1").locked() is False

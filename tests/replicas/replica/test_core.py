@@ -356,7 +356,7 @@ def test_leader_pause_does_not_reset_namespaces() -> None:
     group.send(leader, 7, wire.Call(session, 0, 1, 1, "set", (), False))
     group.send(leader, 7, wire.Close(session))
     machine = group.replicas[leader].machine
-    assert machine.idle_namespaces
+    assert machine.registry.owners.idle
     group.now_ms += 60_000
     group.replicas[leader].tick(group.now_ms)
     group.pass_ms(4_000)

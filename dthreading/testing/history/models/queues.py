@@ -16,7 +16,8 @@ When a session ends, items that it had taken return to the head of the queue:
 - without, possibly any item whose receipt the group need not know of. It learns of that with the next call on the same
   call slot, which only the client knows, and at the latest with a `task_done()` of the same thread.
 
-Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost.
+Items that do not return are subtracted from the unfinished tasks, and waiting joins raise TasksLost. If none
+is waiting, a later one may.
 
 An item that has come back three times goes to the tail, and one that has used up `max_deliveries` leaves the queue. The
 failure of a block certainly counts as a return. The end of a session may, if the group knew of the receipt.
@@ -84,6 +85,8 @@ class QueueState(NamedTuple):
     told: frozenset[int]
     tail: tuple[Any, ...] = ()
     """The entries that come when there are no others, in a queue that is not FIFO."""
+    has_lost: bool = False
+    """Whether tasks were lost that a later join may report."""
 
     @property
     def size(self) -> int:
@@ -342,6 +345,8 @@ class Queue(SimpleQueue):
         return ("begin_join", "fail_join") if lost else super().parts(call)
 
     def do_begin_join(self, state: QueueState, call: Call) -> Answers:
+        if state.has_lost:
+            yield Error("TasksLost"), state._replace(has_lost=False, told=state.told | {call.number})
         if state.unfinished:
             yield Error("TasksLost"), state._replace(joiners=state.joiners | {call.number})
 
@@ -449,7 +454,8 @@ def _lose(state: QueueState, lost: int) -> QueueState:
     """The state after so many tasks were lost with their session."""
     if not lost:
         return state
-    return state._replace(unfinished=state.unfinished - lost, joiners=frozenset(), told=state.told | state.joiners)
+    state = state._replace(unfinished=state.unfinished - lost, has_lost=state.has_lost or not state.joiners)
+    return state._replace(joiners=frozenset(), told=state.told | state.joiners)
 
 
 def is_full(state: QueueState) -> bool:

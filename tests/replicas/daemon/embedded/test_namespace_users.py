@@ -13,6 +13,8 @@ import pytest
 from dthreading._system.modules.module_names import of_run
 from dthreading._system.processes import find
 from replicas.daemon.embedded.namespace_users import NamespaceUsers
+from replicas.objects.owners import process_key
+from tests.system.programs import until
 
 FORKS = """
 import os, sys
@@ -43,7 +45,7 @@ def test_namespace_is_kept_by_forking_parent_but_not_its_launcher(
 ) -> None:
     programs = NamespaceUsers(grace_s=10)
     worker = said(program)
-    programs.uses(worker, "jobs")
+    programs.uses(worker, "jobs", 0.0)
     assert programs.ends(worker) == [], "its parent lives"
     assert programs.keep("jobs", 0.0)
     program.communicate("go\n")
@@ -54,8 +56,8 @@ def test_namespace_is_kept_by_forking_parent_but_not_its_launcher(
 def test_last_process_to_end_releases_namespace(program: subprocess.Popen[str]) -> None:
     programs = NamespaceUsers(grace_s=10)
     worker = said(program)
-    programs.uses(worker, "jobs")
-    programs.uses(os.getpid(), "others")
+    programs.uses(worker, "jobs", 0.0)
+    programs.uses(os.getpid(), "others", 0.0)
     assert programs.ends(worker) == []
     assert programs.ends(program.pid) == ["jobs"], "although it has used nothing of it itself"
 
@@ -63,7 +65,7 @@ def test_last_process_to_end_releases_namespace(program: subprocess.Popen[str]) 
 def test_namespace_without_known_users_gets_grace_period() -> None:
     """This happens after the replica restarts, or when the processes are in another container."""
     programs = NamespaceUsers(grace_s=10)
-    programs.uses(0, "jobs")
+    programs.uses(0, "jobs", 0.0)
     assert programs.keep("jobs", 100.0)
     assert programs.keep("jobs", 109.9)
     assert not programs.keep("jobs", 110.0)
@@ -75,3 +77,27 @@ def test_test_run_namespace_is_kept_by_runner_process() -> None:
     programs = NamespaceUsers(grace_s=0)
     assert programs.keep(of_run("/shop", str(find(os.getpid()))), 0.0)
     assert not programs.keep(of_run("/shop", f"{os.getpid()}.1"), 0.0), "another process had this number before"
+
+
+def test_time_of_last_user_survives_a_sweep(program: subprocess.Popen[str]) -> None:
+    programs = NamespaceUsers(grace_s=10)
+    worker = said(program)
+    for key in "jobs", "gone":
+        programs.uses(worker, key, 1.0)
+    programs.look(2.0)
+    program.communicate("go\n")
+    programs.look(3.0)
+    programs.sweep({"jobs"})
+    assert (programs.last_seen_s("jobs"), programs.last_seen_s("gone")) == (2.0, None)
+
+
+def test_process_is_kept_by_its_forks(program: subprocess.Popen[str]) -> None:
+    programs = NamespaceUsers(grace_s=0)
+    worker, key = said(program), process_key("parent")
+    programs.uses(program.pid, key, 0.0)
+    program.kill()
+    program.wait()
+    assert programs.keep(key, 0.0)
+    program.communicate("go\n")
+    until(lambda: find(worker) is None)
+    assert not programs.keep(key, 0.0)

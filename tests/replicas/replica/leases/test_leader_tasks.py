@@ -60,7 +60,7 @@ def test_idle_namespace_resets_are_batched() -> None:
         )
         group.send(leader, connection, wire.Call(session, 0, 1, 1, "set", (), False))
         group.send(leader, connection, wire.Close(session))
-    assert len(replica.machine.idle_namespaces) == ENDED_AT_ONCE + 1
+    assert len(replica.machine.registry.owners.idle) == ENDED_AT_ONCE + 1
     leadership = LeaderTasks(replica.machine, replica.paxos.ballot, 0, group.now_ms, replica._last_heard)
     assert [len(leadership.expired(group.now_ms + look, 0)) for look in range(3)] == [ENDED_AT_ONCE, 1, 0]
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.wire.messages import Close
-from replicas.machine.log_commands import Expire
+from replicas.machine.log_commands import Died, Expire
 from replicas.replica.clients.acknowledgements import HOLD_MS
 from tests.faults.sim.checkers.invariants.latency import GRACE_US, REPAIR_US
 
@@ -44,10 +44,10 @@ class RedeliveryChecker:
 
     def applies(self, command: Any) -> None:
         """Check the log's next entry, before it is applied."""
-        if type(command) not in {Close, Expire}:
+        if type(command) not in {Close, Expire, Died}:
             return
         used, session = self._used.get(command.session, {}), self._watch.reference.sessions.get(command.session)
-        if session is None or (type(command) is Expire and command.epoch != session.epoch):
+        if session is None or (type(command) is not Close and command.epoch != session.epoch):
             return
         for index, (number, used_us, client, replica) in used.items():
             call_slot = session.call_slots.get(index)

@@ -47,6 +47,8 @@ class SimpleQueue(Model):
         self.puts = 0
         self.unfinished = 0
         self.over = False
+        self.lost = False
+        """Whether tasks were lost while nobody waited in `join`."""
         self.dropped = False
         self.getters = self.line()
         self.putters = self.line()
@@ -154,6 +156,9 @@ class SimpleQueue(Model):
         return sum(handed.block != 0 for handed in self.handed)
 
     def do_join(self, caller: Caller, thread: int = 0) -> Any:
+        if self.lost:
+            self.lost = False
+            raise Raises("tasks_lost")
         return self.park(caller, self.joiners, thread) if self.unfinished else True
 
     def do_shutdown(self, caller: Caller, immediate: bool) -> None:
@@ -348,6 +353,7 @@ class SimpleQueue(Model):
         self._back([handed.item for handed in own if handed not in done])
         lost = min(self.at_work.pop(session, 0), max(0, in_hands - len(plain)))
         if lost:
+            self.lost |= not self.joiners and self.reference.machine_version >= 5
             while (waiting := self.first(self.joiners)) is not None:
                 self.refused(waiting, "tasks_lost")
             self._fewer(lost)

@@ -18,6 +18,7 @@ from replicas.machine import log_commands
 from replicas.paxos.values import Entry, EntryKind, decode_ballot
 from tests.faults.sim.checkers.models import containers, locks, queues, signals, user_classes
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
+from tests.faults.sim.checkers.models.lifetimes import Lifetimes
 from tests.faults.sim.classes import Version
 
 MODELS: dict[str, type[Model]] = {
@@ -82,6 +83,7 @@ class Reference:
         self.objects: dict[tuple[str, str], Model] = {}
         self.members: dict[str, int] = {}
         """For each namespace, the slot in which a session last joined it."""
+        self.lifetimes = Lifetimes(self)
         self.said: list[Said] = []
         self.ended: list[int] = []
         """Sessions that the last entry ended."""
@@ -108,18 +110,18 @@ class Reference:
         match command:
             case wire.Open():
                 self._open(command)
-            case log_commands.Expire(session=session, epoch=epoch, round=round, replica=replica):
-                known = self.sessions.get(session)
-                if known is not None and known.epoch == epoch and (round, replica) == self.in_force:
+            case log_commands.Expire() | log_commands.Died():
+                known, has_exited = self.sessions.get(command.session), type(command) is log_commands.Died
+                if known is not None and known.epoch == command.epoch and command[-2:] == self.in_force:
                     self.expired = True
-                    self._end(session)
-            case log_commands.Reset(namespace=namespace, epoch=epoch, round=round, replica=replica):
-                unused = not any(namespace in session.namespaces for session in self.sessions.values())
-                if unused and (round, replica) == self.in_force and self.members.get(namespace) == epoch:
-                    self._reset(namespace)
+                    self._end(command.session, has_exited=has_exited, is_closed=False)
+            case log_commands.Reset() | log_commands.Finish():
+                if command[-2:] == self.in_force and self.members.get(command.owner) == command.epoch:
+                    self._end_owner(command)
             case log_commands.Time(now_us=now_us, round=round, replica=replica, is_leaders=True):
                 if (round, replica) == self.in_force and self.machine_version >= 5:
                     self.now_us = max(self.now_us, now_us)
+                    self.lifetimes.time_passed()
                     for model in list(self.objects.values()):
                         model.time_passed()
             case log_commands.Define():
@@ -130,7 +132,7 @@ class Reference:
                 user_classes.ran(self, command)
             case wire.Close(session=session):
                 if session in self.sessions:
-                    self._end(session)
+                    self._end(session, has_exited=True, is_closed=True)
             case log_commands.Delete(namespace=namespace, name=name):
                 if (namespace, name) in self.objects:
                     self._delete(self.objects[namespace, name])
@@ -154,6 +156,8 @@ class Reference:
             session.epoch += 1
 
     def _attach(self, session: Session, attach: wire.Attach) -> None:
+        if not attach.handle and self.machine_version >= 5:
+            self.lifetimes.noted(attach.session, attach)
         if attach.handle <= session.handle_top:
             return
         session.handle_top = attach.handle
@@ -164,6 +168,7 @@ class Reference:
 
     def _bind(self, session: Session, attach: wire.Attach) -> None:
         try:
+            self.lifetimes.attaches(attach.session, attach)
             found = self._wanted(attach)
         except Raises as error:
             session.handles[attach.handle] = error.code
@@ -183,6 +188,7 @@ class Reference:
                 raise Raises("gone")
             self.made += 1
             found = self.objects[key] = MODELS[attach.kind](self, key, attach.arguments, attach.lifetime)
+            self.lifetimes.made(found)
             self.touched.add(key)
         elif found.kind != attach.kind or not (
             found.admits(attach.arguments)
@@ -219,7 +225,7 @@ class Reference:
             self.sessions[session].has.pop(model, None)
         self.touched.add(model.key)
 
-    def _end(self, ended: int) -> None:
+    def _end(self, ended: int, *, has_exited: bool, is_closed: bool) -> None:
         session = self.sessions[ended]
         stood = []
         for waiting in session.waits.values():
@@ -236,17 +242,26 @@ class Reference:
         for model in list(session.has):
             self.touched.add(model.key)
             model.ended(ended)
+        models = [meant for meant in session.handles.values() if isinstance(meant, Model) and not meant.gone]
+        self.lifetimes.session_ends(ended, models, has_exited=has_exited, is_closed=is_closed)
         for meant in session.handles.values():
             if isinstance(meant, Model):
                 meant.attached -= 1
         del self.sessions[ended]
         self.ended.append(ended)
 
-    def _reset(self, namespace: str) -> None:
-        for key, model in list(self.objects.items()):
-            if key[0] == namespace and model.lifetime == Lifetime.AUTOMATIC:
-                self.seen.append("automatic object put back")
-                self._drop(model)
+    def _end_owner(self, command: log_commands.Reset | log_commands.Finish) -> None:
+        owner = command.owner
+        if isinstance(command, log_commands.Finish):
+            if self.lifetimes.is_idle(owner):
+                self.lifetimes.finished.setdefault(owner, self.now_us - 1000 * command.ago_ms)
+        elif self.lifetimes.is_idle(owner):
+            self.lifetimes.end(owner)
+        elif not any(owner in session.namespaces for session in self.sessions.values()):
+            for key, model in list(self.objects.items()):
+                if key[0] == owner and model.lifetime == Lifetime.AUTOMATIC and model not in self.lifetimes.run:
+                    self.seen.append("automatic object put back")
+                    self.drop(model, is_loss=True)
 
     def _delete(self, doomed: Model) -> None:
         """Delete an object, fail the calls that wait on it, and wake the waiters that this unblocks."""
@@ -263,15 +278,17 @@ class Reference:
         self.seen += ["deleted"] + ["deleted while somebody waited"] * bool(stood)
         for waiting, line in stood:
             waiting.owner.left(waiting, line)  # type: ignore[arg-type]
-        self._drop(doomed)
+        self.drop(doomed, is_loss=doomed.lifetime != Lifetime.NAMED)
 
     def _drop_unused(self) -> None:
         unused = [one for one in self.objects.values() if not one.attached and not one.kept()]
         for model in unused:
-            if model.initial() or model.lifetime == Lifetime.PRIVATE:
-                self._drop(model)
+            if (model.initial() or model.lifetime == Lifetime.PRIVATE) and not self.lifetimes.keeps(model):
+                self.drop(model, is_loss=False)
 
-    def _drop(self, model: Model) -> None:
+    def drop(self, model: Model, *, is_loss: bool) -> None:
+        """Remove an object. With `is_loss`, absent processes are to be told."""
+        self.lifetimes.dropped(model, is_loss=is_loss)
         for session in self.sessions.values():
             session.has.pop(model, None)
             for call_slot in session.call_slots.values():

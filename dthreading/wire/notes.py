@@ -1,0 +1,48 @@
+# SPDX-License-Identifier: Apache-2.0
+"""What a client tells the group about its process, for the lifetimes of unnamed and private objects.
+
+A note travels as an `Attach` with the handle 0, which groups below machine version 5 ignore. That `Attach` has the
+namespace, name and lifetime of the object that the note concerns, and `create` says whether the object may hold data.
+A note may arrive late, or twice.
+"""
+
+from typing import Final, NamedTuple
+
+from dthreading.wire.messages import Attach, Lifetime
+
+__all__ = ["NOTES_SINCE", "Note", "note_in"]
+
+NOTES_SINCE: Final = 5
+
+
+class Note(NamedTuple):
+    """The arguments of that `Attach`."""
+
+    process: str
+    """A random token, the same in all sessions of the process."""
+    program: str = ""
+    """The same for a process and all that it forks or starts by `multiprocessing`; "" if the system does not tell."""
+    age_ms: int = 0
+    """How long ago the process began, so that no clocks are compared."""
+    is_outlived: bool = False
+    """Whether its objects are needed after this session: by its next session, or by the children that it has forked."""
+    ended: str = ""
+    """The tokens, between spaces, of processes whose forked descendants have all exited, as they have themselves."""
+    owner: str = ""
+    """For an unnamed object its module, if known. For a private one the token of another process that keeps it."""
+    is_told: bool = False
+    """Whether the process has raised ObjectGone for the object."""
+
+    def about(
+        self, session: int, namespace: str, name: str = "", lifetime: int = Lifetime.PRIVATE, *, has_data: bool = False
+    ) -> Attach:
+        """The message to send."""
+        return Attach(session, 0, namespace, name, "", tuple(self), int(lifetime), has_data)
+
+
+_TYPES: Final = tuple(Note.__annotations__.values())
+
+
+def note_in(attach: Attach) -> Note | None:
+    """The note that this message carries, if any."""
+    return Note(*attach.arguments) if not attach.handle and tuple(map(type, attach.arguments)) == _TYPES else None

@@ -1,0 +1,157 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The reference model of runs, and of what a process keeps without a session. It searches where the replicas count."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING
+
+from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.notes import Note
+from tests.faults.sim.checkers.models.base import Model, Raises
+
+if TYPE_CHECKING:
+    from tests.faults.sim.checkers.models.reference import Reference
+
+DAY_US = 24 * 3600 * 10**6
+
+
+class Lifetimes:
+    """Runs and processes have the keys that the log's `Finish` and `Reset` entries name."""
+
+    def __init__(self, reference: Reference) -> None:
+        self._reference = reference
+        self.joined: dict[int, set[str]] = {}
+        """By session, its runs and processes."""
+        self.process: dict[int, str] = {}
+        self.outlived: set[int] = set()
+        self.run: dict[Model, str] = {}
+        self.kept: dict[Model, set[str]] = {}
+        self.finished: dict[str, int] = {}
+        self.programs: dict[str, set[str]] = {}
+        self.losses: dict[tuple[str, str, str], Model] = {}
+        self.entered: list[tuple[str, str, bool]] = []
+        """Each time that a process came to a finished run: its token, the run, and whether it reset it."""
+
+    def _objects(self, key: str) -> list[Model]:
+        return [one for one in self._reference.objects.values() if key in {self.run.get(one), *self.kept.get(one, ())}]
+
+    def _has_session(self, key: str) -> bool:
+        return any(key in keys for keys in self.joined.values())
+
+    def _exists(self, key: str) -> bool:
+        return self._has_session(key) or bool(self._objects(key))
+
+    def is_idle(self, key: str) -> bool:
+        """Return whether it has objects and no session."""
+        return not self._has_session(key) and bool(self._objects(key))
+
+    def keeps(self, model: Model) -> bool:
+        """Return whether an object stays although nobody is attached and it may be in its initial state."""
+        if model.lifetime == Lifetime.PRIVATE:
+            return bool(self.kept.get(model))
+        return bool(getattr(model, "lost", 0)) and (model.lifetime == Lifetime.AUTOMATIC or bool(self.kept.get(model)))
+
+    def _run_for(self, namespace: str, name: str) -> str:
+        parts = name.split(".")
+        keys = [f"{namespace}\0{'.'.join(parts[:n])}" for n in range(len(parts), 0, -1)]
+        return next(filter(self._exists, keys), "")
+
+    def _join(self, session: int, key: str) -> None:
+        if not self._exists(key):
+            self.programs.pop(key, None)
+        if key not in self.joined.setdefault(session, set()):
+            self.joined[session].add(key)
+            self._reference.members[key] = self._reference.slot
+            self.finished.pop(key, None)
+
+    def _enter(self, session: int, attach: Attach, note: Note) -> None:
+        found = self._reference.objects.get((attach.namespace, attach.name))
+        runs = [self.run.get(found, "") if found is not None else ""]
+        if attach.lifetime == Lifetime.AUTOMATIC:
+            runs.append(self._run_for(attach.namespace, attach.name))
+            if note.owner or (note.process and not any(runs)):
+                runs.append(f"{attach.namespace}\0{note.owner or attach.name}")
+        for run in filter(None, runs):
+            if run in self.finished and self._exists(run):
+                is_new = self._reference.now_us - 1000 * note.age_ms >= self.finished[run]
+                is_new = is_new and note.program not in self.programs.get(run, ())
+                self.entered.append((note.process, run, is_new))
+                if is_new:
+                    self.end(run)
+            self._join(session, run)
+            self.programs.setdefault(run, set()).update(filter(None, [note.program]))
+
+    def noted(self, session: int, attach: Attach) -> None:
+        """Apply a note."""
+        note, objects = Note(*attach.arguments), self._reference.objects
+        if session not in self.process:
+            process = self.process[session] = f"\0\0{note.process}"
+            for key in (process, *[self.run[one] for one in self._objects(process) if one in self.run]):
+                self._join(session, key)
+        if note.is_outlived:
+            self.outlived.add(session)
+        for token in note.ended.split():
+            self.outlived -= {session} if token == note.process else set()
+            self.end(f"\0\0{token}", is_loss=False)
+        if note.is_told:
+            self.losses.pop((self.process[session], attach.namespace, attach.name), None)
+        elif attach.lifetime == Lifetime.AUTOMATIC:
+            self._enter(session, attach, note)
+            found = objects.get((attach.namespace, attach.name))
+            if found is not None and found not in self.run and not found.attached and not found.kept():
+                self.made(found)
+        elif note.owner and (found := objects.get((attach.namespace, attach.name))) is not None:
+            self._join(session, f"\0\0{note.owner}")
+            self.kept.setdefault(found, set()).add(f"\0\0{note.owner}")
+
+    def attaches(self, session: int, attach: Attach) -> None:
+        """Prepare for an attachment, or refuse it."""
+        self._enter(session, attach, Note(""))
+        lost = self.losses.get((self.process.get(session, ""), attach.namespace, attach.name))
+        if lost is not None and self._reference.objects.get(lost.key) is not lost:
+            raise Raises("gone")
+
+    def made(self, model: Model) -> None:
+        """Give an unnamed object to its run, if there is one."""
+        if model.lifetime == Lifetime.AUTOMATIC and (run := self._run_for(*model.key)):
+            self.run[model] = run
+
+    def session_ends(self, session: int, models: list[Model], *, has_exited: bool, is_closed: bool) -> None:
+        """End a session that is attached to these objects."""
+        process = self.process.pop(session, "")
+        is_absent = bool(process) and (session in self.outlived or not has_exited)
+        if process and not is_absent:
+            self.end(process, is_loss=False)
+        for model in models:
+            if is_absent and model.lifetime != Lifetime.NAMED:
+                self.kept.setdefault(model, set()).add(process)
+            elif model.lifetime == Lifetime.NAMED and getattr(model, "lost", 0) and not is_closed:
+                self._join(session, f"\0\0{session}")
+                self.kept.setdefault(model, set()).add(f"\0\0{session}")
+        self.joined.pop(session, None)
+
+    def time_passed(self) -> None:
+        """Apply a leader's time."""
+        for key, since_us in list(self.finished.items()):
+            if self._reference.now_us - since_us >= DAY_US:
+                self.end(key)
+
+    def end(self, key: str, *, is_loss: bool = True) -> None:
+        """Drop a run's objects, or take a process's from it."""
+        for model in self._objects(key):
+            self._reference.touched.add(model.key)
+            if self.run.get(model) == key:
+                self._reference.drop(model, is_loss=True)
+            else:
+                self.kept[model].discard(key)
+                if is_loss and model.lifetime != Lifetime.NAMED and not model.initial():
+                    self.losses[key, *model.key] = model
+        if not self._has_session(key):
+            self.finished.pop(key, None)
+
+    def dropped(self, model: Model, *, is_loss: bool) -> None:
+        """Forget an object."""
+        self.run.pop(model, None)
+        for process in self.kept.pop(model, ()):
+            if is_loss and not model.initial():
+                self.losses[process, *model.key] = model
