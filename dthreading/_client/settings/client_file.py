@@ -114,8 +114,8 @@ def _may_exist(path: str) -> bool:
 def read_all(*, has_servers: bool) -> dict[str, dict[str, Value]]:
     """The settings of each of `files()`, by its path.
 
-    A closed folder may have no file, as when a service has kept root's HOME. So it is only warned of if the servers
-    are known without it: from another file, or from elsewhere (`has_servers`).
+    A closed folder may have no file. So it is only warned of if the servers are known without it, from another file
+    or from elsewhere (`has_servers`), or if it is in another user's home, as when a worker has kept root's HOME.
 
     Raises:
         ValueError: as for `read`; or a folder is closed, and the embedded group would be used.
@@ -128,7 +128,9 @@ def read_all(*, has_servers: bool) -> dict[str, dict[str, Value]]:
             f"cannot read the configuration {path}, if there is one: this user cannot enter its folder. Open the"
             f" folder, or set {FILE_VARIABLE} to another file or to {os.devnull}"
         )
-        if not has_servers and not any("servers" in values for values in found.values()):
+        home = os.environ.get("HOME", "")
+        is_anothers = path.startswith(f"{home}/.config/") and not os.path.lexists(f"{home}/.")
+        if not (has_servers or is_anothers or any("servers" in values for values in found.values())):
             raise ValueError(text)
         warn_once(text)
     return found

@@ -70,12 +70,12 @@ def test_files_root_creates_in_home_belong_to_home_owner(home: Path) -> None:
     program = """
 from replicas import cli
 from replicas.daemon.process import distribution
-from replicas.daemon import lifecycle, server
+from replicas.daemon import lifecycle, readiness
 from replicas.daemon.settings import options
 distribution.version(), distribution.foreign_package()
 if len(sys.argv) > 1: os.setgid(int(sys.argv[1])); os.setuid(int(sys.argv[1]))
-ready = server.say
-server.say = lambda *words: (ready(*words), signal.raise_signal(signal.SIGTERM))
+ready = readiness.say
+readiness.say = lambda *words: (ready(*words), signal.raise_signal(signal.SIGTERM))
 sys.exit(cli.main(["--listen", "127.0.0.1:0"]))
 """
     result = run(program, home)
@@ -119,6 +119,7 @@ os._exit(0)
     result = run(program, home, **{name: str(home)})
     assert f"runs as user {ADA}, and its {name}, {home}, belongs to root: " in result.stdout, result.stderr
     assert "gives up root" in result.stdout
+    assert "client.toml, if there is one: this user cannot enter its folder" in result.stderr
 
 
 def test_directory_created_by_root_is_usable_by_service_user(home: Path) -> None:

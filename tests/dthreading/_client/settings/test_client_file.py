@@ -58,8 +58,9 @@ def test_secret_overrides_the_certificates_of_a_later_source(host):
 
 
 @pytest.fixture
-def closed_home(host, monkeypatch):
+def closed_folder(host, monkeypatch):
     """Root may enter any folder, so the refusal is simulated."""
+    host.home.mkdir()
     lstat = os.lstat
 
     def refusing(path, **options):
@@ -70,7 +71,7 @@ def closed_home(host, monkeypatch):
     monkeypatch.setattr(os, "lstat", refusing)
 
 
-@pytest.mark.usefixtures("closed_home")
+@pytest.mark.usefixtures("closed_folder")
 def test_closed_folder_is_an_error_rather_than_the_embedded_group(host):
     with pytest.raises(ValueError, match=f"{host.user}, if there is one: this user cannot enter its folder"):
         config.current()
@@ -78,7 +79,7 @@ def test_closed_folder_is_an_error_rather_than_the_embedded_group(host):
     assert config.current().embedded
 
 
-@pytest.mark.usefixtures("closed_home")
+@pytest.mark.usefixtures("closed_folder")
 @pytest.mark.parametrize("source", ["argument", "variable", "file"])
 def test_closed_folder_is_a_warning_if_the_servers_are_known(host, caplog, source):
     if source == "argument":
