@@ -115,6 +115,34 @@ def test_change_of_part_that_another_writer_has_outdated_raises_and_writes_nothi
     assert shared.copy() == before
 
 
+def test_threads_of_one_process_do_not_conflict():
+    shared = Dict(rows=[{"n": 0} for _ in range(4)])
+
+    def count(index):
+        for _ in range(15):
+            shared["rows"][index]["n"] += 1
+
+    with ThreadPoolExecutor(4) as pool:
+        list(pool.map(count, range(4)))
+    assert shared["rows"] == [{"n": 15}] * 4
+
+
+def test_loop_gives_held_value_with_the_changes_made_during_it():
+    shared = Dict(a=[], b=[])
+    last = shared["b"]
+    for value in shared.values():
+        last.append(1)
+        value.insert(1, 2)
+    assert shared == {"a": [2], "b": [1, 2, 1]}
+
+
+def test_held_value_follows_a_move_by_another_proxy():
+    first = List([{}, {}], name="l")[0]
+    List(name="l").reverse()
+    first["n"] = 1
+    assert List(name="l") == [{}, {"n": 1}]
+
+
 def test_changes_of_different_parts_by_two_writers_are_both_kept(other):
     shared = Dict(job=job(), name="d")
     read = shared["job"]
