@@ -64,6 +64,16 @@ class Container(Proxy):
             arguments = ()
         return revive, (cls, group, (namespace, name, kind, arguments, lifetime), state)
 
+    def __deepcopy__(self, memo: object) -> Any:
+        return self._proxy_run(self._proxy_copy())
+
+    def _getvalue(self) -> Any:
+        """A plain copy, as from a proxy of `multiprocessing`."""
+        return self.__deepcopy__(None)
+
+    def _proxy_copy(self) -> Steps[Any]:
+        raise NotImplementedError
+
     # --- keys and values as bytes
 
     def _proxy_set_serializer(self, serializer: Serializer | None) -> None:

@@ -10,10 +10,10 @@ import sys
 import warnings
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Any, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from dthreading._client.calls import runtime
-from dthreading.wire.values import encode_item
+from dthreading._client.containers.parts import is_equal
 
 __all__ = ["check", "forget", "remember", "warn", "watched"]
 
@@ -65,8 +65,7 @@ def check(*, exiting: bool = False) -> None:
 
 def _compare(copy: _Copy) -> None:
     try:
-        original = copy.original()
-        is_changed = encode_item(original) != encode_item(copy.value) and not _is_equal(original, copy.value)
+        is_changed = not is_equal(copy.original(), copy.value)
     except Exception:  # noqa: BLE001 - a missing warning must not fail an unrelated call
         return
     if is_changed:
@@ -74,13 +73,6 @@ def _compare(copy: _Copy) -> None:
             f"the {type(copy.value).__qualname__} that was read from {copy.container} was changed and never stored. It"
             f" is a copy: assign it back, or {copy.alternative}"
         )
-
-
-def _is_equal(original: Any, value: Any) -> bool:
-    """An object may differ from its original only in a cache, such as a `cached_property`."""
-    with suppress(Exception):
-        return bool(original == value)
-    return False
 
 
 def warn(message: str) -> None:

@@ -111,9 +111,6 @@ class DictBase(Keyed, Expiring, Generic[K, V]):
         self._proxy_init(name, private=private)
         self._proxy_set_initial(strings)
 
-    def __deepcopy__(self, memo: object) -> dict[K, V]:
-        return self._proxy_run(self._proxy_copy())
-
     def _proxy_missing(self, key: K) -> Any:
         """What a subclass's `__missing__` returns."""
         if (missing := getattr(type(self), "__missing__", None)) is None:
@@ -285,10 +282,6 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
     def __ior__(self, other: Any) -> Self:  # type: ignore[misc]  # `|` gives a plain dict
         self._proxy_run(self._proxy_update(dict(other)))
         return self
-
-    def _getvalue(self) -> dict[K, V]:
-        """A plain copy, as from a proxy of `multiprocessing`."""
-        return self._proxy_run(self._proxy_copy())
 
     def __str__(self) -> str:
         return str(self._proxy_run(self._proxy_copy()))
@@ -462,10 +455,6 @@ class Namespace(NamespaceBase):
 
     def _proxy_no_attribute(self, name: str) -> NoReturn:
         raise AttributeError(f"{type(self).__name__!r} object has no attribute {name!r}")
-
-    def _getvalue(self) -> SimpleNamespace:
-        """A plain copy, as from a proxy of `multiprocessing`."""
-        return self.__deepcopy__(None)
 
     def __dir__(self) -> list[str]:
         return [*(name for name in super().__dir__() if name != "name"), *self._proxy_run(self._proxy_keys())]

@@ -30,6 +30,8 @@ _containers: Final[WeakValueDictionary[tuple[object, str, str], _Entries]] = Wea
 
 def _address(owner: Owner) -> tuple[object, str, str]:
     """The service tells processes apart, also those that an in-process group simulates."""
+    if not owner._proxy_resolved:
+        owner._proxy_resolve()
     return runtime.client()._service, owner._proxy_target.namespace, owner._proxy_target.name
 
 
@@ -44,13 +46,18 @@ def _entry(owner: Owner, key: bytes) -> Entry:
 
 
 def _source(owner: Owner, row: Row) -> Source | None:
-    """The source whose nodes show that row, if there is one."""
+    """The source whose nodes show that row, or a later one that this process has written, if there is one."""
     entries = _entries(owner)
     entry = entries.get(identity_of(row.key)) if entries else None
     source = entry.latest() if entry else None
-    if source is None or not source.is_current or source.is_writing:
+    if source is None:
         return None
-    return source if source.row.version in {0, row.version} and source.row.value == row.value else None
+    with source.lock:  # another thread may be writing that very row
+        own = source.row
+        is_shown = (
+            own.assigned == row.assigned and own.version >= row.version if own.version else own.value == row.value
+        )
+        return source if is_shown and source.is_current else None
 
 
 def has_values(owner: Owner) -> bool:

@@ -128,10 +128,10 @@ def objects_in(value: Any) -> Iterable[Any]:
 
 
 def is_equal(one: Any, other: Any) -> bool:
-    """Whether two plain values are equal, also if they hold objects that `==` does not compare."""
+    """Whether two values are equal, or encoded alike: `==` may compare by identity, and an encoding include caches."""
     with suppress(Exception):
-        if one == other:
+        if encode_item(one) == encode_item(other):
             return True
     with suppress(Exception):
-        return encode_item(one) == encode_item(other)
+        return bool(one == other)
     return False

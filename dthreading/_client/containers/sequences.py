@@ -89,9 +89,6 @@ class Indexed(Container):
     def _proxy_copy(self) -> Steps[list[Any]]:
         return decode_items([row.value for row in (yield from self._proxy_rows())], self._proxy_serializer)
 
-    def __deepcopy__(self, memo: object) -> list[Any]:
-        return self._proxy_run(self._proxy_copy())
-
     def _proxy_at(self, where: SupportsIndex | slice) -> Steps[Any]:
         if isinstance(where, slice):
             return list((yield from self._proxy_values(where)))
@@ -192,10 +189,6 @@ class SharedSequence(Indexed):
     def count(self, value: Any) -> int:
         """The number of elements that equal `value`."""
         return self._proxy_run(self._proxy_copy()).count(value)
-
-    def _getvalue(self) -> list[Any]:
-        """A plain copy, as from a proxy of `multiprocessing`."""
-        return self._proxy_run(self._proxy_copy())
 
     def __str__(self) -> str:
         return str(self._proxy_run(self._proxy_copy()))

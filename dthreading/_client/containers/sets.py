@@ -43,9 +43,6 @@ class SetBase(Container, Generic[T]):
         self._proxy_init(name, private=private)
         self._proxy_set_initial(_paired(keys.values(), _PRESENT))
 
-    def __deepcopy__(self, memo: object) -> set[T]:
-        return self._proxy_run(self._proxy_copy())
-
     def _proxy_encode_elements(self, *iterables: Iterable[Any]) -> dict[bytes, bytes]:
         """The keys by their identities. Of equal elements, the first counts."""
         keys: dict[bytes, bytes] = {}
@@ -236,10 +233,6 @@ class Set(SetBase[T], MutableSet[T]):
     __xor__, __rxor__ = _operator(operator.xor), _operator(operator.xor, is_reflected=True)
     __ior__, __iand__ = _in_place("update"), _in_place("intersection_update")
     __isub__, __ixor__ = _in_place("difference_update"), _in_place("symmetric_difference_update")
-
-    def _getvalue(self) -> set[T]:
-        """A plain copy, as from a proxy of `multiprocessing`."""
-        return self._proxy_run(self._proxy_copy())
 
     def __str__(self) -> str:
         return str(self._proxy_run(self._proxy_copy()))
