@@ -7,14 +7,19 @@ from __future__ import annotations
 
 from typing import Final
 
+from dthreading.wire.handles import FLAGS_SINCE
 from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.messages import Attach
+from replicas.objects import KINDS
 from replicas.objects.base import Refused
+from replicas.objects.resizable import Resizable
 
 __all__ = ["attach_to_retry", "stored_refusal"]
 
 ARGUMENTS_KEPT_MAX: Final = 3
 """No primitive has more. The arguments are sent with each refusal, which has to fit a frame."""
+
+_NUMBERS: Final = frozenset({int, bool, float, type(None)})
 
 
 def stored_refusal(refusal: Refused, attach: Attach, machine_version: int) -> Refused:
@@ -23,6 +28,8 @@ def stored_refusal(refusal: Refused, attach: Attach, machine_version: int) -> Re
     """
     arguments = attach.arguments
     is_small = len(arguments) <= ARGUMENTS_KEPT_MAX and all(type(one) in {int, bool, str} for one in arguments)
+    if machine_version >= FLAGS_SINCE and issubclass(KINDS.get(attach.kind, object), Resizable):
+        is_small = len(arguments) <= len(KINDS[attach.kind].parameter_names) and {*map(type, arguments)} <= _NUMBERS
     if refusal.code != "mismatch" or machine_version < RESIZE_SINCE or not is_small:
         return refusal.fresh()
     return Refused(refusal.code, refusal.message, *attach)

@@ -73,6 +73,7 @@ class _Record(IntEnum):
     LOSS = 20
     PROCESS = 21
     JOINED = 22
+    TEMPORARY = 23
 
 
 _OF_SESSION: Final = frozenset(
@@ -241,7 +242,8 @@ def image_of_object(saved: Replicated) -> Image:
     ]
     due_us = saved.machine.clock.alarms.due.get(saved.number)
     alarm = [] if due_us is None else [(_Record.ALARM, saved.number, due_us)]
-    return chain((header,), queued, alarm, ((_Record.ROW, row) for row in saved.dump_rows()))
+    temporary = [(_Record.TEMPORARY,)] if saved.is_temporary else []
+    return chain((header,), temporary, queued, alarm, ((_Record.ROW, row) for row in saved.dump_rows()))
 
 
 # --- loading ----------------------------------------------------------------------------------------------------
@@ -333,6 +335,9 @@ class _Loader:
                 self._links.append((self._session, record))
             case _Record.OBJECT:
                 self._new_object(*fields)
+            case _Record.TEMPORARY:
+                assert self._object is not None
+                self._object.is_temporary = True
             case _Record.QUEUED:
                 assert self._object is not None
                 index, session, call_slot = fields
@@ -398,6 +403,8 @@ class _Loader:
             case _Record.HANDLE, [handle, number, failure]:
                 refusal = _refusal(failure)
                 session.handles[handle] = refusal if refusal is not None else self._objects[number]
+                if refusal is None:
+                    self._objects[number].count_handle(handle, 1)
             case _Record.HOLDING, [number]:
                 session.holdings[number] = self._objects[number]
             case _Record.PROCESS, [key, is_outlived]:

@@ -37,6 +37,7 @@ import inspect
 from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import islice, zip_longest
 from types import UnionType
 from typing import (
     TYPE_CHECKING,
@@ -436,6 +437,8 @@ class Replicated:
     parameters: ClassVar[tuple[type, ...]] = ()
     parameters_text: ClassVar[str] = "no arguments"
     """The exact types of `Attach.arguments`, and how an error describes them."""
+    parameter_names: ClassVar[tuple[str, ...]] = ()
+    """What users call those that a mismatch names."""
     since: ClassVar[int] = 0
     """The machine version that added this kind."""
     excludes: ClassVar[bool] = False
@@ -445,6 +448,8 @@ class Replicated:
     """The bytes that it has added to `usage`, by the session that put them."""
     tells_parked = True
     """Whether a parked call really has to wait, so that its caller can be told at once."""
+    is_temporary = False
+    """Whether it is AUTOMATIC although its name was given. It stays so if a program opens it by its name alone."""
     kept = 0
     """The token under which a session keeps it (see `Keepable`), or 0. While it is kept, calls go to `defer`."""
     may_defer = False
@@ -519,6 +524,27 @@ class Replicated:
     def admit_limit(self, wanted: Attach) -> bool:  # noqa: ARG002 - for subclasses
         """Whether an Attach that `differs_in_limit` may use this object. It may put that limit in force."""
         return True
+
+    def edit(self, wanted: Attach) -> None:
+        """Admits an Attach with other values of its `parameter_names`, and may put them in force; or raises Refused."""
+        raise self.mismatch(wanted, self.differences(wanted.arguments))
+
+    def differences(self, arguments: tuple[Any, ...]) -> dict[int, tuple[Any, Any]]:
+        """By position, its own value and the other one. None stands for an argument that is missing at the end."""
+        pairs = islice(zip_longest(self.arguments, arguments), len(self.parameter_names))
+        return {position: (own, other) for position, (own, other) in enumerate(pairs) if own != other}
+
+    def mismatch(self, wanted: Attach, differences: dict[int, tuple[Any, Any]], advice: str = "") -> Refused:
+        """The refusal that names these `differences`."""
+        texts = [
+            f"{self.parameter_names[position]}={own!r:.50}, not {other!r:.50}"
+            for position, (own, other) in differences.items()
+        ]
+        what = f"{self.kind} {wanted.name!r} in namespace {wanted.namespace!r}"
+        return Refused("mismatch", f"{what} has {', and '.join(texts) or 'other arguments'}{advice}")
+
+    def count_handle(self, handle: int, change: int) -> None:
+        """Called with 1 when a handle is bound to it, also by a snapshot, and with -1 when that attachment ends."""
 
     def created(self) -> None:
         """Called when a new object has its name and namespace. Raises Refused if it may not be made."""

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from dthreading.wire.handles import FLAGS_SINCE, TEMPORARY, flags_of
 from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.limits import OP_BYTES_MAX
 from dthreading.wire.messages import Attach, Lifetime
@@ -71,7 +72,9 @@ class Registry:
         elif found.kind != wanted.kind or not found.admit(wanted.arguments):
             self._admit_other_limit(found, wanted)
         self._machine.touch(found)
-        if wanted.lifetime < found.lifetime:
+        if flags_of(wanted.handle) & TEMPORARY and self._machine.limits.machine_version >= FLAGS_SINCE:
+            self._make_temporary(found)
+        elif wanted.lifetime < found.lifetime and not found.is_temporary:
             self._extend_lifetime(found, wanted.lifetime)
         found.attached += 1
         return found
@@ -79,6 +82,9 @@ class Registry:
     def _admit_other_limit(self, found: Replicated, wanted: Attach) -> None:
         """Raises Refused, unless only the limit differs and the object accepts that."""
         is_possible = self._machine.limits.machine_version >= RESIZE_SINCE and found.kind == wanted.kind
+        if is_possible and self._machine.limits.machine_version >= FLAGS_SINCE and found.parameter_names:
+            found.edit(wanted)
+            return
         if not is_possible or not found.differs_in_limit(wanted.arguments):
             raise Refused("mismatch", _mismatch(found, wanted))
         if not found.admit_limit(wanted):
@@ -157,6 +163,11 @@ class Registry:
     def _extend_lifetime(self, found: Replicated, lifetime: int) -> None:
         found.lifetime = lifetime
         self._set_run(found, found.namespace if lifetime == Lifetime.AUTOMATIC else None)
+
+    def _make_temporary(self, found: Replicated) -> None:
+        found.is_temporary, found.lifetime = True, int(Lifetime.AUTOMATIC)
+        if found.run is None:
+            self._set_run(found, self.owners.run_of(found.namespace, found.name) or found.namespace)
 
     def _set_run(self, obj: Replicated, run: str | None) -> None:
         if obj.run is not None:

@@ -245,6 +245,7 @@ class EmbeddedDaemon(Daemon):
             for key in self._users.ends(pid)
             if key in owners
             for known in owners[key].objects.values()
+            if not known.is_temporary
             if known.run == key
         ]
         return [(kind, name, size) for kind, name, size in queues if size]

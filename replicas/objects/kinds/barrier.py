@@ -38,6 +38,7 @@ class Barrier(Replicated):
 
     kind = "Barrier"
     parameters = (int,)
+    parameter_names = ("parties",)
     parameters_text = "the number of its parties"
 
     def __init__(self, machine: Services, *arguments: Any) -> None:

@@ -35,7 +35,7 @@ class Event(Replicated):
 
     @operation
     def set(self, call: Caller) -> None:
-        if not self.flag and self.lifetime == Lifetime.AUTOMATIC:
+        if not self.flag and self.lifetime == Lifetime.AUTOMATIC and not self.is_temporary:
             self.setter = self.machine.nonce_of(call.session)
         self.flag = True
         for waiter in self.waiting.unpark_all():

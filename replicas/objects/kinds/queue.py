@@ -16,7 +16,7 @@ from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
 from dthreading.wire.limits import NESTING_MAX
 from dthreading.wire.notes import NOTES_SINCE
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
-from replicas.objects.kinds.deliveries import COUNT
+from replicas.objects.kinds.deliveries import COUNT, KEEP
 from replicas.objects.kinds.entries import Entry
 from replicas.objects.kinds.simple_queue import SimpleQueue
 from replicas.objects.kinds.sorted_store import Sorted
@@ -33,6 +33,7 @@ class Queue(SimpleQueue, Resizable):
 
     kind = "Queue"
     parameters = (int, bool)
+    parameter_names = ("maxsize", "redeliver", "max_deliveries")
     parameters_text = "its maxsize and whether it redelivers"
     delivery_mode = COUNT
 
@@ -128,6 +129,14 @@ class Queue(SimpleQueue, Resizable):
         self.maxsize = n
         self._admit_putters()
 
+    def _is_in_use(self, position: int) -> bool:
+        """Tasks end in the way in which they began, with or without `redeliver`."""
+        return super()._is_in_use(position) or (position == 1 and bool(self.deliveries.takers))
+
+    def _use_arguments(self) -> None:
+        self.redelivers, self.max_deliveries = (*self.arguments[1:], 0)[:2]
+        self.deliveries.mode = KEEP if self.redelivers else COUNT
+
     def _set_limit(self, limit: int) -> None:
         self.maxsize = limit
 
@@ -158,6 +167,7 @@ class Queue(SimpleQueue, Resizable):
         if found is None and create:
             with suppress(Refused):  # the name is too long
                 found = self.machine.make(self.namespace, name, Queue.kind, FAILED_ARGUMENTS, self.lifetime)
+                found.is_temporary = self.is_temporary
         return found if type(found) is Queue and found.fault is None else None
 
     def is_needed(self) -> bool:

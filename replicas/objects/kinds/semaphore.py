@@ -25,6 +25,7 @@ class Semaphore(Keepable, Resizable):
 
     kind = "Semaphore"
     parameters = (int,)
+    parameter_names = ("value",)
     parameters_text = "its initial value"
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
@@ -149,8 +150,11 @@ class Semaphore(Keepable, Resizable):
         return call.park(self.waiting, None, token) if self.taken else self._begin_keeping(call.session, token)
 
     def _may_keep(self, session: int) -> bool:
-        """A keeper admits as many threads as its own argument says, which a changed limit may differ from."""
-        return not self.is_counter and not self.resized and self.machine.is_alone(session, self)
+        """A keeper admits as many threads as its own argument says, which a changed limit may differ from, and so may
+        the default of 1.
+        """
+        differs = self.resized or (self.left_out[0] and self.limit != 1)
+        return not self.is_counter and not differs and self.machine.is_alone(session, self)
 
     def _begin_keeping(self, session: int, token: int) -> int:
         self._take(session, self.available)

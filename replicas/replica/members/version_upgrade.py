@@ -12,9 +12,10 @@ from dataclasses import replace
 from math import inf
 from typing import Final
 
+from dthreading.wire.handles import FLAGS_SINCE, flags_of
 from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.limits import COMMAND_BYTES_MAX
-from dthreading.wire.messages import Attach, Call, Query, ToReplica
+from dthreading.wire.messages import Attach, Call, Lifetime, Query, ToReplica
 from dthreading.wire.notes import NOTES_SINCE, note_in
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
@@ -22,6 +23,7 @@ from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.queue import Queue
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION, WORKERS_SINCE
+from replicas.objects.resizable import Resizable
 from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
 from replicas.replica.peer_messages import MemberQuery
@@ -65,6 +67,8 @@ class VersionUpgrade:
         """By replica and version, the time of the last report."""
         self._attaching: dict[tuple[int, int], str] = {}
         """By session and handle, the kind of each `Attach` that may not be applied yet."""
+        self._making: dict[tuple[str, str], Attach] = {}
+        """By namespace and name, the first of those that makes a semaphore or queue."""
         self._say_ms = self._now_ms = 0
         self._offered = 0
         """The slot in which this leader's state is to be adopted; -1: it is too large."""
@@ -78,9 +82,7 @@ class VersionUpgrade:
         elif type(message) is Attach and message.kind in KINDS:
             self._attaching[message.session, message.handle] = message.kind
             needed = KINDS[message.kind].version_needed(message.arguments)
-            found = machine.registry.find(message.namespace, message.name)
-            if found is not None and found.kind == message.kind and found.differs_in_limit(message.arguments):
-                needed = max(needed, RESIZE_SINCE)
+            needed = max(needed, self._version_to_admit(message, machine))
         elif type(message) is Attach and message.create and note_in(message):
             needed = NOTES_SINCE
         elif type(message) is Query and message.name == "objects.add":
@@ -101,6 +103,17 @@ class VersionUpgrade:
         if needed > max(1, self.wanted, machine.limits.machine_version):
             self.wanted, self.holds_back = needed, True
             self.advance(machine, output)
+
+    def _version_to_admit(self, wanted: Attach, machine: Machine) -> int:
+        """The version that is needed if the object has other arguments, or is about to be made with others."""
+        found = machine.registry.find(wanted.namespace, wanted.name)
+        if found is None and issubclass(KINDS[wanted.kind], Resizable) and wanted.lifetime != Lifetime.PRIVATE:
+            first = self._making.setdefault((wanted.namespace, wanted.name), wanted)
+            has_flags = flags_of(first.handle) or flags_of(wanted.handle)
+            return FLAGS_SINCE if has_flags and first.arguments != wanted.arguments else 0
+        if isinstance(found, Resizable) and found.kind == wanted.kind:
+            return found.version_to_admit(wanted)
+        return RESIZE_SINCE if found and found.kind == wanted.kind and found.differs_in_limit(wanted.arguments) else 0
 
     def _kind_of(self, call: Call, machine: Machine) -> str:
         session = machine.sessions.get(call.session)
@@ -128,6 +141,7 @@ class VersionUpgrade:
         for session, handle in tuple(self._attaching):
             if session not in machine.sessions or handle <= machine.sessions[session].handle_top:
                 del self._attaching[session, handle]
+        self._making = {key: one for key, one in self._making.items() if (one.session, one.handle) in self._attaching}
         if leader is not None and leader != self._paxos.replica and now_ms >= self._say_ms:
             self._say_ms = now_ms + SAY_MS
             # One report for each version: a leader of release 0.2.0 counts only those that name its own.

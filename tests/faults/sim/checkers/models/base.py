@@ -12,6 +12,9 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, ClassVar, NamedTuple
 
+from dthreading.wire import handles
+from dthreading.wire.messages import Attach, Lifetime
+
 if TYPE_CHECKING:
     from tests.faults.sim.checkers.models.reference import Reference
 
@@ -79,6 +82,7 @@ class Model:
         self.key = key
         self.arguments = arguments
         self.lifetime = lifetime
+        self.is_temporary = False
         self.attached = 0
         self.given: list[int] = []
         """The limits that a semaphore or queue has had, besides its first."""
@@ -171,23 +175,49 @@ class Model:
         """Return whether an attachment with these arguments matches this object."""
         return arguments == self.arguments
 
-    def admits_limit(self, arguments: tuple[Any, ...], *, at_once: bool) -> bool:
-        """Return whether a program may attach with a different limit, which takes effect unless `resize` has set it
-        before.
+    def admits_edit(self, attach: Attach) -> bool:
+        """Return whether a program may attach with other arguments. Those that it gives take effect, except a limit
+        that `resize` has set before.
         """
         if not self.has_limit or self.reference.machine_version < 4:
             return False
-        if not arguments:
+        if not attach.arguments:
             return True
-        if arguments[1:] != self.arguments[1:] or (self.attached and not at_once and arguments[0] not in self.given):
+        flags = self._flags(attach.handle)
+        own, others = ([*arguments, None, None][:3] for arguments in (self.arguments, attach.arguments))
+        edited = [own[at] if flags & handles.left_out(at) else others[at] for at in range(3)]
+        edited[0] = own[0] if edited[0] in self.given else edited[0]
+        at_once = attach.lifetime == Lifetime.AUTOMATIC and not flags & handles.TEMPORARY
+        if edited[1:] != own[1:] and not flags & handles.EDITS:
             return False
-        if arguments[0] not in self.given:
+        if not at_once and any(edited[at] != own[at] and self.is_relied_on(at) for at in range(3)):
+            return False
+        if edited != own:
             self.reference.touched.add(self.key)
-            self.reference.seen.append("limit taken over")
-            self.taken_over(arguments[0])
-            self.arguments, self.given = arguments, [arguments[0]]
-            self.limit_changed(arguments[0])
+            if edited[0] != own[0]:
+                self.reference.seen.append("limit taken over")
+                self.taken_over(edited[0])
+                self.given = [edited[0]]
+            self.arguments = tuple(one for one in edited if one is not None)
+            self.edited()
+            if edited[0] != own[0]:
+                self.limit_changed(edited[0])
         return True
+
+    def _flags(self, handle: int) -> int:
+        return handles.flags_of(handle) if self.reference.machine_version >= 5 else 0
+
+    def left_out(self, position: int) -> list[bool]:
+        """Return for each attachment whether it has left that argument out."""
+        bound = [pair for session in self.reference.sessions.values() for pair in session.handles.items()]
+        return [bool(self._flags(handle) & handles.left_out(position)) for handle, meant in bound if meant is self]
+
+    def is_relied_on(self, position: int) -> bool:
+        """Return whether that argument must stay as it is."""
+        return not all(self.left_out(position))
+
+    def edited(self) -> None:
+        """Adopt the `arguments` after the limit."""
 
     def do_resize(self, caller: Caller, limit: int) -> None:
         """Change the limit of a semaphore or queue."""

@@ -54,6 +54,12 @@ class SimpleQueue(Model):
         self.putters = self.line()
         self.joiners = self.line()
 
+    def is_relied_on(self, position: int) -> bool:
+        return super().is_relied_on(position) or (position == 1 and bool(self.handed or any(self.at_work.values())))
+
+    def edited(self) -> None:
+        self.redelivers, self.max_deliveries = (*self.arguments, 0)[1:3]
+
     # --- the order of the kind
 
     def place(self, item: Any) -> None:

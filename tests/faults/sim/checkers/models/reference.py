@@ -13,6 +13,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dthreading.wire import messages as wire
+from dthreading.wire.handles import TEMPORARY, flags_of
 from dthreading.wire.messages import Lifetime, Status
 from replicas.machine import log_commands
 from replicas.paxos.values import Entry, EntryKind, decode_ballot
@@ -176,7 +177,12 @@ class Reference:
             if error.code == "mismatch" and self.machine_version >= 4 and is_primitive:
                 session.refused[attach.handle] = attach
             return
-        found.lifetime = min(found.lifetime, attach.lifetime)
+        if self.machine_version >= 5 and flags_of(attach.handle) & TEMPORARY:
+            was_named, found.is_temporary, found.lifetime = found.lifetime == Lifetime.NAMED, True, attach.lifetime
+            if was_named:
+                self.lifetimes.made(found)
+        elif not found.is_temporary:
+            found.lifetime = min(found.lifetime, attach.lifetime)
         found.attached += 1
         session.handles[attach.handle] = found
 
@@ -190,10 +196,7 @@ class Reference:
             found = self.objects[key] = MODELS[attach.kind](self, key, attach.arguments, attach.lifetime)
             self.lifetimes.made(found)
             self.touched.add(key)
-        elif found.kind != attach.kind or not (
-            found.admits(attach.arguments)
-            or found.admits_limit(attach.arguments, at_once=attach.lifetime == Lifetime.AUTOMATIC)
-        ):
+        elif found.kind != attach.kind or not (found.admits(attach.arguments) or found.admits_edit(attach)):
             raise Raises("mismatch")
         return found
 

@@ -39,7 +39,8 @@ class Semaphore(Keepable):
         return self._keep(caller.session, token)
 
     def _may_keep(self, session: int) -> bool:
-        return not self.counts_things and not self.given and self.is_known_to(session)
+        is_unknown = self.limit != 1 and any(self.left_out(0))
+        return not self.counts_things and not self.given and not is_unknown and self.is_known_to(session)
 
     def taken_over(self, limit: int) -> None:
         if self.initial():

@@ -1,0 +1,129 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Arguments that are left out or edited, on the replicas: older clients and versions, snapshots and upgrades."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from typing import Any
+
+import pytest
+
+from dthreading.errors import ObjectMismatch
+from dthreading.wire import codec
+from dthreading.wire.handles import EDITS, FLAGS_SINCE, TEMPORARY, left_out, next_handle
+from dthreading.wire.messages import Attach, Lifetime
+from replicas.machine.core import Machine
+from tests.replicas.machine.harness import Bench, Client, Handle
+from tests.replicas.replica.harness import Group
+
+NOTHING = EDITS | left_out(0) | left_out(1) | left_out(2)
+
+
+def go_on_to(bench: Bench, version: int) -> None:
+    bench.machine.limits = replace(bench.machine.limits, machine_version=version)
+
+
+@pytest.fixture(autouse=True)
+def _version_with_flags(bench: Bench) -> None:
+    go_on_to(bench, FLAGS_SINCE)
+
+
+def attach(client: Client, flags: int, kind: str, *arguments: Any) -> Handle:
+    handle = next_handle(client.bench.machine.sessions[client.id].handle_top, flags)
+    lifetime = Lifetime.AUTOMATIC if flags & TEMPORARY else Lifetime.NAMED
+    client.bench.do(Attach(client.id, handle, "n", "x", kind, arguments, int(lifetime), True))
+    return Handle(client, handle)
+
+
+def test_version_4_ignores_flags_and_counts_them_after_upgrade(bench: Bench, ann: Client, bob: Client) -> None:
+    go_on_to(bench, 4)
+    monitor, producer = attach(ann, NOTHING, "Queue", 0, False), attach(bob, EDITS, "Queue", 5, False)
+    with pytest.raises(ObjectMismatch, match=r"is a Queue\(0, False\), not a Queue\(5, False\)"):
+        producer.qsize()
+    go_on_to(bench, FLAGS_SINCE)
+    bench.machine = Machine.restore([bench.machine.dump()])
+    assert producer.state()[1] == monitor.state()[1] == 5
+
+
+def test_edited_arguments_survive_snapshot(bench: Bench, ann: Client, bob: Client) -> None:
+    attach(ann, NOTHING, "Queue", 0, False).put(False, b"job")
+    attach(bob, EDITS, "Queue", 5, True, 3).qsize()
+    for _ in range(2):
+        queue = bench.object("x")
+        assert (queue.maxsize, queue.deliveries.mode, queue.max_deliveries, queue.size) == (5, "keep", 3, 1)
+        bench.machine = Machine.restore([bench.machine.dump()])
+
+
+@pytest.mark.parametrize("order", [(TEMPORARY, 0), (0, TEMPORARY)])
+def test_object_is_temporary_whoever_opens_it_first(bench: Bench, ann: Client, order: tuple[int, int]) -> None:
+    for flags in order:
+        attach(ann, flags, "Event").set()
+        bench.machine = Machine.restore([bench.machine.dump()])
+    assert (bench.object("x").lifetime, bench.object("x").is_temporary) == (Lifetime.AUTOMATIC, True)
+
+
+def test_limit_of_temporary_object_waits_for_its_users(ann: Client, bob: Client) -> None:
+    attach(ann, TEMPORARY | EDITS, "Semaphore", 2)
+    with pytest.raises(ObjectMismatch, match="has value=2, not 3"):
+        attach(bob, TEMPORARY | EDITS, "Semaphore", 3).value()
+
+
+def test_older_client_changes_only_the_limit(bench: Bench, ann: Client, bob: Client) -> None:
+    attach(ann, EDITS, "Queue", 5, False, 3).put(False, b"job")
+    ann.close()
+    with pytest.raises(ObjectMismatch, match=r"has max_deliveries=3, not None$"):
+        bob.attach("Queue", "x", 5, False).qsize()
+    assert bob.attach("Queue", "x", 7, False, 3).state()[1] == 7
+
+
+def test_redeliver_changes_only_when_no_task_is_open(bench: Bench, ann: Client, bob: Client) -> None:
+    worker = attach(ann, NOTHING, "Queue", 0, False)
+    worker.put(False, b"job")
+    worker.get(False)
+    edited = attach(bob, EDITS, "Queue", 0, True)
+    with pytest.raises(ObjectMismatch, match="has redeliver=False, not True"):
+        edited.qsize()
+    worker.task_done()
+    edited.qsize()
+    assert bench.object("x").redelivers
+
+
+@pytest.mark.parametrize("arguments", [("5", False), (5, False, -1), (5,), (5, False, 3, 3)])
+def test_invalid_arguments_change_nothing(bench: Bench, ann: Client, bob: Client, arguments: tuple[Any, ...]) -> None:
+    attach(ann, NOTHING, "Queue", 0, False)
+    with pytest.raises(TypeError):
+        attach(bob, EDITS, "Queue", *arguments).qsize()
+    assert bench.object("x").arguments == (0, False)
+
+
+@pytest.mark.parametrize(("limit", "is_kept"), [(1, True), (0, False), (3, False)])
+def test_semaphore_without_value_is_kept_only_if_it_has_one_permit(ann: Client, limit: int, is_kept: bool) -> None:
+    attach(ann, EDITS, "Semaphore", limit)
+    assert bool(attach(ann, NOTHING, "Semaphore", 1).keep(7)) is is_kept
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_applied", "expected"),
+    [
+        ((NOTHING, 0), (NOTHING, 0), True, 1),
+        ((EDITS, 5), (EDITS, 6), True, 4),
+        ((EDITS, 5), (NOTHING, 0), True, FLAGS_SINCE),
+        ((NOTHING, 0), (EDITS, 5), True, FLAGS_SINCE),
+        ((EDITS, 5), (NOTHING, 0), False, FLAGS_SINCE),
+    ],
+)
+def test_embedded_group_upgrades_only_if_flags_matter(
+    first: tuple[int, int], second: tuple[int, int], is_applied: bool, expected: int
+) -> None:
+    group = Group(1, version=1, on_demand=True)
+    session, handle = group.open(group.leader(), 1), 0
+    for flags, maxsize in first, second:
+        handle = next_handle(handle, flags)
+        message = Attach(session, handle, "test", "x", "Queue", (maxsize, False), 0, True)
+        group.replicas[1].on_client_message(1, message, codec.encode(message))
+        if is_applied:
+            group.pass_ms(100)
+    group.pass_ms(100)
+    machine = group.replicas[1].machine
+    assert machine.limits.machine_version == expected
+    assert machine.find("test", "x").attached == (1 if expected == 4 else 2)
