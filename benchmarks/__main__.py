@@ -42,6 +42,7 @@ MODULES = (
     "latency.asyncio_tasks",
     "latency.replicated_objects",
     "cost.shared_data",
+    "load.containers",
     "cost.traffic",
     "load.idle_objects",
     "load.long_queue",

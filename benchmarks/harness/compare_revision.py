@@ -20,7 +20,7 @@ from typing import Final
 
 from benchmarks.harness.client_pool import Fleet, Found, Tasks, spread
 from benchmarks.harness.core import Options, Section, Table, percentile
-from benchmarks.load import throughput
+from benchmarks.load import containers, throughput
 from tests.cluster import READY_S, ROOT, Cluster, Node
 from tests.system.released import revisions
 
@@ -54,6 +54,8 @@ CELLS: dict[str, tuple[Callable[[Fleet, int], Tasks], int]] = {
     "queue-4x4": (throughput.queue, 4),
     "tasks-1x1": (tasks, 1),
     "tasks-4x4": (tasks, 4),
+    "writes-16": (lambda fleet, _: containers.counting(fleet, "write"), 16),
+    "changes-16": (lambda fleet, _: containers.counting(fleet, "change"), 16),
 }
 """By name, with the number of clients."""
 

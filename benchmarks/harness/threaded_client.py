@@ -183,8 +183,33 @@ class Consumer:
         return {"done": done}
 
 
+class Counting:
+    """Writes one key of a Dict that all clients share: by assignment, `increment` or `change`."""
+
+    def __init__(self, name: str, how: str, **_: Any) -> None:
+        counts: dthreading.Dict[str, int] = dthreading.Dict(name=name)
+        counts.setdefault("hits", 0)
+        self._write = {
+            "write": lambda: counts.__setitem__("hits", 1),
+            "increment": lambda: counts.increment("hits"),
+            "change": lambda: counts.change("hits", self._plus_one),
+        }[how]
+        self._attempts = 0
+
+    def _plus_one(self, hits: int) -> int:
+        self._attempts += 1
+        return hits + 1
+
+    def run(self, warm_until: float, until: float) -> dict[str, Any]:
+        done = calls = 0
+        while (at := now()) <= until:
+            self._write()
+            done, calls = done + (at >= warm_until), calls + 1
+        return {"done": done, "calls": calls, "attempts": self._attempts}
+
+
 ROLES: dict[str, Any] = {
-    each.__name__: each for each in (Pairs, Bystander, Shared, PingPong, Meeting, Producer, Consumer)
+    each.__name__: each for each in (Pairs, Bystander, Shared, PingPong, Meeting, Producer, Consumer, Counting)
 }
 
 

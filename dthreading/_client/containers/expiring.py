@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import math
 from contextlib import suppress
-from numbers import Number, Real
+from numbers import Number
 from typing import Any, ClassVar
 
 from dthreading._client.containers import nested, steps
@@ -18,15 +18,19 @@ from dthreading.wire.values import decode_item, encode_item
 __all__ = ["Expiring"]
 
 
-def _ttl_us(ttl: object) -> int | None:
+def _ttl_us(ttl: Any) -> int | None:
     """A time to live as the group takes it; None: for ever."""
     if ttl is None:
         return None
-    if not isinstance(ttl, Real):
+    if not hasattr(ttl, "__float__"):
         raise TypeError(f"ttl must be a number of seconds or None, not {type(ttl).__name__}")
-    if not ttl >= 0:  # type: ignore[operator]
+    if not ttl >= 0:
         raise ValueError(f"ttl must be a non-negative number, not {ttl!r}")
-    return None if ttl * 1_000_000 > DELAY_US_MAX else math.ceil(ttl * 1_000_000)  # type: ignore[operator]
+    return None if ttl * 1_000_000 > DELAY_US_MAX else math.ceil(float(ttl) * 1_000_000)
+
+
+def _is_ours(cls: type) -> bool:
+    return cls.__module__.partition(".")[0] == "dthreading"
 
 
 class _MissingError(Exception):
@@ -58,9 +62,9 @@ class Expiring(Container):
         super().__init_subclass__(**keywords)
         for name in cls._proxy_later_methods:
             ours, *others = (base for base in cls.__mro__ if name in vars(base))
-            if not ours.__module__.startswith("dthreading.") or ours is cls:
+            if not _is_ours(ours) or ours is cls:
                 continue
-            if foreign := [base for base in others if not base.__module__.startswith("dthreading.")]:
+            if foreign := [base for base in others if not _is_ours(base)]:
                 setattr(cls, name, vars(foreign[0])[name])
             elif hasattr(cls, "__getattr__"):
                 setattr(cls, name, _LeftToSubclass(name, vars(ours)[name]))

@@ -203,7 +203,7 @@ class ContainerBatches(ContainerTurns):
         self.may_defer = bool(self.change or self.expiry or self.tick_us or self.turns)
         if self.change is not None or (self.deferred and not self.rewriter):
             return SOON
-        alarms = (self.expiry and self.expiry.alarm_us, self.tick_us or None)
+        alarms = (None if self.expiry is None else self.expiry.alarm_us, self.tick_us or None)
         return min((due_us for due_us in alarms if due_us is not None), default=None)
 
     def withdrawn(self, waiter: Waiter) -> None:

@@ -7,7 +7,7 @@ import pickle
 import pytest
 
 import dthreading
-from dthreading.asyncio import Array, Dict, List, Namespace, Value
+from dthreading.asyncio import Array, Dict, List, Namespace, Set, Value
 
 AT_MODULE_LEVEL = Value[int](0)
 
@@ -157,3 +157,23 @@ async def test_text_of_array_is_awaited_and_not_assigned():
     assert (await status.value, await status.raw) == (b"ok", b"ok\0!")
     with pytest.raises(TypeError, match="cannot be awaited"):
         status.value = b"done"
+
+
+async def test_entries_expire_and_are_incremented(group):
+    shared, value = Dict(name="d"), Value(1)
+    await shared.set("a", 1, ttl=3600)
+    assert (await shared.add("b", 2, 3600), await shared.add("b", 3), await shared.touch("b", None)) == (
+        True,
+        False,
+        True,
+    )
+    assert (await shared.increment("c", 5, ttl=3600), await value.increment(2)) == (5, 3)
+    group.clock.advance(3600)
+    assert await shared.copy() == {"b": 2}
+
+
+async def test_set_is_the_one_that_threads_use():
+    shared = Set([1], name="s")
+    assert await shared.add(2)
+    await shared.symmetric_difference_update([1, 3])
+    assert {element async for element in shared} == dthreading.Set(name="s") == {2, 3}

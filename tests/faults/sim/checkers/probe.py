@@ -122,7 +122,7 @@ _LAST: Final[dict[str, tuple[str, tuple[Any, ...]]]] = {
     "Event": ("is_set", ()),
     "Barrier": ("wait", (False, 1)),
     "Condition": ("waiters", ()),
-    **dict.fromkeys(("Dict", "List", "Value"), ("rows", (None, None, 0, True))),
+    **dict.fromkeys(("Dict", "List", "Set", "Value"), ("rows", (None, None, 0, True))),
     "Object": ("look", SIGHT),
 }
 """The final call on each kind of object. Queues are drained instead."""

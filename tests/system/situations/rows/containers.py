@@ -12,6 +12,7 @@ from tests.system.situations.table import Row, Stopped, Use
 
 UNDONE, DONE = Stopped.UNDONE, Stopped.DONE
 A, B = {"a": 1}, {"b": [2]}
+LONG_S = 1e6
 
 
 def increment(number):
@@ -44,6 +45,11 @@ MAPPING = [
     Use(lambda x: x.popitem(), returns=("b", [2]), leaves=A),
     Use(lambda x: x.setdefault("c", 3), returns=3, leaves=A | B | {"c": 3}),
     Use(lambda x: x.clear(), leaves={}),
+    Use(lambda x: x.set("a", 2, ttl=LONG_S), leaves={"a": 2} | B),
+    Use(lambda x: x.set("a", 2, ttl=0), leaves=B),
+    Use(lambda x: x.add("c", 3, ttl=LONG_S), returns=True, leaves=A | B | {"c": 3}),
+    Use(lambda x: x.touch("a", 0), returns=True, leaves=B),
+    Use(lambda x: x.increment("a", 2), returns=3, leaves={"a": 3} | B),
 ]
 DICT = [
     *MAPPING,
@@ -119,9 +125,40 @@ LIST = [
     *RESIZABLE,
     Use(lambda x: x.copy(), returns=[3, 1, 2]),
     Use(lambda x: operator.delitem(x, 0), leaves=[1, 2]),
+    Use(lambda x: operator.delitem(x, slice(None, None, 2)), leaves=[1]),
     Use(lambda x: operator.iadd(x, [4]) is x, returns=True, leaves=[3, 1, 2, 4]),
     Use(lambda x: operator.imul(x, 0) is x, returns=True, leaves=[]),
     Use(lambda x: x == operator.add(x, []) == x * 1 == 1 * x, returns=True),
+]
+
+# --- sets: each begins as {1, 2}
+
+ELEMENTS = [
+    Use(lambda x: x.copy(), returns={1, 2}),
+    Use(lambda x: x.add(3), returns=True, leaves={1, 2, 3}),
+    Use(lambda x: x.discard(1), leaves={2}),
+    Use(lambda x: x.remove(3), raises=KeyError),
+    Use(lambda x: x.pop(), returns=2, leaves={1}),
+    Use(lambda x: x.clear(), leaves=set()),
+    Use(lambda x: x.update([3, 4]), leaves={1, 2, 3, 4}),
+    Use(lambda x: x.difference_update([1, 3]), leaves={2}),
+    Use(lambda x: x.intersection_update([1, 3]), leaves={1}),
+    Use(lambda x: x.symmetric_difference_update([1, 3]), leaves={2, 3}),
+]
+SET = [
+    *ELEMENTS,
+    Use(lambda x: (1 in x, len(x), sorted(x)), returns=(True, 2, [1, 2])),
+    Use(lambda x: (x.union([3]), x.intersection([1])), returns=({1, 2, 3}, {1})),
+    Use(lambda x: (x.difference([1]), x.symmetric_difference([2])), returns=({2}, {1})),
+    Use(lambda x: (x.issubset([1]), x.issuperset([1]), x.isdisjoint([1])), returns=(False, True, False)),
+    Use(lambda x: (x.__eq__({1}), x.__or__({3}), x.__ror__({1})), returns=(False, {1, 2, 3}, {1, 2})),
+    Use(lambda x: x.__ior__({3}) is x, returns=True, leaves={1, 2, 3}),
+]
+ASYNC_SET = [
+    *ELEMENTS,
+    Use(lambda x: x.contains(1), returns=True),
+    Use(lambda x: x.size(), returns=2),
+    Use(listed, returns=[1, 2]),
 ]
 
 # --- with a lock: the state includes whether that is held
@@ -131,6 +168,7 @@ VALUE = [
     Use(lambda x: x.get(), returns=1),
     Use(lambda x: x.set(2), leaves=2),
     Use(lambda x: x.change(increment), returns=2, leaves=2),
+    Use(lambda x: x.increment(), returns=2, leaves=2),
     Use(lambda x: x.wait_for(operator.not_), meanwhile=lambda x: x.set(0), returns=0, leaves=0, stopped=DONE),
 ]
 WITH_LOCK = [
@@ -152,6 +190,7 @@ def unless_locked(state):
 MANAGER = [
     Use(lambda x: x.dict(A).copy(), returns=A),
     Use(lambda x: x.list([1]).copy(), returns=[1]),
+    Use(lambda x: x.set([1]).copy(), returns={1}),
     Use(lambda x: x.Value("i", 1).value, returns=1),
     Use(lambda x: x.Array("i", [1])[0], returns=1),
     Use(lambda x: x.Namespace(a=1).a, returns=1),
@@ -173,6 +212,7 @@ def task_row(cls, state, uses, *arguments, **keywords):
 ROWS = [
     Row("Dict", dthreading.Dict, plain, DICT, arguments=[A | B]),
     Row("Namespace", dthreading.Namespace, lambda x: (getattr(x, "a", None), list(x.b)), NAMESPACE, keywords=A | B),
+    Row("Set", dthreading.Set, plain, SET, arguments=[[1, 2]]),
     Row("List", dthreading.List, plain, LIST, arguments=[[3, 1, 2]]),
     Row(
         "Value",
@@ -200,6 +240,7 @@ ROWS = [
         exempt=NAMELESS | {"subclass": "only a manager makes one"},
     ),
     task_row(asyncio.Dict, plain, ASYNC_DICT, A | B),
+    task_row(asyncio.Set, plain, ASYNC_SET, [1, 2]),
     task_row(asyncio.Namespace, plain, [*KEYED, *ASYNC_KEYED], **A, **B),
     task_row(asyncio.List, plain, [*ASYNC_SEQUENCE, *RESIZABLE, Use(lambda x: x.delete(0), leaves=[1, 2])], [3, 1, 2]),
     task_row(asyncio.Value, unless_locked(lambda x: x.get()), [*VALUE, *ASYNC_WITH_LOCK], 1),

@@ -1,0 +1,144 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Containers under load: busy counters, and how long others wait while a million entries are written, read or expire.
+
+`--base REVISION writes-16 changes-16` compares plain writes and `change` with an earlier release.
+"""
+
+from __future__ import annotations
+
+import statistics
+import time
+from typing import Any, Final
+
+from benchmarks.harness import procfs
+from benchmarks.harness.client_pool import Fleet, Tasks, spread
+from benchmarks.harness.core import Options, Section, group, replicas_cpu_s
+from benchmarks.harness.worker import Client, Worker, obey
+from tests.cluster import Cluster
+
+WAIT_MAX_S: Final = 0.2
+IN_FLIGHT: Final = 500
+"""The calls that give entries their times to live are sent this many at a time."""
+
+
+def counting(fleet: Fleet, how: str) -> Tasks:
+    """Sixteen clients that write one key."""
+    name = fleet.name(how)
+    return spread(16, "Counting", lambda _: {"name": name, "how": how})
+
+
+def run(options: Options) -> Section:
+    section = Section("Containers under load")
+    with group(memory=False) as cluster:
+        _counters(section, cluster, options)
+        _large(section, cluster, options.pick(1_000_000, 40_000))
+    return section
+
+
+def _counters(section: Section, cluster: Cluster, options: Options) -> None:
+    seconds = options.span_s(2.0, 0.3)
+    with Fleet(cluster, cluster.leader()) as fleet:
+        rounds = [
+            [fleet.run(counting(fleet, how), seconds) for how in ("write", "increment", "change")]
+            for _ in range(options.pick(5, 1))
+        ]
+    writes, increments, changes = (statistics.median(each.rate for each in side) for side in zip(*rounds, strict=True))
+    measured, floor = f"{increments:.0f} a second", f"{writes:.0f} plain writes a second"
+    section.goal(
+        "increment, 16 clients", increments / max(writes, 1), "x", measured=measured, floor=floor, at_least=0.9
+    )
+    attempts, calls = (sum(result[what] for result in rounds[-1][-1].results) for what in ("attempts", "calls"))
+    section.add("attempts of a change with 16 rivals", attempts / calls, "", 3, f"{changes:.0f} changes a second")
+
+
+def _large(section: Section, cluster: Cluster, entries: int) -> None:
+    with Writer(cluster) as writer, Worker(cluster, DTHREADING_KEEP_LOCKS="0") as other:
+        other.ask("locks", "bystander")
+
+        def note_wait(what: str, *command: Any) -> None:
+            writer.start(*command)
+            longest_s = other.ask("lasting", 0.1)["longest"]
+            while not writer.has_answered:
+                longest_s = max(longest_s, other.ask("lasting", 0.1)["longest"])
+            writer.answer()
+            section.add(f"longest wait of another client: {what} {entries:,} entries", longest_s, "s", WAIT_MAX_S)
+
+        def copy_s(count: int) -> float:
+            writer.ask("update", f"copied {count}", count)
+            before_s = procfs.cpu_s(writer.pid) + replicas_cpu_s(cluster)
+            writer.ask("copy", f"copied {count}")
+            cpu_s = procfs.cpu_s(writer.pid) + replicas_cpu_s(cluster) - before_s
+            writer.ask("clear", f"copied {count}")
+            return cpu_s
+
+        section.add(
+            f"CPU of a copy of {entries:,} entries, to a tenth", copy_s(entries) / copy_s(entries // 10), "x", 12
+        )
+        note_wait("writing", "update", "large", entries)
+        note_wait("overwriting", "update", "large", entries)
+        note_wait("reading", "copy", "large")
+        note_wait("clearing", "clear", "large")
+        note_wait("extending by, and thinning out,", "thin", entries)
+        writer.ask("update", "large", entries)
+        if spread_s := max(0, writer.ask("expire_together", "large", entries)):
+            section.notes.append(f"The entries expire within {spread_s:.1f} s, since it took too long to touch them.")
+        note_wait("the expiry of", "wait_until_removed", "large")
+
+
+class Writer(Worker):
+    """The process that has the large containers."""
+
+    command = (__spec__.name,)
+
+
+class _Commands(Client):
+    """Each returns when the group has finished its work, since a call of the container waits for that."""
+
+    def update(self, name: str, count: int) -> int:
+        shared: Any = self._dthreading.Dict(name=name)
+        shared.update(dict.fromkeys(range(count), 0))
+        return len(shared)
+
+    def copy(self, name: str) -> int:
+        return len(self._dthreading.Dict(name=name).copy())
+
+    def clear(self, name: str) -> None:
+        self._dthreading.Dict(name=name).clear()
+
+    def thin(self, count: int) -> None:
+        shared: Any = self._dthreading.List(name="thinned")
+        shared.extend(range(count))
+        del shared[::2]
+        shared.clear()
+
+    def expire_together(self, name: str, count: int) -> float:
+        """Lets all entries expire at one moment. Returns how long after it the last one was touched."""
+        from dthreading._client.calls import runtime  # noqa: PLC0415 - the parent process must not load the client
+        from dthreading._client.session.calls import CALL  # noqa: PLC0415
+
+        shared: Any = self._dthreading.Dict(name=name)
+        client, target, key_of = runtime.client(), shared._proxy_target, shared._proxy_key  # noqa: SLF001
+
+        def touch(keys: range, until: float) -> None:
+            for start in range(0, len(keys), IN_FLIGHT):
+                ttl_us = max(0, int((until - time.monotonic()) * 1e6))
+                some = keys[start : start + IN_FLIGHT]
+                for call in [client.begin(target, "touch", (key_of(key), ttl_us), CALL) for key in some]:
+                    client.end(call)
+
+        assert len(shared) == count
+        began = time.monotonic()
+        touch(range(count // 20), began + 1e6)
+        until = time.monotonic() + 30 * (time.monotonic() - began) + 1
+        touch(range(count), until)
+        return time.monotonic() - until
+
+    def wait_until_removed(self, name: str) -> None:
+        shared: Any = self._dthreading.Dict(name=name)
+        while shared:
+            time.sleep(0.1)
+        shared.copy()
+
+
+if __name__ == "__main__":
+    obey(_Commands())
