@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import copy
+import functools
 import operator
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, SupportsIndex, TypeVar, overload
@@ -18,6 +19,7 @@ from dthreading._client.containers.sequences import Indexed, SharedSequence, lis
 from dthreading._client.containers.steps import Steps
 from dthreading._client.primitives.locks import RLock
 from dthreading._client.primitives.managed_locks import ValueLock
+from dthreading._client.process.interpreter import Forwarded
 from dthreading.wire.values import Serializer, encode_items
 
 if TYPE_CHECKING:
@@ -100,17 +102,23 @@ class _Synchronized(WithLock):
 
     def acquire(self, *arguments: Any, **named: Any) -> bool:
         """Acquire the lock that `get_lock` returns. `arguments` and `named` are passed to that lock's `acquire`."""
-        return bool(self._proxy_get_lock().acquire(*arguments, **named))
+        # A call with `*` would let an interrupt in after the grant: see `interpreter`.
+        (acquired,) = map(operator.call, [functools.partial(self._proxy_get_lock().acquire, *arguments, **named)])
+        return acquired  # type: ignore[no-any-return]
 
     def release(self) -> None:
         """Release its lock."""
         self._proxy_get_lock().release()
 
     def __enter__(self) -> bool:
-        return bool(self._proxy_get_lock().__enter__())
+        return self._proxy_get_lock().__enter__()  # type: ignore[no-any-return]  # no call may follow the grant
 
-    def __exit__(self, *error: object) -> None:
-        self._proxy_get_lock().__exit__(*error)
+    if TYPE_CHECKING:
+
+        def __exit__(self, *error: object) -> None: ...
+
+    else:
+        __exit__ = Forwarded(lambda self: self._proxy_get_lock().__exit__)  # as in `Condition`
 
 
 class ValueBase(WithLock, Expiring, Generic[T]):

@@ -77,7 +77,6 @@ class LocalCondition(Condition, Local, shared=Condition):
     if not TYPE_CHECKING:
         # The lock's own methods, with no Python frame in between.
         __enter__ = Forwarded(operator.attrgetter("_lock.__enter__"))
-        __exit__ = Forwarded(operator.attrgetter("_lock.__exit__"))
 
     def _at_fork_reinit(self) -> None:
         Condition._at_fork_reinit(self)

@@ -203,7 +203,7 @@ def _wait(lock: LocalOwnable, blocking: bool = True, timeout: float = -1, *, tak
         if taken:
             _back_out(lock)
         raise
-    return bool(_shared_class(lock).acquire(lock, blocking, left))
+    return _shared_class(lock).acquire(lock, blocking, left)  # type: ignore[no-any-return]  # as in `__enter__`
 
 
 def _begin(lock: LocalOwnable) -> None:

@@ -5,6 +5,7 @@
 
 from __future__ import annotations
 
+import operator
 import warnings
 from typing import TYPE_CHECKING, Any, ClassVar, ParamSpec, TypeVar
 
@@ -14,6 +15,7 @@ from dthreading._client.primitives.arguments import as_count, named_by_keyword, 
 from dthreading._client.primitives.decorators import holding
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
 from dthreading._client.primitives.with_statement import Within
+from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.proxies import local
 from dthreading._client.proxies.holding.holds import ConditionWait, Hold
 from dthreading._client.proxies.proxy import Proxy
@@ -24,7 +26,6 @@ from dthreading.wire.messages import Lifetime
 
 if TYPE_CHECKING:
     from collections.abc import Callable
-    from types import TracebackType
 
     from dthreading._client.session.calls import Answer
 
@@ -114,10 +115,12 @@ class Condition(Proxy, standard_types.Condition):
     def __enter__(self) -> bool:
         return self._lock.__enter__()
 
-    def __exit__(
-        self, kind: type[BaseException] | None, error: BaseException | None, traceback: TracebackType | None
-    ) -> None:
-        self._lock.__exit__(kind, error, traceback)
+    if TYPE_CHECKING:
+
+        def __exit__(self, *error: object) -> None: ...
+
+    else:
+        __exit__ = Forwarded(operator.attrgetter("_lock.__exit__"))  # a method would let an interrupt in before that
 
     def _is_owned(self) -> bool:
         return self._lock._is_locked_by_thread()
@@ -173,7 +176,6 @@ class Condition(Proxy, standard_types.Condition):
             now = Hold(fence, session, 1) if hold is None else hold._replace(fence=fence, session=session)
             self._lock._proxy_holds.note(thread, now)
 
-        answer: Answer | None = None
         try:
             holds.condition_waits[thread] = waiting
             if hold is not None:
@@ -183,13 +185,10 @@ class Condition(Proxy, standard_types.Condition):
                 if hold is not None:
                     holds.note(thread, hold)
                 return False
-            reacquired(answer)
             notified, _ = answer.value
             return bool(notified)
         except BaseException:
-            if answer is not None and answer.value is not False:
-                reacquired(answer)
-            elif hold is not None and holds.of(thread) is None:
+            if hold is not None and holds.of(thread) is None:
                 holds.note(thread, hold)  # the wait never began; or the hold is lost, which must stay on record
             raise
         finally:

@@ -15,7 +15,7 @@ from dthreading._client.primitives.decorators import holding
 from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies.local import Local
-from dthreading.errors import Busy
+from dthreading.errors import Busy, DThreadingError
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -99,13 +99,12 @@ class WithBlock:
             # Needs no deeper stack than `__enter__`: a RecursionError in the release would leave the lock held.
             before = self._before_exit()
             self.release()
-        except Exception:
-            if kind is None:
+        except BaseException as raised:
+            if not isinstance(raised, DThreadingError | RecursionError):  # a signal handler may raise anything
+                self._exit_interrupted(before)
+            if kind is None or not isinstance(raised, Exception):
                 raise
             logger.warning("%s was not released properly after an error in its body", self._for_log(), exc_info=True)
-        except BaseException:
-            self._exit_interrupted(before)
-            raise
 
 
 class Within:

@@ -34,7 +34,7 @@ class Pin:
         self.target = target
 
     def __del__(self, is_ending: Callable[[], bool] = sys.is_finalizing) -> None:
-        if is_ending():
+        if is_ending() or not hasattr(self, "target"):  # an interrupt may have cut `__init__` short
             return  # the end of the session detaches everything, and this module's globals may be gone
         _drop_or_linger(self.target, weakref.ref(self) if is_collecting() else None)
 

@@ -4,8 +4,10 @@
 from __future__ import annotations
 
 import functools
+import os
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
+from unittest import mock
 
 from dthreading.testing import local
 from tests.system.situations import cancellations, interrupts, processes, trials, variations
@@ -39,7 +41,7 @@ def in_process(check: Callable[[Subject, local.LocalGroup], list[str]]) -> Calla
     """A situation that needs only the group inside the process."""
 
     def failures(subjects: list[Subject]) -> dict[str, list[str]]:
-        with local.group() as group:
+        with mock.patch.dict(os.environ, DTHREADING_NAMESPACE="table"), local.group() as group:
             found = {str(subject): check(subject, group) for subject in subjects}
             assert not group.faults
         return found

@@ -121,8 +121,12 @@ class Taken(KeepableRecord):
 
     @property
     def release_count(self) -> int:
-        """How often the calling thread has begun to give something back to the group."""
+        """A number that grows whenever the group answers a release of the calling thread."""
         return self._own.release_count
+
+    def note_answered(self, _: object = None) -> None:
+        """Increases `release_count`."""
+        self._own.release_count += 1
 
     def forget(self, session: int) -> None:
         """Uncounts one that the calling thread was granted in that session, and lost before it could use it."""
@@ -143,7 +147,6 @@ class Taken(KeepableRecord):
         anybody's earliest, which may be lost. Session 0 stands for those that were not taken in this process.
         """
         given: dict[int, int] = {}
-        self._own.release_count += 1
         with self._updating:
             self._count_handed()
             own = self._own.counts

@@ -63,7 +63,7 @@ SHELF_OF_THREADS = [
     Use(lambda x: within(BRIEF_S, x.take), raises=TimeoutError),
     Use(lambda x: setattr(x, "things", ["tea"]), leaves=(["tea"], 0)),
     Use(reset_object, given=add_tea, leaves=([], 0)),
-    Use(block, returns=0),
+    Use(block, returns=0, partly=[([], 1)]),  # as for a plain class, an interrupt may part `__enter__` from `__exit__`
 ]
 COUNTER = [
     Use(lambda x: x.add(2), returns=2, leaves=2),
