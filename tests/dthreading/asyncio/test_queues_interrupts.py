@@ -1,0 +1,50 @@
+# SPDX-License-Identifier: Apache-2.0
+"""An exception from a signal handler, at each place in those calls of asyncio's queues that do not suspend."""
+
+import itertools
+from contextlib import suppress
+
+import pytest
+
+from dthreading import asyncio
+from dthreading._client.primitives.queue_items import run
+from tests.system.situations.interrupts import Interrupt
+
+
+async def fail_in_block(jobs):
+    with suppress(KeyError):
+        async with jobs.tasks(2):
+            raise KeyError
+
+
+async def get_many(jobs):
+    return await jobs.get_many(2)
+
+
+CALLS = {
+    "put_nowait": (lambda jobs: jobs.put_nowait(3), [1, 2, 3]),
+    "get_nowait": (lambda jobs: jobs.get_nowait(), [1, 2]),
+    "get_many": (lambda jobs: run(get_many, jobs), [1, 2]),
+    "tasks": (lambda jobs: run(fail_in_block, jobs), [1, 2]),
+}
+
+
+@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize(
+    ("kind", "name", "call"),
+    [*itertools.product(["Queue", "PriorityQueue"], [None], CALLS), ("Queue", "jobs", "get_nowait")],
+)
+async def test_interrupted_call_leaves_each_item_queued_and_counted(kind, name, call):
+    function, allowed = CALLS[call]
+    for step in itertools.count(1):
+        jobs, interrupt = getattr(asyncio, kind)(name=name), Interrupt(KeyboardInterrupt, step, set())
+        await jobs.put_many([1, 2])
+        interrupt.call(function, jobs)
+        if interrupt.left > 0:
+            break
+        items = [jobs.get_nowait() for _ in range(jobs.qsize())]
+        is_with_caller = interrupt.is_in_caller or interrupt.stack[0][0].co_filename == __file__
+        assert is_with_caller or items in ([1, 2], allowed), str(interrupt)
+        await jobs.task_done(max(2, len(items)))
+        assert getattr(jobs, "_proxy", None) is not None or not jobs._unfinished_tasks, str(interrupt)
+    assert step > 5
