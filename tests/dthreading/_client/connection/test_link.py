@@ -7,6 +7,7 @@ import os
 import select
 import socket
 from collections.abc import Iterator
+from unittest import mock
 
 import pytest
 
@@ -104,3 +105,11 @@ def test_any_rejection_code_raises_dthreading_error(peer: UntrustedServer, code:
     peer.send(wire.Rejected(code, "because"))
     with pytest.raises(DThreadingError, match="because"):
         peer.read()
+
+
+@pytest.mark.parametrize("method", ["send", "recv"])
+def test_timeout_error_of_signal_handler_reaches_the_caller(peer: UntrustedServer, method: str) -> None:
+    """A program that limits its jobs with SIGALRM raises one, and it is an OSError."""
+    peer.link.outbox.append(b"frame")
+    with mock.patch.object(socket.socket, method, side_effect=TimeoutError), pytest.raises(TimeoutError):
+        (peer.link.flush if method == "send" else peer.link.receive)()
