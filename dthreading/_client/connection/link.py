@@ -156,6 +156,7 @@ class Link:
         except BlockingIOError:
             sent = 0
         except OSError as error:
+            _pass_on_interrupt(error)
             self.broken = f"writing to {self.name} failed: {error.strerror}"
             return
         self.unsent = data[sent:]
@@ -192,6 +193,7 @@ class Link:
         except BlockingIOError:
             return []
         except OSError as error:
+            _pass_on_interrupt(error)
             self.broken = self.broken or f"reading from {self.name} failed: {error.strerror}"
             return []
         if not data:
@@ -402,8 +404,15 @@ class _Cookie(Descriptor):
     def is_ours(self) -> bool:
         try:
             return self._socket.getsockopt(socket.SOL_SOCKET, SO_COOKIE, 8) == self._cookie
-        except OSError:
+        except OSError as error:
+            _pass_on_interrupt(error)
             return False
+
+
+def _pass_on_interrupt(error: OSError) -> None:
+    """Raises a signal handler's TimeoutError again. One of a non-blocking socket has an `errno`."""
+    if isinstance(error, TimeoutError) and error.errno is None:
+        raise error
 
 
 def _open(family: int) -> tuple[socket.socket, Descriptor | _Handle]:
