@@ -55,7 +55,7 @@ OPERATIONS: Final = {
     "Condition": {"wait", "notify"},
     "Queue": {"put", "get", "task_done", "join", "qsize", "set_maxsize", "shutdown"},
 }
-OPERATIONS["Queue"] |= {"put_many", "get_many", "tasks_done", "end_block"}
+OPERATIONS["Queue"] |= {"put_many", "get_many", "tasks_done", "end_block", "put_back"}
 OPERATIONS |= dict.fromkeys(("LifoQueue", "PriorityQueue", "SimpleQueue"), OPERATIONS["Queue"])
 OPERATIONS["RLock"] = OPERATIONS["Lock"]
 
@@ -85,7 +85,7 @@ class BlackBox:
             return
         root = ask.others[0].name if ask.others else name
         count = self._counts[root] = self._counts.get(root, 0) + 1
-        if count > CALLS_MAX:
+        if count > CALLS_MAX or ask.operation == "put_back":  # which is no call of a user
             # Results from here on may depend on calls that are not recorded.
             self._cut.setdefault(root, next(self.history._positions))
             return

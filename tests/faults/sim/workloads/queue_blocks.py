@@ -17,6 +17,8 @@ CAPACITY: Final = 6
 BATCH_MAX: Final = 4
 MAX_DELIVERIES: Final = 5
 """More than the three redeliveries after which an item goes to the tail."""
+PUT_BACK_FROM: Final = 60
+"""After so many items, consumers also act as if a get had been interrupted. The checked history ends there."""
 
 
 class Jobs(Workload):
@@ -68,6 +70,11 @@ class Jobs(Workload):
             sizes, bodies = outcome.value
             items = cut(bodies, sizes_of(sizes))
             assert not lives(client, outcome) or self._done.isdisjoint(items), f"one of {items} was done already"
+            if not block and self._made > PUT_BACK_FROM and lives(client, outcome) and rng.random() < 0.5:
+                priorities = (1 if self._kind == "PriorityQueue" else None,) * len(items)
+                yield Ask(queue, "put_back", (number, tuple(items), priorities), calls.GIVE_BACK)
+                self.scene.saw("jobs: items were put back")
+                continue
             yield Sleep(rng.choice((0.0, 0.02, 0.3, 1.0)))
             if block:
                 yield from self._end_block(queue, block, outcome, items)

@@ -3,6 +3,7 @@
 
 from __future__ import annotations
 
+import math
 from typing import Any
 
 import pytest
@@ -116,3 +117,28 @@ def test_returned_incomparable_item_goes_to_tail(version: int, order: bytes) -> 
     check(bench.machine)
     bench.machine = Machine.restore([bench.machine.dump()])
     assert b"".join(queue.get(False) for _ in range(4)) == order
+
+
+@pytest.mark.parametrize("redeliver", [False, True])
+def test_put_back_undoes_acknowledged_get(redeliver: bool) -> None:
+    bench = bench_of(5)
+    queue = bench.open().attach("Queue", "q", 2, redeliver)
+    put(queue, "ab")
+    queue.get_many(False, THREAD, 2, 0)
+    put(queue, "cd")
+    queue.put_back(THREAD, (b"a", b"b"), (None, None))
+    assert not bench.object("q").holders()
+    check(bench.machine)
+    assert (queue.state(), queue.get_many(False, THREAD, 9, 0)) == ((4, 2, 4, False), batch("abcd"))
+
+
+@pytest.mark.parametrize(
+    ("items", "priorities"),
+    [(b"a", (None,)), ((b"a",), ()), (("a",), (None,)), ((b"",) * (BATCH_ITEMS_MAX + 1),) * 2, ((b"a",), (math.nan,))],
+    ids=["no tuple", "no priority", "no bytes", "too many", "no order"],
+)
+def test_invalid_put_back_is_refused(items: Any, priorities: Any) -> None:
+    queue = bench_of(5).open().attach("PriorityQueue", "q", 0, False)
+    with pytest.raises(ValueError, match=r"match|put back|NaN"):
+        queue.put_back(THREAD, items, priorities)
+    assert queue.state() == (0, 0, 0, False)

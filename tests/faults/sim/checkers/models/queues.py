@@ -130,6 +130,21 @@ class SimpleQueue(Model):
             raise Raises("empty")
         return self.park(caller, self.getters, thread, (most, block))
 
+    def do_put_back(self, caller: Caller, thread: int, items: tuple[bytes, ...], priorities: tuple[Any, ...]) -> None:
+        if self.redelivers:
+            own = [one for one in self.handed if (one.session, one.thread, one.block) == (caller.session, thread, 0)]
+            latest = own[-len(items) :]
+            self.handed = [handed for handed in self.handed if handed not in latest]
+            back = [handed.item for handed in latest]
+        else:
+            back = []
+            for priority, item in zip(priorities, items, strict=True):
+                self._done(caller.session, thread)
+                self.puts += 1
+                back.append((priority, self.puts, item))
+        self._perhaps_nothing(caller.session)
+        self._back(back)
+
     def do_task_done(self, caller: Caller, thread: int = 0, taken_in: int = 0) -> None:
         self.do_tasks_done(caller, thread, taken_in, 1)
 
