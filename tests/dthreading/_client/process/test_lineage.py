@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""How a process finds out whether the children that it has forked outlive it."""
+
+import os
+
+import pytest
+
+from dthreading._client.process import lineage
+
+
+@pytest.fixture(autouse=True)
+def _no_forks_yet(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(lineage, "_pipes", {})
+    monkeypatch.setattr(lineage, "_ended", [])
+
+
+def test_process_is_outlived_until_the_last_write_end_is_closed() -> None:
+    assert not lineage.note().is_outlived
+    assert [lineage.before_fork(), lineage.before_fork()] == [True, False]
+    childs_copy = os.dup(lineage._pipes[lineage.token()]._writing.number)
+    lineage.before_exit()
+    assert (lineage.note().is_outlived, lineage.note().ended) == (True, "")
+    os.close(childs_copy)
+    lineage.before_exit()
+    assert (lineage.note().is_outlived, lineage.note().ended) == (False, lineage.token())
+
+
+def test_process_that_closed_its_descriptors_stays_outlived() -> None:
+    lineage.before_fork()
+    lineage._pipes[lineage.token()].close()
+    lineage.before_exit()
+    assert lineage.note().is_outlived

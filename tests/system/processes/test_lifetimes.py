@@ -1,0 +1,79 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Private data outlasts the process that made it while others need it, and ends with the last of them."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.system.programs import Group, Programs
+
+
+def sessions(group: Group) -> list[object]:
+    return [one for one in group.cluster.leader().ask("sessions") if one["namespace"] == group.namespace]
+
+
+DAEMON = """
+    import pickle
+
+    def main(is_moved):
+        results = queue.Queue(private=True)
+        results.put(0)
+        if is_moved:
+            pickle.dumps(results)
+        reader, writer = os.pipe()
+        if os.fork():
+            os._exit(0)
+        os.close(writer)
+        os.read(reader, 1)
+        for number in 1, 2:
+            told()
+            if not os.fork():
+                results.put(number)
+                os._exit(0)
+            os.wait()
+            say("put")
+        told()
+        say(results.get_many(5))
+    main(sys.argv[1] == "True")
+"""
+
+
+@pytest.mark.parametrize("is_moved", [False, True])
+def test_daemons_queue_keeps_the_items_of_one_worker_after_another(
+    group: Group, start: Programs, is_moved: bool
+) -> None:
+    daemon = start(DAEMON, str(is_moved))
+    daemon.process.wait()
+    group.until(lambda: not sessions(group))
+    for _ in range(2):
+        daemon.tell()
+        daemon.hears("put")
+        group.until(lambda: len(sessions(group)) == is_moved)  # a fork attaches to what is in the group
+    daemon.tell()
+    daemon.hears("[0, 1, 2]")
+    group.until(lambda: not group.rows())
+
+
+@pytest.mark.parametrize("method", ["fork", "spawn"])
+def test_list_that_a_worker_makes_lasts_as_long_as_the_manager(group: Group, start: Programs, method: str) -> None:
+    program = start(f"""
+        import multiprocessing
+
+        def work(manager, results):
+            results["worker"] = manager.list([1])
+
+        if __name__ == "__main__":
+            manager = threading.Manager()
+            results = manager.dict()
+            worker = multiprocessing.get_context({method!r}).Process(target=work, args=(manager, results))
+            worker.start()
+            worker.join()
+            say("joined")
+            told()
+            say(list(results["worker"]))
+    """)
+    program.hears("joined")
+    group.until(lambda: len(sessions(group)) == 1)
+    program.tell()
+    program.ends(says=("[1]",))
+    group.until(lambda: not group.rows())
