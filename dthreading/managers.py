@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar
 from dthreading import queue
 from dthreading._client.containers import mappings, sequences, sets, variables
 from dthreading._client.primitives import conditions, locks, managed_locks, signals
+from dthreading._client.process import lineage
 
 if TYPE_CHECKING:
     from typing import SupportsIndex
@@ -46,10 +47,14 @@ class Manager:
     """Makes shared objects as the manager of `multiprocessing` does.
 
     Each object is private: another process gets it as an argument or by a fork, and two runs of a program share
-    nothing. It lasts as long as any process uses it, also after `shutdown`.
+    nothing. It lasts as long as any process uses it, also after `shutdown`. One that another process makes lasts until
+    the manager's own process has exited, too.
     """
 
     __module__ = "dthreading"
+
+    def __init__(self) -> None:
+        self._made_in = lineage.token()  # for `names.declared_private`
 
     def dict(self, content: Any = (), /, **more: Any) -> mappings.Dict[Any, Any]:
         """Return a `Dict` that begins as `dict(content, **more)`. Its `keys`, `values` and `items` return lists."""

@@ -211,6 +211,13 @@ class Pipe:
             _read(self.reading.number, 4096)
         return True
 
+    def close_writing(self) -> bool:
+        """Closes the write end. Returns whether no other process has it open; nothing may have been written."""
+        self._writing.close()
+        with contextlib.suppress(BlockingIOError):
+            return self.reading.is_ours() and not _read(self.reading.number, 1)
+        return False
+
     def close(self) -> None:
         self.reading.close()
         self._writing.close()

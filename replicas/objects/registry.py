@@ -95,15 +95,14 @@ class Registry:
         limit = self._machine.limits.name_bytes_max
         if len(wanted.name.encode()) > limit or len(wanted.namespace.encode()) > limit:
             raise Refused("limit", f"a name or namespace of more than {limit} bytes (name_bytes_max)")
-        has_runs = self._machine.limits.machine_version >= NOTES_SINCE
         if not wanted.create:
-            why = "process that used it, or was unused for a day" if has_runs else "session that used it"
-            raise Refused("gone", f"{wanted.kind} {wanted.name!r} has ended with the last {why}")
+            raise Refused("gone", f"{wanted.kind} {wanted.name!r} has ended with the last session that used it")
         made = KINDS[wanted.kind](self._machine, *wanted.arguments)
         self.made += 1
         made.number = self.made
         made.namespace, made.name, made.lifetime = wanted.namespace, wanted.name, wanted.lifetime
         if made.lifetime == Lifetime.AUTOMATIC:
+            has_runs = self._machine.limits.machine_version >= NOTES_SINCE
             made.run = (has_runs and self.owners.run_of(made.namespace, made.name)) or made.namespace
         made.created()
         self.put(made)

@@ -28,7 +28,7 @@ from dthreading._client.connection.stalls import STALL_S, Stalls
 from dthreading._client.connection.unused_objects import UnusedObjects
 from dthreading._client.discovery.discovery import Finder
 from dthreading._client.discovery.presence_file import present_nonce
-from dthreading._client.process import logger
+from dthreading._client.process import lineage, logger
 from dthreading._client.process.waker import Waker
 from dthreading._client.session.calls import CallSession, PendingCall, Target
 from dthreading._client.session.core import ClientSession
@@ -42,6 +42,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable
 
     from dthreading._client.settings.config import Settings
+    from dthreading.wire.notes import Note
 
 __all__ = ["Service"]
 
@@ -95,6 +96,7 @@ class Service:
         """No new session is opened."""
         self._settings = settings
         self._label = label
+        self.note: Callable[[], Note] | None = lineage.note
         self._clock = clock
         self._doubt_s = min(settings.patience, NEVER if settings.on_lost is None else WATCHED_DOUBT_S)
         self.stalls = Stalls(self._doubt_s)
@@ -511,6 +513,7 @@ class Service:
                 news=self._news,
                 former=session,
                 doubt_s=self._doubt_s,
+                note=self.note,
             )
         return session
 

@@ -1,10 +1,11 @@
 # SPDX-License-Identifier: Apache-2.0
 """Private objects across a fork: the parent creates them in the group, and the child may create them again.
 
-A private object lives while some session uses it. One that the parent has never used would be created by the child and
+A private object lives while some process uses it. One that the parent has never used would be created by the child and
 end with it: after `Process(target=work, args=(results,))` and `join`, `results` would be empty. So before a fork the
 parent attaches to all its private objects. A daemon's parent, on the other hand, ends before the child has used
-anything; so the child may create anew what ended with the parent.
+anything; so the parent tells the group that it is outlived (see `lineage`). An older group does not heed that, so the
+child may create anew what ended with the parent.
 
 Locks are exempt: their state ends with the sessions that hold or wait for them, so a free lock can be created by its
 first user. A process that has only free locks needs neither a group nor a thread to fork.
@@ -20,6 +21,7 @@ child may not have run yet. So the objects are marked as `travelling`, like pick
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 from typing import Final
@@ -28,11 +30,12 @@ from dthreading._client.calls import runtime
 from dthreading._client.discovery import embedded
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.local import on_demand
+from dthreading._client.process import lineage
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies import local
-from dthreading._client.proxies.lifetimes import travelling
+from dthreading._client.proxies.lifetimes import Pin, travelling
 from dthreading._client.proxies.proxy import Proxy, private
-from dthreading._client.session.calls import WAIT_EVENT
+from dthreading._client.session.calls import WAIT_EVENT, Target
 from dthreading._client.settings import config
 from dthreading.wire.messages import Lifetime
 
@@ -53,6 +56,9 @@ def _before_fork() -> None:
         for proxy in alive
         if not proxy._proxy_target.known and proxy._proxy_kind not in _LOCKS and _try_resolve(proxy)
     ]
+    with_data = [proxy for proxy in alive if proxy._proxy_kind not in _LOCKS]
+    if (with_data or _lent()) and lineage.before_fork() and with_data and not unused:
+        _repeat_note(with_data[0])
     if not unused:
         return
     first, *others = unused
@@ -69,6 +75,20 @@ def _before_fork() -> None:
             "the group did not answer before a fork: of %r, and of %d more, parent and child may use two different"
             " objects", first._proxy_target, len(targets),
         )  # fmt: skip
+
+
+def _repeat_note(proxy: Proxy) -> None:
+    """Has the group hear of the fork before it happens, by attaching to that object once more."""
+    known = proxy._proxy_target
+    again = Pin(Target(known.namespace, known.name, known.kind, known.arguments, known.lifetime, create=False))
+    with contextlib.suppress(Exception):  # the next note says the same
+        runtime.client().call(again.target, *proxy._proxy_probe, WAIT_EVENT, local.share_timeout_s())
+
+
+def _lent() -> list[on_demand.SharedOnDemand]:
+    """The private queues that a fork leaves with the parent."""
+    objects = [reference() for reference in list(local.local_objects)]
+    return [one for one in objects if isinstance(one, on_demand.SharedOnDemand)]
 
 
 def _starts_a_command() -> bool:
@@ -139,6 +159,9 @@ def _after_fork_in_child() -> None:
         private = reference()
         if private is not None:
             private._local_inherited(_unshared.get(id(private)))
+    for queue in _lent():  # if the parent has ended, a child moves its own copy, which the other children need too
+        if queue._local_is_elsewhere() and not (named := queue._local_name()).keeper:
+            queue._proxy_named = named._replace(keeper=lineage.parent())
     on_demand.after_fork_in_child()
 
 
@@ -165,6 +188,7 @@ def _try_resolve(proxy: Proxy) -> bool:
 
 def install() -> None:
     """Registers the fork hooks, for this process and its children."""
+    runtime.exit_hooks.append(lineage.before_exit)
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(
             before=_before_fork, after_in_parent=on_demand.after_fork_in_parent, after_in_child=_after_fork_in_child

@@ -24,6 +24,7 @@ from typing import Any, Final, NamedTuple, Self, TypeAlias
 
 from dthreading._client.kinds import KINDS, Family, kinds_of
 from dthreading._client.naming.warning import NameWarning, PrivateNameWarning, warned_sites
+from dthreading._client.process import lineage
 from dthreading._client.process.interpreter import CO_OPTIMIZED
 from dthreading._client.settings.config import Settings, is_naming_silent, naming_mode
 from dthreading._client.settings.projects import Place, place_of, program
@@ -64,11 +65,19 @@ class Name(NamedTuple):
     """The attribute of that module after which the object is named, if any."""
     is_declared_private: bool = False
     """Whether the object was made with `private=True`, so that no Condition may name it."""
+    keeper: str = ""
+    """The token of another process with which a private object lasts, such as that of its manager."""
 
     def of_lock(self) -> Self:
         """The name of the lock of a condition that has this one."""
         attribute = f"{self.attribute}.lock" if self.attribute else ""
         return self._replace(text=f"{self.text}.lock", warning=None, attribute=attribute)
+
+    def owner(self, name: str) -> str | None:
+        """`Target.owner`, for the `name` that `resolve` has returned."""
+        if self.lifetime is Lifetime.NAMED:
+            return None
+        return name.removesuffix(f".{self.attribute}") if self.attribute else self.keeper
 
     def resolve(self, settings: Settings) -> tuple[str, str, int]:
         """The namespace and name under which the group knows the object, and its lifetime."""
@@ -111,7 +120,7 @@ def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = Fa
     place = None if frame is None else place_of(frame.f_globals, frame.f_code.co_filename)
     if type(given) is not str or not given.isascii() or not 0 < len(given) <= NAME_BYTES_MAX:
         given = _checked(given)
-    return _new_tuple(Name, (given, _NAMED, None, place, "", False))
+    return _new_tuple(Name, (given, _NAMED, None, place, "", False, ""))
 
 
 def _checked(name: object) -> str:
@@ -184,12 +193,15 @@ def declared_private(instance: object, given: str | None) -> Name:
     if given is not None:
         raise ValueError(f"{kind}() takes name= or private=True, not both: a name shares it with other processes")
     frame = _calling_frame(instance)
-    if frame is not None and frame.f_globals.get("__name__") == "dthreading.managers":
+    keeper = ""
+    while frame is not None and frame.f_globals.get("__name__") == "dthreading.managers":
+        keeper = getattr(frame.f_locals.get("self"), "_made_in", keeper)
         frame = frame.f_back  # the object belongs to the manager's caller
     if frame is None:
         return Name(mint(kind), Lifetime.PRIVATE, is_declared_private=True)
+    keeper = "" if keeper == lineage.token() else keeper
     place = place_of(frame.f_globals, frame.f_code.co_filename)
-    return Name(mint(_location(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, None, place, "", True)
+    return Name(mint(_location(frame.f_globals, frame.f_lineno)), Lifetime.PRIVATE, None, place, "", True, keeper)
 
 
 def over_private_lock(given: str | None) -> bool:

@@ -50,6 +50,8 @@ class CallPolicy(NamedTuple):
     """It is undone and made again if a signal handler or finalizer of its thread waits for a lock meanwhile."""
     gives_back: bool = False
     """It only returns what was taken, so it is made even if its caller has lost a lock: see `fencing`."""
+    is_ignored: bool = False
+    """Its caller ignores errors, so a loss of the object's data is reported to the next call too."""
     expired: str = ""
     """The error code of a timed call that expires before it is sent or retried. With "" it returns False."""
     receiver: Callable[[Any], object] | None = None
@@ -85,6 +87,7 @@ WAIT_BARRIER: Final = CallPolicy(parks=True, hands_out=True, on_lost=GATHERS, ex
 WAIT_EVENT: Final = CallPolicy(parks=True, patience=True, on_lost=TAKES)
 JOIN: Final = CallPolicy(parks=True, on_lost=TAKES)
 READ: Final = CallPolicy(parks=False, on_lost=TAKES)
+PEEK: Final = READ._replace(is_ignored=True)
 CALL: Final = CallPolicy(parks=False, on_lost=CHANGES)
 """A method of a user's own class, which does not wait."""
 CALL_GUARDED: Final = CallPolicy(parks=True, on_lost=CHANGES)
@@ -97,7 +100,7 @@ class Target:
     `known` is set once a call on it was answered. After that a private object is never created again.
     """
 
-    __slots__ = ("__weakref__", "arguments", "create", "kind", "known", "lifetime", "name", "namespace")
+    __slots__ = ("__weakref__", "arguments", "create", "kind", "known", "lifetime", "name", "namespace", "owner")
 
     def __init__(
         self, namespace: str, name: str, kind: str, arguments: tuple[Any, ...], lifetime: int, *, create: bool = True
@@ -109,6 +112,8 @@ class Target:
         self.lifetime = lifetime
         self.create = create
         self.known = False
+        self.owner: str | None = ""
+        """See `Note.owner`. None: it belongs to its namespace, as the named objects of a test run do."""
 
     def described(self) -> tuple[Any, ...]:
         """The fields of an `Attach` message for it."""

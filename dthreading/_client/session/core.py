@@ -21,7 +21,8 @@ from __future__ import annotations
 
 import itertools
 from collections import deque
-from typing import Final
+from collections.abc import Callable
+from typing import Any, Final
 
 from dthreading._client.session.call_slots import CallSlots
 from dthreading._client.session.calls import CallSlot, OneWay, PendingCall, Target, sequence_numbers
@@ -30,12 +31,13 @@ from dthreading._client.session.lease import Lease, State
 from dthreading._client.session.message_checks import (
     CALL_TAG,
     acknowledge_frame,
-    attach_frame,
+    attach_frames,
     check_opened,
     check_reply,
     checked_frame,
     is_forbidden,
     is_valid,
+    lost_handle,
     refused_handle,
     resend_frames,
 )
@@ -46,6 +48,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
+from dthreading.wire.notes import Note
 
 __all__ = ["ClientSession"]
 
@@ -65,6 +68,7 @@ class ClientSession:
         former: the client's previous session, which is over. The group ends it before it opens this one.
         doubt_s: how long a process that was suspended past its lease waits to learn whether its session was given a
         grace period.
+        note: returns the note about the process. None: no notes are sent, as by release 0.3.0.
 
     """
 
@@ -77,6 +81,7 @@ class ClientSession:
         news: list[PendingCall] | None = None,
         former: ClientSession | None = None,
         doubt_s: float = 0.0,
+        note: Callable[[], Note] | None = None,
     ) -> None:
         self.id = 0
         self.state = State.NEW
@@ -116,6 +121,9 @@ class ClientSession:
         self._forced_fence = 0
         """No hold with a greater fence was released by an operator, as far as this client has heard."""
         self._has_resumed = False
+        self._namespace, self._note = namespace, note
+        self.has_noted: bool = former is not None and former.has_noted
+        """Whether the group has been sent a note about this process, which each later session then repeats."""
 
     # --- any thread ---
 
@@ -333,11 +341,23 @@ class ClientSession:
         if target in self.handles:
             return
         handle = next(self._handle_numbers)
-        data = attach_frame(self.id, handle, target)  # even without a connection, to check that it can be encoded
+        frames = self._attach_frames(handle, target)  # even without a connection, to check that it can be encoded
         if self._ready is not None:
-            self._ready.append(data)
+            for data in frames:
+                self._ready.append(data)
         self._attaching[target] = handle
         self.handles[target] = handle  # last: other threads' calls must follow the attachment
+
+    def _attach_frames(self, handle: int, target: Target) -> list[bytes]:
+        if self._note is None or target.lifetime == wire.Lifetime.NAMED or target.owner is None:
+            return attach_frames(self.id, handle, target, None)
+        self.has_noted = True
+        return attach_frames(self.id, handle, target, self._note())
+
+    def _process_note(self, **changes: Any) -> tuple[wire.Attach, ...]:
+        """The note that concerns no object, unless the group has no use for one."""
+        note = None if self._note is None else self._note()._replace(**changes)
+        return (note.about(self.id, self._namespace),) if note is not None and (self.has_noted or note.ended) else ()
 
     def _undo(self, call_slot: CallSlot, call: PendingCall) -> None:
         call_slot.unacknowledged = 0
@@ -383,7 +403,8 @@ class ClientSession:
         No `Close` is sent: daemon threads may still run, and must keep their locks until the process is gone.
         """
         self._acknowledge()  # or the last item that each thread has taken would go back to its queue
-        self._send(wire.CloseAtEnd(self.id))
+        for message in *self._process_note(), wire.CloseAtEnd(self.id):
+            self._send(message)
 
     def step(self, message: wire.Message, now: float) -> None:
         """Handles a message from a replica. Late and repeated ones are ignored, as are those for other sessions.
@@ -474,8 +495,9 @@ class ClientSession:
         if (outbox := self._outbox) is None:
             return
         self._has_resent = self._call_slots.is_waiting()
+        outbox.extend([frame(encode(note)) for note in self._process_note()])
         for target, handle in self._attaching.items():
-            outbox.append(attach_frame(self.id, handle, target))
+            outbox.extend(self._attach_frames(handle, target))
         # These go out before `_ready` is set: their callers are running, and may make calls that depend on them.
         ordered = dict.fromkeys(self._call_slots.in_resend_order())
         for call_slot in ordered:
@@ -509,7 +531,9 @@ class ClientSession:
             return
         if reply.status != _OK:
             check_reply(reply)
-        if self._attaching and not is_forbidden(reply):
+        if reply.status == _ERROR and (handle := lost_handle(reply)):
+            self._on_data_lost(call, handle)
+        elif self._attaching and not is_forbidden(reply):
             for target in (call.target, *call.others):
                 self._attaching.pop(target, None)
             if self.handles.get(call.target) == refused_handle(reply):
@@ -521,6 +545,15 @@ class ClientSession:
         elif call.tell and not was_parked:
             self.news.append(call)
 
+    def _on_data_lost(self, call: PendingCall, handle: int) -> None:
+        """Once a caller raises ObjectGone, the next call attaches to whatever has that name now."""
+        target = call.target
+        if self._note is None or self.handles.get(target) != handle or call.unwaited or call.policy.is_ignored:
+            return
+        del self.handles[target]
+        self._attaching.pop(target, None)
+        self._send_one_way(self._note()._replace(is_told=True).about(self.id, target.namespace, target.name))
+
     def _acknowledge(self) -> None:
         if answers := self._call_slots.acknowledgements():
             self._send_one_way(wire.Acknowledge(self.id, answers))
@@ -530,6 +563,8 @@ class ClientSession:
         self._send(wire.Keepalive(self.id, self._lease.next_beat(now)))
 
     def _close_as(self, state: State, why: str) -> None:
+        if state is State.LOST:
+            self.opening.last_note = self._process_note(is_outlived=True)
         if self._ready is not None:
             self._ready.extend([frame(encode(message)) for message in self.opening.end()])
         self._end(state, why)

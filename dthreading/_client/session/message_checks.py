@@ -16,16 +16,18 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import TAGS, decode_signal_safe, encode, pack_call
 from dthreading.wire.framing import frame
 from dthreading.wire.limits import COMMAND_BYTES_MAX, ELEMENTS_MAX, NAME_BYTES_MAX
+from dthreading.wire.notes import Note
 
 __all__ = [
     "CALL_TAG",
     "acknowledge_frame",
-    "attach_frame",
+    "attach_frames",
     "check_opened",
     "check_reply",
     "checked_frame",
     "is_forbidden",
     "is_valid",
+    "lost_handle",
     "refused_handle",
     "resend_frames",
 ]
@@ -39,6 +41,9 @@ assert TAGS[_ACKNOWLEDGE_TAG] is wire.Acknowledge
 
 _TTL_MS_MAX: Final = 1 << 53
 """More than any group grants, and small enough to be exact in a float."""
+
+_WITHOUT_DATA: Final = frozenset({"Lock", "RLock", "ReadWriteLock", "Condition"})
+"""The kinds for which the embedded group need not go on to a version that knows notes."""
 
 _OK: Final = int(wire.Status.OK)
 _PARKED: Final = int(wire.Status.PARKED)
@@ -65,14 +70,19 @@ def checked_frame(fields: tuple[Any, ...], *, shallow: bool) -> bytes:
     return frame(body)
 
 
-def attach_frame(session: int, handle: int, target: Target) -> bytes:
-    """An `Attach` that binds `handle` to `target`. Raises as `checked_frame`."""
+def attach_frames(session: int, handle: int, target: Target, note: Note | None) -> list[bytes]:
+    """An `Attach` that binds `handle` to `target`, and the note about it if any. Raises as `checked_frame`."""
     for name in target.name, *target.arguments:  # a Condition's arguments name its lock
         if type(name) is str and (size := len(name.encode())) > NAME_BYTES_MAX:
             raise LimitExceeded(
                 f"the name ...{name[-40:]!r} has {size} bytes; NAME_BYTES_MAX = {NAME_BYTES_MAX} is the most"
             )
-    return checked_frame((_ATTACH_TAG, session, handle, *target.described()), shallow=False)
+    attach = checked_frame((_ATTACH_TAG, session, handle, *target.described()), shallow=False)
+    if note is None:
+        return [attach]
+    note, has_data = note._replace(owner=target.owner or ""), target.kind not in _WITHOUT_DATA
+    noted = frame(encode(note.about(session, target.namespace, target.name, target.lifetime, has_data=has_data)))
+    return [attach, noted] if target.lifetime == wire.Lifetime.PRIVATE else [noted, attach]
 
 
 def acknowledge_frame(session: int, call_slot: int, number: int) -> bytes:
@@ -123,6 +133,14 @@ def refused_handle(reply: wire.Reply) -> int:
     """The handle that was refused because the group has too many objects; 0 for any other reply."""
     match reply.status, reply.value:
         case wire.Status.ERROR, ("limit", _, (handle,)) if type(handle) is int:
+            return handle
+    return 0
+
+
+def lost_handle(reply: wire.Reply) -> int:
+    """The handle whose object's data was lost since this process last saw it; 0 for any other reply."""
+    match reply.status, reply.value:
+        case wire.Status.ERROR, ("gone", _, (handle,)) if type(handle) is int:
             return handle
     return 0
 

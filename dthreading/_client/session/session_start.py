@@ -45,6 +45,8 @@ class Opening:
         """The session's nonce, once `Open` was sent."""
         self.since = 0.0
         """When `Open` was first sent: the lease counts from then."""
+        self.last_note: tuple[wire.Attach, ...] = ()
+        """Says that the process goes on, if the session was lost. A `Close` alone is taken for its exit."""
         self._ttl_ms = ttl_ms
         self._namespace = namespace
         self._label = label
@@ -69,8 +71,8 @@ class Opening:
 
     def end(self) -> tuple[wire.ToReplica, ...]:
         """The messages that close this session."""
-        taken, end = self._taken(), wire.Close(self.session)
-        return (wire.Acknowledge(self.session, taken), end) if taken else (end,)
+        taken, end = self._taken(), (*self.last_note, wire.Close(self.session))
+        return (wire.Acknowledge(self.session, taken), *end) if taken else end
 
     def refused(self) -> bool:
         """The group has rejected the connection. True: that concerned only the previous session, which is not ours any

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import contextlib
 import functools
+import os
 from collections import deque
 from typing import TYPE_CHECKING, Any, Final, Protocol
 
@@ -13,6 +14,7 @@ from dthreading._client.session.core import ClientSession
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import FrameDecoder
+from dthreading.wire.notes import Note
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -70,8 +72,9 @@ class LocalService:
         """Those of all its sessions so far."""
         self._group, self._client, self._label = group, client, label
         self._news: list[PendingCall] = []
+        note = functools.partial(Note, os.urandom(12).hex())
         self._new_session = functools.partial(
-            ClientSession, namespace=namespace, label=label, ttl_ms=LEASE_MS, news=self._news
+            ClientSession, namespace=namespace, label=label, ttl_ms=LEASE_MS, news=self._news, note=note
         )
         self._session = self._new_session()
         self._unused = UnusedObjects()

@@ -258,11 +258,11 @@ def check(machine: Machine) -> None:
                 attached[pinned] += 1
     assert attached == {known.number: known.attached for known in objects.values()}
     for known in objects.values():
-        kept = known.attached or any(known.queues) or not known.is_initial()
+        kept = known.attached or any(known.queues) or not known.is_initial() or known.keepers or known.lost_tasks
         assert kept, f"{known.kind} {known.name} is in its initial state but was not dropped"
     _check_usages(machine)
     for name, namespace in machine.registry.owners.items():
-        users = sum(name in session.namespaces for session in machine.sessions.values())
+        users = sum(name in session.namespaces or name in session.owners for session in machine.sessions.values())
         assert users == namespace.sessions
         assert users or namespace.objects
         assert (name in machine.registry.owners.idle) == (not users)

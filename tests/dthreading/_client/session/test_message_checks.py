@@ -10,7 +10,7 @@ import pytest
 
 from dthreading._client.calls.client import Client
 from dthreading._client.session.calls import ACQUIRE, RELEASE, Target
-from dthreading._client.session.message_checks import attach_frame
+from dthreading._client.session.message_checks import attach_frames
 from dthreading._client.settings.config import Settings
 from dthreading.errors import LimitExceeded
 from dthreading.wire import messages as wire
@@ -74,5 +74,5 @@ def test_call_succeeds_after_invalid_server_message(invalid: Any, tmp_path: Path
 def test_attachment_with_too_long_name_is_refused(kind, name, arguments):
     """A replica would close the connection."""
     with pytest.raises(LimitExceeded, match="NAME_BYTES_MAX"):
-        attach_frame(1, 1, Target("shop", name, kind, arguments, 0))
-    assert attach_frame(1, 1, Target("shop", "n" * NAME_BYTES_MAX, kind, (), 0))
+        attach_frames(1, 1, Target("shop", name, kind, arguments, 0), None)
+    assert attach_frames(1, 1, Target("shop", "n" * NAME_BYTES_MAX, kind, (), 0), None)

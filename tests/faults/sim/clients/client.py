@@ -16,6 +16,7 @@ from dthreading._client.session.core import ClientSession
 from dthreading._client.session.retry_policy import Deadline, NextStep, when_late, when_lost
 from dthreading._client.settings.config import PATIENCE_S
 from dthreading.wire.messages import Status
+from dthreading.wire.notes import Note
 from tests.faults.sim.clients.connection import Line
 from tests.faults.sim.clients.threads import Ask, Outcome, Running, Sleep, Thread
 from tests.faults.sim.core.kernel import Kernel
@@ -65,6 +66,7 @@ class SimulatedClient:
         self._threads: list[Running] = []
         self._news: list[PendingCall] = []
         self._owner: dict[int, Running] = {}
+        self._note: Callable[[], Note] | None = None
         self.session = self._new_session(None)
         self.line = self.line_class(kernel, network, node, replicas, ttl_ms, rng)
         self._timer_us = -1
@@ -76,8 +78,12 @@ class SimulatedClient:
 
     def _new_session(self, former: ClientSession | None) -> ClientSession:
         return ClientSession(
-            namespace="simulated", label=self.name, ttl_ms=self._ttl_ms, news=self._news, former=former
+            namespace="simulated", label=self.name, ttl_ms=self._ttl_ms, news=self._news, former=former, note=self._note
         )
+
+    def send_notes(self, note: Callable[[], Note]) -> None:
+        """Have its sessions send notes, unlike those of release 0.3.0. To be called before its first call."""
+        self._note = self.session._note = note
 
     # --- failures
 

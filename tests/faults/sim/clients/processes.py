@@ -41,6 +41,7 @@ class _Service(Service):
     def __init__(self, process: Process, settings: Settings, wake: Callable[[], None]) -> None:
         super().__init__(settings, process.name, process.now)
         self.started = True
+        self.note = None  # it would describe the real process
         self.wake = wake  # type: ignore[method-assign]
         self.session = process.session
         self.dialer = process.line.dialer

@@ -6,7 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from dthreading.wire.messages import Attach, Lifetime
-from dthreading.wire.notes import Note
+from dthreading.wire.notes import Note, note_in
 from tests.faults.sim.checkers.models.base import Model, Raises
 
 if TYPE_CHECKING:
@@ -83,7 +83,9 @@ class Lifetimes:
 
     def noted(self, session: int, attach: Attach) -> None:
         """Apply a note."""
-        note, objects = Note(*attach.arguments), self._reference.objects
+        note, objects = note_in(attach), self._reference.objects
+        if note is None:
+            return
         if session not in self.process:
             process = self.process[session] = f"\0\0{note.process}"
             for key in (process, *[self.run[one] for one in self._objects(process) if one in self.run]):
@@ -153,5 +155,5 @@ class Lifetimes:
         """Forget an object."""
         self.run.pop(model, None)
         for process in self.kept.pop(model, ()):
-            if is_loss and not model.initial():
+            if is_loss and (model.gone or not model.initial()):
                 self.losses[process, *model.key] = model
