@@ -5,6 +5,7 @@ A batch is one byte string rather than a msgpack array, so that it is cheap to c
 """
 
 import struct
+from array import array
 from collections.abc import Sequence
 from itertools import accumulate, pairwise
 from typing import Final
@@ -26,6 +27,7 @@ SPELLED: Final = b"+"
 
 _LENGTH_BYTES: Final = 4
 _NUMBER_BYTES: Final = 8
+_IS_LITTLE_ENDIAN: Final = struct.pack("=H", 1) == struct.pack("<H", 1)
 
 
 def spelled(identity: bytes, original: bytes) -> bytes:
@@ -43,7 +45,10 @@ def identity_of(key: bytes) -> bytes:
 
 def pack_numbers(numbers: Sequence[int]) -> bytes:
     """Non-negative numbers as one byte string."""
-    return struct.pack(f">{len(numbers)}Q", *numbers)
+    packed = array("Q", numbers)  # copies an array at once, where `struct` would make an int of each
+    if _IS_LITTLE_ENDIAN:
+        packed.byteswap()
+    return packed.tobytes()
 
 
 def unpack_numbers(packed: bytes) -> tuple[int, ...]:

@@ -12,8 +12,8 @@ This file has the operations. Its bases have the entries, the turns, and the cha
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
-from itertools import compress, islice, takewhile
+from bisect import bisect_right
+from itertools import islice
 from math import isnan
 from typing import Any, Final
 
@@ -86,7 +86,7 @@ class Container(ContainerBatches):
         later one, so the pages add up to the state at the last.
         """
         first, last, _ = slice(start, stop).indices(self.order.size)
-        chosen = self.order.slice(first, max(first, last))
+        chosen = range(first, max(first, last))
         numbers: list[int] = []
         strings: list[bytes] = []
         room = PAGE_BYTES_MAX
@@ -99,7 +99,7 @@ class Container(ContainerBatches):
             numbers += (entry.serial, assigned, version)
             strings += (key, value)
         is_last = len(newer) <= PAGE_ROWS_MAX and room >= SERIAL_BYTES * len(chosen)
-        order = pack_numbers(chosen) if is_last else None
+        order = pack_numbers(self.order.slice(chosen.start, chosen.stop)) if is_last else None
         return self.version, pack_numbers(numbers), pack_strings(strings), order
 
     @operation(takes=True)
@@ -249,22 +249,17 @@ class Container(ContainerBatches):
 
     # --- inside
 
-    def _newer(self, chosen: Sequence[int], after: int) -> list[Entry]:
-        """Of the entries with these serials, those whose version is above `after`: the oldest, a page and one more."""
-        most, values = PAGE_ROWS_MAX + 1, self.entries.values()
-        newer: Iterable[Entry]
+    def _newer(self, chosen: range, after: int) -> list[Entry]:
+        """Of the entries at these indexes, those whose version is above `after`: the oldest, a page and one more."""
+        most, order = PAGE_ROWS_MAX + 1, self.order
         if len(chosen) <= 2 * most:
-            newer = sorted(
-                [one for one in map(self.entries.__getitem__, chosen) if one.version > after], key=version_of
-            )
-            return newer[:most]
-        newer = list(islice(takewhile(lambda one: one.version > after, reversed(values)), most))[::-1]
-        if len(newer) == most:
-            newer = compress(values, map(after.__lt__, map(version_of, values)))
-        if len(chosen) < len(values):
-            members = set(chosen)
-            newer = (one for one in newer if one.serial in members)
-        return list(islice(newer, most))
+            entries = map(self.entries.__getitem__, order.slice(chosen.start, chosen.stop))
+            return sorted([entry for entry in entries if entry.version > after], key=version_of)[:most]
+        outside = {*order.slice(0, chosen.start), *order.slice(chosen.stop, order.size)}
+        by_version = list(self.entries.values())
+        first = bisect_right(by_version, after, key=version_of)
+        newer = by_version[first : first + most + len(outside)]
+        return list(islice((entry for entry in newer if entry.serial not in outside), most))
 
     def _received(self, session: int, data: bytes) -> bytes:
         """The argument itself, or the staged bytes that it refers to."""

@@ -86,6 +86,9 @@ class ContainerBatches(ContainerTurns):
     def _put_all(self, call: Caller | None, writer: int, batch: bytes, answer: Any, *, discards: bool = False) -> Any:
         """Appends a batch's values, or writes its keys and values. Returns `answer`, or parks the call to check it."""
         lengths = lengths_in(batch)
+        if self.is_sequence and len(lengths) == 1 and self.order.size < ENTRIES_MAX:  # `append`, in half the time
+            self._insert(self.order.size, [batch[len(batch) - lengths[0] :]], writer)
+            return answer
         if self.is_sequence:
             self._splice(writer, range(self.order.size, 0), batch, len(lengths))
             return answer
