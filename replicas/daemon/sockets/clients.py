@@ -244,7 +244,7 @@ class Clients:
         else:
             self._drop_unauthenticated(oldest, f"made room: {self.most} connections are the most (--connections-max)")
 
-    def refuses(self, connection: _Accepted) -> bool:
+    def close_if_surplus(self, connection: _Accepted) -> bool:
         """After the handshake: closes the connection if there was no room when it came, and there is still none."""
         if not connection.is_surplus or len(self._all) <= self.most:
             return False
@@ -354,7 +354,7 @@ class _Accepted(Connection):
         self.is_old = acceptor.is_old
         if clients.end_if_outdated(self, time.time()):  # the files have changed during the handshake
             return
-        if clients.refuses(self):
+        if clients.close_if_surplus(self):
             return
         self.expect_bodies_up_to(limits.FRAME_BYTES_MAX if role is Role.REPLICA else limits.COMMAND_BYTES_MAX)
         self.send(encode(clients.handler.welcome()))

@@ -11,6 +11,7 @@ from dthreading.wire.limits import LABEL_BYTES_MAX, NAME_BYTES_MAX, OP_BYTES_MAX
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Logged
 from replicas.machine.prechecks import refusal_reason
+from replicas.objects.base import Refused
 from replicas.replica.clients.client_table import ClientTable
 from replicas.replica.clients.quotas import Quotas
 from replicas.replica.output import ReplicaOutput
@@ -22,7 +23,7 @@ FORBIDDEN_MAX = 10_000
 
 
 class Refusals:
-    """One replica's checks. Each `refuses_...` method tells the client if it returns True."""
+    """One replica's checks."""
 
     def __init__(
         self, clients: ClientTable, disconnect: Callable[[int, str], None], submit: Callable[[Logged], None]
@@ -37,27 +38,29 @@ class Refusals:
         rights = self.rights.get(connection)
         return "" if rights is None else rights.forbids_namespace(namespace)
 
-    def reject(self, connection: int, rejection: wire.Rejected, output: ReplicaOutput) -> None:
+    def reject(self, connection: int, refusal: Refused, output: ReplicaOutput) -> None:
         """Ends a connection, and tells its client why."""
-        output.to_clients.append((connection, rejection))
-        self._disconnect(connection, rejection.reason)
+        output.to_clients.append((connection, wire.Rejected(refusal.code, refusal.message)))
+        self._disconnect(connection, refusal.message)
 
-    def refuses_session(self, connection: int, namespaces: Iterable[str], output: ReplicaOutput) -> bool:
-        """Checked when a session is resumed, too: the client's grant may have changed since it was opened."""
-        if why := next(filter(None, (self._forbids(connection, namespace) for namespace in namespaces)), ""):
-            self.reject(connection, wire.Rejected("not_allowed", why), output)
-        return bool(why)
+    def check_namespaces(self, connection: int, namespaces: Iterable[str]) -> None:
+        """Raises Refused unless the client's grant covers them. It may have changed since a session was opened."""
+        for namespace in namespaces:
+            if why := self._forbids(connection, namespace):
+                raise Refused("not_allowed", why)
 
-    def refuses_open(self, connection: int, message: wire.Open, output: ReplicaOutput) -> bool:
-        if self.refuses_session(connection, (message.namespace,), output):
-            return True
+    def check_open(self, connection: int, message: wire.Open) -> None:
+        """Raises Refused unless the client may open that session."""
+        self.check_namespaces(connection, (message.namespace,))
         if code := refusal_reason(message):
             reason = f"a namespace above {NAME_BYTES_MAX} bytes (NAME_BYTES_MAX), or a label above {LABEL_BYTES_MAX}"
-            self.reject(connection, wire.Rejected(code, f"{reason} (LABEL_BYTES_MAX)"), output)
-        return bool(code)
+            raise Refused(code, f"{reason} (LABEL_BYTES_MAX)")
 
-    def refuses_attach(self, connection: int, attach: wire.Attach, machine: Machine, now_ms: int) -> bool:
-        """An object that the client may not use does not end its session: each call on that handle is told why."""
+    def admit(self, connection: int, attach: wire.Attach, machine: Machine, now_ms: int) -> bool:
+        """Admits an attachment to the log and returns True, or refuses it.
+
+        An object that the client may not use does not end its session: each call on that handle is told why.
+        """
         link = self._clients.link(connection)
         forbidden = link.forbidden
         if why := self._forbids(connection, attach.namespace):
@@ -66,17 +69,17 @@ class Refusals:
             else:
                 reason = f"it may not use FORBIDDEN_MAX = {FORBIDDEN_MAX} objects, and asks for more"
                 self._disconnect(connection, reason)
-            return True
+            return False
         if refusal_reason(attach) is not None:
             self._disconnect(connection, f"a name, namespace or argument above {NAME_BYTES_MAX} bytes (NAME_BYTES_MAX)")
-            return True
-        if link.repeats or attach.session != link.session:
             return False
+        if link.repeats or attach.session != link.session:
+            return True
         if why := self.quotas.refuses_object(machine, attach, now_ms):
             if len(forbidden) >= FORBIDDEN_MAX:
                 del forbidden[next(iter(forbidden))]  # its client has been told, and asks again with another handle
             forbidden[attach.handle] = ("limit", why)
-        return bool(why)
+        return not why
 
     def refuse_call(self, connection: int, call: wire.Call, code: str, output: ReplicaOutput) -> None:
         """What apply would refuse on every replica needs no consensus. The call's number may stay unused."""
