@@ -23,8 +23,9 @@ from dthreading.wire.kinds.containers import identity_of, pack_numbers, pack_str
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.limits import DELAY_US_MAX, ENTRIES_MAX, ITEM_BYTES_MAX, PART_BYTES
 from replicas.objects.base import Caller, Refused, Services, Waiter, operation
-from replicas.objects.kinds.container_batches import ContainerBatches, check_key, lengths_in
+from replicas.objects.kinds.container_batches import ContainerBatches, check_key, has_large_batch, lengths_in
 from replicas.objects.kinds.container_entries import SERIAL_BYTES, Entry, Row, version_of
+from replicas.objects.machine_limits import CLOCK_SINCE
 
 __all__ = ["Array", "Container", "Dict", "List", "Namespace", "Set", "Value"]
 
@@ -299,6 +300,10 @@ class Container(ContainerBatches):
             raise Refused("value", f"a time to live of {ttl_us} microseconds")
 
     # --- hooks of `Replicated`
+
+    @classmethod
+    def version_needed(cls, arguments: tuple[Any, ...]) -> int:
+        return CLOCK_SINCE if any(type(one) is tuple and has_large_batch(one) for one in arguments) else cls.since
 
     def created(self) -> None:
         # A slot changes at most 2 * ENTRIES_MAX entries, so no earlier object of this name had any of our versions.

@@ -21,7 +21,7 @@ from replicas.objects.kinds.container_entries import last_piece, pieces
 from replicas.objects.kinds.container_turns import ContainerTurns
 from replicas.objects.machine_limits import CLOCK_SINCE
 
-__all__ = ["ContainerBatches", "check_key", "lengths_in"]
+__all__ = ["ContainerBatches", "check_key", "has_large_batch", "lengths_in"]
 
 AT_ONCE: Final = 8192
 """The most entries that one call changes by itself, in some thirty milliseconds."""
@@ -231,6 +231,11 @@ class ContainerBatches(ContainerTurns):
     def restored(self) -> None:
         super().restored()
         self.may_defer = bool(self.change or self.expiry or self.tick_us or self.turns)
+
+
+def has_large_batch(arguments: tuple[Any, ...]) -> bool:
+    """Whether one of these unchecked arguments is a batch of more than AT_ONCE strings, or its first part."""
+    return any(type(one) is bytes and AT_ONCE < int.from_bytes(one[:4]) <= 2 * ENTRIES_MAX for one in arguments)
 
 
 def check_key(size: int) -> None:

@@ -21,8 +21,9 @@ from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
+from replicas.objects.kinds.container_batches import has_large_batch
 from replicas.objects.kinds.queue import Queue
-from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION, WORKERS_SINCE
+from replicas.objects.machine_limits import CLASSES_SINCE, CLOCK_SINCE, MACHINE_VERSION, WORKERS_SINCE
 from replicas.objects.resizable import Resizable
 from replicas.paxos.consensus import Consensus
 from replicas.replica.output import ReplicaOutput
@@ -79,6 +80,8 @@ class VersionUpgrade:
         if type(message) is Call:
             if kinds := _NEEDS.get(message.operation):
                 needed = kinds.get(self._kind_of(message, machine), 0)
+                if message.operation in {"update", "splice", "stage"} and has_large_batch(message.arguments):
+                    needed = CLOCK_SINCE  # to apply it in parts
         elif type(message) is Attach and message.kind in KINDS:
             self._attaching[message.session, message.handle] = message.kind
             needed = KINDS[message.kind].version_needed(message.arguments)

@@ -39,6 +39,7 @@ def call_in(state, policy, within=0):
         ("sent", "CHANGE", NextStep.STAY),
         ("unsent", "CHANGE", NextStep.UNREACHABLE),
         ("sent", "READ", NextStep.UNREACHABLE),
+        ("parked", "READ", NextStep.STAY),
         ("sent", "TRY_REENTER", NextStep.UNREACHABLE),
     ],
 )

@@ -10,7 +10,9 @@ import pytest
 from dthreading import errors
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
+from dthreading.wire.kinds.containers import pack_strings
 from replicas.objects import KINDS
+from replicas.objects.kinds.container_batches import AT_ONCE
 from replicas.objects.machine_limits import MACHINE_VERSION, WORKERS_SINCE
 from replicas.replica.members import version_upgrade
 from replicas.replica.peer_messages import MemberQuery
@@ -98,6 +100,20 @@ def test_on_demand_upgrade_depends_on_kind_of_object(kind: str, expected: int, i
     group.pass_ms(100)
     assert group.replies(1) == [wire.Reply(0, 1, wire.Status.OK, 0)]
     assert versions(group) == {expected}
+
+
+@pytest.mark.parametrize(("count", "expected"), [(AT_ONCE, 4), (AT_ONCE + 1, 5)])
+@pytest.mark.parametrize("is_initial", [False, True])
+def test_on_demand_upgrade_for_a_batch_that_must_be_applied_in_parts(
+    count: int, expected: int, is_initial: bool
+) -> None:
+    group, batch = Group(1, version=1, on_demand=True), pack_strings([b"m0"] * count)
+    session = attached(group, "List", *([(batch,)] if is_initial else []))
+    if not is_initial:
+        group.send(1, 1, wire.Call(session, 0, 1, 1, "update", (batch, False), False))
+    group.send(1, 1, wire.Call(session, 1, 1, 1, "size", (), False))
+    group.pass_ms(100)
+    assert (versions(group), group.replies(1)[-1].value) == ({expected}, count)
 
 
 @pytest.mark.usefixtures("new_qsize")
