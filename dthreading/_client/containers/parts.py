@@ -104,14 +104,15 @@ def survey(value: Any, resolve: Callable[[Any], Any] = _itself, contents: Mappin
 def copied(value: Any, found: Survey | None = None, resolve: Callable[[Any], Any] = _itself) -> Any:
     """A copy of a value in which all parts are new and plain, from its survey. Other objects are not copied."""
     found = survey(value) if found is None else found
-    made = {number: one if content is None else type(content)() for number, (one, content) in found.items()}
+    made = {number: one if content is None else content for number, (one, content) in found.items()}
+    inner = {number: content for number, (_, content) in found.items() if content and children(content)}
+    made |= {number: type(content)() for number, content in inner.items()}
 
     def copy_of(one: Any) -> Any:
         return made[id(resolve(one))]
 
-    for number, (_, content) in found.items():
-        if content:
-            fill(made[number], mapped(content, copy_of))
+    for number, content in inner.items():
+        fill(made[number], mapped(content, copy_of))
     return replaced(value, copy_of)
 
 
