@@ -213,3 +213,25 @@ async def test_item_that_keeps_failing_comes_in_batch_of_its_own(make_queue, kin
     assert [await fail(jobs.tasks(9)) for _ in range(3)] == [[0]] * 3
     await fill(jobs, kind, [1, 2])
     assert [await jobs.get_many(9), await jobs.get_many(9)] == [[1, 2], [0]]
+
+
+async def test_item_goes_back_to_subclass_with_storage_of_its_own():
+    class Bag(asyncio.Queue):
+        def _init(self, maxsize):
+            self.items = set()
+
+        def _put(self, item):
+            self.items.add(item)
+
+        def _get(self):
+            return self.items.pop()
+
+        def qsize(self):
+            return len(self.items)
+
+        def empty(self):
+            return not self.items
+
+    jobs = Bag()
+    await jobs.put(1)
+    assert await fail(jobs.task()) == await jobs.get() == 1
