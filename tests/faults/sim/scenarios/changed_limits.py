@@ -50,6 +50,7 @@ class Releases(Program):
     """Each iteration acts as a release of a program with its own limit, and uses a named or unnamed object."""
 
     def _make(self, rng: random.Random, name: str, limit: int) -> Any:
+        """Make the object. A limit of 0 is left out."""
         raise NotImplementedError
 
     def _use(self, process: Process, rng: random.Random, limited: Any) -> None:
@@ -65,7 +66,7 @@ class Releases(Program):
     def _turn(self, process: Process, rng: random.Random, proxies: list[Any]) -> None:
         """Run one iteration. `proxies` keeps them alive, since garbage collection is not deterministic."""
         is_named, was_refused = rng.random() < 0.6, False
-        limited = self._make(rng, f"{type(self).__name__} {is_named}", rng.choice(LIMITS))
+        limited = self._make(rng, f"{type(self).__name__} {is_named}", rng.choice((*LIMITS, 0) if is_named else LIMITS))
         if not is_named:
             limited._proxy_set_name(Name(limited.name, Lifetime.AUTOMATIC), limited._proxy_target.arguments)
         limited._proxy_resolve()  # this takes a real lock, under which no thread may be suspended
@@ -94,7 +95,7 @@ class Semaphores(Releases):
 
     def _make(self, rng: random.Random, name: str, limit: int) -> Any:
         kind = dthreading.Semaphore if self.scene.kernel.seed % 4 < 2 else dthreading.BoundedSemaphore
-        return kind(limit, name=name)
+        return kind(limit, name=name) if limit else kind(name=name)
 
     def _use(self, process: Process, rng: random.Random, limited: Any) -> None:
         if limited.acquire(timeout=0.1):
@@ -106,7 +107,10 @@ class Queues(Releases):
     """Puts more than it gets, so that the queue is often full."""
 
     def _make(self, rng: random.Random, name: str, limit: int) -> Any:
-        return queue.Queue(limit, name=name)
+        given: dict[str, Any] = {"maxsize": limit} if limit else {}
+        if name.endswith("True") and rng.random() < 0.4:
+            given |= rng.choice(({"redeliver": rng.random() < 0.5}, {"max_deliveries": rng.choice((None, 8, 9))}))
+        return queue.Queue(name=name, **given)
 
     def _use(self, process: Process, rng: random.Random, limited: Any) -> None:
         with suppress(queue.Empty, queue.Full):
