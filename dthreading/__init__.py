@@ -74,7 +74,7 @@ if TYPE_CHECKING:
     from dthreading._client.containers.sequences import List
     from dthreading._client.containers.sets import Set
     from dthreading._client.containers.variables import Array, Value
-    from dthreading._client.loader import PrivateNameWarning, delete
+    from dthreading._client.loader import PrivateNameWarning, TemporaryName, delete
     from dthreading._client.primitives.conditions import Condition
     from dthreading._client.primitives.locks import Lock, RLock
     from dthreading._client.primitives.read_write_lock import ReadWriteLock
@@ -123,6 +123,7 @@ __all__ = [
     "Semaphore",
     "Set",
     "TasksLost",
+    "TemporaryName",
     "Thread",
     "ThreadError",
     "Timer",

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client.naming import names
 from dthreading._client.primitives.arguments import as_maxsize
+from dthreading._client.primitives.defaults import NONE, ZERO, plain
 from dthreading._client.process.coroutines import coroutine_function
 from dthreading._system.modules.lazy_import import loading
 from dthreading.asyncio._shareable import DONE, Moved, Sent, Shareable
@@ -70,6 +71,7 @@ class Queue(Shareable, asyncio.Queue[T]):
         maxsize: the largest number of items that it holds, or 0 for no limit.
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
         redeliver: as for `dthreading.queue.Queue`.
         max_deliveries: as for `dthreading.queue.Queue`.
         serializer: as for `dthreading.queue.Queue`.
@@ -98,19 +100,20 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     def __init__(
         self,
-        maxsize: int = 0,
+        maxsize: int = ZERO,
         *,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         redeliver: bool | None = None,
-        max_deliveries: int | None = None,
+        max_deliveries: int | None = NONE,
         serializer: Serializer | None = None,
     ) -> None:
-        named = self._proxy_choose_name(name, private)
-        if named is None and max_deliveries is not None:  # the group counts the deliveries
+        named = self._proxy_choose_name(name, private, temporary)
+        if named is None and plain(max_deliveries) is not None:  # the group counts the deliveries
             named = names.private_name(self._proxy_kind)
         if self._proxy_init(named, maxsize, redeliver=redeliver, max_deliveries=max_deliveries, serializer=serializer):
-            super().__init__(maxsize)
+            super().__init__(plain(maxsize))
 
     async def put(self, item: T) -> None:
         """Put `item` into the queue; wait while the queue is full."""
@@ -296,7 +299,7 @@ class Queue(Shareable, asyncio.Queue[T]):
 class LifoQueue(Queue[T], asyncio.LifoQueue[T]):
     """A `Queue` that hands out the newest item first.
 
-    `maxsize`, `name`, `private`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`.
+    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -306,8 +309,8 @@ class LifoQueue(Queue[T], asyncio.LifoQueue[T]):
 class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
     """A `Queue` that hands out the smallest item first.
 
-    `maxsize`, `name`, `private`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`. `key`, and the way
-    in which a shared queue compares items, are as for `dthreading.queue.PriorityQueue`.
+    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`. `key`,
+    and the way in which a shared queue compares items, are as for `dthreading.queue.PriorityQueue`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -315,18 +318,19 @@ class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
 
     def __init__(
         self,
-        maxsize: int = 0,
+        maxsize: int = ZERO,
         *,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         redeliver: bool | None = None,
-        max_deliveries: int | None = None,
+        max_deliveries: int | None = NONE,
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
-        named = self._proxy_choose_name(name, private)
-        if named is None and (key is not None or max_deliveries is not None):  # asyncio's has neither
+        named = self._proxy_choose_name(name, private, temporary)
+        if named is None and (key is not None or plain(max_deliveries) is not None):  # asyncio's has neither
             named = names.private_name("PriorityQueue")
         options = {"redeliver": redeliver, "max_deliveries": max_deliveries, "serializer": serializer, "key": key}
         if self._proxy_init(named, maxsize, **options):
-            asyncio.Queue.__init__(self, maxsize)
+            asyncio.Queue.__init__(self, plain(maxsize))

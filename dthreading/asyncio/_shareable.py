@@ -71,10 +71,12 @@ class Shareable:
             """The name under which the group knows it. A private one has none."""
             ...
 
-    def _proxy_choose_name(self, name: str | None, private: bool) -> names.Name | None:
+    def _proxy_choose_name(self, name: str | None, private: bool, temporary: bool = False) -> names.Name | None:
         """The name of the object whose constructor calls this. None: it is private."""
         if self._proxy_public is not None:  # as in `type(lock)()`
             self.__class__ = self._proxy_public
+        if temporary:
+            name = names.as_temporary(name)
         if private:
             names.declared_private(self, name)
             self._proxy_is_declared_private = True

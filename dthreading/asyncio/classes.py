@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Literal, overload
 
 from dthreading._client.naming import names
 from dthreading._client.primitives.arguments import as_permits
+from dthreading._client.primitives.defaults import ONE, plain
 from dthreading._client.process.coroutines import require_loop
 from dthreading.asyncio._acquirable import Acquirable, lock_timeout, semaphore_timeout
 from dthreading.asyncio._queues import LifoQueue, PriorityQueue, Queue
@@ -60,14 +61,15 @@ class Lock(Shareable, Acquirable, asyncio.Lock):
     Args:
         name: as for `dthreading.Lock`. Coroutines and threads that use the same name use the same lock.
         private: as for `dthreading.Lock`.
+        temporary: as for `dthreading.Lock`.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Lock"
 
-    def __init__(self, *, name: str | None = None, private: bool = False) -> None:
-        if self._proxy_init(self._proxy_choose_name(name, private)):
+    def __init__(self, *, name: str | None = None, private: bool = False, temporary: bool = False) -> None:
+        if self._proxy_init(self._proxy_choose_name(name, private, temporary)):
             super().__init__()
 
     @overload
@@ -118,6 +120,7 @@ class ReadWriteLock(Shareable):
     Args:
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
 
     """
 
@@ -136,8 +139,8 @@ class ReadWriteLock(Shareable):
             """The side that keeps everybody else out."""
             ...
 
-    def __init__(self, *, name: str | None = None, private: bool = False) -> None:
-        named = self._proxy_choose_name(name, private)
+    def __init__(self, *, name: str | None = None, private: bool = False, temporary: bool = False) -> None:
+        named = self._proxy_choose_name(name, private, temporary)
         self._proxy_share_as(self._proxy_kind, named or names.private_name(self._proxy_kind))
 
 
@@ -148,16 +151,24 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
         lock: a Lock of this module; several conditions may share one. Without it, one of its own.
         name: as for `Lock`. A lock that has no name of its own becomes `<name>.lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Condition"
 
-    def __init__(self, lock: asyncio.Lock | None = None, *, name: str | None = None, private: bool = False) -> None:
+    def __init__(
+        self,
+        lock: asyncio.Lock | None = None,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        temporary: bool = False,
+    ) -> None:
         if isinstance(lock, Lock) and lock._proxy_is_declared_private:
             private = names.over_private_lock(name)
-        named = self._proxy_choose_name(name, private)
+        named = self._proxy_choose_name(name, private, temporary)
         if lock is None:
             lock = Lock.__new__(Lock)
             if named is not None:
@@ -224,6 +235,7 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
         value: how many permits there are at first.
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
 
     """
 
@@ -236,9 +248,11 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
     _local_excess = 0
     """How many more permits are held than a lowered limit allows. So many releases free none."""
 
-    def __init__(self, value: int = 1, *, name: str | None = None, private: bool = False) -> None:
-        if self._proxy_init(self._proxy_choose_name(name, private), value):
-            super().__init__(value)
+    def __init__(
+        self, value: int = ONE, *, name: str | None = None, private: bool = False, temporary: bool = False
+    ) -> None:
+        if self._proxy_init(self._proxy_choose_name(name, private, temporary), value):
+            super().__init__(plain(value))
 
     @overload
     async def acquire(self) -> Literal[True]: ...
@@ -292,16 +306,18 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
 class BoundedSemaphore(Semaphore, asyncio.BoundedSemaphore):
     """A `Semaphore` whose `release` raises ValueError, and changes nothing, if it would exceed `value` permits.
 
-    `name` and `private` are as for `Lock`.
+    `name`, `private` and `temporary` are as for `Lock`.
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "BoundedSemaphore"
 
-    def __init__(self, value: int = 1, *, name: str | None = None, private: bool = False) -> None:
+    def __init__(
+        self, value: int = ONE, *, name: str | None = None, private: bool = False, temporary: bool = False
+    ) -> None:
         # Defined again so that errors name this class.
-        if self._proxy_init(self._proxy_choose_name(name, private), value):
-            asyncio.BoundedSemaphore.__init__(self, value)
+        if self._proxy_init(self._proxy_choose_name(name, private, temporary), value):
+            asyncio.BoundedSemaphore.__init__(self, plain(value))
 
 
 class Event(Shareable, asyncio.Event):
@@ -310,14 +326,15 @@ class Event(Shareable, asyncio.Event):
     Args:
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Event"
 
-    def __init__(self, *, name: str | None = None, private: bool = False) -> None:
-        if self._proxy_init(self._proxy_choose_name(name, private)):
+    def __init__(self, *, name: str | None = None, private: bool = False, temporary: bool = False) -> None:
+        if self._proxy_init(self._proxy_choose_name(name, private, temporary)):
             super().__init__()
 
     async def wait(self) -> Literal[True]:
@@ -347,14 +364,17 @@ class Barrier(Shareable, asyncio.Barrier):
         parties: how many must arrive.
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
 
     """
 
     __module__ = "dthreading.asyncio"
     _proxy_kind = "Barrier"
 
-    def __init__(self, parties: int, *, name: str | None = None, private: bool = False) -> None:
-        named = self._proxy_choose_name(name, private)
+    def __init__(
+        self, parties: int, *, name: str | None = None, private: bool = False, temporary: bool = False
+    ) -> None:
+        named = self._proxy_choose_name(name, private, temporary)
         if self._proxy_init(named, parties) or parties < 1:  # asyncio raises the ValueError
             super().__init__(parties)
 

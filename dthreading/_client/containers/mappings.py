@@ -16,7 +16,9 @@ from dthreading._client.containers import nested, steps, turns, values
 from dthreading._client.containers.base import MISSING, Container
 from dthreading._client.containers.expiring import Expiring
 from dthreading._client.containers.steps import Row, Steps
+from dthreading._client.naming.names import TemporaryName
 from dthreading._client.primitives.arguments import named_by_keyword
+from dthreading._client.process import notices
 
 __all__ = ["Dict", "DictBase", "KeyList", "Keyed", "Namespace", "NamespaceBase"]
 
@@ -91,6 +93,15 @@ class Keyed(Container):
         }
 
 
+def _warn_of_entry(name: str | None, entries: Mapping[str, Any]) -> None:
+    """`temporary=True` is an entry here, as it was in release 0.3.0, whose programs must keep their data."""
+    if name is not None and entries.get("temporary") is True and not isinstance(name, TemporaryName):
+        notices.report(
+            f"temporary=True is an entry of {name!r}, whose data is permanent. For data that lasts for one run, write"
+            f" name=dthreading.TemporaryName({name!r})"
+        )
+
+
 class DictBase(Keyed, Expiring, Generic[K, V]):
     """The constructor of both classes named Dict."""
 
@@ -106,6 +117,7 @@ class DictBase(Keyed, Expiring, Generic[K, V]):
         private: bool = False,
         **more: V,
     ) -> None:
+        _warn_of_entry(name, more)
         self._proxy_take_serializer(more)
         strings = self._proxy_encode_pairs({**dict(content), **more})
         self._proxy_init(name, private=private)
@@ -128,7 +140,7 @@ class Dict(DictBase[K, V], MutableMapping[K, V]):
 
     Args:
         content: the initial content, as for `dict`. It is used only if nothing was ever written under this name.
-        name: as for `Lock`.
+        name: as for `Lock`. A `TemporaryName` takes the place of `temporary=True`, which is an entry here.
         private: as for `Lock`.
         **more: further initial entries. `serializer=` with an object that has `dumps` and `loads` is not an entry: it
             encodes the values, as for `queue.Queue`, and the Dict then loads no pickle.
@@ -394,6 +406,7 @@ class NamespaceBase(Keyed):
 
     @named_by_keyword
     def __init__(self, *, name: str | None = None, private: bool = False, **attributes: Any) -> None:
+        _warn_of_entry(name, attributes)
         self._proxy_take_serializer(attributes)
         strings = self._proxy_encode_pairs(attributes)
         self._proxy_init(name, private=private)
@@ -410,7 +423,7 @@ class Namespace(NamespaceBase):
     like any other.
 
     Args:
-        name: as for `Lock`.
+        name: as for `Lock`. A `TemporaryName` takes the place of `temporary=True`, which is an entry here.
         private: as for `Lock`.
         **attributes: the initial attributes. They are used only if nothing was ever written under this name.
             `serializer=` is as for `Dict`.

@@ -207,11 +207,12 @@ class ListBase(Indexed, Generic[T]):
         *,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         serializer: Serializer | None = None,
     ) -> None:
         self._proxy_set_serializer(serializer)
         strings = self._proxy_encode(content)
-        self._proxy_init(name, private=private)
+        self._proxy_init(name, private=private, temporary=temporary)
         self._proxy_set_initial(strings)
 
     def _proxy_extend(self, values: Iterable[Any]) -> Steps[None]:
@@ -271,6 +272,7 @@ class List(ListBase[T], SharedSequence, MutableSequence[T]):
         content: the initial elements. They are used only if nothing was ever written under this name.
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
         serializer: encodes the elements, as for `queue.Queue`. The List then loads no pickle.
 
     Raises:

@@ -36,11 +36,12 @@ class SetBase(Container, Generic[T]):
         *,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         serializer: Serializer | None = None,
     ) -> None:
         self._proxy_set_serializer(serializer)
         keys = self._proxy_encode_elements(content)
-        self._proxy_init(name, private=private)
+        self._proxy_init(name, private=private, temporary=temporary)
         self._proxy_set_initial(_paired(keys.values(), _PRESENT))
 
     def _proxy_encode_elements(self, *iterables: Iterable[Any]) -> dict[bytes, bytes]:
@@ -155,6 +156,7 @@ class Set(SetBase[T], MutableSet[T]):
         content: the initial elements. They are used only if nothing was ever written under this name.
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
         serializer: as for `Dict`.
 
     Raises:

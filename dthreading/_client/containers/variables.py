@@ -135,6 +135,7 @@ class ValueBase(WithLock, Expiring, Generic[T]):
         lock: Any = True,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         serializer: Serializer | None = None,
     ) -> None: ...
     @overload
@@ -146,6 +147,7 @@ class ValueBase(WithLock, Expiring, Generic[T]):
         *,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         serializer: Serializer | None = None,
     ) -> None: ...
     def __init__(  # type: ignore[misc]  # a value that stands alone arrives as `typecode`
@@ -156,6 +158,7 @@ class ValueBase(WithLock, Expiring, Generic[T]):
         *,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         serializer: Serializer | None = None,
     ) -> None:
         self._proxy_set_serializer(serializer)
@@ -166,7 +169,7 @@ class ValueBase(WithLock, Expiring, Generic[T]):
             raise TypeError(f"{typecode!r} is not a type code, such as 'i' or 'd'. A name is given as name=")
         self._proxy_code = code
         strings = [] if value is MISSING else [_KEY, self._proxy_encode_value(value)]
-        self._proxy_init(name, private=private)
+        self._proxy_init(name, private=private, temporary=temporary)
         self._proxy_set_lock(lock)
         self._proxy_set_initial(strings)
 
@@ -213,6 +216,7 @@ class Value(ValueBase[T], _Synchronized):
         lock: what `get_lock` returns. True makes an RLock named `<name>.lock`, and False makes none.
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
         serializer: as for `List`.
 
     """
@@ -282,6 +286,7 @@ class ArrayBase(WithLock, Indexed):
         *,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         serializer: Serializer | None = None,
     ) -> None:
         self._proxy_set_serializer(serializer)
@@ -296,7 +301,7 @@ class ArrayBase(WithLock, Indexed):
             strings = self._proxy_encode([_ZEROS[code]]) * size
         else:
             strings = self._proxy_encode(size_or_content)
-        self._proxy_init(name, private=private)
+        self._proxy_init(name, private=private, temporary=temporary)
         self._proxy_set_lock(lock)
         self._proxy_set_initial(strings)
 
@@ -353,6 +358,7 @@ class Array(ArrayBase, _Synchronized, SharedSequence, Sequence[T]):
         lock: as for `Value`.
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
         serializer: as for `List`.
 
     Raises:

@@ -31,6 +31,7 @@ from dthreading._client.settings.projects import Place, place_of, program
 from dthreading._system.modules.lazy_import import loading
 from dthreading._system.modules.module_names import module_name, run_in
 from dthreading._system.modules.project_root import is_installed
+from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.limits import NAME_BYTES_MAX
 from dthreading.wire.messages import Lifetime
 
@@ -38,6 +39,8 @@ __all__ = [
     "Name",
     "PrivateNameWarning",
     "Site",
+    "TemporaryName",
+    "as_temporary",
     "declared_private",
     "mint",
     "name_at",
@@ -67,6 +70,8 @@ class Name(NamedTuple):
     """Whether the object was made with `private=True`, so that no Condition may name it."""
     keeper: str = ""
     """The token of another process with which a private object lasts, such as that of its manager."""
+    flags: int = 0
+    """For its handles: see `wire.handles`."""
 
     def of_lock(self) -> Self:
         """The name of the lock of a condition that has this one."""
@@ -101,6 +106,23 @@ _new_tuple: Final = tuple.__new__
 """Makes a named tuple without its Python constructor, for benchmarks/latency/private_objects.py."""
 
 
+class TemporaryName(str):
+    """A name whose object is temporary: `Dict(name=TemporaryName("visited"))`.
+
+    It takes the place of `temporary=True` where keywords are your own: in `Dict`, `Namespace` and `objects.named`.
+    """
+
+    __module__ = "dthreading"
+    __slots__ = ()
+
+
+def as_temporary(name: str | None) -> TemporaryName:
+    """The name of an object that is made with `temporary=True`."""
+    if name is None:
+        raise ValueError("temporary=True needs a name=: an object without one is temporary or private already")
+    return TemporaryName(_checked(name))
+
+
 def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = False) -> Name:
     """The name that `name=` gives to `instance`, whose constructor is running.
 
@@ -119,8 +141,10 @@ def name_given(instance: object, given: str, depth: int = 0, *, alone: bool = Fa
         frame = _calling_frame(instance)
     place = None if frame is None else place_of(frame.f_globals, frame.f_code.co_filename)
     if type(given) is not str or not given.isascii() or not 0 < len(given) <= NAME_BYTES_MAX:
+        if isinstance(given, TemporaryName):
+            return Name(_checked(given), Lifetime.AUTOMATIC, None, place, flags=TEMPORARY)
         given = _checked(given)
-    return _new_tuple(Name, (given, _NAMED, None, place, "", False, ""))
+    return _new_tuple(Name, (given, _NAMED, None, place, "", False, "", 0))
 
 
 def _checked(name: object) -> str:

@@ -45,6 +45,7 @@ class Condition(Proxy, standard_types.Condition):
         lock: a Lock or RLock of this package; several conditions may share one. Without it, an RLock of its own.
         name: as for `Lock`. A lock that has no name of its own becomes `<name>.lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
 
     """
 
@@ -53,7 +54,14 @@ class Condition(Proxy, standard_types.Condition):
     _proxy_probe = ("waiters", ())
 
     @named_by_keyword
-    def __init__(self, lock: Lock | RLock | None = None, *, name: str | None = None, private: bool = False) -> None:
+    def __init__(
+        self,
+        lock: Lock | RLock | None = None,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        temporary: bool = False,
+    ) -> None:
         if lock is not None and not isinstance(lock, Ownable):
             raise TypeError(
                 f"a distributed Condition needs a Lock or RLock of dthreading, not a {type(lock).__qualname__}: its"
@@ -61,7 +69,9 @@ class Condition(Proxy, standard_types.Condition):
             )
         if lock is not None and (lock_name := getattr(lock, "_proxy_named", None)) and lock_name.is_declared_private:
             private = names.over_private_lock(name)
-        self._proxy_init(name, stays=lock is None or isinstance(lock, local.Local), private=private)
+        self._proxy_init(
+            name, stays=lock is None or isinstance(lock, local.Local), private=private, temporary=temporary
+        )
         if isinstance(self, local.Local):
             condition: Any = self
             condition._local_bind_lock(lock)

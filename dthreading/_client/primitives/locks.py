@@ -77,11 +77,13 @@ class Ownable(Keepable):
     _local_closing: Any
     """The latest `Closing`; None until a move begins."""
 
-    def __init__(self, *misplaced: Never, name: str | None = None, private: bool = False) -> None:
+    def __init__(
+        self, *misplaced: Never, name: str | None = None, private: bool = False, temporary: bool = False
+    ) -> None:
         if misplaced:
             raise misplaced_argument(self, misplaced[0])
-        if private:
-            self._proxy_init(name, private=True)
+        if private or temporary:
+            self._proxy_init(name, private=private, temporary=temporary)
             return
         # The common cases of `_proxy_init`, inlined: programs make many locks.
         if name is not None:
@@ -293,9 +295,10 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
             class body assigns to a variable is shared by the processes that run that file. Any other lock is private:
             another process has it only if it is passed on, by pickling or by a fork.
         private: if true, the lock is private wherever it is made, without a warning.
+        temporary: if true, a named object lasts for one run of its programs, as an unnamed one does.
 
     Raises:
-        ValueError: both `name` and `private` are given.
+        ValueError: both `name`, `private` and `temporary` are given.
 
     """
 
@@ -402,6 +405,7 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
     Args:
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
 
     """
 

@@ -17,6 +17,7 @@ from dthreading._client.naming.names import Name
 from dthreading._client.primitives import queue_batches, queue_gets, queue_items, queue_tasks, queue_warnings
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
+from dthreading._client.primitives.defaults import NONE, ZERO, flags_for, plain
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.proxies.holding.permits_and_tasks import Giving, Taking
 from dthreading._client.proxies.local import Local
@@ -24,6 +25,7 @@ from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, READ, Targ
 from dthreading._client.settings import config
 from dthreading._system import standard_types
 from dthreading.errors import ShutDown
+from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item, encode_items, priority_of
@@ -94,10 +96,13 @@ _TO_EMPTY = " To empty the queue, call get_nowait(), and task_done() if somebody
 class Queue(Taking, standard_types.Queue[T]):
     """`queue.Queue` for all processes that use the group. Items come out in the order in which they were put.
 
+    A named queue that exists keeps its `maxsize`, `redeliver` and `max_deliveries` where they are left out.
+
     Args:
         maxsize: the largest number of items that it holds, or 0 for no limit. It may be assigned later.
         name: as for `dthreading.Lock`.
         private: as for `dthreading.Lock`.
+        temporary: as for `dthreading.Lock`.
         redeliver: if true, an item from `get` goes back to the queue when its process ends before `task_done`. The
             default is `DTHREADING_REDELIVER`, or else False. The items of `task` and `tasks` always go back.
         max_deliveries: an item that has come back from this many deliveries moves to `failed`. None means no limit.
@@ -123,22 +128,33 @@ class Queue(Taking, standard_types.Queue[T]):
     @named_by_keyword
     def __init__(
         self,
-        maxsize: float = 0,
+        maxsize: float = ZERO,
         *,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         redeliver: bool | None = None,
-        max_deliveries: int | None = None,
+        max_deliveries: int | None = NONE,
         serializer: Serializer | None = None,
     ) -> None:
         if type(self)._qsize is not Queue._qsize:  # noqa: SLF001 - a hook for subclasses
             raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {_KEPT_BY_SERVERS}")
-        maxsize = as_maxsize(maxsize)
+        flags = 0 if name is None else flags_for(maxsize, NONE if redeliver is None else redeliver, max_deliveries)
+        maxsize, max_deliveries = as_maxsize(maxsize), plain(max_deliveries)
         if redeliver is None:
             redeliver = config.redelivers()
         limit = () if max_deliveries is None else (queue_batches.as_count(max_deliveries, "max_deliveries", 1),)
         self._serializer = serializer
-        self._proxy_init(name, maxsize, bool(redeliver), *limit, stays=not (redeliver or limit), private=private)
+        self._proxy_init(
+            name,
+            maxsize,
+            bool(redeliver),
+            *limit,
+            stays=not (redeliver or limit),
+            private=private,
+            temporary=temporary,
+            flags=flags,
+        )
         self._init(maxsize)
 
     # --- in and out
@@ -469,7 +485,8 @@ def _failed_of(origin: Target, serializer: Serializer | None) -> Queue[Any]:
     """A proxy of the queue to which the group moves the failed items of `origin`."""
     # ruff: disable[SLF001]
     name = origin.name + FAILED_SUFFIX
-    failed: Queue[Any] = Queue._proxy_with_name(Name(name, Lifetime(origin.lifetime)), FAILED_ARGUMENTS)
+    flags = origin.flags and flags_for(ZERO, NONE, NONE) | origin.flags & TEMPORARY
+    failed: Queue[Any] = Queue._proxy_with_name(Name(name, Lifetime(origin.lifetime), flags=flags), FAILED_ARGUMENTS)
     failed._proxy_target.namespace = origin.namespace
     failed._proxy_resolved = True
     failed._proxy_revived({"_serializer": serializer})
@@ -480,7 +497,7 @@ def _failed_of(origin: Target, serializer: Serializer | None) -> Queue[Any]:
 class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
     """A `Queue` that hands out the newest item first.
 
-    `maxsize`, `name`, `private`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`.
+    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`.
     """
 
     __module__ = "dthreading.queue"
@@ -497,6 +514,7 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
         maxsize: as for `Queue`.
         name: as for `Queue`.
         private: as for `Queue`.
+        temporary: as for `Queue`.
         redeliver: as for `Queue`.
         max_deliveries: as for `Queue`.
         serializer: as for `Queue`.
@@ -510,12 +528,13 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
     @named_by_keyword
     def __init__(
         self,
-        maxsize: float = 0,
+        maxsize: float = ZERO,
         *,
         name: str | None = None,
         private: bool = False,
+        temporary: bool = False,
         redeliver: bool | None = None,
-        max_deliveries: int | None = None,
+        max_deliveries: int | None = NONE,
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
@@ -523,6 +542,7 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
             maxsize,
             name=name,
             private=private,
+            temporary=temporary,
             redeliver=redeliver,
             max_deliveries=max_deliveries,
             serializer=serializer,

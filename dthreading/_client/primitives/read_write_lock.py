@@ -172,6 +172,7 @@ class ReadWriteLock(Proxy):
     Args:
         name: as for `Lock`.
         private: as for `Lock`.
+        temporary: as for `Lock`.
 
     """
 
@@ -181,10 +182,12 @@ class ReadWriteLock(Proxy):
     _proxy_probe = ("state", ())
     _proxy_holds: Levels
 
-    def __init__(self, *misplaced: Never, name: str | None = None, private: bool = False) -> None:
+    def __init__(
+        self, *misplaced: Never, name: str | None = None, private: bool = False, temporary: bool = False
+    ) -> None:
         if misplaced:
             raise misplaced_argument(self, misplaced[0])
-        self._proxy_init(name, private=private)
+        self._proxy_init(name, private=private, temporary=temporary)
 
     @property
     def reader(self) -> Side:

@@ -41,6 +41,7 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
     Args:
         name: as for `dthreading.Lock`.
         private: as for `dthreading.Lock`.
+        temporary: as for `dthreading.Lock`.
         serializer: as for `Queue`.
 
     """
@@ -51,8 +52,15 @@ class SimpleQueue(Proxy, standard_types.SimpleQueue[T]):  # type: ignore[misc]
     _proxy_probe = ("qsize", ())
 
     @named_by_keyword
-    def __init__(self, *, name: str | None = None, private: bool = False, serializer: Serializer | None = None) -> None:
-        self._proxy_init(name, private=private)
+    def __init__(
+        self,
+        *,
+        name: str | None = None,
+        private: bool = False,
+        temporary: bool = False,
+        serializer: Serializer | None = None,
+    ) -> None:
+        self._proxy_init(name, private=private, temporary=temporary)
         self._serializer = serializer
         self._proxy_outbox = _Outbox()
 

@@ -100,7 +100,18 @@ class Target:
     `known` is set once a call on it was answered. After that a private object is never created again.
     """
 
-    __slots__ = ("__weakref__", "arguments", "create", "kind", "known", "lifetime", "name", "namespace", "owner")
+    __slots__ = (
+        "__weakref__",
+        "arguments",
+        "create",
+        "flags",
+        "kind",
+        "known",
+        "lifetime",
+        "name",
+        "namespace",
+        "owner",
+    )
 
     def __init__(
         self, namespace: str, name: str, kind: str, arguments: tuple[Any, ...], lifetime: int, *, create: bool = True
@@ -111,6 +122,8 @@ class Target:
         self.arguments = arguments
         self.lifetime = lifetime
         self.create = create
+        self.flags = 0
+        """Those of its handles."""
         self.known = False
         self.owner: str | None = ""
         """See `Note.owner`. None: it belongs to its namespace, as the named objects of a test run do."""

@@ -19,7 +19,6 @@ twice.
 
 from __future__ import annotations
 
-import itertools
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Final
@@ -47,6 +46,7 @@ from dthreading.errors import from_wire
 from dthreading.wire import messages as wire
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
+from dthreading.wire.handles import next_handle
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
 from dthreading.wire.notes import Note
 
@@ -111,7 +111,7 @@ class ClientSession:
         self._waiting: deque[PendingCall] = deque()
         self._with_due_time: deque[PendingCall] = deque()
         """Calls with a `due` time that were submitted while they could not be sent."""
-        self._handle_numbers = itertools.count(1)
+        self._last_handle = 0
         self._attaching: dict[Target, int] = {}
         """Attachments that no answer has confirmed yet, in the order of their handles."""
         self._one_way: deque[OneWay] = deque()
@@ -340,7 +340,7 @@ class ClientSession:
     def _attach(self, target: Target) -> None:
         if target in self.handles:
             return
-        handle = next(self._handle_numbers)
+        handle = self._last_handle = next_handle(self._last_handle, target.flags)
         frames = self._attach_frames(handle, target)  # even without a connection, to check that it can be encoded
         if self._ready is not None:
             for data in frames:

@@ -7,7 +7,9 @@ from typing import Final
 
 __all__ = ["names_for"]
 
-_COMMON_NAMES: Final = frozenset({"Array", "Busy", "Dict", "List", "Manager", "Namespace", "Set", "Value"})
+_COMMON_NAMES: Final = frozenset(
+    {"Array", "Busy", "Dict", "List", "Manager", "Namespace", "Set", "TemporaryName", "Value"}
+)
 """The exported names that programs had in use before dthreading exported them."""
 
 _STAR_IMPORT: Final = "IMPORT_STAR", "CALL_INTRINSIC_1"
