@@ -6,6 +6,7 @@ import operator
 
 import dthreading
 from dthreading import asyncio
+from dthreading._client.primitives.managed_locks import ManagedLock
 from dthreading.managers import ManagedDict
 from tests.system.situations.rows.locks import BRIEF_S, async_block, block
 from tests.system.situations.table import Row, Stopped, Use
@@ -17,6 +18,12 @@ LONG_S = 1e6
 
 def increment(number):
     return number + 1
+
+
+def insert_and_append(container):
+    container["b"].append(log := [])
+    log.append(3)
+    return container["b"]
 
 
 def plain(container):
@@ -57,6 +64,7 @@ DICT = [
     Use(lambda x: operator.delitem(x, "a"), leaves=B),
     Use(lambda x: operator.ior(x, {"a": 2}) is x, returns=True, leaves={"a": 2} | B),
     Use(lambda x: x["b"].append(3), leaves=A | {"b": [2, 3]}),
+    Use(insert_and_append, returns=[2, [3]], leaves=A | {"b": [2, [3]]}, partly=[A | {"b": [2, []]}]),
     Use(lambda x: ("a" in x, len(x)), returns=(True, 2)),
     Use(lambda x: (list(x), list(reversed(x))), returns=(["a", "b"], ["b", "a"])),
     Use(lambda x: list(x.keys()), returns=["a", "b"]),
@@ -230,6 +238,13 @@ ROWS = [
         arguments=["i", [3, 1, 2]],
         hold=lambda x: x,
     ),
+    Row(
+        "Array.text",
+        dthreading.Array,
+        lambda x: x.raw,
+        [Use(lambda x: x.value, returns=b"busy"), Use(lambda x: setattr(x, "value", b"ok"), leaves=b"ok\0y")],
+        arguments=["c", b"busy"],
+    ),
     Row("Manager", dthreading.Manager, lambda _: None, MANAGER, make=lambda cls, _: cls(), exempt=NAMELESS),
     Row(
         "Manager.dict",
@@ -237,6 +252,14 @@ ROWS = [
         plain,
         [Use(lambda x: (x.keys(), x.values(), x.items()), returns=(["a"], [1], [("a", 1)]))],
         make=lambda *_: dthreading.Manager().dict(A),
+        exempt=NAMELESS | {"subclass": "only a manager makes one"},
+    ),
+    Row(
+        "Manager.Lock",
+        ManagedLock,
+        lambda x: x.locked(),
+        [Use(block, returns=0), Use(lambda x: x.acquire(block=True), returns=True, leaves=True, stopped=UNDONE)],
+        make=lambda *_: dthreading.Manager().Lock(),
         exempt=NAMELESS | {"subclass": "only a manager makes one"},
     ),
     task_row(asyncio.Dict, plain, ASYNC_DICT, A | B),
