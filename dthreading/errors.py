@@ -10,7 +10,7 @@
     │   ├── Deadlock (RuntimeError)          on_deadlock="raise": this call would have waited for ever
     │   ├── TasksLost (RuntimeError)         join(): getters died with n items taken and not done
     │   ├── ItemUnreadable (ValueError)      get(): the item was taken, and this process cannot make an object of it
-    │   ├── ObjectGone (RuntimeError)        a private object whose last session has ended
+    │   ├── ObjectGone (RuntimeError)        the object was deleted, or its lifetime is over
     │   ├── ObjectMismatch (ValueError)      the name belongs to another kind, or was made with other arguments
     │   ├── ClassMismatch (TypeError)        the group has another version of a replicated class, or does not know it
     │   ├── AmbiguousName (ValueError)       strict naming: this place makes a new object on each evaluation
@@ -82,7 +82,7 @@ class Deadlock(DThreadingError, RuntimeError):
 
 
 class TasksLost(DThreadingError, RuntimeError):
-    """While `Queue.join()` waited, a process ended with items that it had taken and not marked as done.
+    """From `Queue.join()`: a process has ended with items that it had taken and not marked as done.
 
     Args:
         message: the text of the error.
@@ -112,7 +112,7 @@ class ItemUnreadable(DThreadingError, ValueError):
 
 
 class ObjectGone(DThreadingError, RuntimeError):
-    """The object was deleted, or it is private and every process that used it has ended."""
+    """The object was deleted, or its data has ended with its run or its processes. The message says why."""
 
 
 class ObjectMismatch(DThreadingError, ValueError):
