@@ -71,7 +71,8 @@ class Opening:
 
     def end(self) -> tuple[wire.ToReplica, ...]:
         """The messages that close this session."""
-        taken, end = self._taken(), (*self.last_note, wire.Close(self.session))
+        taken = self._taken()
+        end: tuple[wire.ToReplica, ...] = (*self.last_note, wire.Close(self.session))
         return (wire.Acknowledge(self.session, taken), *end) if taken else end
 
     def refused(self) -> bool:

@@ -98,8 +98,8 @@ class VersionUpgrade:
         """Upgrades the group ahead of a session's end, if it loses tasks that a later `join` may have to report."""
         session = machine.sessions.get(ended)
         for queue in () if session is None else session.holdings.values():
-            taker = queue.deliveries.takers.get(ended) if isinstance(queue, Queue) else None
-            if taker is not None and taker.count and not (is_closed and machine.is_alone(ended, queue)):
+            has_tasks = isinstance(queue, Queue) and not queue.redelivers and ended in queue.deliveries
+            if has_tasks and not (is_closed and machine.is_alone(ended, queue)):
                 self._demand(NOTES_SINCE, machine, output)
 
     def _demand(self, needed: int, machine: Machine, output: ReplicaOutput) -> None:
