@@ -22,7 +22,8 @@ OF_INTERPRETERS := \
     tests/dthreading/asyncio/test_migration.py \
     tests/replicas/classes/test_idioms.py \
     tests/replicas/classes/test_tables.py \
-    tests/system/objects/test_class_versions.py
+    tests/system/objects/test_class_versions.py \
+    $(patsubst %,'tests/system/situations/test_table.py::test_pair[interrupt-%]',Lock-shared Semaphore-private)
 # What `make test` runs: the API, and real processes on real replicas. `make test-deep` runs all the rest.
 QUICK := \
     $(wildcard tests/dthreading/test_*.py) \
@@ -47,7 +48,7 @@ PYTEST := $(PYTHON) -m pytest -p tests.progress
 help:
 	@echo "make demo       run one program with threads, on three replicas while processes are killed, and unconfigured"
 	@echo "make test       check that dthreading works on this machine"
-	@echo "make test-deep  run all other tests: simulations, mutants, crashes, CPython's suites, other interpreters"
+	@echo "make test-deep  run all other tests: situations, simulations, mutants, crashes, CPython's suites, other interpreters"
 	@echo "make check      check format, lint, types and import rules"
 	@echo "make docs       build the manual as a site in build/site"
 	@echo "make sim        run simulations on all cores: make sim MINUTES=60"

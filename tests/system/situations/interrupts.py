@@ -20,6 +20,7 @@ import _thread
 import dis
 import signal
 import sys
+import warnings
 from collections.abc import Callable
 from pathlib import Path
 from types import CodeType, FrameType
@@ -172,6 +173,7 @@ def check_interrupted(subject: Subject) -> list[str]:
         for step in range(1, STEPS_MAX):
             for kind in (KeyboardInterrupt, TimeLimit):
                 process_records.forget_all()  # what earlier objects have left held would make each call longer
+                process_records._recent.clear()
                 trial = await Trial(subject.row, use, subject.make()).prepare()
                 interrupt = Interrupt(kind, step, explored)
                 async with trial.accompanied():
@@ -189,4 +191,6 @@ def check_interrupted(subject: Subject) -> list[str]:
                     break
         raise AssertionError("the use does not end")
 
-    return for_each_use(subject, check)
+    with warnings.catch_warnings():
+        warnings.filterwarnings("ignore", ".* never stored")  # which is true of an interrupted change of a nested value
+        return for_each_use(subject, check)

@@ -9,6 +9,8 @@ from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from unittest import mock
 
+from dthreading._client.containers.base import Container
+from dthreading.objects.class_proxy import Shared
 from dthreading.testing import local
 from tests.system.situations import cancellations, interrupts, processes, trials, variations
 from tests.system.situations.table import Subject, Use
@@ -61,8 +63,13 @@ def shared_only(subject: Subject) -> str:
     return "a private object has no name" if subject.is_private else ""
 
 
-def threads_only(subject: Subject) -> str:
-    return "Ctrl-C reaches a task as a cancellation" if subject.row.is_async else ""
+def why_no_interrupt(subject: Subject) -> str:
+    if subject.row.is_async:
+        return "Ctrl-C reaches a task as a cancellation"
+    is_in_group = subject.is_private and issubclass(subject.row.cls, Container | Shared)
+    if is_in_group and "shared" not in subject.row.exempt:
+        return "a private one is in the group too, and runs the very code that is interrupted for a shared one"
+    return ""
 
 
 def tasks_only(subject: Subject) -> str:
@@ -77,7 +84,7 @@ def holders_only(subject: Subject) -> str:
 
 SITUATIONS = [
     Situation("plain", each_use(trials.check_plain)),
-    Situation("interrupt", in_process(lambda subject, _: interrupts.check_interrupted(subject)), threads_only),
+    Situation("interrupt", in_process(lambda subject, _: interrupts.check_interrupted(subject)), why_no_interrupt),
     Situation("cancel", each_use(cancellations.check_cancelled), tasks_only),
     Situation("cancel_in_loop", each_use(cancellations.check_cancelled_in_loop), tasks_only),
     Situation("cancel_swallowed", each_use(cancellations.check_cancellation_swallowed), tasks_only),

@@ -4,14 +4,12 @@
 from __future__ import annotations
 
 import fcntl
-import fnmatch
 import functools
 import json
 import traceback
 
 import pytest
 
-from tests.system.situations.known_faults import KNOWN_FAULTS
 from tests.system.situations.rows import SUBJECTS
 from tests.system.situations.situations import SITUATIONS, Situation
 from tests.system.situations.table import Subject
@@ -20,9 +18,6 @@ from tests.system.situations.table import Subject
 def pair(situation: Situation, subject: Subject):
     label = f"{situation.name}-{subject}"
     marks = [pytest.mark.skip(reason=reason)] if (reason := situation.why_not(subject)) else []
-    for pattern, fault in KNOWN_FAULTS.items():
-        if fnmatch.fnmatchcase(label, pattern):
-            marks.append(pytest.mark.xfail(reason=fault, run=not fault.endswith("hangs")))
     return pytest.param(situation, subject, id=label, marks=marks)
 
 
@@ -34,9 +29,7 @@ def batch_failures(request: pytest.FixtureRequest, tmp_path_factory: pytest.Temp
     selected = [
         item.callspec.params
         for item in request.session.items
-        if getattr(item, "function", None) is test_pair
-        and not item.get_closest_marker("skip")
-        and not any(mark.kwargs.get("run") is False for mark in item.iter_markers("xfail"))
+        if getattr(item, "function", None) is test_pair and not item.get_closest_marker("skip")
     ]
 
     @functools.cache

@@ -117,8 +117,8 @@ def test_condition_wait_interrupted_at_any_line_tracks_lock(
         if not place:
             break
         waits = [call for call in fake.state.applied[applied:] if call.operation == "wait"]
-        if UNBROKEN not in source(place) and "return answer" not in source(place):
-            assert len(waits) == len(kept), place
+        if UNBROKEN not in source(place):
+            assert len(waits) == bool(kept), place
     assert step > 30
 
 
