@@ -169,7 +169,9 @@ class Descriptor:
 def _file_of(number: int) -> tuple[int, int] | None:
     try:
         status = _fstat(number)
-    except OSError:
+    except OSError as error:
+        if error.errno is None:  # a signal handler's TimeoutError
+            raise
         return None
     return status.st_dev, status.st_ino
 

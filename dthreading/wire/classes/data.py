@@ -314,8 +314,8 @@ class Data:
             return self._unpack(data)
         except (ProtocolError, MemoryError):
             raise
-        except Exception as error:  # noqa: BLE001 - msgpack and the readers raise a dozen types, all of them mean this
-            raise ProtocolError(f"no data: {error!r}"[:200]) from None
+        except Exception as error:  # msgpack and the readers raise a dozen types, all of them mean this
+            raise ProtocolError(f"no data: {error!r}"[:200]) from error
 
     def loads_error(self, name: str, details: bytes) -> Exception:
         """The inverse of `dumps_error`."""

@@ -29,7 +29,7 @@ from typing import Any
 from dthreading._client.calls.life_cycle import BaseClient
 from dthreading._client.proxies import process_records
 from tests.system.situations.table import Subject, Use
-from tests.system.situations.trials import Trial, for_each_use
+from tests.system.situations.trials import Trial, check_plain, for_each_use
 from tests.tracing import traced
 
 CALLS = {code for name, code in dis.opmap.items() if name in {"CALL", "CALL_KW", "CALL_FUNCTION_EX"}}
@@ -169,6 +169,7 @@ def check_interrupted(subject: Subject) -> list[str]:
     explored: set[str] = set()
 
     async def check(subject: Subject, use: Use) -> None:
+        await check_plain(subject, use)  # fills the caches, so that the steps do not depend on earlier tests
         failures = []
         for step in range(1, STEPS_MAX):
             for kind in (KeyboardInterrupt, TimeLimit):
