@@ -1,0 +1,59 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Named objects from one run to the next on the embedded group: temporary ones, and the limits of permanent ones."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+
+import pytest
+
+from tests.system.project_layouts import Layout
+
+PIPELINE = """
+    def main():
+        jobs = queue.Queue(name="jobs", temporary=True)
+        seen = threading.Dict(name=threading.TemporaryName("seen"))
+        say(jobs.qsize(), len(seen))
+        jobs.put("left over")
+        seen["page"] = 1
+        jobs.shutdown()
+        say("done")
+        told()
+    main()
+"""
+
+
+@pytest.fixture(scope="module")
+def here() -> Iterator[Layout]:
+    with Layout("{}.{}".format(*sys.version_info)) as layout:
+        layout.move()
+        yield layout
+
+
+def test_pipeline_starts_afresh_beside_a_monitor_and_another_program(here: Layout) -> None:
+    here.write({
+        "pipeline.py": PIPELINE,
+        "monitor.py": "say(queue.Queue(name='jobs').qsize())",
+        "other.py": "with threading.Lock(name='other'):\n    say('holds')\n    told()",
+    })  # fmt: skip
+    here.run("other.py").hears("holds")
+    for _ in range(2):
+        pipeline = here.run("pipeline.py")
+        pipeline.hears("0 0", "done")
+        here.run("monitor.py").ends(says=("1",))
+        pipeline.tell()
+        pipeline.ends()
+
+
+def test_overridden_limit_is_logged_once_and_a_left_out_one_never(here: Layout) -> None:
+    here.write({
+        "resize.py": "threading.Semaphore(2, name='api').resize(0)",
+        "watch.py": "say(threading.Semaphore(name='api')._value)",
+        "use.py": "for _ in range(3):\n    say(threading.Semaphore(2, name='api')._value)",
+    })  # fmt: skip
+    here.run("resize.py").ends()
+    here.run("watch.py").ends(says=("0",))
+    using = here.run("use.py")
+    using.ends(says=("0",) * 3, complains=None)
+    assert using.complaints() == "the Semaphore 'api' was resized to 0, which overrides this program's value=2\n"
