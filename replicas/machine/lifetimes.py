@@ -16,10 +16,20 @@ from replicas.machine.log_commands import Finish, Reset
 from replicas.machine.sessions import Session
 from replicas.machine.state import State
 from replicas.objects.base import Refused, Replicated
-from replicas.objects.owners import is_namespace, process_key, run_key
+from replicas.objects.owners import is_namespace, is_process, process_key, run_key
 from replicas.objects.registry import GONE
 
-__all__ = ["before_attach", "before_end", "drop_overdue", "ending", "needs_time", "on_note", "runs_of"]
+__all__ = [
+    "before_attach",
+    "before_end",
+    "drop_overdue",
+    "ending",
+    "is_process",
+    "needs_time",
+    "on_note",
+    "process_key",
+    "runs_of",
+]
 
 PROGRAMS_MAX: Final = 16
 """The most programs that a run remembers. They only matter to a process that imports dthreading after the run."""

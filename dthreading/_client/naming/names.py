@@ -78,10 +78,8 @@ class Name(NamedTuple):
         attribute = f"{self.attribute}.lock" if self.attribute else ""
         return self._replace(text=f"{self.text}.lock", warning=None, attribute=attribute)
 
-    def owner(self, name: str) -> str | None:
+    def owner(self, name: str) -> str:
         """`Target.owner`, for the `name` that `resolve` has returned."""
-        if self.lifetime is Lifetime.NAMED:
-            return None
         return name.removesuffix(f".{self.attribute}") if self.attribute else self.keeper
 
     def resolve(self, settings: Settings) -> tuple[str, str, int]:

@@ -349,7 +349,7 @@ class ClientSession:
         self.handles[target] = handle  # last: other threads' calls must follow the attachment
 
     def _attach_frames(self, handle: int, target: Target) -> list[bytes]:
-        if self._note is None or target.lifetime == wire.Lifetime.NAMED or target.owner is None:
+        if self._note is None or not target.needs_note:
             return attach_frames(self.id, handle, target, None)
         self.has_noted = True
         return attach_frames(self.id, handle, target, self._note())
@@ -403,8 +403,9 @@ class ClientSession:
         No `Close` is sent: daemon threads may still run, and must keep their locks until the process is gone.
         """
         self._acknowledge()  # or the last item that each thread has taken would go back to its queue
-        for message in *self._process_note(), wire.CloseAtEnd(self.id):
-            self._send(message)
+        for note in self._process_note():
+            self._send(note)
+        self._send(wire.CloseAtEnd(self.id))
 
     def step(self, message: wire.Message, now: float) -> None:
         """Handles a message from a replica. Late and repeated ones are ignored, as are those for other sessions.

@@ -80,7 +80,7 @@ def attach_frames(session: int, handle: int, target: Target, note: Note | None) 
     attach = checked_frame((_ATTACH_TAG, session, handle, *target.described()), shallow=False)
     if note is None:
         return [attach]
-    note, has_data = note._replace(owner=target.owner or ""), target.kind not in _WITHOUT_DATA
+    note, has_data = note._replace(owner=target.owner), target.create and target.kind not in _WITHOUT_DATA
     noted = frame(encode(note.about(session, target.namespace, target.name, target.lifetime, has_data=has_data)))
     return [attach, noted] if target.lifetime == wire.Lifetime.PRIVATE else [noted, attach]
 

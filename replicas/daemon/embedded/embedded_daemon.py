@@ -27,7 +27,6 @@ from replicas.daemon.server import Daemon
 from replicas.daemon.sockets import listener
 from replicas.machine import lifetimes
 from replicas.machine.log_commands import Reset
-from replicas.objects.owners import is_process, process_key
 
 if TYPE_CHECKING:
     from replicas.replica.core import Replica
@@ -109,14 +108,14 @@ class EmbeddedDaemon(Daemon):
                 case Attach(namespace=namespace):
                     self._used(connection, namespace, *lifetimes.runs_of(self.core.machine, message))
                     if (note := note_in(message)) is not None:
-                        self._used(connection, process_key(note.process))
+                        self._used(connection, lifetimes.process_key(note.process))
                     elif not self._move_legacy(message) and is_in_project(message):
                         self._check_projects(message)
                 case Open(namespace=namespace):  # clients of version 0.1.0 name it here
                     self._used(connection, namespace)
                 case Resume(session=session) if session in self.core.machine.sessions:
                     known = self.core.machine.sessions[session]
-                    runs = [key for key in known.owners if key == known.process or not is_process(key)]
+                    runs = [key for key in known.owners if key == known.process or not lifetimes.is_process(key)]
                     self._used(connection, *known.namespaces, *runs)
         super().on_client_message(connection, message, body)
 
@@ -212,7 +211,7 @@ class EmbeddedDaemon(Daemon):
         command = lifetimes.ending(
             machine, key, int(1000 * (self.options.lease_s if seen_s is None else now_s - seen_s))
         )
-        if is_process(key) and seen_s is not None:
+        if lifetimes.is_process(key) and seen_s is not None:
             command = Reset(key, owners.idle[key], *machine.ballot_in_force)
         self._wake()
         self._ending[key] = owners.idle[key]

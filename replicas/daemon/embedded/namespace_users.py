@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 
 from dthreading._system.modules.module_names import run_in
 from dthreading._system.processes import find, forks_of, is_alive, program_of
-from replicas.objects.owners import is_process
+from replicas.machine.lifetimes import is_process
 
 if TYPE_CHECKING:
     from collections.abc import Container

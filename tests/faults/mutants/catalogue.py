@@ -41,6 +41,7 @@ SIMULATIONS: Final = {
     "deadlocks": ("deadlocks",),
     "database": ("database",),
     "changed_limits": ("limits",),
+    "lifetimes": ("runs",),
     "keeping": ("keeping",),
     "partitions": ("partitions",),
     "endings": ("programs",),

@@ -151,6 +151,12 @@ def _limits() -> Callable[[int], Any]:
     return lambda seed: scenario.LimitsSimulation(scenario.plan_of(seed)).run()
 
 
+def _runs() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which the processes of runs begin, pause and end."""
+    scenario = importlib.import_module("tests.faults.sim.scenarios.runs")
+    return lambda seed: scenario.RunsSimulation(scenario.plan_of(seed)).run()
+
+
 def _storage() -> Callable[[int], Any]:
     directory = importlib.import_module("tests.faults.sim.storage.simulation").Directory
     return lambda seed: directory(seed).run()
@@ -172,6 +178,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "deadlocks": _deadlocks,
     "keeping": _keeping,
     "limits": _limits,
+    "runs": _runs,
     "partitions": _partitions,
 }
 

@@ -105,3 +105,12 @@ def test_embedded_group_upgrades_ahead_of_tasks_that_a_join_may_miss(is_closed: 
     machine, is_kept = group.replicas[1].machine, not (is_closed and is_alone)
     assert machine.registry.objects["test", "x"].lost_tasks == is_kept
     assert machine.limits.machine_version == (NOTES_SINCE if is_kept else 3)
+
+
+def test_note_of_ended_session_leaves_the_connection_open() -> None:
+    """A client sends one before it closes a lost session, and opens the next on the same connection."""
+    group = Group(1, version=NOTES_SINCE)
+    process = Process(group, group.leader())
+    process.send(wire.Close(process.session))
+    process.send(Note("process", is_outlived=True).about(process.session, "test"))
+    assert not group.disconnected

@@ -163,18 +163,18 @@ def test_second_run_resets_unnamed_and_keeps_named_objects(group: Group, start: 
     stays.ends()
     first = start(SECOND_RUN, script="job", DTHREADING_LEASE="600")
     first.ends(says=("0 False True",))
-    group.until(lambda: not group.row("job.items") and not group.row("job.done"))
+    group.until(lambda: group.row("job.items").get("finished"))
     second = start(SECOND_RUN, script="job")
     second.ends(says=("0 False True",))
     start("say(queue.Queue(name='stays').get_nowait())", script="stays").ends(says=("here",))
 
 
-def test_killed_run_leaves_no_automatically_named_objects(group: Group, start: Programs) -> None:
+def test_run_after_killed_one_starts_afresh(group: Group, start: Programs) -> None:
     first = start(SECOND_RUN + "    told()\n", script="job")
     first.hears("0 False True")
     group.until(lambda: group.row("job.items").get("size") == 1)
     first.kill()
-    group.until(lambda: not group.row("job.items"))
+    group.until(lambda: group.row("job.items").get("finished"))
     start(SECOND_RUN, script="job").ends(says=("0 False True",))
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.programs import until
+from tests.system.programs import end_embedded, until
 from tests.system.project_layouts import Layout
 
 USE = """
@@ -126,3 +126,31 @@ def test_named_objects_of_test_run_live_as_long_as_the_run(here: Layout) -> None
     run.hears("0", "1")
     assert run.process.wait(60) == 0
     until(lambda: here.ask("locks", "items").startswith("no objects"))
+
+
+def test_process_that_began_earlier_finds_what_a_finished_run_has_left(here: Layout) -> None:
+    """It does so even if the replica has restarted meanwhile."""
+    here.write({"early.py": USE + "    say(seen)", "late.py": "say('begun')\ntold()\nimport early"})
+    late = here.run("late.py")
+    late.hears("begun")
+    here.run("early.py").ends(says=(NEW,), complains=None)
+    until(lambda: '"finished"' in here.ask("locks", "--json", "early.todo"))
+    end_embedded(here.home)
+    late.tell()
+    late.ends(says=(USED,), complains=None)
+    here.run("early.py").ends(says=(NEW,), complains=None)
+
+
+def test_paused_process_keeps_its_run_and_its_private_data_until_it_is_killed(here: Layout) -> None:
+    pause = "import job\nresults = threading.Manager().dict(a=1)\nfor _ in 'ab': say(results.copy()), told()"
+    here.write({"job.py": USE + "    say(seen)", "pause.py": pause})
+    paused = here.run("pause.py", DTHREADING_LEASE="1")
+    paused.hears(NEW, "{'a': 1}")
+    paused.stop()
+    until(lambda: "pause.py" not in here.ask("sessions"))
+    here.run("job.py").ends(says=(USED,), complains=None)
+    paused.go_on()
+    paused.tell()
+    paused.hears("{'a': 1}")
+    paused.kill()
+    until(lambda: "~" not in here.ask("locks"))

@@ -361,6 +361,8 @@ class GroupProgram:
             known = self._connections.pop(connection, None)
             if known is not None:
                 self._to_send.append((known.node, ConnectionEnded(connection)))
+            if isinstance(core, Replica) and core.clients.is_here(connection):  # by messages that were read since
+                core.client_gone(connection)
         for work in output.snapshot:
             self._snapshot(core, work)  # type: ignore[arg-type]
         output.send_now += self._to_send

@@ -10,7 +10,9 @@ from pathlib import Path
 import pytest
 
 from dthreading.wire.messages import Close, Ended, Lifetime
+from dthreading.wire.notes import Note
 from replicas.daemon.embedded.embedded_daemon import IDLE_POLL_S, EmbeddedDaemon
+from replicas.daemon.embedded.namespace_users import NamespaceUsers
 from tests.replicas.daemon.harness import Running
 
 IDLE_POLLS = 4
@@ -62,6 +64,22 @@ def test_queued_item_prevents_idle_exit(embedded: Running, serving: asyncio.Task
     poll(embedded, 2 * IDLE_POLLS)
     assert not embedded.daemon.core.machine.sessions
     assert not serving.done()
+
+
+def test_finished_run_does_not_prevent_idle_exit(
+    embedded: Running, serving: asyncio.Task[None], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    client = embedded.client()
+    client.write(Note("process", owner="m").about(client.session, "test", "m.jobs", Lifetime.AUTOMATIC, has_data=True))
+    client.call(client.attach("Queue", "m.jobs", 0, False, lifetime=Lifetime.AUTOMATIC), "put", True, b"item", None)
+    client.write(Close(client.session))
+    client.take(Ended)
+    client.abort()
+    poll(embedded, 2 * IDLE_POLLS)
+    assert not serving.done(), "the process that used it still runs"
+    monkeypatch.setattr(NamespaceUsers, "keep", lambda *_: False)
+    embedded.loop.until(lambda: poll(embedded, 1) or serving.done())
+    assert embedded.daemon.core.machine.registry.objects
 
 
 def test_daemon_in_use_exits_when_socket_is_removed(

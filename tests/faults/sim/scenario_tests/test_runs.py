@@ -1,0 +1,21 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Simulations of the lifetimes of unnamed and private objects."""
+
+from __future__ import annotations
+
+import pytest
+
+from tests.faults.sim.scenarios.runs import RunsSimulation, plan_of
+
+
+def test_data_lasts_as_long_as_its_run() -> None:
+    simulation = RunsSimulation(plan_of(1))
+    simulation.run()
+    for what in "a new one began", "an old process found its data", "a process was told of a reset":
+        assert simulation.kernel.seen[f"runs: {what}"], what
+
+
+@pytest.mark.deep
+@pytest.mark.parametrize("seed", [2, 4, 8])
+def test_invariants_hold_under_faults(seed: int) -> None:
+    RunsSimulation(plan_of(seed)).run()

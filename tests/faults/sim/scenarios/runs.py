@@ -1,0 +1,141 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Scenario in which processes with unnamed and private queues begin, pause and end, under the faults of any group.
+
+The reference model checks every entry. This file checks what a user relies on, by the simulation's true time: a process
+of a run never resets it, a later one does, and no process finds fewer items than it has seen without being told.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Iterable
+from functools import partial
+from typing import Any, Final
+
+from dthreading._client.session import calls
+from dthreading.wire.messages import Lifetime
+from dthreading.wire.notes import Note
+from replicas.machine.core import Effects
+from replicas.machine.log_commands import Finish
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
+from replicas.paxos.values import Entry
+from tests.faults.sim import injectors
+from tests.faults.sim.checkers import LogMonitor
+from tests.faults.sim.clients.client import Ask, SimulatedClient, Sleep, Thread
+from tests.faults.sim.core.kernel import Kernel
+from tests.faults.sim.group.plan import Menu, Plan, drawn
+from tests.faults.sim.group.simulation import Simulation
+from tests.faults.sim.workloads.base import Scene, Workload
+
+__all__ = ["RunsSimulation", "plan_of"]
+
+USE: Final = "runs:r"
+FAULTS_US: Final = 90_000_000
+ABSENCE_S: Final = 12.0
+"""Longer than a lease and the time after which a run finishes."""
+SLACK_US: Final = 1_000_000
+"""For the clocks' rates, and the way from a proposal to its entry."""
+
+
+def plan_of(seed: int) -> Plan:
+    """Return the plan of a seed. Odd seeds have no faults but those of the processes."""
+    plan = drawn(seed, Menu(injectors.FAULT_WEIGHTS, {USE: 1.0}), replicas=3, clients=3, core_only=False)
+    clients = tuple(part._replace(uses=(USE,), think_s=1.0) for part in plan.clients)
+    faults = plan.faults[::2] if seed % 2 == 0 else ()
+    return plan._replace(clients=clients, faults=faults, faults_us=FAULTS_US, actions=(), visits=(), brings=())
+
+
+class RunsMonitor(LogMonitor):
+    """Also compares the group's decisions with the times at which processes truly began."""
+
+    def __init__(self, kernel: Kernel) -> None:
+        super().__init__(kernel)
+        self.began_us: dict[str, int] = {}
+        self._used_us: dict[str, int] = {}
+        self._finished: dict[str, tuple[int, tuple[int, ...]]] = {}
+
+    def _witness(self, entry: Entry, command: Any, effects: Effects) -> None:
+        super()._witness(entry, command, effects)
+        lifetimes, now_us = self.reference.lifetimes, self.kernel.now_us
+        if isinstance(command, Finish):
+            self._finished[command.owner] = now_us, self.reference.in_force
+        while lifetimes.entered:
+            process, run, has_reset = lifetimes.entered.pop()
+            finished_us, ballot = self._finished[run]
+            if has_reset:
+                assert self.began_us[process] > self._used_us[run], f"{process} has reset its own run"
+            elif ballot == self.reference.in_force:  # another leader may have lost time
+                assert self.began_us[process] < finished_us + SLACK_US, f"{process} finds an earlier run's data"
+            self.kernel.seen["runs: a new one began" if has_reset else "runs: an old process found its data"] += 1
+        self._used_us.update({key: now_us for keys in lifetimes.joined.values() for key in keys})
+
+
+class Runs(Workload):
+    """Each process fills a private queue, and the unnamed queue of one of two modules."""
+
+    def __init__(self, scene: Scene, began_us: dict[str, int]) -> None:
+        super().__init__("r", scene)
+        self._began_us = began_us
+
+    def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
+        began = client.now()
+        self._began_us[client.name] = self.scene.kernel.now_us
+        client.send_notes(lambda: Note(client.name, age_ms=int(1000 * (client.now() - began))))
+        module = f"module{int(rng.random() < 0.2)}"
+        unnamed = calls.Target("simulated", f"{module}.items", "SimpleQueue", (), int(Lifetime.AUTOMATIC))
+        unnamed.owner = module
+        private = calls.Target("simulated", f"items~{client.name}", "SimpleQueue", (), int(Lifetime.PRIVATE))
+        yield self._fill(unnamed, rng, rng.choice((0.0, 0.0, 1.5 * ABSENCE_S)), think_s)
+        yield self._fill(private, rng, 0.0, think_s)
+
+    def _fill(self, items: calls.Target, rng: random.Random, first_s: float, think_s: float) -> Thread:
+        yield Sleep(first_s)
+        seen, was_told = 0, False
+        while self.scene.busy():
+            is_put = rng.random() < 0.5 and not was_told
+            ask = (
+                Ask(items, "put", (False, b"item"), calls.PUT_NOWAIT) if is_put else Ask(items, "qsize", (), calls.READ)
+            )
+            outcome = yield ask
+            if outcome.how == "error":
+                assert outcome.value == "gone", outcome
+                assert items.lifetime == Lifetime.AUTOMATIC, f"{items} has ended before its process"
+                assert not was_told or outcome.session is not was_told, f"{items} is reported as gone again"
+                self.scene.saw("runs: a process was told of a reset")
+                seen, was_told = 0, outcome.session
+            elif outcome.how == "interrupted":
+                seen = 0 if items.lifetime == Lifetime.AUTOMATIC else seen
+            elif outcome.how == "ok":
+                assert is_put or outcome.value >= seen, f"{items} has {outcome.value} of {seen} items, in silence"
+                seen, was_told = seen + 1 if is_put else outcome.value, False
+            yield Sleep(rng.uniform(0, 2 * think_s))
+
+
+class RunsSimulation(Simulation):
+    """A simulation whose processes come and go."""
+
+    settings = Limits(machine_version=MACHINE_VERSION).to_settings()
+    watch: RunsMonitor
+
+    def _make_watch(self) -> LogMonitor:
+        return RunsMonitor(self.kernel)
+
+    def run(self) -> None:
+        self.workloads[USE] = Runs(self.scene, self.watch.began_us)
+        self.later(3_000_000, self._disturb, self.kernel.rng("runs"))
+        super().run()
+
+    def _disturb(self, rng: random.Random) -> None:
+        """Strike one process, or all of them, so that their runs finish."""
+        self.later(rng.randint(3_000_000, 15_000_000), self._disturb, rng)
+        running = [client for client in self.clients if client.session.runs(client.now())]
+        for client in running if rng.random() < 0.8 else running[:1]:
+            way = rng.random()
+            if way < 0.15:
+                client.jump(2 * self.ttl_us)  # it gives up a session that the group still has
+            elif way < 0.5:
+                client.pause(int(rng.uniform(1, 2) * ABSENCE_S * 1e6))
+            else:
+                rng.choice((client.kill, partial(client.leave, closing=True), partial(client.leave, closing=False)))()
+                self.clients.remove(client)
+                self.later(int(rng.uniform(0.3, 1.2) * ABSENCE_S * 1e6), self._play, self._parts[client])
