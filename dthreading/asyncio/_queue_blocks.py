@@ -208,7 +208,7 @@ class AsyncLocalBlocks(LocalBlocks):
         """Moves the items from the list to the queue."""
         for _ in items:
             queue._wakeup_next(queue._getters)
-        if not hasattr(queue, "_queue"):  # the subclass counts its items itself, so there is no other way in
+        if "_queue" not in vars(queue):  # the subclass counts its items itself, so there is no other way in
             while items:
                 queue._put(items[0])
                 del items[0]

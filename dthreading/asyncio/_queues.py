@@ -33,12 +33,7 @@ T = TypeVar("T")
 
 _SHUT_DOWN: Final[type[Exception]] = getattr(asyncio, "QueueShutDown", ShutDown)
 
-_POPS: Final[dict[Any, Callable[[Any], Any]]] = {
-    asyncio.Queue._get: operator.methodcaller("popleft"),
-    asyncio.LifoQueue._get: operator.methodcaller("pop"),
-    asyncio.PriorityQueue._get: heapq.heappop,
-}
-"""What each `_get` of asyncio does to the storage, as a C function."""
+_FIFO_GET, _LIFO_GET, _HEAP_GET = asyncio.Queue._get, asyncio.LifoQueue._get, asyncio.PriorityQueue._get
 
 
 def _blocks() -> Any:
@@ -92,7 +87,8 @@ class Queue(Shareable, asyncio.Queue[T]):
     """After an immediate shutdown, items that would come back are discarded."""
     _local_is_shutdown = False
     _unfinished_tasks: int
-    _queue: Any
+    _queue: Any = ()
+    """It stays so if a subclass stores its items elsewhere."""
     _getters: Any
     _putters: Any
     _finished: asyncio.Event
@@ -148,11 +144,11 @@ class Queue(Shareable, asyncio.Queue[T]):
         """Put `item` into the queue; raise QueueFull if there is no room."""
         if self._local_is_shutdown:
             raise _SHUT_DOWN
-        size, unfinished = self.qsize(), self._unfinished_tasks
+        size, unfinished = len(self._queue), self._unfinished_tasks
         try:
             super().put_nowait(item)
         except BaseException:
-            if self.qsize() > size:  # it was interrupted with the item in the queue
+            if len(self._queue) > size:  # it was interrupted with the item in the queue
                 self._unfinished_tasks = unfinished + 1
                 self._finished.clear()
                 self._wakeup_next(self._getters)
@@ -168,8 +164,15 @@ class Queue(Shareable, asyncio.Queue[T]):
         return item
 
     def _local_pop(self) -> Any:
-        if (pop := _POPS.get(type(self)._get)) is not None:
-            for item in map(pop, (self._queue,)):  # as `_get`, which could be interrupted with the item in hand
+        """As `_get`. Those of asyncio could be interrupted after they have removed the item, so they are not called."""
+        get = type(self)._get
+        if get is _FIFO_GET or get is _LIFO_GET:
+            end = 0 if get is _FIFO_GET else -1
+            item = self._queue[end]
+            del self._queue[end]
+            return item
+        if get is _HEAP_GET:
+            for item in map(heapq.heappop, (self._queue,)):
                 return item
         return self._get()
 
