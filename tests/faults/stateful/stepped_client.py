@@ -24,6 +24,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.messages import Status
 from replicas.machine.core import Machine
+from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import Ballot, Entry, EntryKind, encode_ballot
 from tests.faults.stateful.scheduler import Scheduler, Worker, current
 
@@ -37,6 +38,7 @@ class SteppedGroup:
     def __init__(self, scheduler: Scheduler) -> None:
         self.scheduler = scheduler
         self.machine = Machine()
+        self.machine.set_limits(Limits(machine_version=MACHINE_VERSION).to_settings())
         self.clients: list[SteppedClient] = []
         self._by_session: dict[int, SteppedClient] = {}
         self.on_the_way: deque[tuple[SteppedClient, bytes]] | None = None

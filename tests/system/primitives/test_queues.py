@@ -85,16 +85,20 @@ def test_item_is_requeued_if_getter_dies_before_receiving_it(group: Group, start
     """This holds with or without redelivery, since the item went to a process that no longer existed."""
     victim = start("queue.Queue(name='q').get()", script="victim", DTHREADING_LEASE="1")
     group.until_waiting("q", 1)
-    victim.stop()
-    start(
+    putter = start(
         """
         items = queue.Queue(name="q")
+        say(items.qsize())
+        told()
         items.put("first")
         items.put("second")
-        say(items.qsize(), items.unfinished_tasks)
     """,
         script="putter",
-    ).ends(says=("1 2",))
+    )
+    putter.hears("0")  # it has started, so it comes long before the victim's lease ends
+    victim.stop()
+    putter.tell()
+    putter.ends()
     group.until(lambda: group.row("q")["size"] == 2)
     start("items = queue.Queue(name='q'); say(items.get(), items.get())", script="heir").ends(says=("first second",))
 
