@@ -29,7 +29,10 @@ _ORDERED: Final = frozenset({int, float, str, bytes, bool})
 
 
 class Queue(SimpleQueue, Resizable):
-    """`queue.Queue` as in 3.13, with the arguments (maxsize, redeliver) or (maxsize, redeliver, max_deliveries)."""
+    """`queue.Queue` as in 3.13, with the arguments (maxsize, redeliver) or (maxsize, redeliver, max_deliveries).
+
+    A further argument goes at the end of `parameter_names`, and into `__init__` and `_use_arguments`.
+    """
 
     kind = "Queue"
     parameters = (int, bool)
@@ -134,7 +137,7 @@ class Queue(SimpleQueue, Resizable):
         return super()._is_in_use(position) or (position == 1 and bool(self.deliveries.takers))
 
     def _use_arguments(self) -> None:
-        self.redelivers, self.max_deliveries = (*self.arguments[1:], 0)[:2]
+        self.redelivers, self.max_deliveries = self.arguments[1], (*self.arguments, 0)[2]
         self.deliveries.mode = KEEP if self.redelivers else COUNT
 
     def _set_limit(self, limit: int) -> None:
