@@ -90,12 +90,14 @@ def test_operator_sees_entries_and_waiters(group: Group, start: Programs) -> Non
     assert " in Dict.wait_for" in shown
 
 
-def test_backup_restores_containers_with_large_values(tmp_path: Path) -> None:
+def test_backup_restores_containers_with_large_values_and_times_to_live(tmp_path: Path) -> None:
     names = (
         'jobs, log = threading.Dict(name="jobs"), threading.List([0], name="log"); large = b"0123456789" * 900_000; '
+        'seen, cache = threading.Set(name="seen"), threading.Dict(name="cache"); '
     )
     with Cluster(1) as cluster, Programs(cluster.client_environment(DTHREADING_NAMESPACE="n"), tmp_path) as start:
         start(names + "jobs.update(b=large, a=1); log[:] = [2, 1]").ends()
+        start(names + "seen.add(7); cache.set('long', 1, ttl=1e6); cache.set('short', 1, ttl=2)").ends()
         backup = run(["-m", "dthreading.commands", "backup", str(tmp_path / "backup")], cluster.client_environment())
         assert backup.returncode == 0, backup.stderr
         cluster.stop()
@@ -106,3 +108,5 @@ def test_backup_restores_containers_with_large_values(tmp_path: Path) -> None:
         assert restored.returncode == 0, restored.stderr
         cluster.start()
         start(names + 'say(*jobs, jobs["b"] == large, log)').ends(says=("b a True [2, 1]",))
+        expire = "import time\nwhile 'short' in cache: time.sleep(0.05)\nsay(seen, *cache)"
+        start(names + expire).ends(says=("{7} long",))
