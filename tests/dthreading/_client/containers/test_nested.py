@@ -215,6 +215,21 @@ def test_inserted_object_survives_another_writer_or_warns(other):
     assert log == [1, 3]
 
 
+def test_interrupted_write_of_inserted_object_is_not_taken_for_another_writers(between):
+    shared = Dict(logs=[])
+    shared["logs"].append(log := [])
+    log.append(1)
+
+    def interrupt():
+        raise KeyboardInterrupt
+
+    between("store", interrupt)
+    with pytest.raises(KeyboardInterrupt):
+        len(shared)
+    log.append(2)
+    assert shared["logs"] == [[1, 2]]
+
+
 def test_inserted_object_that_cannot_be_written_warns_once():
     shared = Dict(job={})
     log = shared["job"]["log"] = []
