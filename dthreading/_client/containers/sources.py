@@ -90,6 +90,8 @@ class Source:
         """By the id of their part."""
         self._references = 0
         """Those to the loose parts, when they were last counted."""
+        self._sent: tuple[bytes, dict[int, Any]] = b"", {}
+        """The value of a write whose outcome is not known, and the contents of the loose parts in it."""
         self._locks: dict[int, Any] = {}
         entry.latest = weakref.ref(self)
 
@@ -227,7 +229,9 @@ class Source:
             self._catch_up(row)
             base, content = self.row, changed and changed()
             found = self._survey(None if node is None else {id(node._node_part): content})
-            return self.owner._proxy_encode_value(parts.copied(self.root, found, self._part_of))
+            body = self.owner._proxy_encode_value(parts.copied(self.root, found, self._part_of))
+            self._sent = body, {number: found[number][1] for number in self.loose.keys() & found}
+            return body
 
         try:
             self.is_writing = True
@@ -244,7 +248,7 @@ class Source:
             parts.fill(node._node_part, parts.mapped(content, self._part_of))
             node._node_show(content)
             node._node_conflict = ""
-        self.row = row
+        self.row, self._sent = row, (b"", {})
         watch(self.owner, row, found)
         if self.loose:
             with_loose_parts[self] = None
@@ -261,6 +265,8 @@ class Source:
         if row.version == self.row.version:
             return
         self.is_current = False
+        if row.value == self._sent[0]:
+            self.loose = {number: (one, self._sent[1].get(number, old)) for number, (one, old) in self.loose.items()}
         value, unwritten = self.owner._proxy_decode(row.value), self._unwritten()
         found = self._take(value, self.pairs(value, unwritten), unwritten)
         self._drop_nodes(found, "has been removed or replaced since, or is an element of a list that has changed")
