@@ -10,7 +10,7 @@ from dthreading.objects.ready import RateLimiter
 from dthreading.testing import local
 from dthreading.wire.handles import EDITS, left_out, next_handle
 from dthreading.wire.messages import Attach, Lifetime
-from replicas.daemon.overridden_limits import warning_for
+from replicas.machine.reports.overridden_limits import warning_for
 from tests.replicas.machine.harness import Bench
 
 

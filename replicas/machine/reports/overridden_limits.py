@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Warns a process that the limit in its source is not in force, since the object was resized."""
+"""The warning for a process whose limit is not in force, since the object was resized."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from replicas.objects.rate_limits import rate_in_arguments
 from replicas.objects.resizable import Resizable
 
 if TYPE_CHECKING:
-    from replicas.machine.core import Machine
+    from replicas.machine.state import State
 
 __all__ = ["warning_for"]
 
 
-def warning_for(machine: Machine, wanted: Attach) -> str | None:
+def warning_for(state: State, wanted: Attach) -> str | None:
     """The warning for the session that is attaching, if one is due."""
-    found = machine.registry.find(wanted.namespace, wanted.name)
+    found = state.registry.find(wanted.namespace, wanted.name)
     if found is None or found.kind != wanted.kind or wanted.lifetime == Lifetime.PRIVATE:
         return None
     match found, wanted.arguments:
