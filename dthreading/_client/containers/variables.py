@@ -262,10 +262,6 @@ class Value(ValueBase[T], _Synchronized):
         value: T = self._proxy_run(self._proxy_wait_for_value(predicate, timeout))
         return value
 
-    def _getvalue(self) -> Any:
-        """A plain copy, as from a proxy of `multiprocessing`."""
-        return self.__deepcopy__(None)
-
     def __repr__(self) -> str:
         try:
             return self._proxy_repr(f"value={self._proxy_run(self._proxy_read())!r}")
