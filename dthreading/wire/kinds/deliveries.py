@@ -1,9 +1,12 @@
 # SPDX-License-Identifier: Apache-2.0
 """The rules for items that come back to their queue, which replicas, clients and private queues share."""
 
+import math
 from typing import Final
 
-__all__ = ["FAILED_ARGUMENTS", "FAILED_SUFFIX", "RETURNS_TO_TAIL"]
+from dthreading.wire.limits import DELAY_US_MAX
+
+__all__ = ["FAILED_ARGUMENTS", "FAILED_SUFFIX", "RETURNS_TO_TAIL", "retry_delay_us"]
 
 RETURNS_TO_TAIL: Final = 3
 """An item that has come back this often goes to the tail. One or two crashes may have other causes than the item."""
@@ -13,3 +16,18 @@ FAILED_SUFFIX: Final = ".failed"
 
 FAILED_ARGUMENTS: Final = (0, False)
 """That queue has no `maxsize`, and does not redeliver."""
+
+RETRY_DELAY_MAX_S: Final = 300.0
+"""The default of `retry_delay_max`, unless `retry_delay` is longer."""
+
+
+def retry_delay_us(serial: int, returns: int, first_s: float, most_s: float | None = None) -> int:
+    """How long the item with that serial is held back when it has come back that often.
+
+    Jitter adds up to a quarter, so that items which fail together do not return together. It is a multiplicative hash,
+    and the arithmetic is on integers, so all replicas agree.
+    """
+    most_s = max(RETRY_DELAY_MAX_S, first_s) if most_s is None else most_s
+    doubled_us = math.ceil(first_s * 1e6) << min(returns - 1, DELAY_US_MAX.bit_length())
+    jitter = serial * returns * 0x9E3779B1 % 2**32
+    return min(doubled_us + (doubled_us * jitter >> 34), math.ceil(most_s * 1e6), DELAY_US_MAX)

@@ -13,14 +13,16 @@ from dthreading.wire.kinds.batches import (
     BATCHES_SINCE,
 )
 from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
-from dthreading.wire.limits import NESTING_MAX
+from dthreading.wire.limits import DELAY_US_MAX, NESTING_MAX
 from dthreading.wire.notes import NOTES_SINCE
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
+from replicas.objects.kinds.delayed_items import DelayedItems
 from replicas.objects.kinds.deliveries import COUNT, KEEP
 from replicas.objects.kinds.entries import Entry
-from replicas.objects.kinds.simple_queue import SimpleQueue
+from replicas.objects.kinds.queue_delays import DelayingQueue
 from replicas.objects.kinds.sorted_store import Sorted
 from replicas.objects.kinds.stores import Fifo, Lifo
+from replicas.objects.machine_limits import CLOCK_SINCE
 from replicas.objects.resizable import Resizable
 
 __all__ = ["LifoQueue", "PriorityQueue", "Queue"]
@@ -28,32 +30,30 @@ __all__ = ["LifoQueue", "PriorityQueue", "Queue"]
 _ORDERED: Final = frozenset({int, float, str, bytes, bool})
 
 
-class Queue(SimpleQueue, Resizable):
-    """`queue.Queue` as in 3.13, with the arguments (maxsize, redeliver) or (maxsize, redeliver, max_deliveries).
+class Queue(DelayingQueue, Resizable):
+    """`queue.Queue` as in 3.13, with two or more of its `parameter_names` as arguments. The others may be None.
 
-    A further argument goes at the end of `parameter_names`, and into `__init__` and `_use_arguments`.
+    A further argument goes at the end of `parameter_names`, and into `_has_options` and `_use_arguments`.
     """
 
     kind = "Queue"
     parameters = (int, bool)
-    parameter_names = ("maxsize", "redeliver", "max_deliveries")
+    parameter_names = ("maxsize", "redeliver", "max_deliveries", "retry_delay", "retry_delay_max")
     parameters_text = "its maxsize and whether it redelivers"
     delivery_mode = COUNT
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
         self.max_deliveries = 0
         """After so many deliveries an item has failed; 0: never."""
-        match arguments:
-            case (_, _, int(most)) if most > 0 and machine.limits.machine_version >= BATCHES_SINCE:
-                self.max_deliveries = most
-        super().__init__(machine, *(arguments[:2] if self.max_deliveries else arguments))
+        super().__init__(machine, *(arguments[:2] if _has_options(arguments, machine) else arguments))
         self.arguments = arguments
+        self._use_arguments()
         self.joiners = WaitQueue(self)
 
     @classmethod
     def version_needed(cls, arguments: tuple[Any, ...]) -> int:
         """A queue that redelivers has to count deliveries, or one bad item would block it."""
-        return BATCHES_SINCE if any(arguments[1:]) else cls.since
+        return CLOCK_SINCE if arguments[3:] else BATCHES_SINCE if any(arguments[1:]) else cls.since
 
     @operation
     def task_done(self, call: Caller, thread: int = 0, taken_in: int = 0) -> None:
@@ -87,7 +87,7 @@ class Queue(SimpleQueue, Resizable):
             self._finish_tasks(len(entries))
         else:
             self._count_returns(entries)
-            self._requeue(entries)
+            self._requeue(entries, entries)
         self._remove_if_done(owner)
 
     def _taker(self, call: Caller, taken_in: int) -> int:
@@ -111,14 +111,14 @@ class Queue(SimpleQueue, Resizable):
         self.is_shutdown = True
         if immediate:
             self.discards = True
-            n = self.size
-            self.store, self.postponed = self.store_class(), Fifo()
+            n = self.occupied
+            self.store, self.postponed, self.delayed = self.store_class(), Fifo(), DelayedItems()
             self.returns.clear()
             self.large_items.drop(*self.large_items.held_by(0))
             self._finish_tasks(n)
-        for queue in (self.getters, self.putters):
-            for waiter in queue.unpark_all():
-                self._turn_away(waiter, "shutdown")
+        self._turn_getters_away()
+        for waiter in self.putters.unpark_all():
+            self._turn_away(waiter, "shutdown")
         if immediate:
             for putter, size in tuple(self.stored.items()):
                 self.add_bytes(putter, -size)
@@ -137,7 +137,8 @@ class Queue(SimpleQueue, Resizable):
         return super()._is_in_use(position) or (position == 1 and bool(self.deliveries.takers))
 
     def _use_arguments(self) -> None:
-        self.redelivers, self.max_deliveries = self.arguments[1], (*self.arguments, 0)[2]
+        self.redelivers, self.max_deliveries = self.arguments[1], (*self.arguments, 0)[2] or 0
+        self.retry_delays = self.arguments[3:]
         self.deliveries.mode = KEEP if self.redelivers else COUNT
 
     def _set_limit(self, limit: int) -> None:
@@ -221,7 +222,7 @@ class Queue(SimpleQueue, Resizable):
             return Blockers()
         takers = {session: taker.tasks for session, taker in self.deliveries.takers.items()}
         # If fewer are unfinished, other sessions call task_done too, so the takers are not the only way on.
-        return Blockers(takers=takers if sum(takers.values()) + self.size <= self.unfinished else None)
+        return Blockers(takers=takers if sum(takers.values()) + self.occupied <= self.unfinished else None)
 
     def is_initial(self) -> bool:
         return super().is_initial() and self.maxsize == self.arguments[0]
@@ -256,6 +257,17 @@ class PriorityQueue(Queue):
             return ()
         _check_plain(priority, NESTING_MAX)
         return priority
+
+
+def _has_options(arguments: tuple[Any, ...], machine: Services) -> bool:
+    """Whether the arguments after the first two are valid at the machine's version."""
+    match arguments[2:]:
+        case (int(most),):
+            return most > 0 and machine.limits.machine_version >= BATCHES_SINCE
+        case (most, *delays) if most is None or (type(most) is int and most > 0):
+            are_times = all(one is None or (type(one) is float and 0 <= one * 1e6 <= DELAY_US_MAX) for one in delays)
+            return are_times and len(delays) in {1, 2} and machine.limits.machine_version >= CLOCK_SINCE
+    return False
 
 
 def _check_plain(priority: Any, depth: int) -> None:

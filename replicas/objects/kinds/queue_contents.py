@@ -8,6 +8,7 @@ from itertools import chain, repeat
 from typing import Any, ClassVar, Final, cast
 
 from replicas.objects.base import Replicated, Services, Waiter, WaitQueue
+from replicas.objects.kinds.delayed_items import DelayedItems
 from replicas.objects.kinds.deliveries import FORGET, KEEP, Deliveries, Delivery
 from replicas.objects.kinds.entries import RUNS_SINCE, Entries, bytes_by_putter
 from replicas.objects.kinds.large_items import LargeItems
@@ -22,6 +23,7 @@ _PART: Final = 2
 _RUN: Final = 3
 _RETURNS: Final = 4
 _POSTPONED: Final = 5
+_DELAYED: Final = 9
 
 
 class _Putters(WaitQueue):
@@ -63,6 +65,7 @@ class QueueContents(Replicated):
         self.store: Store = self.store_class()
         self.postponed = Fifo()
         """The tail of a queue that is not FIFO: these items are delivered when the store is empty."""
+        self.delayed = DelayedItems()
         self.returns: dict[int, int] = {}
         """By serial, how often each item has come back from a getter that had received it."""
         self.deliveries = Deliveries(KEEP if self.redelivers else self.delivery_mode)
@@ -79,6 +82,11 @@ class QueueContents(Replicated):
     def size(self) -> int:
         """How many items wait for a getter."""
         return len(self.store) + len(self.postponed)
+
+    @property
+    def occupied(self) -> int:
+        """How many items count against `maxsize`: the delayed ones too."""
+        return self.size + self.delayed.size
 
     def _finish_tasks(self, n: int) -> None:
         self.unfinished = max(0, self.unfinished - n)
@@ -111,10 +119,11 @@ class QueueContents(Replicated):
         return tuple(dict.fromkeys((*self.deliveries.takers, *holders)))
 
     def is_initial(self) -> bool:
-        return not (self.size or self.deliveries.takers or self.large_items or self.unfinished or self.is_shutdown)
+        return not (self.occupied or self.deliveries.takers or self.large_items or self.unfinished or self.is_shutdown)
 
     def summary(self) -> dict[str, Any]:
         summary = {"size": self.size, "maxsize": self.maxsize, "unfinished": self.unfinished}
+        summary |= {"delayed": self.delayed.size} if self.delayed.size else {}
         return summary | {"shut_down": True} if self.is_shutdown else summary
 
     def dump(self) -> tuple[Any, ...]:
@@ -130,7 +139,8 @@ class QueueContents(Replicated):
         parts = [(_PART, row) for row in self.large_items.dump_rows()]
         postponed = zip(repeat(_POSTPONED), self.postponed.dump_rows())
         returns = zip(repeat(_RETURNS), list(self.returns.items()))
-        return chain(((which, row) for row in stored), ((_DELIVERY, row) for row in handed), parts, postponed, returns)
+        delayed = zip(repeat(_DELAYED), self.delayed.dump_rows())
+        return chain(zip(repeat(which), stored), zip(repeat(_DELIVERY), handed), parts, postponed, returns, delayed)
 
     def load_row(self, row: Any) -> None:
         which, value = row
@@ -138,6 +148,8 @@ class QueueContents(Replicated):
             self.large_items.load_row(value)
         elif which == _RUN:
             self.add_bytes(0, self.store.load_run(value))
+        elif which == _DELAYED:
+            self.add_bytes(0, self.delayed.load_row(value))
         elif which == _RETURNS:
             serial, returns = value
             self.returns[serial] = returns

@@ -8,6 +8,7 @@ of a `with task()` block are always requeued. An item that keeps coming back goe
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from itertools import takewhile
 from operator import itemgetter
 from typing import Any, Final
@@ -19,7 +20,8 @@ from dthreading.wire.kinds.batches import (
 )
 from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
 from dthreading.wire.kinds.item_refs import is_item_ref
-from replicas.objects.base import Waiter
+from replicas.objects.base import Refused, Waiter
+from replicas.objects.clock import SOON
 from replicas.objects.kinds.deliveries import Delivery
 from replicas.objects.kinds.entries import Entries, Entry, as_batch
 from replicas.objects.kinds.queue_contents import QueueContents
@@ -59,6 +61,20 @@ class DeliveringQueue(QueueContents):
             assert waiter is not None
             most, _ = waiter.payload or (1, 0)
             self._answer_getter(waiter, self._pop(self.store or self.postponed, min(most, share)))
+
+    def _is_drained(self) -> bool:
+        """Whether it is shut down, and has no item for a getter, now or later."""
+        return self.is_shutdown and not self.occupied
+
+    def _turn_getters_away(self) -> None:
+        """Ends the waits of getters if the queue is drained."""
+        for waiter in self.getters.unpark_all() if self._is_drained() else ():
+            waiter.refuse(Refused("shutdown"))
+
+    def _delay(self, entries: Iterable[Entry], delay_us: int) -> None:
+        """Holds back entries whose bytes count as stored."""
+        self.delayed.add(entries, delay_us)
+        self.machine.clock.set_alarm(self.number, SOON)
 
     def _deliver(
         self, session: int, call_slot: int, thread: int, wanted: tuple[int, int] | None, entries: Entries
@@ -108,16 +124,20 @@ class DeliveringQueue(QueueContents):
         if self.large_items:
             self.large_items.drop(*map(_item, entries))
 
-    def _requeue(self, entries: Entries) -> None:
-        """Gives delivered items to waiting getters. The rest go to the head, or the tail if they keep coming back."""
+    def _requeue(self, entries: Entries, counted: Entries | tuple[()] = ()) -> None:
+        """Takes delivered items back. `counted`: those whose return was counted just now, which makes them retries."""
         if self.discards:
             self._forget(entries)
             self._finish_tasks(len(entries))
             return
-        entries = self._remove_failed([*entries])
+        entries = self._delay_retries(self._remove_failed([*entries]), map(_serial, counted))
+        self._add_entries(entries, 1)
+        self._restore(entries)
+
+    def _restore(self, entries: list[Entry]) -> None:
+        """Gives items that are back to waiting getters. The rest go to the head, or the tail if they keep returning."""
         head = [entry for entry in entries if self._returns_of(entry) < RETURNS_TO_TAIL]
         tail = [entry for entry in entries if self._returns_of(entry) >= RETURNS_TO_TAIL]
-        self._add_entries(entries, 1)
         served = 0
         while served < len(head) and self.getters and (waiter := next(iter(self.getters))).payload is None:
             waiter.leave()  # in the order of their delivery, which a PriorityQueue's store would change
@@ -129,6 +149,7 @@ class DeliveringQueue(QueueContents):
         for item in map(_item, head + tail) if self.large_items else ():
             self._set_holder(item, 0)
         self._serve_getters()
+        self._turn_getters_away()
 
     def _put_back(self, entries: list[Entry]) -> None:
         """Returns entries to their places. One whose priority can no longer be compared goes to the tail."""
@@ -139,6 +160,10 @@ class DeliveringQueue(QueueContents):
 
     def _remove_failed(self, entries: list[Entry]) -> list[Entry]:
         """Takes the entries that may not be delivered again out of the queue. Returns the others."""
+        return entries
+
+    def _delay_retries(self, entries: list[Entry], counted: Iterable[int]) -> list[Entry]:  # noqa: ARG002
+        """Holds back the entries with the `counted` serials, if the queue has a `retry_delay`. Returns the others."""
         return entries
 
     # --- hooks of `Replicated`
@@ -153,21 +178,23 @@ class DeliveringQueue(QueueContents):
 
     def session_ended(self, session: int) -> None:
         # A task_done from another session lowers no taker's count, so cap the loss at what is unfinished.
-        delivered = max(0, self.unfinished - self.size - self.deliveries.in_blocks)
+        delivered = max(0, self.unfinished - self.occupied - self.deliveries.in_blocks)
         deliveries, lost = self.deliveries.ended(session)
         outside_blocks = sum(len(delivery.entries) for delivery in deliveries if not delivery.is_block)
         done_elsewhere = max(0, outside_blocks - delivered) if self.redelivers else 0
         entries: list[Entry] = []
+        counted: list[Entry] = []
         for delivery in deliveries:
             self._uncount_kept(delivery)
             done = 0 if delivery.is_block else min(done_elsewhere, len(delivery.entries))
             done_elsewhere -= done
             if delivery.has_arrived:
                 self._count_returns(delivery.entries)
+                counted += delivery.entries
             delivered_entries = list(delivery.entries)
             self._forget_returns(delivered_entries[:done])
             entries += delivered_entries[done:]
-        self._requeue(entries)
+        self._requeue(entries, counted)
         self.large_items.drop(*self.large_items.held_by(session))
         lost = min(lost, max(0, delivered - outside_blocks))
         if lost:

@@ -42,6 +42,12 @@ class _Batch(NamedTuple):
     done: int = 0
     offset: int = 0
     """Where the next item begins in `bodies`."""
+    delay_us: int = 0
+
+    @property
+    def payload(self) -> tuple[Any, ...]:
+        """As a waiter has it. Below machine version 5 there is no delay."""
+        return tuple(self) if self.delay_us else self[:-1]
 
     def size(self, n: int) -> int:
         """The bytes of the next `n` items."""
@@ -64,6 +70,9 @@ class SimpleQueue(DeliveringQueue):
     @operation(takes=True)
     def put(self, call: Caller, blocking: bool, item: bytes, priority: Any = None, thread: int = 0) -> Any:
         """`priority` orders a PriorityQueue: plain values that compare with `<`."""
+        return self._put(call, blocking, item, priority, thread, 0)
+
+    def _put(self, call: Caller, blocking: bool, item: bytes, priority: Any, thread: int, delay_us: int) -> Any:
         if self.is_shutdown:
             raise Refused("shutdown")
         self._check_size(len(item))
@@ -71,8 +80,8 @@ class SimpleQueue(DeliveringQueue):
         if self._is_full():
             if not blocking:
                 raise Refused("full")
-            return call.park(self.putters, (priority, item), thread)
-        self._enqueue(priority, item, call.session)
+            return call.park(self.putters, (priority, item, delay_us) if delay_us else (priority, item), thread)
+        self._enqueue(priority, item, call.session, delay_us)
         return None
 
     @operation(undo=True, takes=True, since=3)
@@ -92,7 +101,7 @@ class SimpleQueue(DeliveringQueue):
             answer = self._deliver(call.session, call.call_slot, thread, wanted, entries)
             self._admit_putters()
             return answer
-        if self.is_shutdown:
+        if self._is_drained():
             raise Refused("shutdown")
         if not blocking:
             raise Refused("empty")
@@ -131,8 +140,8 @@ class SimpleQueue(DeliveringQueue):
 
     @operation(reads=True)
     def state(self, call: Caller) -> tuple[int, int, int, bool]:
-        """(qsize, maxsize, unfinished tasks, shut down)."""
-        return (self.size, self.maxsize, self.unfinished, self.is_shutdown)
+        """(items with the delayed ones, maxsize, unfinished tasks, shut down)."""
+        return (self.occupied, self.maxsize, self.unfinished, self.is_shutdown)
 
     # --- batches
 
@@ -141,12 +150,14 @@ class SimpleQueue(DeliveringQueue):
         """Puts the items in order, with no other item in between. Answers how many were put, and the error code that
         has stopped it, or "".
         """
-        batch = self._checked_batch(sizes, bodies, priorities)
+        return self._put_batch(call, blocking, self._checked_batch(sizes, bodies, priorities), thread)
+
+    def _put_batch(self, call: Caller, blocking: bool, batch: _Batch, thread: int) -> Any:
         if self.is_shutdown:
             return 0, "shutdown"
         batch, code = self._put_from(batch, call.session)
         if code == "full" and blocking:
-            return call.park(self.putters, tuple(batch), thread)
+            return call.park(self.putters, batch.payload, thread)
         return batch.done, code
 
     @operation(undo=True, since=BATCHES_SINCE)
@@ -179,11 +190,14 @@ class SimpleQueue(DeliveringQueue):
         while left := len(batch.sizes) // SIZE_BYTES - batch.done:
             if self._is_full():
                 return batch, "full"
-            fitting = min(left, self.maxsize - self.size) if self.maxsize > 0 else left
-            before = len(self.store)
-            with suppress(TypeError):  # a priority cannot be compared; the items before it are in
-                self.store.extend(batch.entries(fitting, self.serial + 1, putter))
-            added = len(self.store) - before
+            fitting = min(left, self.maxsize - self.occupied) if self.maxsize > 0 else left
+            before, entries = self.occupied, batch.entries(fitting, self.serial + 1, putter)
+            if batch.delay_us:
+                self._delay(entries, batch.delay_us)
+            else:
+                with suppress(TypeError):  # a priority cannot be compared; the items before it are in
+                    self.store.extend(entries)
+            added = self.occupied - before
             size = batch.size(added)
             self.add_bytes(putter, size)
             self._count_puts(added)
@@ -247,19 +261,22 @@ class SimpleQueue(DeliveringQueue):
             raise Refused("limit", f"an item of {size} bytes; the group allows {limit} (item_bytes_max)")
 
     def _is_full(self) -> bool:
-        return 0 < self.maxsize <= self.size
+        return 0 < self.maxsize <= self.occupied
 
-    def _enqueue(self, priority: Any, item: bytes, putter: int) -> None:
+    def _enqueue(self, priority: Any, item: bytes, putter: int, delay_us: int = 0) -> None:
         """Delivers the item to the first waiting getter, or else stores it."""
         self._check_parts(item)
         entry = (priority, self.serial + 1, item, putter)
-        waiter = self.getters.unpark()
+        waiter = None if delay_us else self.getters.unpark()
         if waiter is not None:
             self.add_bytes(putter, len(item))
             self._answer_getter(waiter, [entry])
         else:
             try:
-                self.store.append(entry)
+                if delay_us:
+                    self._delay([entry], delay_us)
+                else:
+                    self.store.append(entry)
                 self.add_bytes(putter, len(item))
                 self._set_holder(item, 0)
             except TypeError:
@@ -276,13 +293,13 @@ class SimpleQueue(DeliveringQueue):
         """Completes waiting puts, in order, while there is room."""
         while self.putters and not self._is_full():
             waiter = next(iter(self.putters))
-            if waiter.operation.name == "put_many":
+            if waiter.operation.name.startswith("put_many"):
                 self._admit_batch(waiter)
                 continue
             waiter.leave()
-            priority, item = waiter.payload
+            priority, item, *delay_us = waiter.payload
             try:
-                self._enqueue(priority, item, waiter.session)
+                self._enqueue(priority, item, waiter.session, *delay_us)
             except Refused as refusal:
                 waiter.refuse(refusal)
             else:
@@ -291,20 +308,21 @@ class SimpleQueue(DeliveringQueue):
     def _admit_batch(self, waiter: Waiter) -> None:
         batch, code = self._put_from(_Batch(*waiter.payload), waiter.session)
         if code == "full":
-            waiter.amend(tuple(batch))
+            waiter.amend(batch.payload)
         else:
             waiter.leave()
             waiter.answer((batch.done, code))
 
     def _take_out(self, priority: Any, serial: int) -> None:
         """Removes that item as if it had never been put, if it is still in the queue."""
-        entry = self.store.take_out(priority, serial)
+        entry = self.delayed.take_out(serial) or self.store.take_out(priority, serial)
         if entry is not None:
             _, _, item, putter = entry
             self.add_bytes(putter, -len(item))
             self._forget([entry])
             self._admit_putters()  # first, so that joiners see no moment without tasks
             self._finish_tasks(1)
+            self._turn_getters_away()
 
     # --- hooks of `Replicated`
 
@@ -317,13 +335,13 @@ class SimpleQueue(DeliveringQueue):
         self._turn_away(waiter, code)
 
     def _turn_away(self, waiter: Waiter, code: str) -> None:
-        if waiter.operation.name == "put_many":
+        if waiter.operation.name.startswith("put_many"):
             waiter.answer((_Batch(*waiter.payload).done, code))
         else:
             waiter.refuse(Refused(code))
 
     def undo(self, operation: str, session: int, call_slot: int, answer: Any) -> None:
-        if operation == "offer":
+        if operation.startswith("offer"):
             self._take_out(*answer)
             return
         if operation == "get_many":

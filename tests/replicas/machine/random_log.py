@@ -211,6 +211,7 @@ def _check_usages(machine: Machine) -> None:
 def _size(queue: SimpleQueue) -> int:
     """The bytes of queued items, of blocked puts, and of deliveries that may be requeued."""
     items = [item for _, _, item, _ in (*queue.store.peek(queue.size), *queue.postponed.peek(queue.size))]
+    items += [bodies for *_, bodies in queue.delayed.dump_rows()]
     items += [waiter.payload[1] for waiter in queue.putters]
     items += [item for entries in queue.deliveries.kept() for _, _, item, _ in entries]
     items += [part for large in queue.large_items.values() for part in large.parts]
@@ -293,7 +294,7 @@ def _check_object(known: object) -> None:
         case SimpleQueue():
             assert len(known.store) == sum(1 for _ in known.store.dump_rows())
             assert not (known.size and known.getters)
-            assert not known.putters or 0 < known.maxsize <= known.size
+            assert not known.putters or 0 < known.maxsize <= known.occupied
             assert known.unfinished >= 0
         case _:
             pass
