@@ -15,6 +15,13 @@ def test_data_lasts_as_long_as_its_run() -> None:
         assert simulation.kernel.seen[f"runs: {what}"], what
 
 
+def test_what_cannot_be_kept_is_reported() -> None:
+    simulation = RunsSimulation(plan_of(3))
+    simulation.run()
+    assert simulation.kernel.seen["runs: an unused object was dropped"]
+    assert simulation.kernel.seen["runs: a join was told of a loss"]
+
+
 @pytest.mark.deep
 @pytest.mark.parametrize("seed", [2, 4, 8])
 def test_invariants_hold_under_faults(seed: int) -> None:

@@ -11,12 +11,14 @@ import random
 from collections.abc import Iterable
 from functools import partial
 from typing import Any, Final
+from unittest import mock
 
 from dthreading._client.session import calls
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.notes import Note
 from replicas.machine.core import Effects
 from replicas.machine.log_commands import Finish
+from replicas.objects import owners
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
 from replicas.paxos.values import Entry
 from tests.faults.sim import injectors
@@ -33,6 +35,8 @@ USE: Final = "runs:r"
 FAULTS_US: Final = 90_000_000
 ABSENCE_S: Final = 12.0
 """Longer than a lease and the time after which a run finishes."""
+SHORT_DAY_US: Final = 8_000_000
+"""How long unused objects are kept in half of the simulations."""
 SLACK_US: Final = 1_000_000
 """For the clocks' rates, and the way from a proposal to its entry."""
 
@@ -73,9 +77,9 @@ class RunsMonitor(LogMonitor):
 class Runs(Workload):
     """Each process fills a private queue, and the unnamed queue of one of two modules."""
 
-    def __init__(self, scene: Scene, began_us: dict[str, int]) -> None:
+    def __init__(self, scene: Scene, began_us: dict[str, int], *, has_short_days: bool) -> None:
         super().__init__("r", scene)
-        self._began_us = began_us
+        self._began_us, self._has_short_days = began_us, has_short_days
 
     def threads(self, client: SimulatedClient, rng: random.Random, think_s: float) -> Iterable[Thread]:
         began = client.now()
@@ -87,6 +91,20 @@ class Runs(Workload):
         private = calls.Target("simulated", f"items~{client.name}", "SimpleQueue", (), int(Lifetime.PRIVATE))
         yield self._fill(unnamed, rng, rng.choice((0.0, 0.0, 1.5 * ABSENCE_S)), think_s)
         yield self._fill(private, rng, 0.0, think_s)
+        if self._has_short_days:
+            yield self._work(calls.Target("simulated", "tasks", "Queue", (0, False), int(Lifetime.AUTOMATIC)), rng)
+
+    def _work(self, tasks: calls.Target, rng: random.Random) -> Thread:
+        """Take tasks slowly, so that some are lost before another process joins."""
+        number = self.scene.thread_number()
+        while self.scene.busy():
+            joined = yield Ask(tasks, "join", (number,), calls.JOIN, 0.1)
+            self.scene.saw("runs: a join was told of a loss", int(joined.value == "tasks_lost"))
+            yield Ask(tasks, "put", (False, b"task %d" % self.scene.thread_number(), None), calls.PUT_NOWAIT)
+            got = yield Ask(tasks, "get", (False, number), calls.GET_NOWAIT)
+            yield Sleep(rng.uniform(0, 5))
+            if got.how == "ok" and got.session is not None:
+                yield Ask(tasks, "task_done", (number, got.session.id), calls.GIVE_BACK)
 
     def _fill(self, items: calls.Target, rng: random.Random, first_s: float, think_s: float) -> Thread:
         yield Sleep(first_s)
@@ -99,7 +117,10 @@ class Runs(Workload):
             outcome = yield ask
             if outcome.how == "error":
                 assert outcome.value == "gone", outcome
-                assert items.lifetime == Lifetime.AUTOMATIC, f"{items} has ended before its process"
+                if items.lifetime == Lifetime.PRIVATE:
+                    assert self._has_short_days, f"{items} has ended before its process"
+                    self.scene.saw("runs: an unused object was dropped")
+                    return
                 assert not was_told or outcome.session is not was_told, f"{items} is reported as gone again"
                 self.scene.saw("runs: a process was told of a reset")
                 seen, was_told = 0, outcome.session
@@ -121,9 +142,11 @@ class RunsSimulation(Simulation):
         return RunsMonitor(self.kernel)
 
     def run(self) -> None:
-        self.workloads[USE] = Runs(self.scene, self.watch.began_us)
+        has_short_days = self.plan.seed % 4 in {0, 3}
+        self.workloads[USE] = Runs(self.scene, self.watch.began_us, has_short_days=has_short_days)
         self.later(3_000_000, self._disturb, self.kernel.rng("runs"))
-        super().run()
+        with mock.patch.object(owners, "UNUSED_US_MAX", SHORT_DAY_US if has_short_days else owners.UNUSED_US_MAX):
+            super().run()
 
     def _disturb(self, rng: random.Random) -> None:
         """Strike one process, or all of them, so that their runs finish."""

@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING
 
 from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import Note, note_in
+from replicas.objects import owners
 from tests.faults.sim.checkers.models.base import Model, Raises
 
 if TYPE_CHECKING:
     from tests.faults.sim.checkers.models.reference import Reference
-
-DAY_US = 24 * 3600 * 10**6
 
 
 class Lifetimes:
@@ -135,7 +134,7 @@ class Lifetimes:
     def time_passed(self) -> None:
         """Apply a leader's time."""
         for key, since_us in list(self.finished.items()):
-            if self._reference.now_us - since_us >= DAY_US:
+            if self._reference.now_us - since_us >= owners.UNUSED_US_MAX:
                 self.end(key)
 
     def end(self, key: str, *, is_loss: bool = True) -> None:
