@@ -9,8 +9,10 @@ import os
 import signal
 from collections.abc import Iterator
 from pathlib import Path
+from unittest import mock
 
 from tests.cluster import ROOT, Cluster
+from tests.system import programs
 from tests.system.programs import Program, Programs, temporary_home, unconfigured_environment
 from tests.system.situations.table import Subject
 
@@ -25,7 +27,8 @@ def _child(start: Programs, situation: str, subjects: list[Subject], lease_s: in
     arguments = ["-m", "tests.system.situations.child", situation, *map(str, subjects)]
     child = start.run(arguments, situation, PYTHONPATH=ROOT, DTHREADING_LEASE=lease_s, DTHREADING_PATIENCE=lease_s)
     try:
-        yield child
+        with mock.patch.object(programs, "PATIENCE_S", LONG_LEASE_S):  # its first line follows a thousand objects
+            yield child
     finally:
         with contextlib.suppress(ProcessLookupError):
             os.killpg(child.pid, signal.SIGKILL)  # with its own children
