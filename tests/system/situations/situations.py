@@ -91,6 +91,7 @@ SITUATIONS = [
     Situation("lost_hold", in_process(variations.check_hold_lost), holders_only),
     Situation("subclass", each_use(variations.check_subclass)),
     Situation("pickle", each_use(variations.check_pickled)),
+    Situation("temporary", each_use(variations.check_temporary), shared_only),
     Situation("longest_name", in_process(variations.check_longest_name), shared_only),
     *map(in_child, ["gevent", "eventlet", "fork", "spawn", "parent_exited", "main_thread_ended"]),
     Situation("pause", processes.pause, is_batch=True),

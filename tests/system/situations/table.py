@@ -117,8 +117,8 @@ class Subject:
     def __str__(self) -> str:
         return f"{self.row.label}-{self.sharing}"
 
-    def make(self, cls: type | None = None, name_bytes: int = 0) -> Any:
+    def make(self, cls: type | None = None, name_bytes: int = 0, name_type: type = str) -> Any:
         """Return a new object, of the row's class unless another is given."""
         row = self.row
-        name = None if self.is_private else f"{os.getpid()}-{next(_numbers)}-".ljust(name_bytes, "n")
+        name = None if self.is_private else name_type(f"{os.getpid()}-{next(_numbers)}-".ljust(name_bytes, "n"))
         return row.make(cls or row.cls, name, *row.arguments, **row.keywords)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The situations that vary the object: a copy from a pickle, a subclass, the longest name, and a hold that is lost."""
+"""The situations that vary the object: a copy from a pickle, a subclass, a temporary or long name, and a lost hold."""
 
 from __future__ import annotations
 
@@ -32,6 +32,10 @@ async def check_pickled(subject: Subject, use: Use) -> None:
             trial.observed = copy
         await trial.expect(trial.before)
         await trial.complete()
+
+
+async def check_temporary(subject: Subject, use: Use) -> None:
+    await try_use(subject.row, use, subject.make(name_type=dthreading.TemporaryName))
 
 
 def _overriding(cls: type, name: str) -> Any:
