@@ -26,7 +26,7 @@ PUBLIC_CLASSES = {
     for name in module.__all__
     if isinstance(cls := getattr(module, name), type)
     and cls.__module__.startswith("dthreading")
-    and not issubclass(cls, BaseException)
+    and not issubclass(cls, BaseException | str)
 }
 OPERATORS = {
     f"__{name}__"
