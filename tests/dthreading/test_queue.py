@@ -31,6 +31,8 @@ class Player:
     def __init__(self, jobs):
         self.jobs, self.blocks = jobs, []
         self.is_async = isinstance(jobs, stdlib_asyncio.Queue)
+        self.was_done_early = False
+        """Whether `task_done` was ever called for an item that was still queued."""
 
     async def play(self, name, *arguments):
         """Return the result, or the name that the exception has in `queue` and its count of items put."""
@@ -46,7 +48,9 @@ class Player:
             return jobs.qsize(), jobs.empty()
         counted = getattr(jobs, "_proxy", jobs)
         unfinished = counted._unfinished_tasks if hasattr(counted, "_unfinished_tasks") else counted.unfinished_tasks
-        return jobs.qsize(), jobs.empty(), jobs.full(), jobs.maxsize, unfinished
+        size = jobs.qsize()
+        self.was_done_early |= unfinished < size
+        return size, jobs.empty(), jobs.full(), jobs.maxsize, unfinished
 
     async def enter(self, most):
         manager = self.jobs.tasks(most, False)
@@ -106,7 +110,8 @@ def choose_call(rng, step, reference, *, has_timeouts):
     calls += [("put", items[0])] * (not jobs.full())
     calls += [("join",)] * (not reference.state()[-1])
     calls += [("put_many", items, False), ("get_many", rng.randrange(1, 4), False)]
-    calls += [("task_done",), ("task_done", rng.randrange(4)), ("resize", rng.randrange(-1, 5))]
+    most = 1 if reference.was_done_early and difference("queue", "unanswered_task_done") else 3
+    calls += [("task_done",), ("task_done", rng.randint(0, most)), ("resize", rng.randrange(-1, 5))]
     if hasattr(jobs, "shutdown") and rng.random() < 0.2:
         calls.append(("shutdown", rng.random() < 0.5))
     return rng.choice(calls)
