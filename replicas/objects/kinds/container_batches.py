@@ -195,9 +195,9 @@ class ContainerBatches(ContainerTurns):
         if change is None:
             self._expire(most)
         elif change.new_keys is not None:
-            self._check(change, 4 * most)
+            self._check(change, most)
         else:
-            self._advance(change, 4 * most)
+            self._advance(change, most)
             if change.done == change.count and not change.removals:
                 self.change = None
         self._tick()

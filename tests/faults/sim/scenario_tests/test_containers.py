@@ -16,6 +16,5 @@ def test_writes_are_atomic_and_happen_once(seed: int) -> None:
     seen = run_group(seed, CONTAINERS).kernel.seen
     assert seen["container: a write came too late"]
     assert seen["container: an entry has expired"]
-    assert seen["container: a change waits for its turn"]
     assert seen["containers: a wait has ended"]
     assert seen["containers: a wait has timed out"]

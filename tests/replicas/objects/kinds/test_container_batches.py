@@ -23,7 +23,7 @@ from tests.replicas.objects.kinds.test_container_entries import at, pairs
 def _small_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """A part has four entries."""
     monkeypatch.setattr(container_batches, "AT_ONCE", 4)
-    monkeypatch.setattr(core, "WORK_AT_ONCE", 1)
+    monkeypatch.setattr(core, "WORK_AT_ONCE", 4)
 
 
 def finish(bench: Bench) -> int:
