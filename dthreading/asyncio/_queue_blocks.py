@@ -17,9 +17,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import event_loops
 from dthreading._client.local.queue_blocks import LocalBlocks
+from dthreading._client.local.queue_delays import LocalDelays
 from dthreading._client.primitives import queue_batches, queue_tasks
+from dthreading._client.primitives.queue_delays import Delay, as_delay_us, as_retry_delays
 from dthreading._client.primitives.queue_items import Timer
-from dthreading.asyncio._shareable import DONE
 from dthreading.asyncio.task_holds import task_token
 from dthreading.errors import DThreadingError, ShutDown
 
@@ -28,7 +29,7 @@ if TYPE_CHECKING:
 
     from dthreading._client.primitives.queue_tasks import Block
 
-__all__ = ["AsyncLocalBlocks", "AsyncTaskBlock", "get_many", "put_many"]
+__all__ = ["AsyncLocalBlocks", "AsyncTaskBlock", "get_many", "put_later", "put_many"]
 
 
 def _overrides(queue: Any, *names: str) -> bool:
@@ -50,12 +51,24 @@ async def _in_time(timer: Timer, late: type[Exception], steps: Callable[[], Awai
         raise
 
 
-async def put_many(queue: Any, items: Iterable[Any], waits: bool, seconds: float | None) -> None:
+async def put_later(queue: Any, steps: Callable[[], Awaitable[None]], delay_us: int) -> None:
+    """Awaits the steps, whose puts into the queue have that delay."""
+    delay = Delay()
+    try:
+        if delay_us and queue._local_blocks is None:
+            queue._local_blocks = AsyncLocalBlocks()
+        delay.begin(queue, delay_us)
+        await steps()
+    finally:
+        delay.queue = None
+
+
+async def put_many(queue: Any, items: Iterable[Any], waits: bool, seconds: float | None, delay: float | None) -> None:
     """See `Queue.put_many`."""
     with queue_batches.Progress() as progress:
-        timer, items = Timer.of(waits, seconds), list(items)
+        timer, delay_us, items = Timer.of(waits, seconds), as_delay_us(delay), list(items)
         if queue._proxy_methods is not None and not _overrides(queue, "put", "put_nowait"):
-            await queue._proxy_put_many(items, timer, progress)
+            await queue._proxy_put_many(items, timer, progress, delay_us)
             return
 
         async def put_each() -> None:
@@ -66,7 +79,7 @@ async def put_many(queue: Any, items: Iterable[Any], waits: bool, seconds: float
                     queue.put_nowait(item)
                 progress.put += 1
 
-        await _in_time(timer, asyncio.QueueFull, put_each)
+        await _in_time(timer, asyncio.QueueFull, functools.partial(put_later, queue, put_each, delay_us))
 
 
 def get_many(
@@ -128,13 +141,13 @@ class AsyncTaskBlock(queue_tasks.BaseTaskBlock):
 
     def _end_awaited(self, kind: type[BaseException] | None) -> Awaitable[None]:
         """Ends the block at once. After an error, the result waits until the group has the items back."""
-        sent = self._end(kind)
-        return DONE if sent is None else _wait_quietly(sent, kind)
+        return _wait_quietly(self._end(kind), kind)
 
 
-async def _wait_quietly(sent: Awaitable[None], kind: type[BaseException] | None) -> None:
+async def _wait_quietly(sent: Awaitable[None] | None, kind: type[BaseException] | None) -> None:
     with contextlib.suppress(DThreadingError):  # the session has ended, which has returned the items
-        await event_loops.wait_at_exit(sent, kind)
+        if sent is not None:
+            await event_loops.wait_at_exit(sent, kind)
 
 
 def _push(heap: list[Any], item: Any) -> None:
@@ -168,6 +181,8 @@ class AsyncLocalBlocks(LocalBlocks):
         """The tail of a queue that is not FIFO: these items come when there are no others."""
         self.getters = 0
         """How many tasks wait for the first item of a batch or a block."""
+        self.delayed = LocalDelays()
+        self._timer: tuple[asyncio.AbstractEventLoop, asyncio.TimerHandle] | None = None
         self._took_postponed = False
         self._gone: list[Any] = []
 
@@ -201,6 +216,9 @@ class AsyncLocalBlocks(LocalBlocks):
             taken.clear()
         else:
             self.count_returns(taken)
+            options = queue._proxy_arguments[1]
+            delays = as_retry_delays(options["retry_delay"], options["retry_delay_max"])
+            self.delayed.add_retries(taken, self.returns_of, delays, functools.partial(self._set_timer, queue))
             self.put_back_into(queue, taken)
         self.open.pop(block, None)
 
@@ -217,3 +235,67 @@ class AsyncLocalBlocks(LocalBlocks):
         else:
             tail = queue._queue if isinstance(queue._queue, deque) else self.postponed
             self.put_back(items, functools.partial(to_head, queue._queue), tail)
+
+    # --- delayed items
+
+    def delay(self, queue: Any, item: Any, delay_us: int) -> None:
+        """The `put_nowait` of an item with a delay."""
+        if queue.full():
+            raise asyncio.QueueFull
+        row = self.delayed.row(item, delay_us, functools.partial(self._set_timer, queue))
+        try:
+            for _ in map(heapq.heappush, [self.delayed], [row]):
+                queue._unfinished_tasks += 1
+        finally:
+            if queue._unfinished_tasks:
+                queue._finished.clear()
+
+    def watch(self, queue: Any) -> None:
+        """Releases what is due, and gives the running loop the timer: the one that put the items may have ended."""
+        if self._timer is None or self._timer[0] is not asyncio._get_running_loop() or self.delayed.is_due:
+            self._release(queue)
+
+    def _set_timer(self, queue: Any, seconds: float = 0) -> None:
+        former, self._timer = self._timer, None
+        if (loop := asyncio._get_running_loop()) is not None:
+            self._timer = loop, loop.call_later(seconds, self._release, queue)
+        if former is not None:
+            former[1].cancel()
+
+    def _release(self, queue: Any) -> None:
+        if queue._proxy_methods is not None:  # they have moved to the group
+            self.delayed.clear()
+        try:
+            self.delayed.release(functools.partial(self._place, queue))
+        finally:
+            if (seconds := self.delayed.shorten(None)) is not None:
+                self._set_timer(queue, seconds)
+        while queue._local_is_shutdown and queue._getters:
+            queue._wakeup_next(queue._getters)
+
+    def _place(self, queue: Any, items: list[Any], is_retry: bool) -> None:
+        """Moves an item that is due from the list to the queue. If a subclass's `_put` raises, it goes to the tail."""
+        if is_retry:
+            self.put_back_into(queue, items)
+            return
+        queue._wakeup_next(queue._getters)
+        put = type(queue)._put
+        if put is asyncio.PriorityQueue._put:
+            add = functools.partial(_push, queue._queue)
+        else:
+            add = queue._queue.append if put in {asyncio.Queue._put, asyncio.LifoQueue._put} else queue._put
+        with contextlib.suppress(Exception):
+            self.put_back(items, add, self.postponed)
+        self.postponed += items
+        items.clear()
+
+    async def get_after_shutdown(self, queue: Any) -> Any:
+        """The `get` of a queue that is shut down, which asyncio would end although an item is still to come."""
+        while queue._proxy_methods is None and queue.empty() and self.delayed:
+            queue._getters.append(getter := asyncio.get_running_loop().create_future())
+            try:
+                await getter
+            except asyncio.CancelledError:
+                queue._wakeup_next(queue._getters)
+                raise
+        return queue.get_nowait()

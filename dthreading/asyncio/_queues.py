@@ -9,11 +9,13 @@ import asyncio
 import heapq
 import operator
 import sys
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client.naming import names
 from dthreading._client.primitives.arguments import as_maxsize
 from dthreading._client.primitives.defaults import NONE, ZERO, plain
+from dthreading._client.primitives.queue_delays import as_delay_us, as_retry_delays, delay_for
 from dthreading._client.process.coroutines import coroutine_function
 from dthreading._system.modules.lazy_import import loading
 from dthreading.asyncio._shareable import DONE, Moved, Sent, Shareable
@@ -43,6 +45,13 @@ def _blocks() -> Any:
     return _queue_blocks
 
 
+def _options(redeliver: Any, deliveries: Any, first: Any, most: Any) -> dict[str, Any]:
+    """These arguments by name, for the proxy. The delays are checked, since a private queue uses them itself."""
+    if first is not NONE or most is not NONE:
+        as_retry_delays(first, most)
+    return {"redeliver": redeliver, "max_deliveries": deliveries, "retry_delay": first, "retry_delay_max": most}
+
+
 class _FailedAttribute:
     """The queue of the items that have used up `max_deliveries`. A subclass may assign its own `failed`."""
 
@@ -69,6 +78,8 @@ class Queue(Shareable, asyncio.Queue[T]):
         temporary: as for `Lock`.
         redeliver: as for `dthreading.queue.Queue`.
         max_deliveries: as for `dthreading.queue.Queue`.
+        retry_delay: as for `dthreading.queue.Queue`.
+        retry_delay_max: as for `dthreading.queue.Queue`.
         serializer: as for `dthreading.queue.Queue`.
 
     """
@@ -86,6 +97,7 @@ class Queue(Shareable, asyncio.Queue[T]):
     _local_discards = False
     """After an immediate shutdown, items that would come back are discarded."""
     _local_is_shutdown = False
+    _maxsize: int
     _unfinished_tasks: int
     _queue: Any = ()
     """It stays so if a subclass stores its items elsewhere."""
@@ -103,32 +115,47 @@ class Queue(Shareable, asyncio.Queue[T]):
         temporary: bool = False,
         redeliver: bool | None = None,
         max_deliveries: int | None = NONE,
+        retry_delay: float | None = NONE,
+        retry_delay_max: float | None = NONE,
         serializer: Serializer | None = None,
     ) -> None:
         named = self._proxy_choose_name(name, private, temporary)
         if named is None and plain(max_deliveries) is not None:  # the group counts the deliveries
             named = names.private_name(self._proxy_kind)
-        if self._proxy_init(named, maxsize, redeliver=redeliver, max_deliveries=max_deliveries, serializer=serializer):
+        options = _options(redeliver, max_deliveries, retry_delay, retry_delay_max)
+        if self._proxy_init(named, maxsize, **options, serializer=serializer):
             super().__init__(plain(maxsize))
 
-    async def put(self, item: T) -> None:
-        """Put `item` into the queue; wait while the queue is full."""
+    async def put(self, item: T, *, delay: float | None = None) -> None:
+        """Put `item` into the queue; wait while the queue is full. `delay` is as for `dthreading.queue.Queue.put`."""
         try:
-            await asyncio.Queue.put(self, item)
+            if delay is None:
+                await asyncio.Queue.put(self, item)
+            else:
+                await _blocks().put_later(self, partial(asyncio.Queue.put, self, item), as_delay_us(delay))
             return
         except (Moved, asyncio.QueueFull):
             if self._proxy_methods is None:
                 raise
-        await self._proxy_methods.put(self, item)
+        await self._proxy_methods.put(self, item, delay=delay)
 
     async def get(self) -> T:
         """Remove and return the next item; wait while there is none."""
+        if self._local_blocks is not None and self._local_blocks.delayed:
+            self._local_blocks.watch(self)
+        item: T
         try:
-            return await asyncio.Queue.get(self)
+            try:
+                return await asyncio.Queue.get(self)
+            except _SHUT_DOWN:
+                if self._local_blocks is None:
+                    raise
+            item = await self._local_blocks.get_after_shutdown(self)
+            return item
         except (Moved, asyncio.QueueEmpty):
             if self._proxy_methods is None:
                 raise
-        item: T = await self._proxy_methods.get(self)
+        item = await self._proxy_methods.get(self)
         return item
 
     async def join(self) -> None:
@@ -144,6 +171,9 @@ class Queue(Shareable, asyncio.Queue[T]):
         """Put `item` into the queue; raise QueueFull if there is no room."""
         if self._local_is_shutdown:
             raise _SHUT_DOWN
+        if self._local_blocks is not None and (delay_us := delay_for(self)):
+            self._local_blocks.delay(self, item, delay_us)
+            return
         size, unfinished = len(self._queue), self._unfinished_tasks
         try:
             super().put_nowait(item)
@@ -156,11 +186,14 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     def get_nowait(self) -> T:
         """Remove and return the next item; raise QueueEmpty if there is none."""
+        blocks = self._local_blocks
+        if blocks is not None and blocks.delayed:
+            blocks.watch(self)
         if self.empty():
-            raise _SHUT_DOWN if self._local_is_shutdown else asyncio.QueueEmpty
+            raise _SHUT_DOWN if self._local_is_shutdown and not (blocks and blocks.delayed) else asyncio.QueueEmpty
         if self._putters:
             self._wakeup_next(self._putters)  # first, so that no interrupt comes after the item is taken
-        item: T = self._local_pop() if self._local_blocks is None else self._local_blocks.take(self)
+        item: T = self._local_pop() if blocks is None else blocks.take(self)
         return item
 
     def _local_pop(self) -> Any:
@@ -177,7 +210,7 @@ class Queue(Shareable, asyncio.Queue[T]):
         return self._get()
 
     def qsize(self) -> int:
-        """The number of items at this moment."""
+        """The number of items at this moment, without the delayed ones."""
         blocks = self._local_blocks
         return len(self._queue) if blocks is None else len(self._queue) + len(blocks.head) + len(blocks.postponed)
 
@@ -186,7 +219,19 @@ class Queue(Shareable, asyncio.Queue[T]):
         blocks = self._local_blocks
         return not self._queue and (blocks is None or not (blocks.head or blocks.postponed))
 
-    async def put_many(self, items: Iterable[T], block: bool = True, timeout: float | None = None) -> None:  # noqa: ASYNC109
+    def full(self) -> bool:
+        """Whether it has `maxsize` items or more at this moment, with the delayed ones."""
+        blocks = self._local_blocks
+        return 0 < self._maxsize <= self.qsize() + (0 if blocks is None else len(blocks.delayed))
+
+    async def put_many(
+        self,
+        items: Iterable[T],
+        block: bool = True,
+        timeout: float | None = None,  # noqa: ASYNC109
+        *,
+        delay: float | None = None,
+    ) -> None:
         """Put `items` in order, as `dthreading.queue.Queue.put_many` does.
 
         If it is cancelled, the items that were put until then stay in the queue.
@@ -196,7 +241,7 @@ class Queue(Shareable, asyncio.Queue[T]):
                 how many items were put.
 
         """
-        await _blocks().put_many(self, items, block, timeout)
+        await _blocks().put_many(self, items, block, timeout, delay)
 
     @coroutine_function
     def get_many(
@@ -245,7 +290,9 @@ class Queue(Shareable, asyncio.Queue[T]):
         if n != 1 and operator.index(n) < 0:
             raise ValueError(f"'n' must be at least 0, not {n}")
         if n and self._local_blocks is not None:
-            self._local_blocks.check_task_done(n, self._unfinished_tasks, self.qsize())
+            self._local_blocks.check_task_done(
+                n, self._unfinished_tasks, self.qsize() + len(self._local_blocks.delayed)
+            )
         if n > self._unfinished_tasks:
             raise ValueError("task_done() called too many times")
         self._local_finish(n)
@@ -282,6 +329,9 @@ class Queue(Shareable, asyncio.Queue[T]):
         if sys.version_info >= (3, 13):
             self._is_shutdown = True
         self._local_discards |= bool(immediate)
+        if immediate and self._local_blocks is not None:
+            self._local_finish(len(self._local_blocks.delayed))
+            self._local_blocks.delayed.clear()
         while immediate and not self.empty():
             Queue.get_nowait(self)
             self._local_finish(1)
@@ -302,7 +352,8 @@ class Queue(Shareable, asyncio.Queue[T]):
 class LifoQueue(Queue[T], asyncio.LifoQueue[T]):
     """A `Queue` that hands out the newest item first.
 
-    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`.
+    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max` and
+    `serializer` are as for `Queue`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -312,8 +363,9 @@ class LifoQueue(Queue[T], asyncio.LifoQueue[T]):
 class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
     """A `Queue` that hands out the smallest item first.
 
-    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`. `key`,
-    and the way in which a shared queue compares items, are as for `dthreading.queue.PriorityQueue`.
+    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max` and
+    `serializer` are as for `Queue`. `key`, and the way in which a shared queue compares items, are as for
+    `dthreading.queue.PriorityQueue`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -328,12 +380,14 @@ class PriorityQueue(Queue[T], asyncio.PriorityQueue[Any]):
         temporary: bool = False,
         redeliver: bool | None = None,
         max_deliveries: int | None = NONE,
+        retry_delay: float | None = NONE,
+        retry_delay_max: float | None = NONE,
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
         named = self._proxy_choose_name(name, private, temporary)
         if named is None and (key is not None or plain(max_deliveries) is not None):  # asyncio's has neither
             named = names.private_name("PriorityQueue")
-        options = {"redeliver": redeliver, "max_deliveries": max_deliveries, "serializer": serializer, "key": key}
-        if self._proxy_init(named, maxsize, **options):
+        options = _options(redeliver, max_deliveries, retry_delay, retry_delay_max)
+        if self._proxy_init(named, maxsize, **options, serializer=serializer, key=key):
             asyncio.Queue.__init__(self, plain(maxsize))

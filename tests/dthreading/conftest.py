@@ -127,3 +127,17 @@ def until_waiting(group):
 @pytest.fixture
 def lock(group):
     return dthreading.Lock(name="orders")
+
+
+@pytest.fixture
+def advance_clocks(late_group, monkeypatch):
+    """Moves the clock of the group and that of private queues."""
+    monkeypatch.setattr("dthreading._client.local.queue_move.monotonic", late_group.clock.now)
+    monkeypatch.setattr("dthreading._client.local.queue_delays.monotonic", late_group.clock.now)
+    return late_group.clock.advance
+
+
+@pytest.fixture(params=[{"private": True}, {"name": "jobs"}], ids=["private", "named"])
+def placement(request, late_group):
+    """The keywords of a private object, and of a named one."""
+    return request.param

@@ -41,7 +41,7 @@ class LocalBlocks:
 
     def count_returns(self, entries: list[Any]) -> None:
         """Counts one more return of each."""
-        self.returns.update({id(entry): (entry, self._returns_of(entry) + 1) for entry in entries})
+        self.returns.update({id(entry): (entry, self.returns_of(entry) + 1) for entry in entries})
 
     def forget(self, entries: list[Any]) -> None:
         """These entries have left the queue for good."""
@@ -53,13 +53,14 @@ class LocalBlocks:
         so do those for which `to_head` raises TypeError because it cannot compare them.
         """
         for index in reversed(range(len(entries))):
-            if self._returns_of(entries[index]) < RETURNS_TO_TAIL:
+            if self.returns_of(entries[index]) < RETURNS_TO_TAIL:
                 with suppress(TypeError):
                     for _ in map(to_head, (entries[index],)):
                         del entries[index]
         tail += entries
         entries.clear()
 
-    def _returns_of(self, entry: Any) -> int:
+    def returns_of(self, entry: Any) -> int:
+        """How often it has come back."""
         _, count = self.returns.get(id(entry), (entry, 0))
         return count

@@ -10,6 +10,7 @@ from __future__ import annotations
 import operator
 from bisect import bisect
 from collections import deque
+from heapq import heappush
 from itertools import chain, islice
 from queue import Empty, Full
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
@@ -17,6 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeAlias
 from dthreading._client.calls import runtime
 from dthreading._client.local.monitor import Monitor
 from dthreading._client.local.queue_blocks import LocalBlocks
+from dthreading._client.local.queue_delays import LocalDelays
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.arguments import as_maxsize
 from dthreading._client.primitives.queue_items import Timer
@@ -77,12 +79,13 @@ class _SortedEntries:
 class LocalContents:
     """The entries and tasks of a queue of that kind. An entry is the item itself, except in a PriorityQueue."""
 
-    def __init__(self, kind: str, maxsize: int) -> None:
+    def __init__(self, kind: str, maxsize: int, retry_delays: tuple[Any, ...]) -> None:
         self.is_sorted = kind == "PriorityQueue"
         self.queue: Any = _SortedEntries() if self.is_sorted else deque()
         """The next entry is on the left."""
         self.postponed: deque[Any] = deque()
         """The tail of a queue that is not FIFO: these entries come when there are no others."""
+        self.delayed, self.retry_delays = LocalDelays(), retry_delays
         self._kind = kind
         self.maxsize = maxsize
         self.unfinished = 0
@@ -103,30 +106,41 @@ class LocalContents:
         return len(self.queue) + len(self.postponed)
 
     @property
+    def occupied(self) -> int:
+        """How many entries count against `maxsize`: the delayed ones too."""
+        return len(self.queue) + len(self.postponed) + len(self.delayed)
+
+    def qsize(self) -> int:
+        with self.not_empty:
+            if self.delayed:
+                self.delayed.release(self._place, len(self.delayed))
+            return self.size
+
+    @property
     def state(self) -> QueueState:
-        return QueueState(self.size, self.maxsize, self.unfinished, self.is_shutdown)
+        return QueueState(self.occupied, self.maxsize, self.unfinished, self.is_shutdown)
 
     # --- in and out
 
-    def put(self, entry: Any, block: bool, timeout: float | None) -> None:
+    def put(self, entry: Any, block: bool, timeout: float | None, delay_us: int) -> None:
         with self.not_full:
             try:
                 if self.is_shutdown:
                     raise ShutDown  # noqa: TRY301 - before the timeout is checked
-                if self.maxsize > 0 and (self.maxsize <= self.size or (timeout is not None and timeout < 0)):
+                if self.maxsize > 0 and (self.maxsize <= self.occupied or (timeout is not None and timeout < 0)):
                     self._wait_for_room(Timer.of(block, timeout))
-                self._add(entry)
+                self._add(entry, delay_us)
             except BaseException:
                 self._pass_on_wakeup()
                 raise
 
-    def put_many(self, entries: list[Any], timer: Timer, progress: Progress) -> None:
+    def put_many(self, entries: list[Any], timer: Timer, progress: Progress, delay_us: int) -> None:
         """Puts the entries from `progress.put` on."""
         with self.not_full:
             try:
                 for entry in islice(entries, progress.put, None):
                     self._wait_for_room(timer)
-                    self._add(entry)
+                    self._add(entry, delay_us)
                     progress.put += 1
             except BaseException:
                 self._pass_on_wakeup()
@@ -136,8 +150,8 @@ class LocalContents:
         """Moves the next entry into the list, and returns its item."""
         with self.not_empty:
             try:
-                if not self.queue or (timeout is not None and timeout < 0):
-                    if self.is_shutdown and not self.size:
+                if self.delayed or not self.queue or (timeout is not None and timeout < 0):
+                    if self.is_shutdown and not self.occupied:
                         raise ShutDown  # noqa: TRY301 - before the timeout is checked
                     self._wait_for_item(Timer.of(block, timeout))
                 self.not_full.notify()
@@ -176,15 +190,27 @@ class LocalContents:
     def items_of(self, entries: list[Any]) -> list[Any]:
         return [item for _, _, item in entries] if self.is_sorted else entries.copy()
 
-    def _add(self, entry: Any) -> None:
+    def _add(self, entry: Any, delay_us: int) -> None:
+        if delay_us:
+            for _ in map(heappush, [self.delayed], [self.delayed.row(entry, delay_us, self.not_empty.notify_all)]):
+                self.unfinished += 1
+                return
+        if self.delayed:
+            self.delayed.release(self._place)
         self.not_empty.notify()
         for _ in map(self.queue.appendleft if self._kind == "LifoQueue" else self.queue.append, (entry,)):
             self.unfinished += 1
             return
 
+    def _place(self, entries: list[Any], is_back: bool) -> None:
+        """Moves entries from the list to where they go if they come back now, or else if they are put now."""
+        self.not_empty.notify(len(entries))
+        add = self.queue.appendleft if is_back or self._kind == "LifoQueue" else self.queue.append
+        self.blocks.put_back(entries, add, self.queue if self._kind == "Queue" else self.postponed)
+
     def _wait_for_room(self, timer: Timer) -> None:
         while not self.is_shutdown:
-            if not 0 < self.maxsize <= self.size:
+            if not 0 < self.maxsize <= self.occupied:
                 return
             if timer.is_over:
                 raise Full
@@ -194,14 +220,17 @@ class LocalContents:
     def _wait_for_item(self, timer: Timer) -> int:
         """Returns how many getters have waited together."""
         getters = 1
-        while not self.size:
-            if self.is_shutdown:
+        while True:
+            if self.delayed:
+                self.delayed.release(self._place)
+            if self.size:
+                return getters
+            if self.is_shutdown and not self.delayed:
                 raise ShutDown
             if timer.is_over:
                 raise Empty
-            self.not_empty.wait(timer.left())
+            self.not_empty.wait(self.delayed.shorten(timer.left()))
             getters = 1 + self.not_empty.waiting
-        return getters
 
     def _pass_on_wakeup(self) -> None:
         """For a caller that raises, and may have been woken for an item or a place that it has not used."""
@@ -215,7 +244,7 @@ class LocalContents:
     def task_done(self, n: int) -> None:
         with self.all_tasks_done:
             if self.blocks.open or n > self.unfinished:
-                self.blocks.check_task_done(n, self.unfinished, self.size)
+                self.blocks.check_task_done(n, self.unfinished, self.occupied)
             self._finish(n)
 
     def put_back(self, taken: list[Any]) -> None:
@@ -229,6 +258,10 @@ class LocalContents:
             taken = self.blocks.open.get(block, [])
             if not is_done:
                 self.blocks.count_returns(taken)
+                if not self.discards:
+                    self.delayed.add_retries(
+                        taken, self.blocks.returns_of, self.retry_delays, self.not_empty.notify_all
+                    )
             self._end(taken, is_done=is_done)
             self.blocks.open.pop(block, None)
 
@@ -238,8 +271,7 @@ class LocalContents:
             self._finish(len(taken))
             taken.clear()
         else:
-            self.not_empty.notify(len(taken))
-            self.blocks.put_back(taken, self.queue.appendleft, self.queue if self._kind == "Queue" else self.postponed)
+            self._place(taken, is_back=True)
 
     def _finish(self, n: int) -> None:
         left = max(0, self.unfinished - n)
@@ -264,7 +296,7 @@ class LocalContents:
             self.not_empty.notify_all()
             self.not_full.notify_all()
             if immediate:
-                empty, postponed = type(self.queue)(), deque[Any]()
-                self._finish(self.size)
-                self.queue, self.postponed, self.discards = empty, postponed, True
+                empty, postponed, delayed = type(self.queue)(), deque[Any](), LocalDelays()
+                self._finish(self.occupied)
+                self.queue, self.postponed, self.delayed, self.discards = empty, postponed, delayed, True
             self.is_shutdown = True

@@ -5,11 +5,14 @@
 
 from __future__ import annotations
 
+import math
+from itertools import groupby
 from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from dthreading._client.primitives import queue_batches, queue_gets, queue_items
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.session.calls import CHANGE, GET_NOWAIT
+from dthreading._system.os_calls import monotonic
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 from dthreading.wire.kinds.item_refs import is_item_ref
 
@@ -27,6 +30,9 @@ TASKS_MAX: Final = 1 << 20
 as unfinished, and `join` blocks for ever either way.
 """
 
+STEP_US: Final = 10_000
+"""Delays are rounded up to such steps, so that items which are due at about the same time move in one call."""
+
 Encoded: TypeAlias = "tuple[list[bytes], list[Priority | None] | None]"
 """The bytes of items, and for a PriorityQueue their priorities."""
 
@@ -35,6 +41,7 @@ def fill(
     calls: Calls,
     state: QueueState,
     entries: list[Any],
+    delayed: list[tuple[float, Any]],
     blocks: dict[Block, list[Any]],
     encode: Callable[[list[Any]], Encoded],
     *,
@@ -47,7 +54,9 @@ def fill(
     step = -1 if queue._proxy_kind == "LifoQueue" else 1
     queued = encode(entries[::step])
     in_blocks = {block: encode(taken[::step]) for block, taken in blocks.items() if taken}
-    tasks, session = min(state.unfinished - len(entries) - sum(map(len, blocks.values())), TASKS_MAX), 0
+    steps = groupby(delayed, lambda row: math.ceil(row[0] * 1e6 / STEP_US) * STEP_US)
+    later = [(due_us, encode([entry for _, entry in rows])) for due_us, rows in steps]
+    tasks, session = min(state.unfinished - len(entries) - len(delayed) - sum(map(len, blocks.values())), TASKS_MAX), 0
     if state.maxsize > 0:  # items that have come back may exceed it
         queue._proxy_call("set_maxsize", (0,), CHANGE)
     for block, encoded in in_blocks.items():
@@ -56,6 +65,8 @@ def fill(
     for left in range(tasks, 0, -BATCH_ITEMS_MAX):
         session = _put_and_take(calls, ([b""] * min(left, BATCH_ITEMS_MAX), None), 0)
     _put(calls, queued)
+    for due_us, encoded in later:
+        _put(calls, encoded, max(1, due_us - int(monotonic() * 1e6)))
     if tasks < 0:  # `task_done` was called for items that are still queued
         queue_items.run(queue_batches.tasks_done, calls, 0, -tasks)
     if state.maxsize > 0:
@@ -65,8 +76,8 @@ def fill(
     return session, max(tasks, 0)
 
 
-def _put(calls: Calls, encoded: Encoded) -> None:
-    queue_items.run(queue_batches.put_many, calls, *encoded, Timer(0), queue_batches.Progress())
+def _put(calls: Calls, encoded: Encoded, delay_us: int = 0) -> None:
+    queue_items.run(queue_batches.put_many, calls, *encoded, Timer(0), queue_batches.Progress(), delay_us)
 
 
 def _put_and_take(calls: Calls, encoded: Encoded, block: int) -> int:

@@ -17,6 +17,7 @@ from dthreading._client.local.monitor import Monitor, Moved, moved_to
 from dthreading._client.local.on_demand import SharedOnDemand
 from dthreading._client.local.queue_contents import LocalContents
 from dthreading._client.primitives import queue_batches, queue_gets
+from dthreading._client.primitives.queue_delays import as_delay_us
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.primitives.queues import LifoQueue, PriorityQueue, Queue
 from dthreading.wire.values import encode_items
@@ -39,17 +40,17 @@ class MonitoredQueue(SharedOnDemand):
     _proxy_taken: Any
     _proxy_priority: Any
 
-    def _local_begin(self, maxsize: int, _: bool) -> None:
-        self._local_open(LocalContents(self._proxy_kind, maxsize))
+    def _local_begin(self, maxsize: int, _: bool, *options: Any) -> None:
+        self._local_open(LocalContents(self._proxy_kind, maxsize, options[1:]))
 
-    def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:
-        local = self._local
+    def put(self, item: Any, block: bool = True, timeout: float | None = None, *, delay: float | None = None) -> None:
+        local, delay_us = self._local, 0 if delay is None else as_delay_us(delay)
         try:
-            local.put(_sorted_entry(self, item) if local.is_sorted else item, block, timeout)
+            local.put(_sorted_entry(self, item) if local.is_sorted else item, block, timeout, delay_us)
             return
         except Moved as moved:
             timeout = moved.left(timeout)
-        moved_to(self).put(item, block, timeout)
+        moved_to(self).put(item, block, timeout, delay=delay)
 
     def get(self, block: bool = True, timeout: float | None = None) -> Any:
         taken: list[Any] = []
@@ -62,14 +63,14 @@ class MonitoredQueue(SharedOnDemand):
             raise
         return moved_to(self).get(block, timeout)
 
-    def _proxy_put_many(self, items: list[Any], timer: Timer, progress: queue_batches.Progress) -> None:
+    def _proxy_put_many(self, items: list[Any], timer: Timer, progress: queue_batches.Progress, delay_us: int) -> None:
         entries = [_sorted_entry(self, item) for item in items] if self._local.is_sorted else items
         try:
-            self._local.put_many(entries, timer, progress)
+            self._local.put_many(entries, timer, progress, delay_us)
             return
         except Moved:
             pass
-        moved_to(self)._proxy_put_many(items, timer, progress)
+        moved_to(self)._proxy_put_many(items, timer, progress, delay_us)
 
     def _proxy_get_many(self, most: int, timer: Timer, block: Block | None) -> Any:
         taken: list[Any] = []
@@ -137,7 +138,11 @@ class MonitoredQueue(SharedOnDemand):
         return state
 
     def _qsize(self) -> int:
-        return self._proxy_status().size
+        try:
+            return self._local.qsize()
+        except Moved:
+            pass
+        return int(moved_to(self)._qsize())
 
     def _proxy_peek(self, operation: str) -> Any:
         if SharedOnDemand._local_is_elsewhere(self):  # the class may have changed just now
@@ -163,15 +168,16 @@ class MonitoredQueue(SharedOnDemand):
         return self._local.all_tasks_done, self._local.not_empty, self._local.not_full
 
     def _local_arguments(self) -> tuple[Any, ...]:
-        return self._local.maxsize, False
+        delays = self._local.retry_delays
+        return self._local.maxsize, False, *((None, *delays) if delays else ())
 
     def _local_is_new(self) -> bool:
-        return not (self._local.size or self._local.unfinished or self._local.is_shutdown)
+        return not (self._local.occupied or self._local.unfinished or self._local.is_shutdown)
 
     def _local_fill(self) -> None:
         local, encode = self._local, partial(_encode, self)
-        entries, blocks = [*local.queue, *local.postponed], local.blocks.open
-        session, tasks = queue_move.fill(Calls(self), local.state, entries, blocks, encode, discards=local.discards)
+        contents = [*local.queue, *local.postponed], local.delayed.in_order(), local.blocks.open
+        session, tasks = queue_move.fill(Calls(self), local.state, *contents, encode, discards=local.discards)
         if tasks:
             self._proxy_taken.note(session, tasks)
             self._proxy_taken.disown()

@@ -18,6 +18,7 @@ from dthreading._client.primitives import queue_batches, queue_gets, queue_items
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
 from dthreading._client.primitives.defaults import NONE, ZERO, flags_for, plain
+from dthreading._client.primitives.queue_delays import Delay, as_delay_us, as_retry_delays, delay_for
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.proxies.holding.permits_and_tasks import Giving, Taking
 from dthreading._client.proxies.local import Local
@@ -75,6 +76,7 @@ class _Call(NamedTuple):
     """0: it does not block. None: it blocks for ever."""
     reached: list[bool]
     """Non-empty once the base class's `_get` was called."""
+    delay_us: int = 0
 
 
 class _Current(threading.local):
@@ -96,7 +98,7 @@ _TO_EMPTY = " To empty the queue, call get_nowait(), and task_done() if somebody
 class Queue(Taking, standard_types.Queue[T]):
     """`queue.Queue` for all processes that use the group. Items come out in the order in which they were put.
 
-    A named queue that exists keeps its `maxsize`, `redeliver` and `max_deliveries` where they are left out.
+    A named queue that exists keeps its `maxsize`, `redeliver`, `max_deliveries` and delays where they are left out.
 
     Args:
         maxsize: the largest number of items that it holds, or 0 for no limit. It may be assigned later.
@@ -106,6 +108,9 @@ class Queue(Taking, standard_types.Queue[T]):
         redeliver: if true, an item from `get` goes back to the queue when its process ends before `task_done`. The
             default is `DTHREADING_REDELIVER`, or else False. The items of `task` and `tasks` always go back.
         max_deliveries: an item that has come back from this many deliveries moves to `failed`. None means no limit.
+        retry_delay: an item that comes back is held back for this many seconds, and twice as long each further time.
+            Up to a quarter is added as jitter. None means that it comes back at once.
+        retry_delay_max: the longest that it is held back. None means 300 seconds, or `retry_delay` if that is longer.
         serializer: an object whose `dumps` and `loads` turn items into bytes and back, in place of msgpack and pickle.
 
     """
@@ -135,21 +140,25 @@ class Queue(Taking, standard_types.Queue[T]):
         temporary: bool = False,
         redeliver: bool | None = None,
         max_deliveries: int | None = NONE,
+        retry_delay: float | None = NONE,
+        retry_delay_max: float | None = NONE,
         serializer: Serializer | None = None,
     ) -> None:
         if type(self)._qsize is not Queue._qsize:  # noqa: SLF001 - a hook for subclasses
             raise TypeError(f"{type(self).__qualname__} has a _qsize of its own: {_KEPT_BY_SERVERS}")
-        flags = 0 if name is None else flags_for(maxsize, NONE if redeliver is None else redeliver, max_deliveries)
+        given = maxsize, NONE if redeliver is None else redeliver, max_deliveries, retry_delay, retry_delay_max
+        flags = 0 if name is None else flags_for(*given)
         maxsize, max_deliveries = as_maxsize(maxsize), plain(max_deliveries)
         if redeliver is None:
             redeliver = config.redelivers()
         limit = () if max_deliveries is None else (queue_batches.as_count(max_deliveries, "max_deliveries", 1),)
+        delays = () if retry_delay is retry_delay_max is NONE else as_retry_delays(retry_delay, retry_delay_max)
         self._serializer = serializer
         self._proxy_init(
             name,
             maxsize,
             bool(redeliver),
-            *limit,
+            *((*(limit or [None]), *delays) if delays else limit),
             stays=not (redeliver or limit),
             private=private,
             temporary=temporary,
@@ -159,8 +168,11 @@ class Queue(Taking, standard_types.Queue[T]):
 
     # --- in and out
 
-    def put(self, item: T, block: bool = True, timeout: float | None = None) -> None:
+    def put(self, item: T, block: bool = True, timeout: float | None = None, *, delay: float | None = None) -> None:
         """Put `item` into the queue. If it is full and `block` is true, wait for room, for `timeout` seconds at most.
+
+        With a `delay`, the item becomes available so many seconds later. Until then it counts for `maxsize` and
+        `join`, but not for `qsize`.
 
         Raises:
             Full: there was no room, or not in time.
@@ -176,7 +188,7 @@ class Queue(Taking, standard_types.Queue[T]):
             if state.maxsize > 0:
                 raise ValueError("'timeout' must be a non-negative number")
             timeout = 0
-        call = _Call(self, timeout_in_seconds(timeout) if block else 0, [])
+        call = _Call(self, timeout_in_seconds(timeout) if block else 0, [], as_delay_us(delay) or delay_for(self))
         outer, _current.call = _current.call, call
         try:
             self._put(item)
@@ -215,7 +227,9 @@ class Queue(Taking, standard_types.Queue[T]):
         """Take the next item out without waiting. Raises `Empty` if there is none."""
         return self.get(block=False)
 
-    def put_many(self, items: Iterable[T], block: bool = True, timeout: float | None = None) -> None:
+    def put_many(
+        self, items: Iterable[T], block: bool = True, timeout: float | None = None, *, delay: float | None = None
+    ) -> None:
         """Put several items in order, as a loop of `put` would, but with one round trip for thousands.
 
         This is not a transaction. The attribute `put` of any error says how many of the first items were put.
@@ -224,6 +238,7 @@ class Queue(Taking, standard_types.Queue[T]):
             items: an iterable of the items.
             block: if false, raise `Full` instead of waiting for room.
             timeout: the most seconds to wait, for all items together; None for no limit.
+            delay: the items become available so many seconds after they were put.
 
         Raises:
             Full: there was no room for the next item, or not in time.
@@ -233,8 +248,8 @@ class Queue(Taking, standard_types.Queue[T]):
 
         """
         with queue_batches.Progress() as progress:
-            timer = Timer.of(block, timeout)
-            self._proxy_put_many(list(items), timer, progress)
+            timer, delay_us = Timer.of(block, timeout), as_delay_us(delay)
+            self._proxy_put_many(list(items), timer, progress, delay_us)
 
     def get_many(self, max_items: int, block: bool = True, timeout: float | None = None) -> list[T]:
         """Wait for one item, and return a list of it and the items that are queued behind it, `max_items` at most.
@@ -346,7 +361,7 @@ class Queue(Taking, standard_types.Queue[T]):
             self._proxy_call("resize", (as_maxsize(maxsize),), CHANGE)
 
     def qsize(self) -> int:
-        """The number of items at this moment."""
+        """The number of items at this moment, without the delayed ones."""
         return self._qsize()
 
     def empty(self) -> bool:
@@ -354,7 +369,7 @@ class Queue(Taking, standard_types.Queue[T]):
         return not self._qsize()
 
     def full(self) -> bool:
-        """Whether it has `maxsize` items or more at this moment."""
+        """Whether it has `maxsize` items or more at this moment, with the delayed ones."""
         return self._proxy_status().is_full
 
     # --- the end
@@ -377,9 +392,9 @@ class Queue(Taking, standard_types.Queue[T]):
         return int(self._proxy_call("qsize", (), READ).value)
 
     def _put(self, item: T) -> None:
-        seconds = self._current_call().seconds
+        call = self._current_call()
         body, priority = encode_item(item, self._serializer), self._proxy_priority(item)
-        queue_items.run(queue_items.put, Calls(self), body, priority, Timer(seconds))
+        queue_items.run(queue_items.put, Calls(self), body, priority, Timer(call.seconds), call.delay_us)
 
     def _get(self) -> T:
         call = self._current_call()
@@ -390,15 +405,20 @@ class Queue(Taking, standard_types.Queue[T]):
 
     # --- inside
 
-    def _proxy_put_many(self, items: list[T], timer: Timer, progress: queue_batches.Progress) -> None:
+    def _proxy_put_many(self, items: list[T], timer: Timer, progress: queue_batches.Progress, delay_us: int) -> None:
         """Puts the items from `progress.put` on."""
         if self._proxy_overrides("put", "_put"):
-            for item in items[progress.put :]:
-                self.put(item, timer.waits, timer.left())
-                progress.put += 1
+            delay = Delay()
+            try:
+                delay.begin(self, delay_us)
+                for item in items[progress.put :]:
+                    self.put(item, timer.waits, timer.left())
+                    progress.put += 1
+            finally:
+                delay.queue = None
             return
         bodies, priorities = self._proxy_encode_many(items)
-        queue_items.run(queue_batches.put_many, Calls(self), bodies, priorities, timer, progress)
+        queue_items.run(queue_batches.put_many, Calls(self), bodies, priorities, timer, progress, delay_us)
 
     def _proxy_encode_many(self, items: list[T]) -> tuple[list[bytes], list[Priority | None] | None]:
         priorities = list(map(self._proxy_priority, items)) if self._proxy_kind == "PriorityQueue" else None
@@ -485,7 +505,7 @@ def _failed_of(origin: Target, serializer: Serializer | None) -> Queue[Any]:
     """A proxy of the queue to which the group moves the failed items of `origin`."""
     # ruff: disable[SLF001]
     name = origin.name + FAILED_SUFFIX
-    flags = origin.flags and flags_for(ZERO, NONE, NONE) | origin.flags & TEMPORARY
+    flags = origin.flags and flags_for(ZERO, NONE, NONE, NONE, NONE) | origin.flags & TEMPORARY
     failed: Queue[Any] = Queue._proxy_with_name(Name(name, Lifetime(origin.lifetime), flags=flags), FAILED_ARGUMENTS)
     failed._proxy_target.namespace = origin.namespace
     failed._proxy_resolved = True
@@ -497,7 +517,8 @@ def _failed_of(origin: Target, serializer: Serializer | None) -> Queue[Any]:
 class LifoQueue(Queue[T], standard_types.LifoQueue[T]):
     """A `Queue` that hands out the newest item first.
 
-    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries` and `serializer` are as for `Queue`.
+    `maxsize`, `name`, `private`, `temporary`, `redeliver`, `max_deliveries`, `retry_delay`, `retry_delay_max` and
+    `serializer` are as for `Queue`.
     """
 
     __module__ = "dthreading.queue"
@@ -517,6 +538,8 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
         temporary: as for `Queue`.
         redeliver: as for `Queue`.
         max_deliveries: as for `Queue`.
+        retry_delay: as for `Queue`.
+        retry_delay_max: as for `Queue`.
         serializer: as for `Queue`.
         key: returns the value by which an item is ordered.
 
@@ -535,6 +558,8 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
         temporary: bool = False,
         redeliver: bool | None = None,
         max_deliveries: int | None = NONE,
+        retry_delay: float | None = NONE,
+        retry_delay_max: float | None = NONE,
         serializer: Serializer | None = None,
         key: Callable[[T], Any] | None = None,
     ) -> None:
@@ -545,6 +570,8 @@ class PriorityQueue(Queue[T], standard_types.PriorityQueue[T]):  # type: ignore[
             temporary=temporary,
             redeliver=redeliver,
             max_deliveries=max_deliveries,
+            retry_delay=retry_delay,
+            retry_delay_max=retry_delay_max,
             serializer=serializer,
         )
         self._key = key

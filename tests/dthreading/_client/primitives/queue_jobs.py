@@ -9,6 +9,11 @@ from dthreading import queue
 
 KINDS = pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
 
+ORDERS = pytest.mark.parametrize(
+    ("kind", "order"), [("Queue", [4, 2, 3, 1]), ("LifoQueue", [1, 3, 2, 4]), ("PriorityQueue", [1, 2, 3, 4])]
+)
+"""The order in which items come out that have arrived as 4, 2, 3, 1."""
+
 
 class JobFailed(Exception):
     """What a job raises."""

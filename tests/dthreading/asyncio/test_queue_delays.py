@@ -1,0 +1,113 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`delay` and `retry_delay` on asyncio's private and shared queues."""
+
+import asyncio as standard_asyncio
+import math
+import pickle
+import time
+
+import pytest
+
+from dthreading import asyncio
+from dthreading.errors import ShutDown
+from tests.dthreading._client.primitives.queue_jobs import KINDS, ORDERS, JobFailed
+
+HOUR = 3600
+BRIEF_S = 0.03
+SHUT_DOWN = getattr(standard_asyncio, "QueueShutDown", ShutDown)
+
+
+@pytest.fixture
+def late_group(group):
+    """The group of these tests is one already."""
+    return group
+
+
+def drain_nowait(jobs):
+    items = []
+    while True:
+        try:
+            items.append(jobs.get_nowait())
+        except asyncio.QueueEmpty:
+            return items
+
+
+async def fail_awaited(jobs):
+    with pytest.raises(JobFailed):
+        async with jobs.task(block=False):
+            raise JobFailed
+
+
+@ORDERS
+@pytest.mark.parametrize("moves", [False, True])
+async def test_items_become_available_when_due(placement, advance_clocks, kind, order, moves):
+    jobs = getattr(asyncio, kind)(4, **placement)
+    await jobs.put(1, delay=2 * HOUR)
+    await jobs.put_many([2, 3], block=False, delay=HOUR)
+    await jobs.put(4)
+    if moves:
+        pickle.dumps(jobs)
+    advance_clocks(HOUR - 600)
+    assert (jobs.qsize(), jobs.full()) == (1, True)
+    with pytest.raises(asyncio.QueueFull):
+        await jobs.put_many([5], block=False, delay=1)
+    advance_clocks(2 * HOUR)
+    assert drain_nowait(jobs) == order
+    jobs.task_done(4)
+    await jobs.join()
+
+
+async def test_waiting_tasks_outlast_shutdown_until_the_last_item(placement):
+    jobs = asyncio.Queue(**placement)
+    getters, began = asyncio.gather(jobs.get(), jobs.get(), return_exceptions=True), time.monotonic()
+    await asyncio.sleep(0)
+    await jobs.put(1, delay=BRIEF_S)
+    jobs.shutdown()
+    assert set(map(type, await getters)) == {int, SHUT_DOWN}
+    assert time.monotonic() - began >= BRIEF_S
+
+
+def test_private_queue_outlasts_the_loop_that_put():
+    jobs = asyncio.Queue(private=True)
+    asyncio.run(jobs.put(1, delay=BRIEF_S))
+    assert asyncio.run(jobs.get()) == 1
+
+
+async def test_immediate_shutdown_discards_delayed_items(placement):
+    jobs = asyncio.Queue(**placement)
+    await jobs.put(1, delay=HOUR)
+    jobs.shutdown()
+    assert drain_nowait(jobs) == []
+    jobs.shutdown(immediate=True)
+    await jobs.join()
+    with pytest.raises(SHUT_DOWN):
+        await jobs.get()
+
+
+@KINDS
+async def test_retry_delay_doubles(placement, advance_clocks, kind):
+    jobs = getattr(asyncio, kind)(**placement, retry_delay=HOUR, retry_delay_max=math.inf)
+    await jobs.put(1)
+    for hours in (1, 2):
+        await fail_awaited(jobs)
+        advance_clocks(hours * HOUR - 600)
+        assert drain_nowait(jobs) == []
+        advance_clocks(hours * HOUR / 4 + 600)
+    assert drain_nowait(jobs) == [1]
+
+
+@pytest.mark.parametrize("block", [False, True])
+async def test_subclass_without_the_keyword_sees_delayed_items(placement, advance_clocks, block):
+    class Doubling(asyncio.Queue):
+        async def put(self, item):
+            self.put_nowait(item)
+
+        def put_nowait(self, item):
+            super().put_nowait(2 * item)
+
+    jobs = Doubling(**placement)
+    await jobs.put_many([1, 2], block, delay=HOUR)
+    await jobs.put(3)
+    assert drain_nowait(jobs) == [6]
+    advance_clocks(HOUR)
+    assert drain_nowait(jobs) == [2, 4]
