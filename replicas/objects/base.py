@@ -167,6 +167,9 @@ class Services(Protocol):
     def nonce_of(self, session: int) -> bytes:
         """The nonce of a live session, which identifies its process."""
 
+    def label_of(self, session: int) -> str:
+        """What operators see of a session; "" if it has ended."""
+
     def is_alone(self, session: int, other: Replicated) -> bool:
         """Whether all attachments of `other` are that session's, and nothing has pinned it."""
 

@@ -17,6 +17,7 @@ from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import NOTES_SINCE
 from replicas.objects import KINDS
 from replicas.objects.base import Refused, Replicated, Services
+from replicas.objects.kinds.failed_items import check_failed_name
 from replicas.objects.owners import Owners
 from replicas.objects.usage import NOWHERE, Usage
 
@@ -67,6 +68,7 @@ class Registry:
         if wanted.lifetime == Lifetime.NAMED and (wanted.namespace, wanted.name) in self.moved:
             wanted = wanted._replace(namespace=self.namespace_of(wanted.namespace, wanted.name))
         found = self.objects.get((wanted.namespace, wanted.name))
+        check_failed_name(self._machine, wanted, found)
         if found is None:
             found = self._make(wanted)
         elif found.kind != wanted.kind or not found.admit(wanted.arguments):

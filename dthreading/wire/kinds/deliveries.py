@@ -6,7 +6,14 @@ from typing import Final
 
 from dthreading.wire.limits import DELAY_US_MAX
 
-__all__ = ["FAILED_ARGUMENTS", "FAILED_SUFFIX", "RETURNS_TO_TAIL", "retry_delay_us"]
+__all__ = [
+    "FAILED_ARGUMENTS",
+    "FAILED_SUFFIX",
+    "FAILURES_SINCE",
+    "REASON_CHARS_MAX",
+    "RETURNS_TO_TAIL",
+    "retry_delay_us",
+]
 
 RETURNS_TO_TAIL: Final = 3
 """An item that has come back this often goes to the tail. One or two crashes may have other causes than the item."""
@@ -16,6 +23,12 @@ FAILED_SUFFIX: Final = ".failed"
 
 FAILED_ARGUMENTS: Final = (0, False)
 """That queue has no `maxsize`, and does not redeliver."""
+
+FAILURES_SINCE: Final = 5
+"""The machine version that records why items have failed, and in which getters wait for blocks after a shutdown."""
+
+REASON_CHARS_MAX: Final = 200
+"""The length to which the reason of a failure is cut. The replicas keep one for each failed item."""
 
 RETRY_DELAY_MAX_S: Final = 300.0
 """The default of `retry_delay_max`, unless `retry_delay` is longer."""

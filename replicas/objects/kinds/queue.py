@@ -1,25 +1,22 @@
 # SPDX-License-Identifier: Apache-2.0
-"""Queue, LifoQueue and PriorityQueue: what they add to SimpleQueue, which is tasks, a shutdown and failed items."""
+"""Queue, LifoQueue and PriorityQueue: what they add to SimpleQueue, which is tasks, a shutdown, `peek` and `clear`."""
 
 # ruff: noqa: ARG002 - operations and hooks have fixed signatures
 
 from __future__ import annotations
 
 import math
-from contextlib import suppress
+from itertools import chain, islice
 from typing import Any, Final
 
-from dthreading.wire.kinds.batches import (
-    BATCHES_SINCE,
-)
-from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
+from dthreading.wire.kinds.batches import BATCH_BYTES_MAX, BATCH_ITEMS_MAX, BATCHES_SINCE
+from dthreading.wire.kinds.deliveries import FAILURES_SINCE, REASON_CHARS_MAX
 from dthreading.wire.limits import DELAY_US_MAX, NESTING_MAX
 from dthreading.wire.notes import NOTES_SINCE
 from replicas.objects.base import Blockers, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.objects.kinds.delayed_items import DelayedItems
 from replicas.objects.kinds.deliveries import COUNT, KEEP
-from replicas.objects.kinds.entries import Entry
-from replicas.objects.kinds.queue_delays import DelayingQueue
+from replicas.objects.kinds.failed_items import FailingQueue
 from replicas.objects.kinds.sorted_store import Sorted
 from replicas.objects.kinds.stores import Fifo, Lifo
 from replicas.objects.machine_limits import CLOCK_SINCE
@@ -30,7 +27,7 @@ __all__ = ["LifoQueue", "PriorityQueue", "Queue"]
 _ORDERED: Final = frozenset({int, float, str, bytes, bool})
 
 
-class Queue(DelayingQueue, Resizable):
+class Queue(FailingQueue, Resizable):
     """`queue.Queue` as in 3.13, with two or more of its `parameter_names` as arguments. The others may be None.
 
     A further argument goes at the end of `parameter_names`, and into `_has_options` and `_use_arguments`.
@@ -43,12 +40,11 @@ class Queue(DelayingQueue, Resizable):
     delivery_mode = COUNT
 
     def __init__(self, machine: Services, *arguments: Any) -> None:
-        self.max_deliveries = 0
-        """After so many deliveries an item has failed; 0: never."""
         super().__init__(machine, *(arguments[:2] if _has_options(arguments, machine) else arguments))
         self.arguments = arguments
         self._use_arguments()
         self.joiners = WaitQueue(self)
+        self.retriers = WaitQueue(self)
 
     @classmethod
     def version_needed(cls, arguments: tuple[Any, ...]) -> int:
@@ -79,16 +75,46 @@ class Queue(DelayingQueue, Resizable):
     @operation(since=BATCHES_SINCE)
     def end_block(self, call: Caller, block: int, taken_in: int, is_done: bool) -> None:
         """Ends the tasks of a `with task()` block, or requeues its items. A block without items changes nothing."""
+        self._close_block(call, block, taken_in, None if is_done else "its block did not end normally")
+
+    @operation(since=FAILURES_SINCE)
+    def fail_block(self, call: Caller, block: int, taken_in: int, reason: str) -> None:
+        """Requeues the items of a block, and records the reason for those that have failed."""
+        self._close_block(call, block, taken_in, reason[:REASON_CHARS_MAX])
+
+    def _close_block(self, call: Caller, block: int, taken_in: int, reason: str | None) -> None:
         owner = self._taker(call, taken_in)
         entries = self.deliveries.end_block(owner, block)
         self._add_entries(entries, -1)
-        if is_done:
+        if reason is None:
             self._forget(entries)
             self._finish_tasks(len(entries))
         else:
             self._count_returns(entries)
+            self._cause = (reason, owner)
             self._requeue(entries, entries)
+            self._cause = None
         self._remove_if_done(owner)
+        self._turn_getters_away()
+
+    @operation(undo=True, since=FAILURES_SINCE)
+    def get_in_block(self, call: Caller, blocking: bool, thread: int, most: int, block: int) -> Any:
+        """`get_many` for a caller who is inside a block of this queue. After a shutdown it does not wait for blocks to
+        end, since its own cannot.
+        """
+        if self._is_drained(in_block=True):
+            raise Refused("shutdown")
+        return self.get_many(call, blocking, thread, most, block)
+
+    def version_to_serve(self, operation: str) -> int:
+        """The machine version from which that call has its present behaviour, if older ones differ in this state."""
+        if operation == "fail_block":
+            differs = self.max_deliveries > 0
+        elif self.putters and operation in {"put", "offer", "put_many"}:
+            differs = "put_many" in {operation, next(iter(self.putters)).operation.name}
+        else:
+            differs = self.deliveries.in_blocks > 0 and (self.is_shutdown or operation == "shutdown")
+        return FAILURES_SINCE if differs else 0
 
     def _taker(self, call: Caller, taken_in: int) -> int:
         """The session whose tasks the call ends."""
@@ -111,20 +137,11 @@ class Queue(DelayingQueue, Resizable):
         self.is_shutdown = True
         if immediate:
             self.discards = True
-            n = self.occupied
-            self.store, self.postponed, self.delayed = self.store_class(), Fifo(), DelayedItems()
+            self._finish_tasks(self._discard_items())
             self.returns.clear()
-            self.large_items.drop(*self.large_items.held_by(0))
-            self._finish_tasks(n)
         self._turn_getters_away()
         for waiter in self.putters.unpark_all():
             self._turn_away(waiter, "shutdown")
-        if immediate:
-            for putter, size in tuple(self.stored.items()):
-                self.add_bytes(putter, -size)
-            self._count_kept()
-            for large in self.large_items.values():
-                self.add_bytes(large.putter, sum(map(len, large.parts)))
 
     @operation
     def set_maxsize(self, call: Caller, n: int) -> None:
@@ -147,50 +164,59 @@ class Queue(DelayingQueue, Resizable):
     def _serve_waiters(self) -> None:
         self._admit_putters()
 
-    # --- failed items
+    # --- looking and emptying
 
-    def _remove_failed(self, entries: list[Entry]) -> list[Entry]:
-        if not self.max_deliveries:
-            return entries
-        failed = [entry for entry in entries if self._returns_of(entry) >= self.max_deliveries]
-        if not failed or (target := self._failed_queue(create=True)) is None:
-            return entries
-        others = [entry for entry in entries if self._returns_of(entry) < self.max_deliveries]
-        self.machine.touch(target)
-        for _, _, item, putter in failed:
-            self.large_items.move(item, target.large_items)
-            target._enqueue(None, item, putter)  # noqa: SLF001 - even if it is full or shut down: nothing is lost
-        self._forget_returns(failed)
-        self._finish_tasks(len(failed))
-        return others
+    @operation(reads=True, since=FAILURES_SINCE)
+    def peek(self, call: Caller, start: int, most: int) -> tuple[Any, ...]:
+        """See `first_items`."""
+        return self.first_items(start, most)
 
-    def _failed_queue(self, *, create: bool = False) -> Queue | None:
-        """The queue of its failed items. None if it does not exist, or its name belongs to something else."""
-        name = self.name + FAILED_SUFFIX
-        found = self.machine.find(self.namespace, name)
-        if found is None and create:
-            with suppress(Refused):  # the name is too long
-                found = self.machine.make(self.namespace, name, Queue.kind, FAILED_ARGUMENTS, self.lifetime)
-                found.is_temporary = self.is_temporary
-        return found if type(found) is Queue and found.fault is None else None
+    def first_items(self, start: int, most: int) -> tuple[tuple[bytes, int, Any], ...]:
+        """The waiting items from position `start` on, as far as they fit into one answer and are among the first
+        BATCH_ITEMS_MAX. Each is (item or item reference, size, failure), where a failure is (reason, time, place).
+        """
+        end = max(0, min(start + most, BATCH_ITEMS_MAX))
+        entries = list(islice(chain(self.store.peek(end), self.postponed.peek(end)), max(0, start), end))
+        rows, room = [], BATCH_BYTES_MAX
+        for _, serial, item, _ in entries:
+            large, failure = self.large_items.find(item), self.failures.get(serial)
+            room -= len(item) + (4 * (len(failure[0]) + len(failure[2])) if failure else 0)
+            if rows and room < 0:
+                break
+            rows.append((item, sum(map(len, large.parts)) if large else len(item), failure and failure[:3]))
+        return tuple(rows)
 
-    def is_needed(self) -> bool:
-        """The failed items of a private queue last as long as that queue."""
-        if not self.name.endswith(FAILED_SUFFIX):
-            return False
-        origin = self.machine.find(self.namespace, self.name.removesuffix(FAILED_SUFFIX))
-        return isinstance(origin, Queue) and origin.max_deliveries > 0
+    @operation(reads=True, since=FAILURES_SINCE)
+    def peek_part(self, call: Caller, item_ref: bytes, index: int) -> bytes | None:
+        """One part of a large item; None after the last, or if the item has gone."""
+        large = self.large_items.find(item_ref)
+        return large.parts[index] if large is not None and 0 <= index < len(large.parts) else None
 
-    def dropped(self) -> None:
-        if self.max_deliveries and (failed := self._failed_queue()) is not None:
-            self.machine.pin(failed)
-            self.machine.unpin(failed)  # so that it is dropped too, if nothing else needs it
+    @operation(since=FAILURES_SINCE)
+    def clear(self, call: Caller) -> int:
+        """Discards the waiting and the delayed items, and answers how many. Those that workers have are left alone."""
+        n = self._discard_items()
+        self._admit_putters()  # first, so that joiners see no moment without tasks
+        self._finish_tasks(n)
+        self._turn_getters_away()
+        return n
 
-    def summary(self) -> dict[str, Any]:
-        if not self.max_deliveries:
-            return super().summary()
-        failed = self._failed_queue()
-        return {**super().summary(), "max_deliveries": self.max_deliveries, "failed": failed.size if failed else 0}
+    def _discard_items(self) -> int:
+        n, returns, failures = self.occupied, self.returns, self.failures
+        self.store, self.postponed, self.delayed = self.store_class(), Fifo(), DelayedItems()
+        kept = [serial for entries in self.deliveries.kept() for _, serial, _, _ in entries]
+        self.returns = {serial: returns[serial] for serial in kept if serial in returns}
+        self.failures = {serial: failures[serial] for serial in sorted(kept) if serial in failures}
+        self.machine.discard(returns, failures)
+        self.large_items.drop(*self.large_items.held_by(0))
+        for putter, size in tuple(self.stored.items()):
+            self.add_bytes(putter, -size)
+        self._count_kept()
+        for large in self.large_items.values():
+            self.add_bytes(large.putter, sum(map(len, large.parts)))
+        for waiter in self.putters:
+            self.add_bytes(waiter.session, len(waiter.payload[1]))
+        return n
 
     # --- joiners
 
@@ -212,7 +238,7 @@ class Queue(DelayingQueue, Resizable):
         return Refused("tasks_lost", f"{what} were taken by a client that ended before they were done", n)
 
     def withdrawn(self, waiter: Waiter) -> None:
-        if waiter.queue is self.joiners:
+        if waiter.queue in {self.joiners, self.retriers}:
             Replicated.withdrawn(self, waiter)
         else:
             super().withdrawn(waiter)

@@ -68,6 +68,10 @@ class QueueContents(Replicated):
         self.delayed = DelayedItems()
         self.returns: dict[int, int] = {}
         """By serial, how often each item has come back from a getter that had received it."""
+        self.failures: dict[int, tuple[str, int, str, Any]] = {}
+        """By serial, for another queue's failed items: the reason, the time in microseconds since 1970 or 0 until the
+        clock is read, the worker's label, and the priority that it had.
+        """
         self.deliveries = Deliveries(KEEP if self.redelivers else self.delivery_mode)
         self.large_items = LargeItems(self.add_bytes)
         self.serial = 0

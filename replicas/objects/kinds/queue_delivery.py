@@ -18,7 +18,7 @@ from dthreading.wire.kinds.batches import (
     BATCHES_SINCE,
     count_fitting,
 )
-from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
+from dthreading.wire.kinds.deliveries import FAILURES_SINCE, RETURNS_TO_TAIL
 from dthreading.wire.kinds.item_refs import is_item_ref
 from replicas.objects.base import Refused, Waiter
 from replicas.objects.clock import SOON
@@ -62,14 +62,21 @@ class DeliveringQueue(QueueContents):
             most, _ = waiter.payload or (1, 0)
             self._answer_getter(waiter, self._pop(self.store or self.postponed, min(most, share)))
 
-    def _is_drained(self) -> bool:
-        """Whether it is shut down, and has no item for a getter, now or later."""
-        return self.is_shutdown and not self.occupied
+    def _is_drained(self, *, in_block: bool = False) -> bool:
+        """Whether it is shut down, and has no item for a getter, now or later. The items of blocks may come back, but
+        a getter who is `in_block` itself cannot wait for that.
+        """
+        if not self.is_shutdown or self.occupied:
+            return False
+        waits_for_blocks = not (in_block or self.discards) and self.machine.limits.machine_version >= FAILURES_SINCE
+        return not (waits_for_blocks and self.deliveries.in_blocks)
 
     def _turn_getters_away(self) -> None:
-        """Ends the waits of getters if the queue is drained."""
-        for waiter in self.getters.unpark_all() if self._is_drained() else ():
-            waiter.refuse(Refused("shutdown"))
+        """Ends the waits of the getters for whom the queue is drained."""
+        for waiter in tuple(self.getters) if self.is_shutdown and not self.occupied else ():
+            if self._is_drained(in_block=waiter.operation.name == "get_in_block"):
+                waiter.leave()
+                waiter.refuse(Refused("shutdown"))
 
     def _delay(self, entries: Iterable[Entry], delay_us: int) -> None:
         """Holds back entries whose bytes count as stored."""
@@ -114,9 +121,10 @@ class DeliveringQueue(QueueContents):
                 self.returns[serial] = self.returns.get(serial, 0) + 1
 
     def _forget_returns(self, entries: Entries) -> None:
-        if self.returns:
+        if self.returns or self.failures:
             for serial in map(_serial, entries):
                 self.returns.pop(serial, None)
+                self.failures.pop(serial, None)
 
     def _forget(self, entries: Entries) -> None:
         """These entries have left the queue for good."""

@@ -32,6 +32,9 @@ LARGE_ITEMS_SINCE: Final = 3
 
 PUT_BACK_SINCE: Final = 5
 
+TURNS_SINCE: Final = 5
+"""The machine version from which a waiting batch takes turns with other putters."""
+
 
 class _Batch(NamedTuple):
     """The items of a `put_many`, and how far it has come. It begins like the payload of a waiting `put`."""
@@ -147,9 +150,7 @@ class SimpleQueue(DeliveringQueue):
 
     @operation(takes=True, since=BATCHES_SINCE)
     def put_many(self, call: Caller, blocking: bool, sizes: bytes, bodies: bytes, priorities: Any, thread: int) -> Any:
-        """Puts the items in order, with no other item in between. Answers how many were put, and the error code that
-        has stopped it, or "".
-        """
+        """Puts the items in order. Answers how many were put, and the error code that has stopped it, if any."""
         return self._put_batch(call, blocking, self._checked_batch(sizes, bodies, priorities), thread)
 
     def _put_batch(self, call: Caller, blocking: bool, batch: _Batch, thread: int) -> Any:
@@ -306,9 +307,13 @@ class SimpleQueue(DeliveringQueue):
                 waiter.answer((priority, self.serial) if waiter.operation.undoable else None)
 
     def _admit_batch(self, waiter: Waiter) -> None:
+        """Puts as much of a waiting batch as fits. The rest waits behind the other putters."""
         batch, code = self._put_from(_Batch(*waiter.payload), waiter.session)
         if code == "full":
             waiter.amend(batch.payload)
+            if self.machine.limits.machine_version >= TURNS_SINCE:
+                waiter.leave()
+                self.putters.park(waiter)
         else:
             waiter.leave()
             waiter.answer((batch.done, code))
@@ -344,7 +349,7 @@ class SimpleQueue(DeliveringQueue):
         if operation.startswith("offer"):
             self._take_out(*answer)
             return
-        if operation == "get_many":
+        if operation in {"get_many", "get_in_block"}:
             sizes, bodies = answer
             answer = bodies if len(sizes) == SIZE_BYTES else b""
         if is_item_ref(answer) and self.machine.limits.machine_version >= LARGE_ITEMS_SINCE:

@@ -20,7 +20,7 @@ from dthreading.wire.notes import NOTES_SINCE, note_in
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
-from replicas.objects.base import Replicated
+from replicas.objects.base import Refused, Replicated
 from replicas.objects.kinds.container_batches import has_large_batch
 from replicas.objects.kinds.queue import Queue
 from replicas.objects.machine_limits import CLASSES_SINCE, CLOCK_SINCE, MACHINE_VERSION, WORKERS_SINCE
@@ -48,10 +48,16 @@ def _needs() -> dict[str, dict[str, int]]:
         for name, operation in cls.operations.items():
             if (version := max(cls.since, operation.since)) > 1:
                 needs.setdefault(name, {})[kind] = version
+    del needs["fail_block"]  # an `end_block` follows it: see `Queue.version_to_serve`
     return needs
 
 
 _NEEDS: Final = _needs()
+
+
+def _target_of(call: Call, machine: Machine) -> Replicated | Refused | None:
+    session = machine.sessions.get(call.session)
+    return None if session is None else session.handles.get(call.handle)
 
 
 class VersionUpgrade:
@@ -82,6 +88,8 @@ class VersionUpgrade:
                 needed = kinds.get(self._kind_of(message, machine), 0)
                 if message.operation in {"update", "splice", "stage"} and has_large_batch(message.arguments):
                     needed = CLOCK_SINCE  # to apply it in parts
+            if isinstance(queue := _target_of(message, machine), Queue):
+                needed = max(needed, queue.version_to_serve(message.operation))
         elif type(message) is Attach and message.kind in KINDS:
             self._attaching[message.session, message.handle] = message.kind
             needed = KINDS[message.kind].version_needed(message.arguments)
@@ -119,8 +127,7 @@ class VersionUpgrade:
         return RESIZE_SINCE if found and found.kind == wanted.kind and found.differs_in_limit(wanted.arguments) else 0
 
     def _kind_of(self, call: Call, machine: Machine) -> str:
-        session = machine.sessions.get(call.session)
-        target = None if session is None else session.handles.get(call.handle)
+        target = _target_of(call, machine)
         return target.kind if isinstance(target, Replicated) else self._attaching.get((call.session, call.handle), "")
 
     def knows(self, source: int, *arguments: object) -> None:

@@ -29,7 +29,7 @@ class SimpleQueue(Model):
 
     kind = "SimpleQueue"
     reads = ("qsize", "state")
-    undoable = frozenset({"get", "get_many", "offer"})
+    undoable = frozenset({"get", "get_many", "get_in_block", "offer"})
     counts: ClassVar[bool] = False
     """Whether tasks are counted."""
 
@@ -40,6 +40,8 @@ class SimpleQueue(Model):
         """Items that are delivered only when there are no others."""
         self.returns: dict[int, int] = {}
         """How often each item was requeued, by the number of its put."""
+        self.priorities: dict[int, Any] = {}
+        """The priorities that another queue's failed items had, by the number of their put."""
         self.handed: list[Handed] = []
         self.at_work: dict[int, int] = {}
         """For each session, the tasks that were delivered but are not done. Without redelivery, nothing else is kept.
@@ -124,11 +126,52 @@ class SimpleQueue(Model):
             answer = self._hand(caller, thread, block, self._next_items(most))
             self._let_in()
             return answer
-        if self.over:
+        if self._has_ended_for(caller):
             raise Raises("shutdown")
         if not blocking:
             raise Raises("empty")
         return self.park(caller, self.getters, thread, (most, block))
+
+    do_get_in_block = do_get_many
+
+    def _has_ended_for(self, getter: Caller) -> bool:
+        """Return whether no item can reach that getter any more."""
+        waits_for_blocks = self.reference.machine_version >= 5 and getter.operation != "get_in_block"
+        may_return = waits_for_blocks and self._in_blocks() and not self.dropped
+        return self.over and not self._size() and not may_return
+
+    def _end_getters(self) -> None:
+        for waiting in [waiting for waiting in self.getters if self._has_ended_for(waiting.caller)]:
+            waiting.leave()
+            self.refused(waiting, "shutdown")
+
+    def do_clear(self, caller: Caller) -> int:
+        count = self._size()
+        self.items.clear()
+        self.tail.clear()
+        self._let_in()
+        self._fewer(count)
+        self._end_getters()
+        return count
+
+    def do_retry_failed(self, caller: Caller, most: int) -> int:
+        """Only for as many items as the replicas move at once."""
+        if self.over:
+            raise Raises("shutdown")
+        namespace, name = self.key
+        failed = self.reference.objects.get(key := (namespace, f"{name}.failed"))
+        if not isinstance(failed, Queue):
+            return 0
+        self.reference.touched.add(key)
+        count = len(failed.items) if most < 0 else min(most, len(failed.items))
+        for _, number, body in failed._next_items(count):
+            self._store(failed.priorities[number], body)
+        self._serve()
+        failed._fewer(count)
+        return count
+
+    def do_fail_block(self, caller: Caller, block: int, taken_in: int, reason: str) -> None:
+        self.do_end_block(caller, block, taken_in, False)
 
     def do_put_back(self, caller: Caller, thread: int, items: tuple[bytes, ...], priorities: tuple[Any, ...]) -> None:
         if self.redelivers:
@@ -166,6 +209,7 @@ class SimpleQueue(Model):
             self._count_returns(own)
             self._back([handed.item for handed in own])
         self._perhaps_nothing(taker)
+        self._end_getters()
 
     def _taker(self, caller: Caller, taken_in: int) -> int:
         taker = taken_in or caller.session
@@ -190,9 +234,9 @@ class SimpleQueue(Model):
             self.items.clear()
             self.tail.clear()
             self._fewer(count)
-        for line in (self.getters, self.putters):
-            while (waiting := self.first(line)) is not None:
-                self._turn_away(waiting, "shutdown")
+        self._end_getters()
+        while (waiting := self.first(self.putters)) is not None:
+            self._turn_away(waiting, "shutdown")
 
     def do_set_maxsize(self, caller: Caller, n: int) -> None:
         self.maxsize = n
@@ -250,6 +294,8 @@ class SimpleQueue(Model):
             if not left:
                 waiting.leave()
                 self.told(waiting, (count, ""))
+            elif self.reference.machine_version >= 5:
+                self.putters.append(self.putters.pop(0))
 
     def _turn_away(self, waiting: Waiting, code: str) -> None:
         if waiting.caller.operation == "put_many":
@@ -266,7 +312,7 @@ class SimpleQueue(Model):
                 self.returns.pop(item[1], None)
         self.reference.has(caller.session, self)
         bodies = [body for _, _, body in items]
-        return joined(bodies) if caller.operation == "get_many" else bodies[0]
+        return joined(bodies) if caller.operation != "get" else bodies[0]
 
     def _fewer(self, n: int) -> None:
         self.unfinished = max(0, self.unfinished - n)
@@ -289,6 +335,7 @@ class SimpleQueue(Model):
         self.place_back(head)
         self.place_last(tail)
         self._serve()
+        self._end_getters()
 
     def _count_returns(self, back: list[Handed]) -> None:
         if self.reference.machine_version >= 4:
@@ -302,8 +349,10 @@ class SimpleQueue(Model):
             reference.made += 1
             reference.objects[key] = Queue(reference, key, (0, False), self.lifetime)
         reference.touched.add(key)
-        for _, _, body in items:
-            reference.objects[key]._in(None, body)
+        failed = reference.objects[key]
+        for priority, _, body in items:
+            failed.priorities[failed.puts + 1] = priority
+            failed._in(None, body)
         self._fewer(len(items))
 
     # --- what was handed out
