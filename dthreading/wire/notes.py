@@ -8,9 +8,10 @@ A note may arrive late, or twice.
 
 from typing import Final, NamedTuple
 
+from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.messages import Attach, Lifetime
 
-__all__ = ["NOTES_SINCE", "Note", "note_in"]
+__all__ = ["NOTES_SINCE", "Note", "is_test_run", "needs_note", "note_in"]
 
 NOTES_SINCE: Final = 5
 
@@ -41,6 +42,18 @@ class Note(NamedTuple):
 
 
 _TYPES: Final = tuple(Note.__annotations__.values())
+
+
+def is_test_run(namespace: str) -> bool:
+    """Whether `module_names.of_run` has made it. Its text is repeated, since replicated behaviour must never change."""
+    return " (test run " in namespace and namespace.endswith(")")
+
+
+def needs_note(namespace: str, lifetime: int, flags: int) -> bool:
+    """False for a named object. Those of a test run are AUTOMATIC, and belong to its namespace."""
+    if lifetime == Lifetime.AUTOMATIC:
+        return bool(flags & TEMPORARY) or not is_test_run(namespace)
+    return lifetime == Lifetime.PRIVATE
 
 
 def note_in(attach: Attach) -> Note | None:

@@ -12,24 +12,21 @@ from __future__ import annotations
 
 from collections import Counter
 from functools import cached_property
-from typing import Any, Final
+from typing import Any
 
 from dthreading.wire.handles import EDITS, FLAGS_SINCE, TEMPORARY, flags_of, left_out
 from dthreading.wire.kinds.resizing import RESIZE_SINCE
 from dthreading.wire.messages import Attach, Lifetime
+from dthreading.wire.notes import is_test_run
 from replicas.objects.base import Caller, Replicated, operation
 from replicas.objects.rate_limits import ACCEPTED_MAX
 
 __all__ = ["Resizable", "is_unnamed"]
 
-_TEST_RUN: Final = " (test run "
-"""As in `module_names.of_run`. It is repeated, since replicated behaviour must not follow changes of the client."""
-
 
 def is_unnamed(wanted: Attach) -> bool:
     """Whether the object is named after its place in a module. Named objects of a test run are AUTOMATIC too."""
-    is_named_in_test_run = _TEST_RUN in wanted.namespace and wanted.namespace.endswith(")")
-    return wanted.lifetime == Lifetime.AUTOMATIC and not is_named_in_test_run
+    return wanted.lifetime == Lifetime.AUTOMATIC and not is_test_run(wanted.namespace)
 
 
 class Resizable(Replicated):

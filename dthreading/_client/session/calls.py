@@ -9,8 +9,6 @@ from itertools import count
 from typing import Any, Final, NamedTuple, Protocol
 
 from dthreading._client.session.endings import ACTS, CHANGES, GATHERS, TAKES, USES, Ending
-from dthreading._system.modules.module_names import run_in
-from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.messages import WITHDRAWN, Lifetime, Reply, Status
 
 __all__ = [
@@ -129,13 +127,6 @@ class Target:
         self.known = False
         self.owner = ""
         """See `Note.owner`."""
-
-    @property
-    def needs_note(self) -> bool:
-        """False for a named object. Those of a test run are AUTOMATIC, and belong to its namespace."""
-        if self.lifetime == Lifetime.AUTOMATIC:
-            return bool(self.flags & TEMPORARY) or not run_in(self.namespace)
-        return self.lifetime == Lifetime.PRIVATE
 
     def described(self) -> tuple[Any, ...]:
         """The fields of an `Attach` message for it."""

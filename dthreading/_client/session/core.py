@@ -48,7 +48,7 @@ from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
 from dthreading.wire.handles import next_handle
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
-from dthreading.wire.notes import Note
+from dthreading.wire.notes import Note, needs_note
 
 __all__ = ["ClientSession"]
 
@@ -349,7 +349,7 @@ class ClientSession:
         self.handles[target] = handle  # last: other threads' calls must follow the attachment
 
     def _attach_frames(self, handle: int, target: Target) -> list[bytes]:
-        if self._note is None or not target.needs_note:
+        if self._note is None or not needs_note(target.namespace, target.lifetime, target.flags):
             return attach_frames(self.id, handle, target, None)
         self.has_noted = True
         return attach_frames(self.id, handle, target, self._note())
