@@ -23,8 +23,8 @@ OPERATIONS = ("acquire", "put", "get")
 
 def check(name: str, calls: Sequence[Call]) -> None:
     """Raises AssertionError if a waiter of that object was overtaken."""
-    puts = {freeze(call.argument(0, None)): call for call in calls if call.operation == "put"}
-    repeated = len(puts) != sum(call.operation == "put" for call in calls)
+    puts = {freeze(c.argument(0, None)): c for c in calls if c.operation == "put" and not c.argument(3, None)}
+    repeated = len(puts) != sum(call.operation == "put" for call in calls)  # or delayed: no order is known
     for operation in OPERATIONS:
         alike = [call for call in calls if call.operation == operation]
         in_order = sorted(alike, key=lambda call: call.called)

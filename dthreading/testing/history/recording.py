@@ -50,7 +50,7 @@ class Recording:
             object: its name in the calls.
             kind: "Lock", "Queue", ...; a "Condition" takes the name of its lock as its argument.
             arguments: the model's: Semaphore(value), Barrier(parties, has_action, timeout),
-                Queue(maxsize, redeliver, max_deliveries).
+                Queue(maxsize, redeliver, max_deliveries, retry_delay, retry_delay_max).
 
         """
         if kind not in MODELS and kind != "Condition":

@@ -42,7 +42,7 @@ METHODS: Final[dict[str, tuple[tuple[str, Any], ...]]] = {
     "is_set": (),
     "abort": (),
     "reset": (),
-    "put": (("item", None), ("block", True), ("timeout", None)),
+    "put": (("item", None), ("block", True), ("timeout", None), ("delay", None)),
     "get": (("block", True), ("timeout", None)),
     "get_many": (("max_items", None), ("block", True), ("timeout", None)),
     "task_done": (("n", None),),
@@ -124,13 +124,13 @@ class Watched:
         """Recorded as a `get`."""
         return self.get(False)
 
-    def put_many(self, items: Iterable[Any], block: bool = True, timeout: float | None = None) -> None:
+    def put_many(self, items: Iterable[Any], block: bool = True, timeout: float | None = None, **delay: Any) -> None:
         """Recorded with the answer (how many were put, the name of the error that stopped it or None)."""
         items, refusals = list(items), []
 
         def make() -> tuple[int, str | None]:
             try:
-                self.watched.put_many(items, block, timeout)
+                self.watched.put_many(items, block, timeout, **delay)
             except (Full, ShutDown, TypeError) as error:
                 if isinstance(error, TypeError) and not vars(error)["put"]:
                     raise
@@ -138,7 +138,7 @@ class Watched:
                 return vars(error)["put"], type(error).__name__
             return len(items), None
 
-        self._record(self._name, "put_many", (items, block, timeout), make)
+        self._record(self._name, "put_many", (items, block, timeout, *delay.values()), make)
         if refusals:
             raise refusals.pop()
 
@@ -425,6 +425,8 @@ def arguments_of(kind: str, proxy: Any) -> tuple[Any, ...]:
         case "Barrier":
             return (proxy.parties, proxy._action is not None, proxy._timeout)  # noqa: SLF001 - as above
         case "Queue" | "LifoQueue" | "PriorityQueue":
-            target = getattr(proxy, "_proxy_target", None)  # private ones and the standard library's have none
+            if isinstance(proxy, Local):
+                return proxy._local_arguments()  # noqa: SLF001 - as it would have them in the group
+            target = getattr(proxy, "_proxy_target", None)  # the standard library's have none
             return (proxy.maxsize, *((False,) if target is None else target.arguments[1:]))
     return ()

@@ -36,6 +36,7 @@ SIMULATIONS: Final = {
     "class_lifetimes": ("classes",),
     "coroutines": ("coroutines",),
     "queues": ("queues",),
+    "delays": ("delays",),
     "read_write": ("read-write",),
     "containers": ("containers",),
     "deadlocks": ("deadlocks",),

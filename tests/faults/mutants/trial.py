@@ -121,6 +121,12 @@ def _queues() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.QUEUES)
 
 
+def _delays() -> Callable[[int], Any]:
+    """Return a runner for the simulations with delayed items."""
+    running = importlib.import_module("tests.faults.sim.runner")
+    return lambda seed: running.run_group(seed, running.DELAYS)
+
+
 def _deadlocks() -> Callable[[int], Any]:
     """Return a runner for the deadlock simulations."""
     running = importlib.import_module("tests.faults.sim.runner")
@@ -173,6 +179,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "coroutines": _coroutines,
     "database": _database,
     "queues": _queues,
+    "delays": _delays,
     "read-write": _read_write,
     "containers": _containers,
     "deadlocks": _deadlocks,

@@ -52,6 +52,8 @@ class Options(NamedTuple):
     """Select the ReadWriteLock scenario."""
     queues: bool = False
     """Select the scenario of batches and blocks."""
+    delays: bool = False
+    """Select that scenario with delayed items and retries."""
     deadlocks: bool = False
     """Select the deadlock scenario."""
     database: bool = False
@@ -71,8 +73,8 @@ class Options(NamedTuple):
             return database_scenario.plan_of(seed).without(self.without)
         if self.containers:
             return containers_scenario.plan_of(seed).without(self.without)
-        if self.queues:
-            return queue_blocks.plan_of(seed).without(self.without)
+        if self.queues or self.delays:
+            return queue_blocks.plan_of(seed, "delayed:j" if self.delays else "jobs:j").without(self.without)
         if self.read_write:
             return read_write_lock.plan_of(seed).without(self.without)
         if self.deadlocks:
@@ -110,6 +112,7 @@ PROGRAMS = Options(programs=True)
 COROUTINES = Options(coroutines=True)
 DATABASE = Options(database=True)
 QUEUES = Options(queues=True)
+DELAYS = Options(delays=True)
 READ_WRITE = Options(read_write=True)
 CONTAINERS = Options(containers=True)
 DEADLOCKS = Options(deadlocks=True)

@@ -21,6 +21,9 @@ is waiting, a later one may.
 
 An item that has come back three times goes to the tail, and one that has used up `max_deliveries` leaves the queue. The
 failure of a block certainly counts as a return. The end of a session may, if the group knew of the receipt.
+
+The last argument of put and put_many may be a delay. A delayed item, or a retry, counts for `maxsize` and as a task,
+and any get may receive it. That is too early only if the same process has started the delay, and by its real clock.
 """
 
 from __future__ import annotations
@@ -40,6 +43,9 @@ from dthreading.testing.history.recorded import UNDO, Call, Error, Outcome, free
 __all__ = ["LifoQueue", "PriorityQueue", "Queue", "SimpleQueue"]
 
 RETURNS_TO_TAIL: Final = 3
+
+CLOCK_RATE: Final = 0.98
+"""A delay may seem so much shorter by the clock of another host than the group's."""
 
 _BATCH_GETS: Final = frozenset({"get_many", "tasks"})
 
@@ -70,6 +76,24 @@ class TakenItem(NamedTuple):
     """The process and the number of the block that has it."""
 
 
+class Delayed(NamedTuple):
+    """An entry that may not be available yet, and until when it is not, by the clock of that process."""
+
+    entry: Any
+    process: str = ""
+    until: float = 0
+
+    @classmethod
+    def since(cls, call: Call | None, seconds: float, entry: Any) -> Delayed:
+        """The entry with a delay that this call has started."""
+        return (
+            cls(entry) if call is None or call.at is None else cls(entry, call.process, call.at + seconds * CLOCK_RATE)
+        )
+
+    def is_early_for(self, call: Call) -> bool:
+        return call.process == self.process and call.is_settled and (call.returned_at or self.until) < self.until
+
+
 class QueueState(NamedTuple):
     """A queue's state."""
 
@@ -87,10 +111,15 @@ class QueueState(NamedTuple):
     """The entries that come when there are no others, in a queue that is not FIFO."""
     has_lost: bool = False
     """Whether tasks were lost that a later join may report."""
+    delayed: tuple[Delayed, ...] = ()
 
     @property
     def size(self) -> int:
         return len(self.items) + len(self.tail)
+
+    @property
+    def occupied(self) -> int:
+        return self.size + len(self.delayed)
 
     @property
     def in_blocks(self) -> int:
@@ -104,11 +133,12 @@ class SimpleQueue(Model):
     runs_are_alike: ClassVar[bool] = True
     """Whether returned items stay adjacent, so that only their number matters and not which ones they are."""
 
-    def __init__(self, maxsize: int = 0, redeliver: bool = False, max_deliveries: int = 0, *_: Any) -> None:
+    def __init__(self, maxsize: int = 0, redeliver: bool = False, max_deliveries: int = 0, *delays: Any) -> None:
         super().__init__()
         self.maxsize = maxsize
         self.redelivers = bool(redeliver)
-        self.max_deliveries = max_deliveries
+        self.max_deliveries = max_deliveries or 0
+        self.retry_delay = min(one for one in delays if one is not None) if any(delays[:1]) else None
 
     def initial(self) -> QueueState:
         return QueueState((), self.maxsize, 0, False, False, (), frozenset(), frozenset())
@@ -148,7 +178,11 @@ class SimpleQueue(Model):
             yield Error("ShutDown"), state
         elif not is_full(state):
             unfinished = state.unfinished + self.counts_tasks
-            yield None, self._push(state, item)._replace(unfinished=unfinished)
+            entry, state = self._entry(state, item), state._replace(unfinished=unfinished)
+            if delay := call.argument(3, None):
+                yield None, state._replace(delayed=(*state.delayed, Delayed.since(call, delay, entry)))
+            else:
+                yield None, self._push(state, entry)
         elif may_fail(call, 1):
             yield Error("Full"), state
 
@@ -165,35 +199,42 @@ class SimpleQueue(Model):
     def do_get(self, state: QueueState, call: Call) -> Answers:
         if not state.size:
             yield from self._get_nothing(state, may_give_up=may_fail(call))
-            return
-        item, following = self._take(state, call)
-        if call.number not in self._got:
-            yield item, following
-        elif self._got[call.number] == item:
-            yield call.value, following
+        for item, following in self._takes(state, call):
+            if call.number not in self._got:
+                yield item, following
+            elif self._got[call.number] == item:
+                yield call.value, following
 
     def do_get_many(self, state: QueueState, call: Call) -> Answers:
         """Any number of the first items may be taken, from one on."""
         if not state.size:
             yield from self._get_nothing(state, may_give_up=may_fail(call, 1))
-        items: list[Any] = []
-        while state.size and len(items) < call.arguments[0]:
-            item, state = self._take(state, call)
-            items = [*items, item]
-            if call.number not in self._batches:
-                yield items, state
-            elif self._batches[call.number] == items:
-                yield call.value, state
+        seen, begun = self._batches.get(call.number), [(list[Any](), state)]
+        while begun:
+            items, state = begun.pop()
+            if items and (seen is None or seen == items):
+                yield items if seen is None else call.value, state
+            for item, following in self._takes(state, call) if len(items) < call.arguments[0] else ():
+                if seen is None or seen[len(items) : len(items) + 1] == [item]:
+                    begun.append(([*items, item], following))
 
     def _get_nothing(self, state: QueueState, *, may_give_up: bool) -> Answers:
-        if state.is_shutdown:
+        if state.is_shutdown and not state.delayed:
             yield Error("ShutDown"), state
         elif may_give_up:
             yield Error("Empty"), state
 
-    def _take(self, state: QueueState, call: Call) -> tuple[Any, QueueState]:
-        """Removes the next item for that call."""
-        entry, state = self._pop(state) if state.items else (state.tail[0], state._replace(tail=state.tail[1:]))
+    def _takes(self, state: QueueState, call: Call) -> Iterator[tuple[Any, QueueState]]:
+        """Each item that the call may get next, and the state without it."""
+        if state.items:
+            yield self._take(*self._pop(state), call)
+        elif state.tail:
+            yield self._take(state.tail[0], state._replace(tail=state.tail[1:]), call)
+        for at, one in enumerate(state.delayed):
+            if not one.is_early_for(call):
+                yield self._take(one.entry, state._replace(delayed=state.delayed[:at] + state.delayed[at + 1 :]), call)
+
+    def _take(self, entry: Any, state: QueueState, call: Call) -> tuple[Any, QueueState]:
         block = (call.process, call.arguments[3]) if call.operation == "tasks" else None
         item = _counted(self._item(entry)).item
         if block is None and not self.redelivers:
@@ -203,8 +244,11 @@ class SimpleQueue(Model):
             state = state._replace(taken=(*state.taken, taken))
         return item, state
 
-    def _push(self, state: QueueState, item: Any) -> QueueState:
-        return state._replace(items=(*state.items, freeze(item)))
+    def _entry(self, state: QueueState, item: Any) -> Any:
+        return freeze(item)
+
+    def _push(self, state: QueueState, entry: Any) -> QueueState:
+        return state._replace(items=(*state.items, entry))
 
     def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
         return state._replace(items=(*state.items, *entries))
@@ -226,17 +270,17 @@ class SimpleQueue(Model):
     # --- reads
 
     def do_qsize(self, state: QueueState, call: Call) -> Answers:
-        yield state.size, state
+        return ((size, state) for size in range(state.size, state.occupied + 1))
 
     def do_empty(self, state: QueueState, call: Call) -> Answers:
-        yield not state.size, state
+        return ((is_empty, state) for is_empty in {not state.size, not state.occupied})
 
     # --- sessions
 
     def ended(self, state: QueueState, session: str) -> Iterator[QueueState]:
         own = [taken for taken in state.taken if taken.session == session]
         rest = state._replace(taken=tuple([taken for taken in state.taken if taken.session != session]))
-        in_progress = max(0, state.unfinished - state.size - state.in_blocks)
+        in_progress = max(0, state.unfinished - state.occupied - state.in_blocks)
         for back in self._requeue_choices(own):
             # Another session may have reported some of them done: no more can be lost than are unfinished.
             plain = [taken for taken in back if taken.block is None]
@@ -273,25 +317,28 @@ class SimpleQueue(Model):
         for choice in product(*runs):
             yield [taken for run in choice for taken in run]
 
-    def _give_back(self, state: QueueState, entries: list[Any]) -> Iterator[QueueState]:
-        """Each possible state after these entries have come back."""
+    def _give_back(self, state: QueueState, entries: list[Any], end: Call | None = None) -> Iterator[QueueState]:
+        """Each possible state after these entries have come back. `end`: the call that has ended their block."""
         if state.discards:
             yield state._replace(unfinished=max(0, state.unfinished - len(entries)))
             return
         for places in product(*map(self._places, entries)):
-            head, tail = (
-                [e for e, place in zip(entries, places, strict=True) if place == end] for end in ("head", "tail")
+            head, tail, later = (
+                [e for e, place in zip(entries, places, strict=True) if place == to] for to in ("head", "tail", "later")
             )
             following = self._push_last(self._push_back(state, head), tail)
-            yield following._replace(unfinished=max(0, state.unfinished - places.count("failed")))
+            delayed = (*state.delayed, *(Delayed.since(end, self.retry_delay or 0, entry) for entry in later))
+            yield following._replace(unfinished=max(0, state.unfinished - places.count("failed")), delayed=delayed)
 
     def _places(self, entry: Any) -> Iterable[str]:
         """Where an entry that has come back may go."""
         counted = _counted(self._item(entry))
-        return dict.fromkeys(
-            "failed" if 0 < self.max_deliveries <= returns else "tail" if returns >= RETURNS_TO_TAIL else "head"
-            for returns in range(counted.most, counted.least - 1, -1)
-        )
+        return dict.fromkeys(map(self._place_after, range(counted.most, counted.least - 1, -1)))
+
+    def _place_after(self, returns: int) -> str:
+        if 0 < self.max_deliveries <= returns:
+            return "failed"
+        return "later" if returns and self.retry_delay else "tail" if returns >= RETURNS_TO_TAIL else "head"
 
     def undone(self, state: QueueState, call: Call) -> Iterable[QueueState]:
         own = [taken.entry for taken in state.taken if taken.number == call.after]
@@ -335,7 +382,7 @@ class Queue(SimpleQueue):
         if is_done:
             yield None, rest._replace(unfinished=max(0, state.unfinished - len(own)))
             return
-        for following in self._give_back(rest, [self._came_back(taken, is_certain=True) for taken in own]):
+        for following in self._give_back(rest, [self._came_back(taken, is_certain=True) for taken in own], call):
             yield None, following
         if any(taken.session != call.session for taken in own):
             yield None, state  # a failed block does not report that its session was lost
@@ -379,8 +426,11 @@ class Queue(SimpleQueue):
         if not call.argument(0, False):
             yield None, state._replace(is_shutdown=True)
             return
-        unfinished = max(0, state.unfinished - state.size)
-        yield None, state._replace(items=(), tail=(), is_shutdown=True, discards=True, unfinished=unfinished)
+        unfinished = max(0, state.unfinished - state.occupied)
+        yield (
+            None,
+            state._replace(items=(), tail=(), delayed=(), is_shutdown=True, discards=True, unfinished=unfinished),
+        )
 
 
 class LifoQueue(Queue):
@@ -411,12 +461,15 @@ class PriorityQueue(Queue):
         except (TypeError, ValueError) as error:  # raised by the put of an incomparable item, never by a get
             return ((Error(type(error).__name__), state),)
 
-    def _push(self, state: QueueState, item: Any) -> QueueState:
+    def _entry(self, state: QueueState, item: Any) -> Any:
         key = priority(item)
         # It goes behind equal entries; if it returns, it goes in front of later ones.
-        others = (*state.items, *state.tail, *[taken.entry for taken in state.taken])
+        others = (*state.items, *state.tail, *[one.entry for one in state.taken + state.delayed])
         sequence = 1 + max([number for other, number, _ in others if other == key], default=0)
-        return _insert(state, (key, sequence, freeze(item)))
+        return key, sequence, freeze(item)
+
+    def _push(self, state: QueueState, entry: Any) -> QueueState:
+        return _insert(state, entry)
 
     def _push_last(self, state: QueueState, entries: list[Any]) -> QueueState:
         return state._replace(tail=(*state.tail, *entries))
@@ -459,4 +512,4 @@ def _lose(state: QueueState, lost: int) -> QueueState:
 
 
 def is_full(state: QueueState) -> bool:
-    return 0 < state.maxsize <= state.size
+    return 0 < state.maxsize <= state.occupied

@@ -55,7 +55,7 @@ OPERATIONS: Final = {
     "Condition": {"wait", "notify"},
     "Queue": {"put", "get", "task_done", "join", "qsize", "set_maxsize", "shutdown"},
 }
-OPERATIONS["Queue"] |= {"put_many", "get_many", "tasks_done", "end_block", "put_back"}
+OPERATIONS["Queue"] |= {"put_many", "get_many", "tasks_done", "end_block", "put_back", "put_later", "put_many_later"}
 OPERATIONS |= dict.fromkeys(("LifoQueue", "PriorityQueue", "SimpleQueue"), OPERATIONS["Queue"])
 OPERATIONS["RLock"] = OPERATIONS["Lock"]
 
@@ -166,6 +166,7 @@ class BlackBox:
     def _as_user(self, ask: Ask) -> tuple[str, tuple[Any, ...]]:
         """Translate an operation into the call that a user of `threading` makes."""
         kind, arguments = ask.target.kind, ask.arguments
+        delay = (arguments[-1] / 1e6,) if ask.operation.endswith("_later") else ()
         match ask.operation:
             case "acquire":
                 never = -1 if kind in {"Lock", "RLock"} else None
@@ -176,12 +177,12 @@ class BlackBox:
                 return "wait", (ask.timeout,)
             case "notify":
                 return ("notify_all", ()) if arguments[2] == -1 else ("notify", (arguments[2],))
-            case "put":
-                return "put", (self._item(kind, arguments[1], arguments[2]), arguments[0], ask.timeout)
-            case "put_many":
-                waits, sizes, bodies, priorities, _ = arguments
+            case "put" | "put_later":
+                return "put", (self._item(kind, arguments[1], arguments[2]), arguments[0], ask.timeout, *delay)
+            case "put_many" | "put_many_later":
+                waits, sizes, bodies, priorities, *_ = arguments
                 pairs = zip(cut(bodies, sizes_of(sizes)), priorities or repeat(None), strict=False)
-                return "put_many", ([self._item(kind, *pair) for pair in pairs], waits, ask.timeout)
+                return "put_many", ([self._item(kind, *pair) for pair in pairs], waits, ask.timeout, *delay)
             case "get_many":
                 waits, _, most, block = arguments
                 return (
@@ -215,7 +216,7 @@ class BlackBox:
             case _, "get_many":
                 sizes, bodies = value
                 return [self._items.get(body, body) for body in cut(bodies, sizes_of(sizes))]
-            case _, "put_many":
+            case _, "put_many" | "put_many_later":
                 count, code = value
                 return count, ERRORS.get(code)
             case _, "join":

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.runner import QUEUES, run_group
+from tests.faults.sim.runner import DELAYS, QUEUES, run_group
 
 SEEDS = 18
 """Each kind of queue three times, with and without redelivery."""
@@ -17,3 +17,10 @@ def test_blocks_acknowledge_exactly_their_items(seed: int) -> None:
     seen = run_group(seed, QUEUES).kernel.seen
     assert seen["jobs: a block was done"]
     assert seen["jobs: an item has failed"]
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.deep) for seed in range(1, 6))])
+def test_delayed_items_are_neither_early_nor_lost(seed: int) -> None:
+    seen = run_group(seed, DELAYS).kernel.seen
+    assert seen["jobs: a delayed item has come"]
+    assert seen["jobs: a block was done"]

@@ -16,6 +16,7 @@ from tests.faults.sim.workloads.locks import LockUse, NestedUse
 from tests.faults.sim.workloads.mixed import Philosophers, Pipeline
 from tests.faults.sim.workloads.objects import CrewUse, DepotUse
 from tests.faults.sim.workloads.queue_blocks import Jobs
+from tests.faults.sim.workloads.queue_delays import DelayedJobs
 from tests.faults.sim.workloads.queue_variants import LifoQueueUse, PriorityQueueUse, QueueUse, SimpleQueueUse
 from tests.faults.sim.workloads.queues import RedeliveringQueueUse
 from tests.faults.sim.workloads.semaphores import ExcessReleases, PermitUse, SemaphoreUse, Tickets
@@ -42,6 +43,7 @@ KINDS: dict[str, type[Workload]] = {
     "priority": PriorityQueueUse,
     "simple": SimpleQueueUse,
     "jobs": Jobs,
+    "delayed": DelayedJobs,
     "private": PrivateLocks,
     "automatic": Automatic,
     "misfits": MismatchedNames,

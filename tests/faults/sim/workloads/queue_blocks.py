@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import random
 from collections.abc import Generator, Iterable
-from typing import Final
+from typing import Any, Final
 
 from dthreading._client.session import calls
 from dthreading.wire.kinds.batches import cut, joined, sizes_of
@@ -52,11 +52,20 @@ class Jobs(Workload):
             priorities = tuple([rng.randrange(3) for _ in items]) if self._kind == "PriorityQueue" else None
             waits = rng.random() < 0.8
             policy, patience = (calls.PUT, rng.choice((0.05, 2.0))) if waits else (calls.PUT_NOWAIT, None)
-            outcome = yield Ask(queue, "put_many", (waits, *joined(items), priorities, number), policy, patience)
+            outcome = yield Ask(
+                queue, *self._put(rng, items, (waits, *joined(items), priorities, number)), policy, patience
+            )
             if outcome.how == "ok":
                 count, code = outcome.value
                 assert code == ("" if count == len(items) else "full"), outcome
                 self.scene.saw("jobs: a batch was put in part", 0 < count < len(items))
+
+    def _put(self, rng: random.Random, items: list[bytes], arguments: tuple[Any, ...]) -> tuple[str, tuple[Any, ...]]:
+        """Return the operation and the arguments that put a batch."""
+        return "put_many", arguments
+
+    def _received(self, items: list[bytes]) -> None:
+        """Check the items that a consumer has got."""
 
     def _consumer(self, client: SimulatedClient, rng: random.Random) -> Thread:
         number, queue = self.scene.thread_number(), self._queue()
@@ -69,6 +78,7 @@ class Jobs(Workload):
                 continue
             sizes, bodies = outcome.value
             items = cut(bodies, sizes_of(sizes))
+            self._received(items)
             assert not lives(client, outcome) or self._done.isdisjoint(items), f"one of {items} was done already"
             if not block and self._made > PUT_BACK_FROM and lives(client, outcome) and rng.random() < 0.5:
                 priorities = (1 if self._kind == "PriorityQueue" else None,) * len(items)

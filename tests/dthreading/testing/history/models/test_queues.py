@@ -293,3 +293,43 @@ def test_join_does_not_wait_for_failed_item(history_of, max_deliveries):
     history.call("A", "end_tasks", 1, False)
     history.call("B", "join")
     assert history.is_valid() is (max_deliveries == 1)
+
+
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue"])
+@pytest.mark.parametrize(("getter", "at", "is_valid"), [("P", 14.0, False), ("P", 15.0, True), ("other", 0.5, True)])
+def test_delayed_item_is_not_early_by_its_putters_clock(history_of, kind, getter, at, is_valid):
+    history = history_of(kind)
+    history.returned(history.invoke("P", "it", "put", (1, True, None, 5), 10.0))
+    history.returned(history.begin(getter, "get"), 1, at)
+    assert history.is_valid() is is_valid
+
+
+@pytest.mark.parametrize(("at", "is_valid"), [(14.0, False), (15.0, True)])
+def test_retry_is_not_early(history_of, at, is_valid):
+    history = history_of("Queue", 0, False, None, 5.0)
+    history.fill(1)
+    history.call("A", "tasks", 1, True, None, 7, gives=[1])
+    history.returned(history.invoke("A", "it", "end_tasks", (7, False), 10.0))
+    history.call("B", "get", False, raises="Empty")
+    history.returned(history.begin("A", "get_many", 2), [1], at)
+    assert history.is_valid() is is_valid
+
+
+@pytest.mark.parametrize(
+    ("call", "outcome", "is_valid"),
+    [
+        (("qsize",), {"gives": 0}, True),
+        (("qsize",), {"gives": 2}, False),
+        (("full",), {"gives": False}, False),
+        (("join",), {}, False),
+        (("get", False), {"raises": "Empty"}, True),
+        (("get", False), {"raises": "ShutDown"}, False),
+        (("get_many", 2), {"gives": [1, 1]}, False),
+    ],
+)
+def test_delayed_item_takes_room_and_outlasts_shutdown(history_of, call, outcome, is_valid):
+    history = history_of("Queue", 1)
+    history.call("P", "put", 1, True, None, 5)
+    history.call("P", "shutdown")
+    history.call("A", *call, **outcome)
+    assert history.is_valid() is is_valid

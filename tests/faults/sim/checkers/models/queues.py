@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, ClassVar
 
 from dthreading.wire.kinds.batches import cut, joined, sizes_of
+from dthreading.wire.kinds.deliveries import retry_delay_us
 from tests.faults.sim.checkers.models.base import Caller, Model, Raises, Waiting
 
 
@@ -24,17 +26,28 @@ class Handed:
     """The `with task()` block that has it."""
 
 
+@dataclass(eq=False, slots=True)
+class Delayed:
+    """An item that is not due yet. Its delay begins at the next reading of the clock."""
+
+    item: Any
+    delay_us: int
+    due_us: int | None = None
+
+
 class SimpleQueue(Model):
     """A FIFO queue. An item whose delivery is unconfirmed is requeued when its getter's session ends."""
 
     kind = "SimpleQueue"
     reads = ("qsize", "state")
-    undoable = frozenset({"get", "get_many", "get_in_block", "offer"})
+    undoable = frozenset({"get", "get_many", "get_in_block", "offer", "offer_later"})
     counts: ClassVar[bool] = False
     """Whether tasks are counted."""
 
     def made(self) -> None:
         self.maxsize, self.redelivers, self.max_deliveries = (*self.arguments, 0)[:3] if self.counts else (0, False, 0)
+        self.max_deliveries = self.max_deliveries or 0
+        self.delayed: list[Delayed] = []
         self.items: list[Any] = []
         self.tail: list[Any] = []
         """Items that are delivered only when there are no others."""
@@ -83,6 +96,9 @@ class SimpleQueue(Model):
     def _size(self) -> int:
         return len(self.items) + len(self.tail)
 
+    def _occupied(self) -> int:
+        return self._size() + len(self.delayed)
+
     def _next_items(self, most: int) -> list[Any]:
         if self.items:
             return [self.next_item() for _ in range(min(most, len(self.items)))]
@@ -90,33 +106,44 @@ class SimpleQueue(Model):
 
     # --- calls
 
-    def do_put(self, caller: Caller, blocking: bool, item: bytes, priority: Any = None, thread: int = 0) -> Any:
+    def do_put(
+        self, caller: Caller, blocking: bool, item: bytes, priority: Any = None, thread: int = 0, delay_us: int = 0
+    ) -> Any:
         if self.over:
             raise Raises("shutdown")
         if self._is_full():
             if not blocking:
                 raise Raises("full")
-            return self.park(caller, self.putters, thread, (priority, item))
-        self._in(priority, item)
+            return self.park(caller, self.putters, thread, (priority, item, delay_us))
+        self._in(priority, item, delay_us)
         return None
 
-    def do_offer(self, caller: Caller, item: bytes, priority: Any, thread: int) -> Any:
-        return self.do_put(caller, True, item, priority, thread) or self._receipt(priority)
+    def do_offer(self, caller: Caller, item: bytes, priority: Any, thread: int, delay_us: int = 0) -> Any:
+        return self.do_put(caller, True, item, priority, thread, delay_us) or self._receipt(priority)
 
     def _receipt(self, priority: Any) -> tuple[Any, int]:
         return (priority if self.kind == "PriorityQueue" else None, self.puts)
 
     def do_put_many(
-        self, caller: Caller, blocking: bool, sizes: bytes, bodies: bytes, priorities: Any, thread: int
+        self,
+        caller: Caller,
+        blocking: bool,
+        sizes: bytes,
+        bodies: bytes,
+        priorities: Any,
+        thread: int,
+        delay_us: int = 0,
     ) -> Any:
         items = cut(bodies, sizes_of(sizes))
-        left = list(zip(priorities or [None] * len(items), items, strict=True))
+        left = list(zip(priorities or [None] * len(items), items, [delay_us] * len(items), strict=True))
         if self.over:
             return (0, "shutdown")
         self._all_in(left)
         if left and blocking:
             return self.park(caller, self.putters, thread, (len(items), left))
         return (len(items) - len(left), "full" if left else "")
+
+    do_put_later, do_offer_later, do_put_many_later = do_put, do_offer, do_put_many
 
     def do_get(self, caller: Caller, blocking: bool, thread: int = 0) -> Any:
         return self.do_get_many(caller, blocking, thread, 1, 0)
@@ -138,7 +165,7 @@ class SimpleQueue(Model):
         """Return whether no item can reach that getter any more."""
         waits_for_blocks = self.reference.machine_version >= 5 and getter.operation != "get_in_block"
         may_return = waits_for_blocks and self._in_blocks() and not self.dropped
-        return self.over and not self._size() and not may_return
+        return self.over and not self._occupied() and not may_return
 
     def _end_getters(self) -> None:
         for waiting in [waiting for waiting in self.getters if self._has_ended_for(waiting.caller)]:
@@ -146,7 +173,8 @@ class SimpleQueue(Model):
             self.refused(waiting, "shutdown")
 
     def do_clear(self, caller: Caller) -> int:
-        count = self._size()
+        count = self._occupied()
+        self.delayed.clear()
         self.items.clear()
         self.tail.clear()
         self._let_in()
@@ -207,7 +235,7 @@ class SimpleQueue(Model):
             self._fewer(len(own))
         else:
             self._count_returns(own)
-            self._back([handed.item for handed in own])
+            self._back([handed.item for handed in own], own)
         self._perhaps_nothing(taker)
         self._end_getters()
 
@@ -230,7 +258,8 @@ class SimpleQueue(Model):
         self.over = True
         if immediate:
             self.dropped = True
-            count = self._size()
+            count = self._occupied()
+            self.delayed.clear()
             self.items.clear()
             self.tail.clear()
             self._fewer(count)
@@ -249,19 +278,38 @@ class SimpleQueue(Model):
     # --- in and out
 
     def _is_full(self) -> bool:
-        return 0 < self.maxsize <= self._size()
+        return 0 < self.maxsize <= self._occupied()
 
-    def _in(self, priority: Any, item: bytes) -> None:
-        self._store(priority, item)
+    def _in(self, priority: Any, item: bytes, delay_us: int = 0) -> None:
+        self._store(priority, item, delay_us)
         self._serve()
 
-    def _store(self, priority: Any, item: bytes) -> None:
+    def _store(self, priority: Any, item: bytes, delay_us: int = 0) -> None:
         self.puts += 1
         if self.counts:
             self.unfinished += 1
-        self.place((priority, self.puts, item))
+        if delay_us:
+            self.delayed.append(Delayed((priority, self.puts, item), delay_us))
+        else:
+            self.place((priority, self.puts, item))
 
-    def _all_in(self, left: list[tuple[Any, bytes]]) -> None:
+    def time_passed(self) -> None:
+        now_us = self.reference.now_us
+        for one in self.delayed:
+            one.due_us = one.due_us or now_us + one.delay_us
+        due = sorted((one for one in self.delayed if one.due_us <= now_us), key=lambda one: (one.due_us, one.item[1]))
+        if not due:
+            return
+        self.reference.touched.add(self.key)
+        self.delayed = [one for one in self.delayed if one not in due]
+        for one in due:
+            if one.item[1] not in self.returns:
+                self.place(one.item)
+        self._back([one.item for one in due if one.item[1] in self.returns])
+        self._end_getters()
+        self._let_in()
+
+    def _all_in(self, left: list[tuple[Any, bytes, int]]) -> None:
         """Store as many items as fit, serving getters to make room for more."""
         while left and not self._is_full():
             while left and not self._is_full():
@@ -284,10 +332,10 @@ class SimpleQueue(Model):
     def _let_in(self) -> None:
         while not self._is_full() and self.putters:
             waiting = self.putters[0]
-            if waiting.caller.operation != "put_many":
+            if not waiting.caller.operation.startswith("put_many"):
                 waiting.leave()
                 self._in(*waiting.data)
-                self.told(waiting, self._receipt(waiting.data[0]) if waiting.caller.operation == "offer" else None)
+                self.told(waiting, self._receipt(waiting.data[0]) if "offer" in waiting.caller.operation else None)
                 continue
             count, left = waiting.data
             self._all_in(left)
@@ -298,7 +346,7 @@ class SimpleQueue(Model):
                 self.putters.append(self.putters.pop(0))
 
     def _turn_away(self, waiting: Waiting, code: str) -> None:
-        if waiting.caller.operation == "put_many":
+        if waiting.caller.operation.startswith("put_many"):
             count, left = waiting.data
             self.told(waiting, (count - len(left), code))
         else:
@@ -320,14 +368,19 @@ class SimpleQueue(Model):
             while (waiting := self.first(self.joiners)) is not None:
                 self.told(waiting, True)
 
-    def _back(self, items: list[Any]) -> None:
+    def _back(self, items: list[Any], counted: Sequence[Handed] = ()) -> None:
         if self.dropped:
             self._fewer(len(items))
             return
         head, tail, failed = [], [], []
         for item in items:
             returns = self.returns.get(item[1], 0)
-            (failed if 0 < self.max_deliveries <= returns else tail if returns >= 3 else head).append(item)
+            if 0 < self.max_deliveries <= returns:
+                failed.append(item)
+            elif any(self.arguments[3:4]) and any(handed.item is item for handed in counted):
+                self.delayed.append(Delayed(item, retry_delay_us(item[1], returns, *self.arguments[3:])))
+            else:
+                (tail if returns >= 3 else head).append(item)
         if failed:
             self._fail(failed)
         while head and self.getters and self.getters[0].caller.operation == "get":
@@ -400,11 +453,15 @@ class SimpleQueue(Model):
         self._perhaps_nothing(caller.session)
 
     def taken_back(self, caller: Caller, value: Any) -> None:
-        if caller.operation == "offer":
+        if "offer" in caller.operation:
+            for one in [one for one in self.delayed if one.item[1] == value[1]]:
+                self.delayed.remove(one)
+                self.place(one.item)
             for item in [item for item in self.items if item[1] == value[1]]:
                 self.items.remove(item)
                 self._let_in()
                 self._fewer(1)
+                self._end_getters()
             return
         back = self._unheard(caller)
         for handed in back:
@@ -414,13 +471,13 @@ class SimpleQueue(Model):
 
     def ended(self, session: int) -> None:
         # Other sessions may have finished its tasks, so no more can be requeued or lost than are outstanding.
-        in_hands = max(0, self.unfinished - self._size() - self._in_blocks())
+        in_hands = max(0, self.unfinished - self._occupied() - self._in_blocks())
         own = [handed for handed in self.handed if handed.session == session]
         self.handed = [handed for handed in self.handed if handed.session != session]
         plain = [handed for handed in own if not handed.block]
         done = plain[: max(0, len(plain) - in_hands)] if self.redelivers else []
         self._count_returns([handed for handed in own if handed.heard])
-        self._back([handed.item for handed in own if handed not in done])
+        self._back([handed.item for handed in own if handed not in done], [handed for handed in own if handed.heard])
         lost = min(self.at_work.pop(session, 0), max(0, in_hands - len(plain)))
         if lost:
             self.lost |= not self.joiners and self.reference.machine_version >= 5
@@ -437,12 +494,12 @@ class SimpleQueue(Model):
             self._turn_away(waiting, "empty" if line is self.getters else "full")
 
     def initial(self) -> bool:
-        nobody = not self._size() and not self.handed and not self.at_work
+        nobody = not self._occupied() and not self.handed and not self.at_work
         as_made = not self.counts or self.maxsize == self.arguments[0]
         return nobody and as_made and not self.unfinished and not self.over
 
     def view(self) -> tuple[Any, ...]:
-        return (self._size(), (self._size(), self.maxsize, self.unfinished, self.over))
+        return (self._size(), (self._occupied(), self.maxsize, self.unfinished, self.over))
 
 
 class Queue(SimpleQueue):
