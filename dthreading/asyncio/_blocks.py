@@ -36,7 +36,7 @@ if TYPE_CHECKING:
     from dthreading._client.calls.event_loops import SentCall
     from dthreading.asyncio.task_holds import HoldRecord
 
-__all__ = ["AsyncWithBlock"]
+__all__ = ["AsyncWithBlock", "CancelledByLoss"]
 
 SUSPENDED_POLL_S: Final = 0.05
 """How often a lost block in a suspended generator checks whether its task has resumed it."""
@@ -48,43 +48,44 @@ _WRAPPERS: Final = frozenset({"__aenter__", "__aexit__", "enter_async_context", 
 """The functions that enter and exit a block for their caller."""
 
 
-class _Block:
-    """One block that has acquired and not ended."""
+class CancelledByLoss:
+    """A block of the running task that is cancelled when the session of its hold is lost."""
 
-    __slots__ = ("_task", "cancellations", "cancelling", "generator", "holder", "owner", "record", "statement")
+    __slots__ = ("__weakref__", "_task", "cancellations", "cancelling", "generator")
 
-    def __init__(self, owner: AsyncWithBlock, statement: FrameType) -> None:
-        self.owner = owner
-        self.record = owner._proxy_record
-        self.statement = statement
-        self.generator = _generator_around(statement)
-        token = task_token()
-        self.holder = Holder(token, self.record.session_of(token))
+    def __init__(self, frame: FrameType) -> None:
+        self.generator = _generator_around(_statement(frame))
         task = asyncio.current_task()
         self._task = None if task is None else weakref.ref(task)  # an abandoned task releases when it is collected
         self.cancelling = 0 if task is None else task.cancelling()
         self.cancellations = 0
 
     @property
+    def session(self) -> int:
+        """The session of its hold."""
+        raise NotImplementedError
+
+    def holds(self) -> bool:
+        """Whether its hold, lost or not, is still on record: the body may have released it, or wait at a Condition."""
+        raise NotImplementedError
+
+    def watch(self) -> None:
+        """Begins to watch the session, until `unwatch` is called or the block is collected."""
+        _watched[id(self)] = self
+        if 0 < self.session <= _last_lost[0]:  # it may have been lost while the grant was on its way to the task
+            client = runtime.client()
+            if not client.holds_are_valid(self.session) and client.settings.on_lost is None:
+                self.cancel_soon()
+
+    def unwatch(self) -> None:
+        """The block has ended."""
+        _watched.pop(id(self), None)
+
+    @property
     def task(self) -> asyncio.Task[Any] | None:
         """The task that has entered it, until that is done."""
         task = None if self._task is None else self._task()
         return None if task is None or task.done() else task
-
-    def is_of(self, owner: AsyncWithBlock) -> bool:
-        return self.owner is owner or (
-            self.record == owner._proxy_record and self.owner._proxy_writes is owner._proxy_writes
-        )
-
-    def holds(self) -> bool:
-        """Whether its hold, lost or not, is still on record: the body may have released it, or wait at a Condition."""
-        return self.record.is_held_by(*self.holder)
-
-    def release(self) -> SentCall | None:
-        """Releases what it has acquired."""
-        if not self.holds():
-            return self.owner.release()
-        return (release_lost if self.cancellations else acting_as)(self.record, self.holder, self.owner.release)
 
     def cancel_soon(self) -> None:
         """May be called from any thread."""
@@ -95,7 +96,7 @@ class _Block:
     def _cancel(self, cancellations: int = 0) -> None:
         """Cancels the task, unless another call has done so since it had that many cancellations."""
         task = self.task
-        if task is None or self.cancellations != cancellations or self not in _open.get(self.statement, ()):
+        if task is None or self.cancellations != cancellations or id(self) not in _watched:
             return
         if self.holds() and (self.generator is None or self.generator in frames_in(task)):
             self.cancellations += task.cancel()
@@ -111,6 +112,41 @@ class _Block:
         if (task := self.task) is None:
             return False
         return min(task.uncancel() for _ in range(self.cancellations)) <= self.cancelling
+
+
+_watched: Final[weakref.WeakValueDictionary[int, CancelledByLoss]] = weakref.WeakValueDictionary()
+
+
+class _Block(CancelledByLoss):
+    """One block that has acquired and not ended."""
+
+    __slots__ = ("holder", "owner", "record", "statement")
+
+    def __init__(self, owner: AsyncWithBlock, statement: FrameType) -> None:
+        super().__init__(statement)
+        self.owner = owner
+        self.record = owner._proxy_record
+        self.statement = statement
+        token = task_token()
+        self.holder = Holder(token, self.record.session_of(token))
+
+    @property
+    def session(self) -> int:
+        return self.holder.session
+
+    def is_of(self, owner: AsyncWithBlock) -> bool:
+        return self.owner is owner or (
+            self.record == owner._proxy_record and self.owner._proxy_writes is owner._proxy_writes
+        )
+
+    def holds(self) -> bool:
+        return self.record.is_held_by(*self.holder)
+
+    def release(self) -> SentCall | None:
+        """Releases what it has acquired."""
+        if not self.holds():
+            return self.owner.release()
+        return (release_lost if self.cancellations else acting_as)(self.record, self.holder, self.owner.release)
 
 
 _open: Final[dict[FrameType, list[_Block]]] = {}
@@ -154,6 +190,7 @@ def _remove(owner: AsyncWithBlock, statement: FrameType) -> _Block | None:
         block = max(others, key=lambda one: (one.holder.task == token, one.task is None, one.owner is owner))
     blocks = _open[block.statement]
     blocks.remove(block)
+    block.unwatch()
     if not blocks:
         del _open[block.statement]
     return block
@@ -165,14 +202,15 @@ _last_lost: Final = [0]
 
 def _cancel_blocks(session: int) -> None:
     _last_lost[0] = session
-    for block in _all_blocks():
-        if block.holder.session == session:
+    for reference in _watched.valuerefs():
+        if (block := reference()) is not None and block.session == session:
             block.cancel_soon()
 
 
 session_events.on_session_lost.append(_cancel_blocks)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_open.clear)
+    os.register_at_fork(after_in_child=_watched.clear)
 
 
 class AsyncWithBlock(Shared, Acquirable):
@@ -197,10 +235,7 @@ class AsyncWithBlock(Shared, Acquirable):
     def _proxy_entered(self) -> None:
         block = _Block(self, _statement(sys._getframe(1)))
         _open.setdefault(block.statement, []).append(block)
-        if block.holder.session <= _last_lost[0]:  # it may have been lost while the grant was on its way to the task
-            client = runtime.client()
-            if not client.holds_are_valid(block.holder.session) and client.settings.on_lost is None:
-                block.cancel_soon()
+        block.watch()
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None

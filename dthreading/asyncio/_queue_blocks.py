@@ -12,24 +12,29 @@ import asyncio
 import contextlib
 import functools
 import heapq
+import sys
 from collections import deque
+from itertools import chain, islice
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.calls import event_loops
 from dthreading._client.local.queue_blocks import LocalBlocks
 from dthreading._client.local.queue_delays import LocalDelays
-from dthreading._client.primitives import queue_batches, queue_tasks
+from dthreading._client.primitives import queue_batches, queue_mending, queue_tasks
 from dthreading._client.primitives.queue_delays import Delay, as_delay_us, as_retry_delays
 from dthreading._client.primitives.queue_items import Timer
+from dthreading.asyncio._blocks import CancelledByLoss
 from dthreading.asyncio.task_holds import task_token
 from dthreading.errors import DThreadingError, ShutDown
+from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable, Coroutine, Iterable
+    from types import FrameType
 
     from dthreading._client.primitives.queue_tasks import Block
 
-__all__ = ["AsyncLocalBlocks", "AsyncTaskBlock", "get_many", "put_later", "put_many"]
+__all__ = ["AsyncLocalBlocks", "AsyncTaskBlock", "get_many", "mend", "peek", "put_later", "put_many"]
 
 
 def _overrides(queue: Any, *names: str) -> bool:
@@ -123,6 +128,36 @@ async def _get_singly(queue: Any, most: int, timer: Timer, block: Block | None) 
     return items
 
 
+async def peek(queue: Any, n: int) -> Any:
+    """See `Queue.peek`."""
+    if queue._proxy_methods is not None:
+        return await mend(queue, "peek", n)
+    return (queue._local_blocks or AsyncLocalBlocks()).peek(queue, min(queue_mending.as_most(n), BATCH_ITEMS_MAX))
+
+
+async def mend(queue: Any, name: str, n: int | None) -> Any:
+    """The result of that function of `queue_mending`. None for a private queue, which has no failed items."""
+    most = queue_mending.as_most(n)
+    return None if queue._proxy_methods is None else await queue._proxy_mend(getattr(queue_mending, name), most)
+
+
+class _Cancellation(CancelledByLoss):
+    """Cancels the task inside a block whose items have gone back."""
+
+    __slots__ = ("_block",)
+
+    def __init__(self, block: Block, frame: FrameType) -> None:
+        super().__init__(frame)
+        self._block = block
+
+    @property
+    def session(self) -> int:
+        return self._block.session
+
+    def holds(self) -> bool:
+        return self._block.is_open
+
+
 class AsyncTaskBlock(queue_tasks.BaseTaskBlock):
     """The result of a task's `task()` or `tasks()`."""
 
@@ -130,18 +165,28 @@ class AsyncTaskBlock(queue_tasks.BaseTaskBlock):
         block = self._begin(task_token())
         try:
             items = await get_many(self._queue, self._most or 1, self._waits, self._timeout, block)
+            self._cancellation = _Cancellation(block, sys._getframe())
+            block.enter()
+            self._cancellation.watch()
             return items if self._most else items[0]
         except BaseException as error:
-            await self._end_awaited(type(error))
+            await _wait_quietly(self._end(type(error), error), type(error))
             raise
 
     @queue_tasks.guarded
-    def __aexit__(self, kind: type[BaseException] | None, *_: object) -> Any:
-        return self._end_awaited(kind)
-
-    def _end_awaited(self, kind: type[BaseException] | None) -> Awaitable[None]:
+    def __aexit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> Any:
         """Ends the block at once. After an error, the result waits until the group has the items back."""
-        return _wait_quietly(self._end(kind), kind)
+        cancellation, block = self._cancellation, self._block
+        cancellation.unwatch()
+        raises_loss = cancellation.cancellations and cancellation.end_cancellation()
+        try:
+            sent = self._end(kind, error)
+        finally:
+            if cancellation.cancellations and block.owner == task_token():
+                block.keep_fencing()
+        if raises_loss and isinstance(error, asyncio.CancelledError):
+            raise block.loss(self._queue._proxy)
+        return _wait_quietly(sent, kind)
 
 
 async def _wait_quietly(sent: Awaitable[None] | None, kind: type[BaseException] | None) -> None:
@@ -221,6 +266,27 @@ class AsyncLocalBlocks(LocalBlocks):
             self.delayed.add_retries(taken, self.returns_of, delays, functools.partial(self._set_timer, queue))
             self.put_back_into(queue, taken)
         self.open.pop(block, None)
+        self.wake_after_shutdown(queue)
+
+    def wake_after_shutdown(self, queue: Any) -> None:
+        """Lets the getters of a queue that is shut down look again whether an item is still to come."""
+        while queue._local_is_shutdown and queue._getters:
+            queue._wakeup_next(queue._getters)
+
+    def expects_items(self, queue: Any) -> bool:
+        """Whether an item may still come to a queue that is shut down."""
+        return bool(self.delayed) or (not queue._local_discards and self.may_return())
+
+    def peek(self, queue: Any, most: int) -> list[Any]:
+        """The next items."""
+        if self.delayed:
+            self.watch(queue)
+        to_head, stored = _TO_HEAD.get((type(queue)._get, type(queue._queue))), queue._queue
+        if to_head is None:
+            raise TypeError(f"{type(queue).__qualname__} stores its items in its own way, so it needs its own peek()")
+        if to_head is not deque.appendleft:
+            stored = reversed(stored) if to_head is list.append else heapq.nsmallest(most, stored)
+        return list(islice(chain(stored, self.postponed), most))
 
     def put_back_into(self, queue: Any, items: list[Any]) -> None:
         """Moves the items from the list to the queue."""
@@ -270,8 +336,7 @@ class AsyncLocalBlocks(LocalBlocks):
         finally:
             if (seconds := self.delayed.shorten(None)) is not None:
                 self._set_timer(queue, seconds)
-        while queue._local_is_shutdown and queue._getters:
-            queue._wakeup_next(queue._getters)
+        self.wake_after_shutdown(queue)
 
     def _place(self, queue: Any, items: list[Any], is_retry: bool) -> None:
         """Moves an item that is due from the list to the queue. If a subclass's `_put` raises, it goes to the tail."""
@@ -291,7 +356,7 @@ class AsyncLocalBlocks(LocalBlocks):
 
     async def get_after_shutdown(self, queue: Any) -> Any:
         """The `get` of a queue that is shut down, which asyncio would end although an item is still to come."""
-        while queue._proxy_methods is None and queue.empty() and self.delayed:
+        while queue._proxy_methods is None and queue.empty() and self.expects_items(queue):
             queue._getters.append(getter := asyncio.get_running_loop().create_future())
             try:
                 await getter

@@ -13,6 +13,7 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client.naming import names
+from dthreading._client.primitives.added_methods import prefer_other_bases
 from dthreading._client.primitives.arguments import as_maxsize
 from dthreading._client.primitives.defaults import NONE, ZERO, plain
 from dthreading._client.primitives.queue_delays import as_delay_us, as_retry_delays, delay_for
@@ -106,6 +107,10 @@ class Queue(Shareable, asyncio.Queue[T]):
     _finished: asyncio.Event
     _wakeup_next: Callable[[Any], None]
 
+    def __init_subclass__(cls, **keywords: Any) -> None:
+        super().__init_subclass__(**keywords)
+        prefer_other_bases(cls, Queue)
+
     def __init__(
         self,
         maxsize: int = ZERO,
@@ -190,7 +195,8 @@ class Queue(Shareable, asyncio.Queue[T]):
         if blocks is not None and blocks.delayed:
             blocks.watch(self)
         if self.empty():
-            raise _SHUT_DOWN if self._local_is_shutdown and not (blocks and blocks.delayed) else asyncio.QueueEmpty
+            has_ended = self._local_is_shutdown and not (blocks and blocks.expects_items(self))
+            raise _SHUT_DOWN if has_ended else asyncio.QueueEmpty
         if self._putters:
             self._wakeup_next(self._putters)  # first, so that no interrupt comes after the item is taken
         item: T = self._local_pop() if blocks is None else blocks.take(self)
@@ -263,7 +269,7 @@ class Queue(Shareable, asyncio.Queue[T]):
 
         Raises:
             QueueEmpty: on entry; there was no item, and `block` is false or `timeout` has passed.
-            LockLost: at the end; the session has ended meanwhile, and the item will be delivered again.
+            LockLost: the session has ended, which has cancelled the block. The item will be delivered again.
 
         """
         manager: AbstractAsyncContextManager[T] = _blocks().AsyncTaskBlock(self, None, block, timeout)
@@ -308,6 +314,28 @@ class Queue(Shareable, asyncio.Queue[T]):
         if self._local_blocks is not None:
             self._local_blocks.end(self, block, is_done=is_done)
 
+    async def peek(self, n: int = 1) -> list[T]:
+        """The next `n` items, without taking them, as for `dthreading.queue.Queue.peek`."""
+        items: list[T] = await _blocks().peek(self, n)
+        return items
+
+    async def peek_failed(self, n: int = 1) -> list[Any]:
+        """The first `n` failed items and their reasons, as for `dthreading.queue.Queue.peek_failed`."""
+        items: list[Any] = await _blocks().mend(_FailedAttribute().__get__(self), "peek_failed", n) or []
+        return items
+
+    async def clear(self) -> int:
+        """Discard the waiting and the delayed items, and return how many. Workers keep theirs, and go on."""
+        if self._proxy_methods is not None:
+            return int(await self._proxy_methods._proxy_clear(self))
+        return self._local_reset(discards=True)
+
+    async def retry_failed(self, n: int | None = None) -> int:
+        """Move the first `n` failed items back, as `dthreading.queue.Queue.retry_failed` does. Return how many."""
+        if self._proxy_methods is None and self._local_is_shutdown:
+            raise _SHUT_DOWN
+        return await _blocks().mend(self, "retry_failed", n) or 0
+
     def resize(self, maxsize: int) -> Sent:
         """Set `maxsize`, as `dthreading.queue.Queue.resize` does. The result can be awaited."""
         self._maxsize = as_maxsize(maxsize)
@@ -329,16 +357,23 @@ class Queue(Shareable, asyncio.Queue[T]):
         if sys.version_info >= (3, 13):
             self._is_shutdown = True
         self._local_discards |= bool(immediate)
-        if immediate and self._local_blocks is not None:
-            self._local_finish(len(self._local_blocks.delayed))
+        self._local_reset(discards=bool(immediate))
+        return DONE
+
+    def _local_reset(self, *, discards: bool) -> int:
+        """Discards the items if so asked, and has all waiters look again. Returns how many were discarded."""
+        count = 0
+        if discards and self._local_blocks is not None:
+            self._local_finish(count := len(self._local_blocks.delayed))
             self._local_blocks.delayed.clear()
-        while immediate and not self.empty():
+        while discards and not self.empty():
             Queue.get_nowait(self)
             self._local_finish(1)
+            count += 1
         for waiters in (self._getters, self._putters):
             while waiters:
                 self._wakeup_next(waiters)
-        return DONE
+        return count
 
     if sys.version_info < (3, 13):
 

@@ -262,7 +262,7 @@ class SentCall:
 
     def log_failure(self) -> None:
         """Logs the failure, unless it was already raised or logged."""
-        if self._failure is not None and not self._is_reported:
+        if self._failure is not None and not (self._is_reported or self._request.policy.is_ignored):
             self._is_reported = True
             logger.error("%s failed, and nobody waits for it: %s", self, self._failure)
 

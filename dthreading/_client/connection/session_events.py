@@ -104,6 +104,8 @@ class Reporter:
         """Reports the error of an unwaited call. If it was answered early, its caller had lost the hold without
         knowing.
         """
+        if call.policy.is_ignored:
+            return
         what = f"{call} was refused"
         try:
             logger.error("%s, and nobody waits for it: %s", what, call.error)

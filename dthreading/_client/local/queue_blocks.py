@@ -10,7 +10,7 @@ from __future__ import annotations
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from dthreading._client.primitives.queue_tasks import refuse_task_done
+from dthreading._client.primitives.queue_tasks import entered_blocks, refuse_task_done
 from dthreading.wire.kinds.deliveries import RETURNS_TO_TAIL
 
 if TYPE_CHECKING:
@@ -39,6 +39,10 @@ class LocalBlocks:
         if n > others:
             raise ValueError("task_done() called too many times")
 
+    def may_return(self) -> bool:
+        """Whether a block has items that may come back, and the caller can wait for that: it is in none of them."""
+        return any(self.open.values()) and not any(block in self.open for block in entered_blocks())
+
     def count_returns(self, entries: list[Any]) -> None:
         """Counts one more return of each."""
         self.returns.update({id(entry): (entry, self.returns_of(entry) + 1) for entry in entries})
@@ -47,6 +51,11 @@ class LocalBlocks:
         """These entries have left the queue for good."""
         for entry in entries if self.returns else ():
             self.returns.pop(id(entry), None)
+
+    def keep_returns_of_blocks(self) -> None:
+        """All other entries have left the queue for good."""
+        kept = {id(entry) for entries in self.open.values() for entry in entries}
+        self.returns = {key: counted for key, counted in self.returns.items() if key in kept}
 
     def put_back(self, entries: list[Any], to_head: Callable[[Any], object], tail: deque[Any]) -> None:
         """Moves the entries from the list to the head of their queue. Those that keep coming back go to the tail, and

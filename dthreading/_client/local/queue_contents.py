@@ -151,7 +151,7 @@ class LocalContents:
         with self.not_empty:
             try:
                 if self.delayed or not self.queue or (timeout is not None and timeout < 0):
-                    if self.is_shutdown and not self.occupied:
+                    if self.is_shutdown and self._is_drained():
                         raise ShutDown  # noqa: TRY301 - before the timeout is checked
                     self._wait_for_item(Timer.of(block, timeout))
                 self.not_full.notify()
@@ -225,12 +225,15 @@ class LocalContents:
                 self.delayed.release(self._place)
             if self.size:
                 return getters
-            if self.is_shutdown and not self.delayed:
+            if self.is_shutdown and self._is_drained():
                 raise ShutDown
             if timer.is_over:
                 raise Empty
             self.not_empty.wait(self.delayed.shorten(timer.left()))
             getters = 1 + self.not_empty.waiting
+
+    def _is_drained(self) -> bool:
+        return not self.occupied and (self.discards or not self.blocks.may_return())
 
     def _pass_on_wakeup(self) -> None:
         """For a caller that raises, and may have been woken for an item or a place that it has not used."""
@@ -256,6 +259,8 @@ class LocalContents:
         """Ends the tasks of a block, or puts its entries back."""
         with self.all_tasks_done:
             taken = self.blocks.open.get(block, [])
+            if self.is_shutdown:
+                self.not_empty.notify_all()
             if not is_done:
                 self.blocks.count_returns(taken)
                 if not self.discards:
@@ -291,12 +296,28 @@ class LocalContents:
             self.not_full.notify_all()
             self.maxsize = as_maxsize(maxsize)
 
+    def peek(self, most: int) -> list[Any]:
+        with self.not_empty:
+            self.delayed.release(self._place, len(self.delayed))
+            return self.items_of(list(islice(chain(self.queue, self.postponed), most)))
+
+    def clear(self) -> int:
+        with self.all_tasks_done:
+            self.not_empty.notify_all()
+            self.not_full.notify_all()
+            return self._discard(discards=self.discards)
+
+    def _discard(self, *, discards: bool) -> int:
+        count, empty, postponed, delayed = self.occupied, type(self.queue)(), deque[Any](), LocalDelays()
+        self.blocks.keep_returns_of_blocks()
+        self._finish(count)
+        self.queue, self.postponed, self.delayed, self.discards = empty, postponed, delayed, discards
+        return count
+
     def shutdown(self, immediate: bool) -> None:
         with self.all_tasks_done:
             self.not_empty.notify_all()
             self.not_full.notify_all()
             if immediate:
-                empty, postponed, delayed = type(self.queue)(), deque[Any](), LocalDelays()
-                self._finish(self.occupied)
-                self.queue, self.postponed, self.delayed, self.discards = empty, postponed, delayed, True
+                self._discard(discards=True)
             self.is_shutdown = True

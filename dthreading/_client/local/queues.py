@@ -127,6 +127,20 @@ class MonitoredQueue(SharedOnDemand):
             pass
         moved_to(self).shutdown(immediate)
 
+    def _proxy_first_items(self, most: int) -> Any:
+        try:
+            return self._local.peek(most)
+        except Moved:
+            pass
+        return moved_to(self)._proxy_first_items(most)
+
+    def _proxy_clear(self) -> Any:
+        try:
+            return self._local.clear()
+        except Moved:
+            pass
+        return moved_to(self)._proxy_clear()
+
     def _proxy_status(self) -> QueueState:
         local = self._local
         try:

@@ -14,20 +14,24 @@ from queue import Empty
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading._client.primitives import queue_items
+from dthreading._client.primitives.queue_tasks import is_inside_block_of
 from dthreading._client.process.logger import logger
 from dthreading._client.session.calls import CALL, GET, GET_NOWAIT, Answer, CallPolicy
 from dthreading._client.session.endings import USES
-from dthreading.errors import DThreadingError, ItemUnreadable, LockLost, OutcomeUnknown
+from dthreading.errors import DThreadingError, ItemUnreadable, LockLost, OutcomeUnknown, is_too_old
 from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX, cut, sizes_of
+from dthreading.wire.kinds.deliveries import FAILURES_SINCE
 from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.values import decode_item, decode_items
 
 if TYPE_CHECKING:
+    from collections.abc import Awaitable
+
     from dthreading._client.primitives.queue_items import Calls, Timer
     from dthreading._client.primitives.queue_tasks import Block
     from dthreading.wire.values import Priority
 
-__all__ = ["bodies_in", "confirm", "put_back", "take"]
+__all__ = ["bodies_in", "confirm", "decode", "put_back", "take"]
 
 _CONFIRM: Final = CALL._replace(parks=True, gives_back=True)
 _FETCH: Final = CallPolicy(parks=True, on_lost=USES)
@@ -44,10 +48,15 @@ async def take(calls: Calls, most: int, timer: Timer, block: Block | None) -> li
     token, within = (0, 0) if block is None else (block.token, block.session)
     wanted = (min(most, BATCH_ITEMS_MAX), token) if most > 1 or token else ()
     operation, arguments = "get_many" if wanted else "get", (timer.waits, calls.token, *wanted)
+    is_nested = is_inside_block_of(calls.queue)
     large, is_noted = None, False
     try:
         while True:
-            value, session = await calls.call(operation, arguments, policy, timer.left(), within)
+            answer = None
+            if is_nested:
+                nested = (timer.waits, calls.token, *(wanted or (1, 0)))
+                answer = await _unless_too_old(calls.call("get_in_block", nested, policy, timer.left(), within))
+            value, session = answer or await calls.call(operation, arguments, policy, timer.left(), within)
             bodies = bodies_in(value)
             if not is_item_ref(bodies[0]):
                 break
@@ -64,12 +73,21 @@ async def take(calls: Calls, most: int, timer: Timer, block: Block | None) -> li
             calls.note_taken(session, len(bodies))
         else:
             block.took(calls.queue, session, len(bodies))
-        return _decode(calls.queue, bodies)
+        return decode(calls.queue, bodies, "was taken from")
     except ItemUnreadable:
         raise
     except BaseException:
         if answers:
             _undo(calls, answers[-1], large, block, is_noted=is_noted)
+        raise
+
+
+async def _unless_too_old(call: Awaitable[Answer]) -> Answer | None:
+    try:
+        return await call
+    except TypeError as error:
+        if is_too_old(error, FAILURES_SINCE):
+            return None
         raise
 
 
@@ -91,8 +109,8 @@ def confirm(calls: Calls, item_ref: bytes, session: int) -> None:
         calls.queue._proxy_call("arrived", (item_ref,), _CONFIRM, within=session)
 
 
-def _decode(queue: Any, bodies: list[bytes]) -> list[Any]:
-    """If an item cannot be read, the error carries the whole batch, so that nothing is lost."""
+def decode(queue: Any, bodies: list[bytes], relation: str) -> list[Any]:
+    """The items. If one cannot be read, the error carries the whole batch, so that nothing is lost."""
     try:
         return decode_items(bodies, queue._serializer)
     except Exception:
@@ -105,7 +123,7 @@ def _decode(queue: Any, bodies: list[bytes]) -> list[Any]:
         if not failures:  # no item has caused it, but a signal handler
             raise
     body, cause = failures[0]
-    what = f"an item of {len(body)} bytes was taken from {queue._proxy_target} and cannot be read here"
+    what = f"an item of {len(body)} bytes {relation} {queue._proxy_target} and cannot be read here"
     error = ItemUnreadable(f"{what} (its bytes are this error's `payload`): {cause!r}", body)
     vars(error).update(items=items, payloads=bodies)
     raise error from cause

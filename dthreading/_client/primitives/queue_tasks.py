@@ -1,5 +1,8 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The `with task()` blocks of this process. The group knows each by a token, so it knows which items are done."""
+"""The `with task()` blocks of this process. The group knows each by a token, so it knows which items are done.
+
+A block is a hold: it fences the changes that are made in its context, which tasks that it starts inherit.
+"""
 
 # ruff: noqa: SLF001 - proxies know each other; the underscore is for users
 
@@ -18,8 +21,11 @@ from dthreading._client.primitives.queue_batches import as_count
 from dthreading._client.primitives.queue_items import Timer
 from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.process.thread_ids import new_token
-from dthreading._client.proxies.process_records import Record, outliving, record_of
+from dthreading._client.proxies.holding import fencing
+from dthreading._client.proxies.process_records import Record, is_own, outliving, record_of
+from dthreading._client.session.calls import GIVE_BACK
 from dthreading.errors import DThreadingError, LockLost
+from dthreading.wire.kinds.deliveries import REASON_CHARS_MAX
 
 if TYPE_CHECKING:
     from collections.abc import Callable, Iterable
@@ -27,13 +33,20 @@ if TYPE_CHECKING:
     from dthreading._client.proxies.proxy import Proxy
 
 __all__ = [
-    "BaseTaskBlock", "Block", "TakingFor", "TaskBlock", "blocks_of", "guarded", "refuse_task_done", "taking_block",
+    "FAIL_BLOCK", "BaseTaskBlock", "Block", "TakingFor", "TaskBlock", "blocks_of", "entered_blocks", "guarded",
+    "is_inside_block_of", "refuse_task_done", "taking_block",
 ]  # fmt: skip
 
 F = TypeVar("F", bound="Callable[..., Any]")
 
 _recent: Final[deque[Record]] = deque(maxlen=16)
 """Keeps the records of the latest blocks alive, or a loop would make a new record for each block."""
+
+_entered: Final[ContextVar[tuple[Block, ...]]] = ContextVar("dthreading.blocks", default=())
+"""The blocks that were entered in this context. Those that have ended are dropped when the next one is entered."""
+
+FAIL_BLOCK: Final = GIVE_BACK._replace(is_ignored=True)
+"""A group that is too old refuses it. So an `end_block` follows, which otherwise changes nothing."""
 
 
 class Block:
@@ -44,7 +57,10 @@ class Block:
 
     """
 
-    __slots__ = ("_process", "_record", "count", "guard", "owner", "session", "taking_from", "token")
+    __slots__ = (
+        "_process", "_record", "count", "guard", "is_open", "owner", "reason", "session", "stays_lost", "taking_from",
+        "token",
+    )  # fmt: skip
 
     def __init__(self, owner: int) -> None:
         self.owner = owner
@@ -52,6 +68,12 @@ class Block:
         self.session = 0
         """The session that has its items; 0 while it has none from the group."""
         self.count = 0
+        self.is_open = False
+        """Whether its body is running."""
+        self.stays_lost = False
+        """Whether it was cancelled by the loss of its session. The work that it has started stays fenced."""
+        self.reason = ""
+        """What it has raised."""
         self.taking_from: object = None
         self.guard: object = None
         """A weak reference whose callback ends the block: see `guarded`."""
@@ -62,6 +84,16 @@ class Block:
     def is_inherited(self) -> bool:
         """Whether this process was forked inside the block. Its end then changes nothing: the parent has the items."""
         return self._process != os.getpid()
+
+    def enter(self) -> None:
+        """Begins its body."""
+        self.is_open = True
+        _entered.set((*entered_blocks(), self))
+
+    def keep_fencing(self) -> None:
+        """Called in its own context when it has ended: only the contexts that have inherited it stay fenced."""
+        _entered.set(tuple(entered_blocks()))
+        self.stays_lost = True
 
     def took(self, queue: Proxy, session: int, count: int) -> None:
         """Notes that the group has delivered items."""
@@ -80,11 +112,48 @@ class Block:
         """Forgets the block, and returns the arguments of `end_block`. Raises LockLost if its session has ended."""
         self.forget()
         if not runtime.client().holds_are_valid(self.session):
-            raise LockLost(
-                f"{queue._proxy_target}: the items of this block went back when session {self.session} ended, and will"
-                " be delivered again"
-            )
+            raise self.loss(queue)
         return self.token, self.session, is_done
+
+    def loss(self, queue: Proxy) -> LockLost:
+        """The error for a block whose session has ended."""
+        what = f"the items of this block went back when session {self.session} ended, and will be delivered again"
+        return LockLost(f"{queue._proxy_target}: {what}")
+
+
+def entered_blocks() -> list[Block]:
+    """The blocks that the caller is inside."""
+    return [block for block in _entered.get() if block.is_open]
+
+
+def is_inside_block_of(queue: Proxy) -> bool:
+    """Whether the caller is inside a block of that shared queue."""
+    for block in _entered.get():
+        if block.is_open and block._record is record_of(_OpenBlocks, queue._proxy_target):
+            return True
+    return False
+
+
+def _oldest_hold() -> fencing.Held | None:
+    held = None
+    for block in _entered.get():
+        record = block._record
+        if record is not None and (block.stays_lost or block in record.blocks) and is_own(block.session):
+            here = fencing.Held(block.session, f"an item of {record.label}")
+            held = min(held or here, here)
+    return held
+
+
+fencing.sources.append(_oldest_hold)
+
+
+def _reason(error: BaseException) -> str:
+    """The exception's type and message, shortened, as text that can be sent."""
+    text = type(error).__qualname__
+    with suppress(Exception):  # its `__str__` is the user's
+        text += f": {message}" if (message := str(error)[:REASON_CHARS_MAX]) else ""
+    text = text.encode(errors="backslashreplace").decode()
+    return text if len(text) <= REASON_CHARS_MAX else text[: REASON_CHARS_MAX - 3] + "..."
 
 
 def guarded(exit_method: F) -> F:
@@ -120,10 +189,13 @@ class BaseTaskBlock:
         block.guard = weakref.ref(watched or self, functools.partial(_end_quietly, self._queue, block, False))
         return block
 
-    def _end(self, kind: type[BaseException] | None) -> Any:
+    def _end(self, kind: type[BaseException] | None, error: BaseException | None) -> Any:
         """Ends a block that has raised `kind`, if anything. Ending a block twice does no harm."""
         queue, block, is_done = self._queue, self._block, kind is None
+        block.is_open = False
         try:
+            if error is not None and block.session:
+                block.reason = _reason(error)
             waits = kind is not None and issubclass(kind, Exception)
             return queue._proxy_end_block(block, is_done=is_done, waits=waits)
         except DThreadingError:  # the session has ended, which has returned the items
@@ -139,6 +211,7 @@ class BaseTaskBlock:
 
 def _end_quietly(queue: Any, block: Block, is_done: bool, _reference: object = None) -> None:
     block.guard = block.taking_from = None
+    block.is_open = False
     with suppress(DThreadingError):
         queue._proxy_end_block(block, is_done=is_done, waits=False)
 
@@ -150,14 +223,15 @@ class TaskBlock(BaseTaskBlock):
         timer, block = Timer.of(self._waits, self._timeout), self._begin(runtime.thread_token())
         try:
             items = self._queue._proxy_get_many(self._most or 1, timer, block)
+            block.enter()
             return items if self._most else items[0]
         except BaseException as error:
-            self._end(type(error))
+            self._end(type(error), error)
             raise
 
     @guarded
-    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self._end(kind)
+    def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, _: object) -> None:
+        self._end(kind, error)
 
 
 _taking: Final[ContextVar[Block | None]] = ContextVar("dthreading.taking", default=None)

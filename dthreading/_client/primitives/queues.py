@@ -14,7 +14,15 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, NamedTuple, TypeVar
 
 from dthreading._client.calls import runtime
 from dthreading._client.naming.names import Name
-from dthreading._client.primitives import queue_batches, queue_gets, queue_items, queue_tasks, queue_warnings
+from dthreading._client.primitives import (
+    queue_batches,
+    queue_gets,
+    queue_items,
+    queue_mending,
+    queue_tasks,
+    queue_warnings,
+)
+from dthreading._client.primitives.added_methods import prefer_other_bases
 from dthreading._client.primitives.answers import QueueState
 from dthreading._client.primitives.arguments import as_maxsize, named_by_keyword, timeout_in_seconds
 from dthreading._client.primitives.defaults import NONE, ZERO, flags_for, plain
@@ -22,11 +30,12 @@ from dthreading._client.primitives.queue_delays import Delay, as_delay_us, as_re
 from dthreading._client.primitives.queue_items import Calls, Timer
 from dthreading._client.proxies.holding.permits_and_tasks import Giving, Taking
 from dthreading._client.proxies.local import Local
-from dthreading._client.session.calls import CHANGE, GIVE_BACK, JOIN, READ, Target
+from dthreading._client.session.calls import CALL, CHANGE, GIVE_BACK, JOIN, READ, Target
 from dthreading._client.settings import config
 from dthreading._system import standard_types
 from dthreading.errors import ShutDown
 from dthreading.wire.handles import TEMPORARY
+from dthreading.wire.kinds.batches import BATCH_ITEMS_MAX
 from dthreading.wire.kinds.deliveries import FAILED_ARGUMENTS, FAILED_SUFFIX
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.values import encode_item, encode_items, priority_of
@@ -129,6 +138,10 @@ class Queue(Taking, standard_types.Queue[T]):
     """The items that have used up their `max_deliveries`: a `Queue` whose name is this one's with ".failed" added."""
     _proxy_failed: tuple[Target | None, Queue[T]] | None = None
     """That queue, and the target for which it was made."""
+
+    def __init_subclass__(cls, **keywords: Any) -> None:
+        super().__init_subclass__(**keywords)
+        prefer_other_bases(cls, Queue)
 
     @named_by_keyword
     def __init__(
@@ -278,7 +291,8 @@ class Queue(Taking, standard_types.Queue[T]):
             Empty: on entry, if there was no item in time.
             ShutDown: on entry, if the queue was shut down and is empty.
             ItemUnreadable: on entry, if the item cannot be decoded here. It has gone back to the queue.
-            LockLost: at the end, if the session has ended meanwhile. The item will be delivered again.
+            LockLost: at a change inside the block, and at its end, if the session has ended meanwhile.
+                The item will be delivered again.
 
         """
         return queue_tasks.TaskBlock(self, None, block, timeout)
@@ -334,6 +348,44 @@ class Queue(Taking, standard_types.Queue[T]):
     def unfinished_tasks(self) -> int:  # type: ignore[override]
         """How many items were put and not marked as done."""
         return self._proxy_status().unfinished
+
+    # --- looking and mending
+
+    def peek(self, n: int = 1) -> list[T]:
+        """The next `n` items that `get` would return, 4,096 at most, without taking them. It never waits for an item.
+
+        Raises:
+            ItemUnreadable: an item cannot be decoded here.
+
+        """
+        return self._proxy_first_items(min(queue_mending.as_most(n), BATCH_ITEMS_MAX))
+
+    def peek_failed(self, n: int = 1) -> list[Any]:
+        """As `failed.peek(n)`, but each result is a named tuple of the `item`, and of the `reason` why, `when` and
+        `where` it last came back. An item that cannot be decoded is replaced by its `ItemUnreadable`.
+        """
+        most = queue_mending.as_most(n)
+        if isinstance(self, Local):
+            return []
+        return queue_items.run(queue_mending.peek_failed, Calls(self._proxy_get_failed()), most)
+
+    def clear(self) -> int:
+        """Discard the waiting and the delayed items, and return how many. Workers keep theirs, and go on."""
+        return self._proxy_clear()
+
+    def retry_failed(self, n: int | None = None) -> int:
+        """Move the first `n` items of `failed`, or all, back into the queue, even if it is full. Return how many.
+
+        Raises:
+            ShutDown: the queue was shut down. Nothing has moved.
+
+        """
+        most = queue_mending.as_most(n)
+        if not isinstance(self, Local):
+            return queue_items.run(queue_mending.retry_failed, Calls(self), most)
+        if self._proxy_status().is_shutdown:
+            raise ShutDown
+        return 0  # one with `max_deliveries` is never local
 
     # --- size
 
@@ -464,8 +516,22 @@ class Queue(Taking, standard_types.Queue[T]):
         """`waits`: whether to wait for the answer even if the call can be sent at once."""
         if block.session and not block.is_inherited:
             arguments = block.end_arguments(self, is_done=is_done)
+            if block.reason:
+                self._proxy_tell_reason(block)
             if waits or not runtime.client().tell(self._proxy_target, "end_block", arguments, GIVE_BACK, block.session):
                 self._proxy_call("end_block", arguments, GIVE_BACK, within=block.session)
+
+    def _proxy_tell_reason(self, block: queue_tasks.Block) -> None:
+        call = "fail_block", (block.token, block.session, block.reason), queue_tasks.FAIL_BLOCK
+        if not runtime.client().tell(self._proxy_target, *call, block.session):
+            with suppress(TypeError):  # the group is too old
+                self._proxy_call(*call, within=block.session)
+
+    def _proxy_first_items(self, most: int) -> list[T]:
+        return queue_items.run(queue_mending.peek, Calls(self), most)
+
+    def _proxy_clear(self) -> int:
+        return int(self._proxy_call("clear", (), CALL).value)
 
     def _proxy_get_failed(self) -> Queue[T]:
         if not isinstance(self, Local) and not self._proxy_resolved:

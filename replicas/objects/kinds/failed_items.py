@@ -196,5 +196,5 @@ def check_failed_name(machine: Services, wanted: Attach, found: Replicated | Non
         if _origin_of(machine, wanted.namespace, name) is None and (other := machine.find(wanted.namespace, name)):
             kind = other.kind
     if kind != "Queue":
-        what = f"{name!r} in namespace {wanted.namespace!r} cannot be both a {kind} and the queue of the failed items"
+        what = f"{name!r} in namespace {wanted.namespace!r} cannot name both this {kind} and the failed items"
         raise Refused("mismatch", f"{what} of {name.removesuffix(FAILED_SUFFIX)!r}, which has max_deliveries")

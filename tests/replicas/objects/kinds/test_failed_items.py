@@ -131,5 +131,5 @@ def test_name_of_failed_items_is_refused_to_the_second_object(other: tuple[Any, 
     client = bench_of(5).open()
     objects = [other, ("Queue", "q", 0, False, 2)]
     _, second = [client.attach(*one) for one in (reversed(objects) if is_queue_first else objects)]
-    with pytest.raises(ObjectMismatch, match=f"both a {other[0]} and the queue of the failed items of 'q'"):
+    with pytest.raises(ObjectMismatch, match=f"both this {other[0]} and the failed items of 'q'"):
         second.clear()

@@ -1,0 +1,70 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A thread's `task()` block as a hold, and the getters that wait for it after a shutdown."""
+
+import contextvars
+import copy
+from contextlib import suppress
+
+import pytest
+
+import dthreading
+from dthreading import queue
+from dthreading.errors import LockLost
+from tests.dthreading._client.primitives.queue_jobs import JobFailed, drain
+
+pytestmark = pytest.mark.usefixtures("_quiet_names")
+
+
+@pytest.mark.parametrize("name", ["orders", None], ids=["named", "moved inside the block"])
+def test_lost_block_refuses_changes_until_it_ends(late_group, name):
+    orders, invoices, totals = queue.Queue(name=name), queue.Queue(name="invoices"), dthreading.Dict(name="totals")
+    orders.put(1)
+    with pytest.raises(LockLost, match="delivered again"), orders.task():  # noqa: PT012
+        copy.copy(orders)
+        invoices.put("early")
+        late_group.lose(late_group.own)
+        for change in (lambda: invoices.put("late"), invoices.clear, invoices.get, lambda: totals.update(late=1)):
+            with pytest.raises(LockLost, match="an item of Queue"):
+                change()
+    invoices.put("after")
+    assert (drain(invoices), dict(totals)) == (["early", "after"], {})
+
+
+@pytest.mark.parametrize("fails", [False, True])
+def test_getter_waits_after_shutdown_for_block_of_another_thread(make_queue, background, fails):
+    jobs = make_queue()
+    jobs.put(1)
+    with suppress(JobFailed), jobs.task():
+        jobs.shutdown()
+        with pytest.raises(queue.Empty):
+            background(contextvars.Context().run, jobs.get, True, 0.001).result()
+        getter = background(contextvars.Context().run, jobs.get)
+        if fails:
+            raise JobFailed
+    if fails:
+        assert getter.result() == 1
+    else:
+        with pytest.raises(queue.ShutDown):
+            getter.result()
+
+
+def test_getter_inside_block_does_not_wait_for_blocks(make_queue, background):
+    jobs = make_queue()
+    jobs.put_many([1, 2])
+    with jobs.task():
+        assert jobs.get() == 2
+        background(jobs.shutdown)
+        with pytest.raises(queue.ShutDown):
+            jobs.get()
+        with pytest.raises(queue.ShutDown), jobs.task():
+            pass
+
+
+def test_immediate_shutdown_does_not_wait_for_blocks(make_queue, background):
+    jobs = make_queue()
+    jobs.put(1)
+    with jobs.task():
+        getter = background(contextvars.Context().run, jobs.get)
+        jobs.shutdown(immediate=True)
+        with pytest.raises(queue.ShutDown):
+            getter.result()
