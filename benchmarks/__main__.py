@@ -46,6 +46,7 @@ MODULES = (
     "cost.traffic",
     "load.idle_objects",
     "load.long_queue",
+    "load.delayed_items",
     "load.session_expiry",
     "load.cpu_contention",
     "load.soak",

@@ -6,6 +6,7 @@ from __future__ import annotations
 import contextlib
 import random
 import time
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
@@ -91,7 +92,7 @@ def _measure(section: Section, options: Options, kind: str, count: int) -> None:
         grown = (procfs.rss_bytes(pid_of(follower)) - before) / count
         section.add(f"{kind}: memory of an item", grown, "bytes", None if options.quick else BYTES_PER_ITEM_MAX)
         for way, size, items in (("batches", 20, 20 * BATCH), ("singles", 100, 100)):
-            empty, full = _rates(clusters, workers, way, size, options.pick(50, 2))
+            empty, full = rates(clusters, workers, way, size, options.pick(50, 2))
             section.goal(
                 f"{kind}: {way}, long queue",
                 full / empty,
@@ -117,7 +118,7 @@ def _restart_s(cluster: Cluster) -> float:
     return time.monotonic() - began
 
 
-def _rates(clusters: list[Cluster], workers: list[QueueWorker], way: str, size: int, rounds: int) -> list[float]:
+def rates(clusters: list[Cluster], workers: Sequence[Worker], way: str, size: int, rounds: int) -> list[float]:
     """The rounds a second of each group."""
     taken: list[list[float]] = [[], []]
 

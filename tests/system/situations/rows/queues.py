@@ -6,6 +6,7 @@ from tests.system.situations.rows.locks import BRIEF_S, async_block, block, fail
 from tests.system.situations.table import Row, Stopped, Use
 
 UNDONE = Stopped.UNDONE
+YEAR_S = 365 * 24 * 3600
 
 
 def counts(jobs):
@@ -111,7 +112,33 @@ def failing_uses(block, item_of):
     ]
 
 
+def delaying_uses(block, empty):
+    """The uses of a queue whose `retry_delay` outlasts the test."""
+    return [
+        Use(lambda x: x.put(1, delay=YEAR_S), leaves=(0, 1)),
+        Use(lambda x: x.put_many([1, 2], delay=YEAR_S), leaves=(0, 2), partly=[(0, 1)]),
+        Use(lambda x: x.put(1, delay=-1), raises=ValueError),
+        Use(lambda x: x.get_nowait(), given=lambda x: x.put(1, delay=YEAR_S), raises=empty),
+        Use(lambda x: x.get(), meanwhile=put_soon, returns=1, leaves=(0, 1), partly=[(1, 1)]),
+        Use(lambda x: block(x.task(), fail), given=put_one, raises=KeyError, leaves=(0, 1)),
+        Use(lambda x: x.shutdown(immediate=True), given=lambda x: x.put(1, delay=YEAR_S), leaves=(0, 0)),
+    ]
+
+
+def put_soon(jobs):
+    return jobs.put(1, delay=BRIEF_S)
+
+
 ROWS = [
+    Row("Queue.delay", queue.Queue, counts, delaying_uses(block, queue.Empty), keywords={"retry_delay": YEAR_S}),
+    Row(
+        "asyncio.Queue.delay",
+        asyncio.Queue,
+        counts_of_tasks,
+        delaying_uses(async_block, asyncio.QueueEmpty),
+        keywords={"retry_delay": YEAR_S},
+        is_async=True,
+    ),
     thread_row(queue.Queue, [1, 2]),
     thread_row(queue.LifoQueue, [2, 1]),
     thread_row(queue.PriorityQueue, [1, 2]),
