@@ -290,7 +290,7 @@ class Isolation:
             line = _line(sys._getframe(1)) if policy.parks or policy.hands_out else ""
             if policy.parks or policy.hands_out:
                 self._lines[thing] = line, target
-                if target.kind in QUEUES and any(target.arguments[1:]):
+                if target.kind in QUEUES and any(target.arguments[1:3]):
                     self._redelivering.add(thing)
             is_main = threading.current_thread() is threading.main_thread()
             try:
