@@ -111,7 +111,7 @@ def test_increment_works_with_a_serializer():
 @pytest.mark.parametrize(("first", "n"), [("1", 1), (None, 1), ([1], [2]), (1, "1"), (1, None)])
 def test_increment_refuses_what_is_no_number(first, n):
     shared = Dict(a=first)
-    with pytest.raises(TypeError):
+    with pytest.raises(TypeError, match=r"^increment\(\) "):
         shared.increment("a", n)
     assert shared["a"] == first
 

@@ -95,8 +95,8 @@ def test_keys_come_back_with_their_type():
         ([], "unhashable"),
         ((1, {}), "unhashable"),
         (math.nan, "NaN"),
-        (range(3), "a range cannot be a key"),
-        (Word("a"), "a Word cannot be a key"),
+        (range(3), "'range' cannot be a key of a shared Dict or an element of a Set"),
+        (Word("a"), "'Word' cannot be a key"),
         (Unloadable(1, 2), "cannot be read back"),
     ],
 )
