@@ -86,6 +86,12 @@ class Expiring(Container):
         def missing() -> None:
             raise _MissingError
 
+        def added(value: Any) -> Any:
+            try:
+                return value + n
+            except TypeError as error:
+                raise TypeError(f"increment() cannot add {n!r} to a value of type {type(value).__name__!r}") from error
+
         ttl_us = _ttl_us(ttl)
         if not isinstance(n, Number):
             raise TypeError(f"increment() takes a number, not {type(n).__name__}")
@@ -93,6 +99,6 @@ class Expiring(Container):
             return decode_item(total)
         while True:
             with suppress(_MissingError):
-                return (yield from self._proxy_change(key, lambda value: value + n, missing))
+                return (yield from self._proxy_change(key, added, missing))
             if (yield from self._proxy_store(key, first := 0 + n, ttl, 0)):  # type: ignore[operator]
                 return first

@@ -81,7 +81,7 @@ def _number_identity(number: Any) -> bytes:
     except OverflowError:
         return b"r+inf" if number > 0 else b"r-inf"
     except ValueError:
-        raise TypeError("NaN cannot be a key of a shared Dict: it is equal to nothing") from None
+        raise TypeError("NaN cannot be a key of a shared Dict or an element of a Set: it is equal to nothing") from None
     return b"i%x" % numerator if denominator == 1 else b"r%x/%x" % (numerator, denominator)
 
 
@@ -130,7 +130,7 @@ def _named_identity(key: Any) -> bytes:
     if (fields := _compared_fields(kind)) is not None:
         return b"f" + _identity((_name_of(kind), *[getattr(key, field) for field in fields]))
     raise TypeError(
-        f"a {kind.__qualname__} cannot be a key of a shared Dict. Use a string, a number, bytes, None, a member of an"
-        " Enum, a class, a UUID, a date, a time, a duration, a path, an IP address, or a tuple, frozenset or frozen"
-        " dataclass of these"
+        f"a value of type {kind.__qualname__!r} cannot be a key of a shared Dict or an element of a Set. Use a string,"
+        " a number, bytes, None, a member of an Enum, a class, a UUID, a date, a time, a duration, a path, an IP"
+        " address, or a tuple, frozenset or frozen dataclass of these"
     )
