@@ -1,6 +1,7 @@
 # SPDX-License-Identifier: Apache-2.0
 """Manager. CPython's own tests of its containers are in compat/."""
 
+import copy
 import pickle
 
 import pytest
@@ -45,3 +46,11 @@ def test_lock_takes_timeout_none_and_block(background, kind):
     assert lock.acquire(timeout=None)
     assert not background(lambda: lock.acquire(block=False)).result()
     lock.release()
+
+
+@pytest.mark.parametrize("kind", ["Lock", "RLock", "Condition", "Queue"])
+@pytest.mark.parametrize("make", [copy.copy, copy.deepcopy, lambda x: pickle.loads(pickle.dumps(x))])
+def test_copy_is_the_same_object(kind, make):
+    original = getattr(Manager(), kind)()
+    made = make(original)
+    assert (type(made), made.name) == (type(original), original.name)

@@ -111,3 +111,44 @@ def test_pickles_are_readable_across_versions(writes: str, released: Path, clust
         second.ends(says=(raised, "all is there"))
         first.tell()
         first.ends()
+
+
+MANAGER_WRITER = """
+    import pickle
+    from pathlib import Path
+
+    manager = threading.Manager()
+    locks = [manager.Lock(), manager.RLock(), manager.Condition(), manager.Condition(manager.Lock())]
+    jobs, value = manager.Queue(), manager.Value("i", 1)
+    locks.append(value.get_lock())
+    for lock in locks:
+        lock.acquire()
+    jobs.put("job")
+    data = manager.dict(a=1), manager.list([1]), manager.Array("i", [1]), manager.Namespace(a=1)
+    Path("proxies").write_bytes(pickle.dumps((locks, jobs, value, data)))
+    say("written")
+    told()
+"""
+
+MANAGER_READER = """
+    import pickle
+    from pathlib import Path
+
+    locks, jobs, value, (mapping, sequence, array, namespace) = pickle.loads(Path("proxies").read_bytes())
+    assert not any(lock.acquire(blocking=False) for lock in locks)
+    assert [value.value, mapping["a"], sequence[0], array[0], namespace.a] == [1] * 5
+    say(jobs.get())
+"""
+
+
+@pytest.mark.parametrize("writes", ["released", "today"])
+def test_objects_of_manager_are_readable_by_adjacent_release(
+    writes: str, previous_release: Path, cluster: Cluster, tmp_path: Path
+) -> None:
+    writer, reader = (previous_release, ROOT) if writes == "released" else (ROOT, previous_release)
+    with Programs(cluster.client_environment(), tmp_path) as programs:
+        first = programs(MANAGER_WRITER, script="writer", **revisions.environment(writer))
+        assert first.hears() == "written"
+        programs(MANAGER_READER, script="reader", **revisions.environment(reader)).ends(says=("job",))
+        first.tell()
+        first.ends()

@@ -4,13 +4,15 @@
 import pytest
 
 from dthreading._client.containers import base, copies, sources
+from dthreading._client.process import pending_writes
 
 
 @pytest.fixture(autouse=True)
 def _on_a_group(_quiet_names, group):
     yield
     copies.watched.clear()
-    sources.with_loose_parts.clear()
+    pending_writes.sources.clear()
+    sources._just_read.clear()
 
 
 @pytest.fixture

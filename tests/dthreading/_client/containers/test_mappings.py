@@ -140,12 +140,20 @@ def test_change_writes_nothing_on_error():
     assert (shared, default) == ({"log": [1]}, [])
 
 
-def test_change_that_returns_none_for_mutable_value_raises_although_nothing_changed():
-    shared = Dict(users={"ann"}, count=1)
-    with pytest.raises(TypeError, match="return the new value"):
-        shared.change("users", lambda users: users.discard("bob"))
+def test_change_stores_none_that_discards_no_change():
+    shared = Dict(owner={"id": 1}, count=1, stack=[1])
+    shared.change("owner", lambda owner: None if owner["id"] == 1 else owner)
     shared.change("count", lambda _: None)
-    assert shared == {"users": {"ann"}, "count": None}
+    shared.change("stack", lambda stack: (stack.pop(), stack or None)[1])
+    assert shared == {"owner": None, "count": None, "stack": None}
+
+
+def test_change_refuses_coroutine_function():
+    async def double(value):
+        return 2 * value
+
+    with pytest.raises(TypeError, match="must be a plain function"):
+        Dict(a=1).change("a", double)
 
 
 def test_missing_is_asked_only_by_indexing():

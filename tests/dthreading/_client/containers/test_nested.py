@@ -17,6 +17,7 @@ import pytest
 
 from dthreading import Dict, List, Value
 from dthreading._client.containers import sources, steps, values
+from dthreading._client.process import pending_writes
 from dthreading.wire.classes.data import Data
 
 CHANGES = [
@@ -186,7 +187,7 @@ def test_inserted_object_is_written_by_next_call_and_forgotten_when_dropped(call
     del log
     calls.clear()
     len(shared), len(shared)
-    assert (calls, sources.with_loose_parts) == (["entry", "store", "size", "size"], {})
+    assert (calls, pending_writes.sources) == (["entry", "store", "size", "size"], {})
     assert shared["job"] == {"log": [1, 2]}
 
 

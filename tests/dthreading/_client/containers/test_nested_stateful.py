@@ -8,8 +8,9 @@ import random
 import pytest
 
 from dthreading import Dict, List
-from dthreading._client.containers import parts, sources, steps
+from dthreading._client.containers import parts, steps
 from dthreading._client.containers.nodes import Node
+from dthreading._client.process import pending_writes
 
 SEEDS = int(os.environ.get("STATEFUL_EXAMPLES", "12"))
 
@@ -139,4 +140,4 @@ def test_lone_process_gets_what_plain_container_gives(kind, seed):
         pair.check()
     pair.kept.clear()
     len(pair.shared)
-    assert not sources.with_loose_parts
+    assert not pending_writes.sources

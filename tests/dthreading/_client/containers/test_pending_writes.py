@@ -1,0 +1,146 @@
+# SPDX-License-Identifier: Apache-2.0
+"""A change of an inserted list is written before any call by which another process could learn of it."""
+
+import asyncio
+import threading
+from types import SimpleNamespace
+
+import pytest
+
+import dthreading
+import dthreading.asyncio
+from dthreading import Dict, queue
+from dthreading._client.calls.client import Client
+from dthreading._client.containers import sources, steps
+from dthreading._client.primitives.kept_locks import Keepable
+from dthreading._client.process import pending_writes
+from dthreading._client.settings import config
+
+NAMES = {"t": dthreading, "a": dthreading.asyncio, "queue": queue, "asyncio": asyncio}
+
+
+def written(shared, key="job"):
+    """What the group has, without the check that precedes a call."""
+    return shared._proxy_decode(shared._proxy_drive(steps.fetch(shared._proxy_key(key))).value)["log"]
+
+
+@pytest.fixture
+def shared():
+    """Its job has a list that the program still holds."""
+    jobs = Dict(job={}, name="jobs")
+    log = jobs["job"]["log"] = []
+    yield jobs
+    del log
+
+
+@pytest.mark.parametrize(
+    ("before", "signal"),
+    [
+        ("x = t.Lock(name='x'); x.acquire()", "x.release()"),
+        ("x = t.RLock(name='x'); x.acquire()", "x.release()"),
+        ("x = t.Semaphore(name='x'); x.acquire()", "x.release()"),
+        ("x = t.ReadWriteLock(name='x').writer; x.acquire()", "x.release()"),
+        ("x = t.Condition(name='x'); x.acquire()", "x.wait(0)"),
+        ("x = t.Event(name='x')", "x.set()"),
+        ("x = t.Barrier(1, name='x')", "x.wait()"),
+        ("x = queue.Queue(name='x')", "x.put(1)"),
+        ("x = queue.SimpleQueue(name='x')", "x.put(1)"),
+        ("x = queue.Queue(name='x'); x.put(1); x.get()", "x.task_done()"),
+        ("x = queue.Queue(name='x'); x.put(1); x = x.task(); x.__enter__()", "x.__exit__(None, None, None)"),
+    ],
+)
+def test_change_is_written_before_call_of_thread(shared, before, signal):
+    exec(before, names := dict(NAMES))
+    shared["job"]["log"].append(1)
+    exec(signal, names)
+    assert written(shared) == [1]
+
+
+@pytest.mark.parametrize(
+    "program",
+    [
+        "async with a.Lock(name='x'): change()",
+        "async with a.Semaphore(name='x'): change()",
+        "async with a.ReadWriteLock(name='x').writer: change()",
+        "change(); await a.Event(name='x').set()",
+        "change(); await a.Queue(name='x').put(1)",
+        "x = a.Queue(name='x'); await x.put(1); await x.get(); change(); await x.task_done()",
+        "x = a.Queue(name='x'); await x.put(1)\n async with x.task(): change()",
+    ],
+)
+def test_change_is_written_before_call_of_coroutine(shared, program):
+    exec(f"async def main():\n {program}", names := NAMES | {"change": lambda: shared["job"]["log"].append(1)})
+    asyncio.run(names["main"]())
+    assert written(shared) == [1]
+
+
+@pytest.mark.parametrize("make", [dthreading.Lock, dthreading.RLock, dthreading.Semaphore])
+def test_change_is_written_before_release_of_kept_lock(shared, monkeypatch, make):
+    lock, seen = make(name="x"), []
+    lock.acquire()
+    record = lock._proxy_taken if make is dthreading.Semaphore else lock._proxy_holds
+    with monkeypatch.context() as patched:
+        patched.setattr(Keepable, "_release_kept", lambda *_: seen.append(1) or True)
+        patched.setattr(type(record), "has_thread", lambda *_: False, raising=False)
+        shared["job"]["log"].append(1)
+        patched.setattr(record, "kept", SimpleNamespace(fence=1))
+        lock.release()
+    assert (seen, written(shared)) == ([1], [1])
+
+
+def test_change_is_written_before_call_that_is_not_waited_for(shared):
+    shared["job"]["log"].append(1)
+    client = Client(config.current())
+    assert not client.tell(None, "task_done", (), None, 0)
+    assert written(shared) == [1]
+
+
+def test_change_under_lost_lock_is_not_written(group, shared):
+    lock = dthreading.Lock(name="x")
+    lock.acquire()
+    shared["job"]["log"].append(1)
+    group.lose(group.speaking.everybody[0])
+    with pytest.warns(RuntimeWarning, match="was not written"), pytest.raises(dthreading.LockLost):
+        lock.release()
+    assert shared.copy() == {"job": {"log": []}}
+
+
+def test_release_waits_for_write_of_another_thread(shared, between):
+    (source,), log = pending_writes.sources, shared["job"]["log"]
+    lock, has_stored = dthreading.Lock(name="x"), threading.Event()
+    lock.acquire()
+
+    class Noting:
+        """Lets the other thread go on once this one has asked for the source's lock."""
+
+        def __enter__(self):
+            if has_stored.is_set():
+                may_go_on.set()
+            inner.acquire()
+
+        def __exit__(self, *_):
+            inner.release()
+
+    may_go_on, inner = threading.Event(), source.lock
+    source._locks = dict.fromkeys(source._locks, Noting())
+    between("store", lambda: (has_stored.set(), may_go_on.wait()))
+    writer = threading.Thread(target=shared["job"].update, args=({"n": 1},))
+    writer.start()
+    has_stored.wait()
+    log.append(1)
+    lock.release()
+    may_go_on.set()
+    writer.join()
+    assert written(shared) == [1]
+
+
+@pytest.mark.parametrize("signal", [lambda: dthreading.Event(name="x").set(), lambda: Dict(name="x").update(done=1)])
+def test_changes_of_more_entries_than_one_call_compares_are_written(monkeypatch, signal):
+    monkeypatch.setattr(sources, "COMPARED_MAX", 2)
+    shared, logs = Dict({n: {} for n in range(9)}), [[] for _ in range(9)]
+    for number, log in enumerate(logs):
+        shared[number]["log"] = log
+    for job in shared.values():
+        job["log"].append(1)
+    signal()
+    assert [written(shared, number) for number in range(9)] == [[1]] * 9
