@@ -6,13 +6,14 @@
 from __future__ import annotations
 
 import builtins
+import copy
 import sys
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 from dthreading import queue
 from dthreading._client.containers import mappings, sequences, sets, variables
-from dthreading._client.primitives import conditions, locks, managed_locks, signals
+from dthreading._client.primitives import conditions, locks, signals
 from dthreading._client.process import lineage
 
 if TYPE_CHECKING:
@@ -39,7 +40,56 @@ class ManagedDict(mappings.Dict[Any, Any]):
         return list(self._proxy_run(self._proxy_items()))
 
 
-class ManagedQueue(queue.Queue[Any]):
+class _ClassOrBase:
+    """Is unpickled as that class of `Manager`, or by release 0.3.0, which lacks it, as its public base."""
+
+    def __init__(self, cls: type) -> None:
+        self._cls = cls
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return getattr, (Manager, f"_{self._cls.__name__}", self._cls.__bases__[-1])
+
+
+class _Managed:
+    __slots__ = ()
+
+    def __reduce_ex__(self, protocol: Any) -> tuple[Any, ...]:
+        inherited: Any = super()
+        revive, (cls, *described) = inherited.__reduce_ex__(protocol)
+        return revive, (_ClassOrBase(cls), *described)
+
+    def __copy__(self) -> Self:
+        return copy.deepcopy(self)  # a shallow copy would not resolve the class
+
+
+class _Acquiring(_Managed):
+    __slots__ = ()
+
+    def acquire(self, blocking: bool = True, timeout: float | None = None, *, block: bool | None = None) -> bool:
+        """Acquire it. `block` is another name for `blocking`, and a `timeout` of None means no limit."""
+        blocking = blocking if block is None else block
+        inherited: Any = super()
+        granted: bool = inherited.acquire(blocking, -1 if timeout is None else timeout)
+        return granted
+
+
+class ManagedLock(_Acquiring, locks.Lock):  # type: ignore[misc]
+    """The Lock of a Manager."""
+
+    __slots__ = ()
+
+
+class ManagedRLock(_Acquiring, locks.RLock):  # type: ignore[misc]
+    """The RLock of a Manager."""
+
+    __slots__ = ()
+
+
+class ManagedCondition(_Acquiring, conditions.Condition):
+    """The Condition of a Manager."""
+
+
+class ManagedQueue(_Managed, queue.Queue[Any]):
     """A queue that is in the group from the start, as any subclass is. So `put` always copies its item."""
 
 
@@ -52,6 +102,10 @@ class Manager:
     """
 
     __module__ = "dthreading"
+
+    # Where pickles find them.
+    _ManagedLock, _ManagedRLock = ManagedLock, ManagedRLock
+    _ManagedCondition, _ManagedQueue = ManagedCondition, ManagedQueue
 
     def __init__(self) -> None:
         self._made_in = lineage.token()  # for `names.declared_private`
@@ -86,15 +140,15 @@ class Manager:
 
     def Lock(self) -> locks.Lock:
         """Return a `Lock`."""
-        return managed_locks.ManagedLock(private=True)
+        return ManagedLock(private=True)
 
     def RLock(self) -> locks.RLock:
         """Return an `RLock`."""
-        return managed_locks.ManagedRLock(private=True)
+        return ManagedRLock(private=True)
 
     def Condition(self, lock: locks.Lock | locks.RLock | None = None) -> conditions.Condition:
         """Return a `Condition` that uses `lock`, or by default an `RLock` of its own."""
-        return managed_locks.ManagedCondition(lock, private=True)
+        return ManagedCondition(lock, private=True)
 
     def Semaphore(self, value: int = 1) -> signals.Semaphore:
         """Return a `Semaphore` with `value` permits."""

@@ -23,6 +23,7 @@ from dthreading._client.containers.sequences import Indexed, ListBase
 from dthreading._client.containers.sets import SetBase
 from dthreading._client.containers.steps import Step, Steps
 from dthreading._client.containers.variables import ArrayBase, ValueBase, WithLock
+from dthreading._client.process import pending_writes
 from dthreading._client.process.coroutines import require_loop
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.session.calls import READ, Request
@@ -62,8 +63,8 @@ class _Awaited(Container):
 
     async def _proxy_await(self, work: Steps[T]) -> T:
         """As `_proxy_run`."""
-        if sources.with_loose_parts:
-            sources.flush(sources.COMPARED_MAX)
+        if pending_writes.sources:
+            sources.flush()
         try:
             step = next(work)
             while True:

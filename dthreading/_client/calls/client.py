@@ -21,6 +21,7 @@ from dthreading._client.calls.life_cycle import CLOSED, BaseClient, new_wake
 from dthreading._client.connection import long_waits, reader
 from dthreading._client.connection.link import NO_HURRY, NO_SIGNAL, STUCK_S, Link
 from dthreading._client.connection.service import Service
+from dthreading._client.process import pending_writes
 from dthreading._client.process.public_calls import describe_call
 from dthreading._client.session.calls import (
     GIVE_BACK,
@@ -318,6 +319,8 @@ class Client(BaseClient):
         """Sends a call that returns no value, without waiting. It reaches the group before this thread's next call,
         even if the process exits at once; an error is only logged. False: nothing was sent, so use `call`.
         """
+        if pending_writes.sources:
+            pending_writes.write()
         service = self._service
         session, link = service.session, service.dialer.link
         if self.closed or session is None or link is None or session.lent() >= AHEAD_MAX:

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of unpickled containers
 from dthreading._client.containers import copies, keys, nested, parts, sources, steps, turns, values
 from dthreading._client.containers.steps import WHOLE, Row, Step, Steps
+from dthreading._client.process import pending_writes
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import ItemUnreadable
 from dthreading.wire.classes.instance_parts import is_immutable
@@ -30,12 +31,21 @@ PICKLED_INITIAL_BYTES_MAX: Final = 4096
 
 
 def holds(predicate: Callable[[Any], object], value: object) -> bool:
-    """The predicate's result. A coroutine is refused, since it would always be true."""
-    result = predicate(value)
+    """The predicate's result."""
+    return bool(_not_coroutine(predicate(value), "the predicate of wait_for()"))
+
+
+def _not_coroutine(result: T, of: str) -> T:
     if isinstance(result, CoroutineType):
         result.close()
-        raise TypeError("the predicate of wait_for() must be a plain function, not a coroutine function")
-    return bool(result)
+        raise TypeError(f"{of} must be a plain function, not a coroutine function")
+    return result
+
+
+def _is_discarded(value: object, original: object) -> bool:
+    """Whether storing None would lose a change of `value`. One that was emptied has nothing to lose."""
+    is_empty = isinstance(value, dict | list | set) and not value
+    return not (is_empty or is_immutable(value) or parts.is_equal(value, original))
 
 
 class Container(Proxy):
@@ -108,9 +118,12 @@ class Container(Proxy):
 
     def _proxy_run(self, work: Steps[T]) -> T:
         """Makes the calls of an operation, and returns its result. It blocks the thread."""
-        if sources.with_loose_parts:
-            sources.flush(sources.COMPARED_MAX)
+        if pending_writes.sources:
+            sources.flush()
         return self._proxy_drive(work)
+
+    def _proxy_write_pending(self) -> None:
+        """`_proxy_run` has done that, and this call may be the write itself."""
 
     def _proxy_drive(self, work: Steps[T]) -> T:
         try:
@@ -133,7 +146,7 @@ class Container(Proxy):
 
     def _proxy_rows(self, where: slice = WHOLE) -> Steps[list[Row]]:
         """The entries in a slice without a step, at one moment."""
-        sources.flush()
+        pending_writes.write()
         return (yield from steps.snapshot(where)).rows
 
     def _proxy_clear(self) -> Steps[None]:
@@ -168,13 +181,13 @@ class Container(Proxy):
 
         def changed(row: Row | None) -> bytes:
             nonlocal follow, result
-            value = self._proxy_decode(self._proxy_encode_value(missing()) if row is None else row.value)
+            value = self._proxy_decode(body := self._proxy_encode_value(missing()) if row is None else row.value)
             follow = None if row is None or type(value) in parts.SCALARS else nested.follow_change(self, row, value)
-            result = function(value)
-            if result is None and not is_immutable(value):
+            result = _not_coroutine(function(value), "the function of change()")
+            if result is None and _is_discarded(value, self._proxy_decode(body)):
                 raise TypeError(
-                    f"the function of change() got a {type(value).__name__} and returned None: return the new value,"
-                    " also after changing it in place. To store None, assign it"
+                    f"the function of change() changed its {type(value).__name__} in place and returned None: return"
+                    " the new value. To store None, leave the argument as it is"
                 )
             return self._proxy_encode_value(result)
 

@@ -11,10 +11,11 @@ from itertools import islice
 from typing import TYPE_CHECKING, Any, ClassVar, Final, Generic, Self, SupportsIndex, TypeVar, overload
 from weakref import WeakValueDictionary
 
-from dthreading._client.containers import copies, nested, sources, steps, turns
+from dthreading._client.containers import copies, nested, steps, turns
 from dthreading._client.containers.base import MISSING, Container, holds
 from dthreading._client.containers.steps import WHOLE, Row, Steps
 from dthreading._client.primitives.arguments import named_by_keyword
+from dthreading._client.process import pending_writes
 from dthreading.wire.limits import ENTRIES_MAX
 from dthreading.wire.values import Serializer, decode_items
 
@@ -247,7 +248,7 @@ class ListBase(Indexed, Generic[T]):
         return self._proxy_popped(row)
 
     def _proxy_remove(self, value: object) -> Steps[None]:
-        sources.flush()
+        pending_writes.write()
         nested.release(self, [(yield from turns.remove_first(lambda row: self._proxy_decode(row.value) == value))])
 
     def _proxy_sort(self, key: Callable[[Any], Any] | None, reverse: bool) -> Steps[None]:

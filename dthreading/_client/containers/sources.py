@@ -23,6 +23,7 @@ import sys
 import weakref
 from collections import Counter
 from collections.abc import Callable, Container, Iterable
+from contextlib import suppress
 from enum import Enum
 from typing import Any, Final, Protocol, TypeAlias, TypeVar
 
@@ -31,11 +32,12 @@ from dthreading._client.containers import copies, parts, turns
 from dthreading._client.containers.nodes import NODE_OF, Node
 from dthreading._client.containers.parts import BASE_OF, Survey
 from dthreading._client.containers.steps import Row, Steps
+from dthreading._client.process import pending_writes
 from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import Target
 from dthreading.errors import DThreadingError
 
-__all__ = ["COMPARED_MAX", "Entry", "Owner", "Source", "flush", "watch", "with_loose_parts"]
+__all__ = ["COMPARED_MAX", "Entry", "Owner", "Source", "flush", "watch"]
 
 T = TypeVar("T")
 
@@ -43,12 +45,22 @@ Pairs: TypeAlias = dict[int, tuple[Any, Any]]
 """By id, parts of another copy of the value, each with its counterpart in the source."""
 
 COMPARED_MAX: Final = 32
-"""The most entries whose loose parts one call compares. A read of a whole container compares all."""
+"""How many entries with loose parts a call of a container compares in turn, besides those that were just read.
+A read of a whole container compares all, and so does `pending_writes`.
+"""
 
 _LIST_CHANGED: Final = "the list has changed since"
 
-with_loose_parts: Final[dict[Source, None]] = {}
-"""The sources whose loose parts are to be compared, the least recently compared first."""
+_just_read: Final[dict[Source, None]] = {}
+"""The sources whose nodes may have returned a loose part: all since the last call, and the latest before it."""
+
+
+class _Own(_thread._local):
+    is_writing = False
+    """Whether this thread has the lock of a source for a write, so that it must not wait for another's."""
+
+
+_own: Final = _Own()
 
 
 class Owner(Protocol):
@@ -207,8 +219,8 @@ class Source:
             result = node._node_part if result is content else parts.replaced(result, self._part_of)
             return content
 
-        if with_loose_parts:
-            flush(COMPARED_MAX)
+        if pending_writes.sources:
+            flush()
         with self.lock:
             if node._node_source is not self or self.is_released:  # another thread has just removed it
                 return getattr(node, name)(*arguments, **named)
@@ -233,11 +245,12 @@ class Source:
             self._sent = body, {number: found[number][1] for number in self.loose.keys() & found}
             return body
 
+        was_writing = _own.is_writing
         try:
-            self.is_writing = True
+            self.is_writing = _own.is_writing = True
             row = self.owner._proxy_drive(turns.modify(self.row.key, encoded))
         finally:
-            self.is_writing = False
+            self.is_writing, _own.is_writing = False, was_writing
         if self.row is not base:  # a signal handler or a greenlet has used it meanwhile
             if row.version > self.row.version:
                 self._catch_up(row)
@@ -251,7 +264,7 @@ class Source:
         self.row, self._sent = row, (b"", {})
         watch(self.owner, row, found)
         if self.loose:
-            with_loose_parts[self] = None
+            pending_writes.sources[self] = None
         return found
 
     # --- changes that did not come through the nodes
@@ -339,13 +352,26 @@ class Source:
     def _unwritten(self) -> set[int]:
         return {number for number, (part, content) in self.loose.items() if not parts.has_content(part, content)}
 
-    def write_loose_parts(self) -> bool:
-        """Writes the changes of the loose parts, if there are any. Returns whether some parts are still loose."""
+    def flush(self) -> None:
+        """Writes the changes of the loose parts. A failure only warns, since the caller's own call has not failed."""
+        if self.is_writing and (_own.is_writing or not runtime.client().may_wait()):
+            return
         with self.lock:
-            if self._unwritten():
-                self._drop_nodes(self._write(), "")
-            self._replace_dropped()
-            return bool(self.loose)
+            try:
+                if not self.is_released and not self.is_writing:
+                    if self._unwritten():
+                        self._drop_nodes(self._write(), "")
+                    self._replace_dropped()
+            except (DThreadingError, RuntimeError, TypeError) as error:
+                self.is_current = False
+                self._stop_comparing()
+                copies.warn(f"a change of an object that was put into {self.title} was not written: {error}")
+            if self.is_released or not self.loose:
+                self._stop_comparing()
+
+    def _stop_comparing(self) -> None:
+        pending_writes.sources.pop(self, None)
+        _just_read.pop(self, None)
 
     def before_read(self) -> None:
         """Called before a node returns what may be a loose part."""
@@ -353,7 +379,8 @@ class Source:
             with self.lock:
                 self._replace_dropped()
                 if self.loose:
-                    with_loose_parts[self] = None
+                    _just_read.pop(self, None)
+                    pending_writes.sources[self] = _just_read[self] = None
 
     def _replace_dropped(self) -> None:
         """Replaces by nodes the loose parts that the program no longer has, the outermost first."""
@@ -396,23 +423,17 @@ class Source:
                 node._node_show(self._shown_content(parts.mapped(content, stored)))
 
 
-def flush(most: int | None = None) -> None:
-    """Writes the changes that the program has made to the loose parts of that many sources, or of all."""
-    sources = list(with_loose_parts.copy())
-    for source in sources[:most]:
-        if source.is_writing:
-            continue
-        try:
-            is_done = source.is_released or not source.write_loose_parts()
-        except (DThreadingError, RuntimeError, TypeError) as error:  # the caller's own call has nothing to do with it
-            source.is_current = False
-            with_loose_parts.pop(source, None)
-            copies.warn(f"a change of an object that was put into {source.title} was not written: {error}")
-            continue
-        if is_done or len(sources) > COMPARED_MAX:
-            with_loose_parts.pop(source, None)
-        if not is_done:
-            with_loose_parts[source] = None
+def flush() -> None:
+    """Before a call of a container: writes the changes of the sources that were just read, and of the next in turn."""
+    read, in_turn = list(_just_read.copy()), list(pending_writes.sources.copy())[:COMPARED_MAX]
+    for source in dict.fromkeys(read + in_turn):
+        source.flush()
+    for source in read[:-COMPARED_MAX]:
+        _just_read.pop(source, None)
+    for source in in_turn if len(pending_writes.sources) > COMPARED_MAX else ():
+        with suppress(KeyError):  # moves it to the end, without a call at which another thread could miss it
+            del pending_writes.sources[source]
+            pending_writes.sources[source] = None
 
 
 def _counts(found: Survey) -> dict[int, int]:
@@ -450,6 +471,7 @@ def watch(owner: Owner, row: Row, found: Survey) -> None:
             copies.remember(others[index], original, str(owner._proxy_target))
 
 
-runtime.exit_hooks.insert(0, flush)
+runtime.exit_hooks.insert(0, pending_writes.write)
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=with_loose_parts.clear)
+    os.register_at_fork(before=pending_writes.write, after_in_child=pending_writes.sources.clear)
+    os.register_at_fork(after_in_child=_just_read.clear)

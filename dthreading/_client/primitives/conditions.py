@@ -15,6 +15,7 @@ from dthreading._client.primitives.arguments import as_count, named_by_keyword, 
 from dthreading._client.primitives.decorators import holding
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
 from dthreading._client.primitives.with_statement import Within
+from dthreading._client.process import pending_writes
 from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.proxies import local
 from dthreading._client.proxies.holding.holds import ConditionWait, Hold
@@ -170,6 +171,7 @@ class Condition(Proxy, standard_types.Condition):
 
         """
         seconds = timeout_in_seconds(timeout)
+        pending_writes.write()
         thread, hold = self._require_held("cannot wait on un-acquired lock")
         holds = self._lock._proxy_holds
         lock = self._lock._proxy_target

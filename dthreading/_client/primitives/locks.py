@@ -18,6 +18,7 @@ from dthreading._client.primitives.answers import Holder
 from dthreading._client.primitives.arguments import FOR_EVER_S, misplaced_argument
 from dthreading._client.primitives.kept_locks import ANYBODY, Keepable, Kept, KeptLock
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
+from dthreading._client.process import pending_writes
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies.holding.holds import (
     ConditionWait,
@@ -335,6 +336,8 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
                 to the process that forked this one. The message says which. Nothing was released.
 
         """
+        if pending_writes.sources:
+            pending_writes.write()
         hold = None
         if self._proxy_resolved:
             thread, holds = runtime.thread_token(), self._proxy_holds
@@ -452,6 +455,8 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
                 that forked this one.
 
         """
+        if pending_writes.sources:
+            pending_writes.write()
         if not self._proxy_resolved:
             self._proxy_resolve()  # as in `acquire`
         kept = self._proxy_holds.kept

@@ -12,6 +12,7 @@ from typing import Any, ClassVar, NamedTuple, Never
 from dthreading._client.calls import runtime
 from dthreading._client.primitives.arguments import misplaced_argument, timeout_in_seconds
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX, WithBlock
+from dthreading._client.process import pending_writes
 from dthreading._client.process.logger import logger
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.holding.holds import is_in_fork
@@ -225,6 +226,7 @@ class ReadWriteLock(Proxy):
             raise
 
     def _release_side(self, writes: bool) -> None:
+        pending_writes.write()
         levels, thread = self._held_levels(), runtime.thread_token()
         if self._proxy_holds.forker_held and not any(level.writes == writes for level in levels):
             if is_in_fork():  # a lock that is acquired around a fork is released in both processes

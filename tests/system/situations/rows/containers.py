@@ -6,8 +6,7 @@ import operator
 
 import dthreading
 from dthreading import asyncio
-from dthreading._client.primitives.managed_locks import ManagedLock
-from dthreading.managers import ManagedDict
+from dthreading.managers import ManagedDict, ManagedLock
 from tests.system.situations.rows.locks import BRIEF_S, async_block, block
 from tests.system.situations.table import Row, Stopped, Use
 
