@@ -219,9 +219,10 @@ class SimpleQueue(Model):
                     begun.append(([*items, item], following))
 
     def _get_nothing(self, state: QueueState, *, may_give_up: bool) -> Answers:
-        if state.is_shutdown and not state.delayed:
+        has_ended = state.is_shutdown and not state.delayed
+        if has_ended:  # also beside open blocks, since the caller may be inside one
             yield Error("ShutDown"), state
-        elif may_give_up:
+        if may_give_up and (not has_ended or (state.in_blocks and not state.discards)):
             yield Error("Empty"), state
 
     def _takes(self, state: QueueState, call: Call) -> Iterator[tuple[Any, QueueState]]:
@@ -421,6 +422,10 @@ class Queue(SimpleQueue):
 
     def do_is_shutdown(self, state: QueueState, call: Call) -> Answers:
         yield state.is_shutdown, state
+
+    def do_clear(self, state: QueueState, call: Call) -> Answers:
+        unfinished = max(0, state.unfinished - state.occupied)
+        yield state.occupied, state._replace(items=(), tail=(), delayed=(), unfinished=unfinished)
 
     def do_shutdown(self, state: QueueState, call: Call) -> Answers:
         if not call.argument(0, False):

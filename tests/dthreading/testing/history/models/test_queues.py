@@ -333,3 +333,24 @@ def test_delayed_item_takes_room_and_outlasts_shutdown(history_of, call, outcome
     history.call("P", "shutdown")
     history.call("A", *call, **outcome)
     assert history.is_valid() is is_valid
+
+
+@pytest.mark.parametrize("is_open", [True, False])
+def test_get_may_find_queue_empty_after_shutdown_only_beside_open_block(history_of, is_open):
+    history = history_of("Queue")
+    history.fill(1)
+    history.call("A", "tasks", 1, True, None, 7, gives=[1])
+    history.call("B", "shutdown", False)
+    if not is_open:
+        history.call("A", "end_tasks", 7, True)
+    history.call("B", "get", False, raises="Empty")
+    assert history.is_valid() is is_open
+
+
+@pytest.mark.parametrize("count", [1, 2])
+def test_clear_answers_how_many_items_it_discards(history_of, count):
+    history = history_of("Queue")
+    history.fill(1, 2)
+    history.call("A", "clear", gives=count)
+    history.call("A", "join")
+    assert history.is_valid() is (count == 2)
