@@ -177,7 +177,8 @@ class Queue(FailingQueue, Resizable):
         """
         end = max(0, min(start + most, BATCH_ITEMS_MAX))
         entries = list(islice(chain(self.store.peek(end), self.postponed.peek(end)), max(0, start), end))
-        rows, room = [], BATCH_BYTES_MAX
+        rows: list[tuple[bytes, int, Any]] = []
+        room = BATCH_BYTES_MAX
         for _, serial, item, _ in entries:
             large, failure = self.large_items.find(item), self.failures.get(serial)
             room -= len(item) + (4 * (len(failure[0]) + len(failure[2])) if failure else 0)

@@ -157,3 +157,24 @@ def test_is_too_old_is_false_for_type_error_of_new_group(operation: str, argumen
 
 def test_is_too_old_is_false_for_local_error() -> None:
     assert not errors.is_too_old(TypeError("cannot pickle"), MACHINE_VERSION)
+
+
+@pytest.mark.parametrize(
+    ("arguments", "operation", "given", "expected"),
+    [
+        ((0, False), "fail_block", (2, 0, "why"), 4),
+        ((0, False, 3), "fail_block", (2, 0, "why"), 5),
+        ((0, False), "shutdown", (False,), 5),
+        ((0, False), "put", (False, b"item"), 4),
+    ],
+)
+def test_on_demand_upgrade_beside_an_open_block(
+    arguments: tuple[object, ...], operation: str, given: tuple[object, ...], expected: int
+) -> None:
+    group = Group(1, version=1, on_demand=True)
+    session = attached(group, "Queue", *arguments)
+    calls = [("put", (False, b"item")), ("get_many", (False, 1, 1, 2)), (operation, given)]
+    for number, (name, values) in enumerate(calls, 1):
+        group.send(1, 1, wire.Call(session, 0, number, 1, name, values, False))
+        group.pass_ms(100)
+    assert versions(group) == {expected}
