@@ -9,11 +9,13 @@ from typing import Any
 import pytest
 
 from dthreading.errors import ObjectGone, TasksLost
+from dthreading.wire.handles import TEMPORARY, next_handle
 from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import Note
+from replicas.daemon.disk.new_group import end_sessions
 from replicas.machine import lifetimes
 from replicas.machine.core import Machine
-from replicas.machine.log_commands import Died, Reset, Time
+from replicas.machine.log_commands import Died, Move, Reset, Time
 from replicas.objects import owners
 from replicas.objects.owners import UNUSED_US_MAX
 from tests.replicas.machine.harness import Bench, Client, Handle, bench_of
@@ -59,6 +61,12 @@ class Process:
     def unnamed(self, name: str = "crawl.pages", owner: str = "crawl") -> Handle:
         self.note(name, Lifetime.AUTOMATIC, owner=owner)
         return self.client.attach("Queue", name, 0, False, lifetime=Lifetime.AUTOMATIC)
+
+    def temporary(self) -> Handle:
+        self.note("jobs", Lifetime.AUTOMATIC)
+        handle = next_handle(0, TEMPORARY)
+        self.bench.do(Attach(self.client.id, handle, "n", "jobs", "Queue", (0, False), Lifetime.AUTOMATIC, create=True))
+        return Handle(self.client, handle)
 
     def private(self, *, create: bool = False, **fields: Any) -> Handle:
         handle = self.client.attach("Queue", "p", 0, False, lifetime=Lifetime.PRIVATE, create=create)
@@ -166,6 +174,31 @@ def test_session_leaves_runs_without_objects(monkeypatch: pytest.MonkeyPatch) ->
     assert not bench.machine.registry.owners.idle
 
 
+# --- temporary objects -----------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("namespace", ["n", "former"])
+@pytest.mark.parametrize("is_first", [False, True])
+def test_session_that_opens_temporary_object_by_name_keeps_its_run(
+    bench: Bench, namespace: str, is_first: bool
+) -> None:
+    worker, producer = bench.open(), Process(bench, "producer")
+    first = worker.attach("Queue", "jobs", 0, False, namespace=namespace)
+    first.put(False, b"item")
+    bench.do(Move("former", "jobs", "n"))
+    if not is_first:
+        first.detach()
+    producer.temporary()
+    jobs = first if is_first else worker.attach("Queue", "jobs", 0, False, namespace=namespace)
+    producer.client.close()
+    finish(bench)
+    wait(bench, DAY_S)
+    assert jobs.qsize() == 1
+    worker.close()
+    finish(bench)
+    assert Process(bench, "second").temporary().qsize() == 0
+
+
 # --- clients and groups of release 0.3.0 -----------------------------------------------------------------------------
 
 
@@ -223,6 +256,20 @@ def test_private_object_outlasts_session_until_exit(bench: Bench, items: int, is
     assert process.private().qsize() == items
     process.client.close()
     assert not bench.machine.registry.objects
+
+
+def test_restore_is_no_exit() -> None:
+    bench = bench_of(5)
+    process = Process(bench, "process")
+    process.private(create=True).put(False, b"item")
+    process.unnamed().put(False, b"item")
+    end_sessions(bench.machine)
+    finish(bench)
+    Process(bench, "second").unnamed()
+    process.wake()
+    assert process.private().qsize() == 1
+    with pytest.raises(ObjectGone, match="a new run"):
+        process.unnamed().qsize()
 
 
 def test_private_object_ends_when_process_dies(bench: Bench) -> None:

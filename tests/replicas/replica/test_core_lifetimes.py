@@ -114,3 +114,13 @@ def test_note_of_ended_session_leaves_the_connection_open() -> None:
     process.send(wire.Close(process.session))
     process.send(Note("process", is_outlived=True).about(process.session, "test"))
     assert not group.disconnected
+
+
+def test_process_whose_session_an_operator_has_ended_is_told_of_a_reset() -> None:
+    group = Group(1, version=NOTES_SINCE)
+    process = Process(group, group.leader())
+    process.call("put", False, b"item")
+    group.send(1, 9, wire.Query(1, "end", (process.session, "somebody")))
+    group.pass_ms(TERM_MS, step_ms=50)
+    assert Process(group, 1).call("qsize") == 0
+    assert [name for _, _, name in group.replicas[1].machine.registry.owners.losses] == ["crawl.items"]

@@ -8,6 +8,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.system.programs import until
 from tests.system.project_layouts import Layout
 
 PIPELINE = """
@@ -44,6 +45,22 @@ def test_pipeline_starts_afresh_beside_a_monitor_and_another_program(here: Layou
         here.run("monitor.py").ends(says=("1",))
         pipeline.tell()
         pipeline.ends()
+
+
+def test_earlier_process_finds_results_by_their_name_alone(here: Layout) -> None:
+    here.write({
+        "worker.py": "queue.Queue(name='results', temporary=True).put(1)",
+        "reader.py": "say('begun')\ntold()\nsay(queue.Queue(name='results').qsize())",
+    })  # fmt: skip
+    reader = here.run("reader.py")
+    reader.hears("begun")
+    here.run("worker.py").ends()
+    until(lambda: '"finished"' in here.ask("locks", "--json", "results"))
+    reader.tell()
+    reader.ends(says=("1",))
+    later = here.run("reader.py")
+    later.tell()
+    later.ends(says=("begun", "0"))
 
 
 def test_overridden_limit_is_logged_once_and_a_left_out_one_never(here: Layout) -> None:

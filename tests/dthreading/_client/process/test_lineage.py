@@ -2,6 +2,8 @@
 """How a process finds out whether the children that it has forked outlive it."""
 
 import os
+import subprocess
+import sys
 
 import pytest
 
@@ -30,3 +32,9 @@ def test_process_that_closed_its_descriptors_stays_outlived() -> None:
     lineage._pipes[lineage.token()].close()
     lineage.before_exit()
     assert lineage.note().is_outlived
+
+
+def test_age_counts_from_the_import_of_the_package() -> None:
+    """The primitives are loaded later, perhaps after a worker has come and gone."""
+    late = f"import time, dthreading; time.sleep(0.3); from {lineage.__name__} import note; print(note().age_ms)"
+    assert int(subprocess.check_output([sys.executable, "-c", late])) >= 299
