@@ -1,6 +1,6 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The working directory and the script when dthreading was imported. The process may change both before it makes its
-first lock.
+"""The working directory, the script and the time when dthreading was imported. All may change before the process makes
+its first lock.
 """
 
 # ruff: noqa: PTH109, PTH110, PTH118 - pathlib takes longer than all that is imported here
@@ -8,7 +8,12 @@ first lock.
 import os
 import sys
 
-__all__ = ["SCRIPT", "STARTED_IN", "located"]
+from dthreading._system.os_calls import boottime
+
+__all__ = ["BEGAN_S", "SCRIPT", "STARTED_IN", "located"]
+
+BEGAN_S = boottime()
+"""Inherited by a fork. The kernel's start time would be that of a shell which ran other programs before its `exec`."""
 
 
 def _started_in() -> str:

@@ -2,7 +2,7 @@
 """What a client tells the group about its process, for the lifetimes of unnamed and private objects.
 
 A note travels as an `Attach` with the handle 0, which groups below machine version 5 ignore. That `Attach` has the
-namespace, name and lifetime of the object that the note concerns, and `create` says whether the object may hold data.
+namespace, name and lifetime of the object that the note concerns, and `create` says whether the group must heed it.
 A note may arrive late, or twice.
 """
 
@@ -11,9 +11,12 @@ from typing import Final, NamedTuple
 from dthreading.wire.handles import TEMPORARY
 from dthreading.wire.messages import Attach, Lifetime
 
-__all__ = ["NOTES_SINCE", "Note", "is_test_run", "needs_note", "note_in"]
+__all__ = ["NOTES_SINCE", "WITHOUT_DATA", "Note", "is_test_run", "needs_note", "note_in"]
 
 NOTES_SINCE: Final = 5
+
+WITHOUT_DATA: Final = frozenset({"Lock", "RLock", "ReadWriteLock", "Condition"})
+"""The kinds for which the embedded group need not go on to a version that knows notes."""
 
 
 class Note(NamedTuple):
@@ -49,11 +52,13 @@ def is_test_run(namespace: str) -> bool:
     return " (test run " in namespace and namespace.endswith(")")
 
 
-def needs_note(namespace: str, lifetime: int, flags: int) -> bool:
-    """False for a named object. Those of a test run are AUTOMATIC, and belong to its namespace."""
+def needs_note(namespace: str, kind: str, lifetime: int, flags: int) -> bool:
+    """A named object needs one if it holds data, since another process may have made it temporary. Those of a test run
+    are AUTOMATIC, and belong to its namespace.
+    """
     if lifetime == Lifetime.AUTOMATIC:
         return bool(flags & TEMPORARY) or not is_test_run(namespace)
-    return lifetime == Lifetime.PRIVATE
+    return lifetime == Lifetime.PRIVATE or kind not in WITHOUT_DATA
 
 
 def note_in(attach: Attach) -> Note | None:

@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from dthreading.wire.handles import TEMPORARY, flags_of
 from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import NOTES_SINCE, Note, note_in
 from replicas.machine.log_commands import Finish, Reset
@@ -46,6 +47,8 @@ _JUST_BEGUN: Final = Note("")
 def runs_of(state: State, attach: Attach) -> list[str]:
     """The runs that a session joins by this attachment or note."""
     namespace, name = attach.namespace, attach.name
+    if attach.lifetime == Lifetime.NAMED:
+        namespace = state.registry.namespace_of(namespace, name)
     found = state.registry.objects.get((namespace, name))
     runs = [] if found is None or found.run is None or is_namespace(found.run) else [found.run]
     if attach.lifetime == Lifetime.AUTOMATIC:
@@ -63,7 +66,7 @@ def needs_time(state: State, command: object) -> bool:
 
 
 def on_note(state: State, session: Session, attach: Attach) -> None:
-    """Applies a note. It comes before the attachment of an unnamed object, and after that of a private one."""
+    """Applies a note. It comes after the attachment of a private object, and before any other."""
     registry, note = state.registry, note_in(attach)
     if note is None or state.limits.machine_version < NOTES_SINCE:
         return
@@ -79,7 +82,7 @@ def on_note(state: State, session: Session, attach: Attach) -> None:
         registry.end_owner(process_key(process))
     if note.is_told:
         registry.owners.losses.pop((session.process, attach.namespace, attach.name), None)
-    elif attach.lifetime == Lifetime.AUTOMATIC:
+    elif attach.lifetime != Lifetime.PRIVATE:
         for run in runs_of(state, attach):
             _enter(state, session, run, note)
         registry.move_to_run(attach.namespace, attach.name)
@@ -99,11 +102,23 @@ def before_attach(state: State, session: Session, attach: Attach) -> None:
         return
     for run in runs_of(state, attach):
         _enter(state, session, run, _JUST_BEGUN)
+        if flags_of(attach.handle) & TEMPORARY:
+            _join_earlier_users(state, attach, run)
     if loss := state.registry.owners.losses.get((session.process, attach.namespace, attach.name)):
         number, reason = loss
         if number not in state.registry.numbers:
             text = f"the data of {attach.kind} {attach.name!r} was lost while this process had no session: {reason}"
             raise Refused("gone", text, attach.handle)
+
+
+def _join_earlier_users(state: State, attach: Attach, run: str) -> None:
+    """The sessions that have opened an object by its name alone belong to its run once it becomes temporary."""
+    found = state.registry.objects.get((attach.namespace, attach.name))
+    if found is not None and found.run is None and found.attached:
+        for session in state.sessions.values():
+            if found in session.handles.values():
+                state.touch_session(session.id)
+                _join(state, session, run)
 
 
 def _enter(state: State, session: Session, run: str, note: Note) -> None:

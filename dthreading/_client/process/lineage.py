@@ -13,15 +13,13 @@ from typing import Final
 
 from dthreading._system.os_calls import Pipe, boottime
 from dthreading._system.processes import own_program
+from dthreading._system.start_directory import BEGAN_S
 from dthreading.wire.notes import Note
 
 __all__ = ["before_exit", "before_fork", "note", "parent", "token"]
 
 ENDED_MAX: Final = 16
 """The most processes that one note reports as ended, so that it stays below the limit on names."""
-
-_BEGAN_S: Final = boottime()
-"""Inherited by a fork. The kernel's start time would be that of a shell which ran other programs before its `exec`."""
 
 _tokens: Final[dict[int, str]] = {}
 """This process's, by its pid: other fork hooks may make calls before ours has run."""
@@ -43,7 +41,7 @@ def parent() -> str:
 
 def note() -> Note:
     """The note about this process, as of now."""
-    age_ms = max(0, int((boottime() - _BEGAN_S) * 1000))
+    age_ms = max(0, int((boottime() - BEGAN_S) * 1000))
     return Note(token(), _program(), age_ms, token() in _pipes, " ".join(_ended[-ENDED_MAX:]))
 
 

@@ -349,7 +349,7 @@ class ClientSession:
         self.handles[target] = handle  # last: other threads' calls must follow the attachment
 
     def _attach_frames(self, handle: int, target: Target) -> list[bytes]:
-        if self._note is None or not needs_note(target.namespace, target.lifetime, target.flags):
+        if self._note is None or not needs_note(target.namespace, target.kind, target.lifetime, target.flags):
             return attach_frames(self.id, handle, target, None)
         self.has_noted = True
         return attach_frames(self.id, handle, target, self._note())

@@ -16,7 +16,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import TAGS, decode_signal_safe, encode, pack_call
 from dthreading.wire.framing import frame
 from dthreading.wire.limits import COMMAND_BYTES_MAX, ELEMENTS_MAX, NAME_BYTES_MAX
-from dthreading.wire.notes import Note
+from dthreading.wire.notes import WITHOUT_DATA, Note
 
 __all__ = [
     "CALL_TAG",
@@ -41,9 +41,6 @@ assert TAGS[_ACKNOWLEDGE_TAG] is wire.Acknowledge
 
 _TTL_MS_MAX: Final = 1 << 53
 """More than any group grants, and small enough to be exact in a float."""
-
-_WITHOUT_DATA: Final = frozenset({"Lock", "RLock", "ReadWriteLock", "Condition"})
-"""The kinds for which the embedded group need not go on to a version that knows notes."""
 
 _OK: Final = int(wire.Status.OK)
 _PARKED: Final = int(wire.Status.PARKED)
@@ -80,7 +77,8 @@ def attach_frames(session: int, handle: int, target: Target, note: Note | None) 
     attach = checked_frame((_ATTACH_TAG, session, handle, *target.described()), shallow=False)
     if note is None:
         return [attach]
-    note, has_data = note._replace(owner=target.owner), target.create and target.kind not in _WITHOUT_DATA
+    note = note._replace(owner=target.owner)
+    has_data = target.create and target.kind not in WITHOUT_DATA and target.lifetime != wire.Lifetime.NAMED
     noted = frame(encode(note.about(session, target.namespace, target.name, target.lifetime, has_data=has_data)))
     return [attach, noted] if target.lifetime == wire.Lifetime.PRIVATE else [noted, attach]
 

@@ -9,7 +9,6 @@ import secrets
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.group_ids import descendant
-from dthreading.wire.messages import Close
 from replicas.daemon.disk.data_directory import exit_on_storage_error
 from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.machine import log_commands
@@ -61,8 +60,8 @@ def check_new(new: Path) -> None:
 
 def end_sessions(machine: Machine) -> None:
     """Ends all sessions, as if their leases had expired."""
-    for session in list(machine.sessions):
-        value = log_commands.codec.encode(Close(session))
+    for session in list(machine.sessions.values()):
+        value = log_commands.codec.encode(log_commands.Expire(session.id, session.epoch, *machine.ballot_in_force))
         machine.apply(Entry(machine.applied + 1, NO_BALLOT, int(EntryKind.COMMAND), value))
 
 

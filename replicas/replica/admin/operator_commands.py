@@ -15,6 +15,7 @@ from typing import Any, Final
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import LABEL_BYTES_MAX
 from dthreading.wire.messages import Answer, Call, Close, Query
+from dthreading.wire.notes import Note
 from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Delete, Forced, Logged
 from replicas.objects.base import Release, Replicated
@@ -55,7 +56,9 @@ class OperatorCommands:
                 records = [Forced(one.session, namespace, name, one.fence, by) for one in releases]
                 commands = [*calls, *(records or [Forced(0, namespace, name, fence, by)])]
             case "end", (int(session), str(by)) if _fits(session, by):
-                commands = [Close(session), Forced(session, "", "", 0, by)]
+                is_noted = session in machine.sessions and machine.sessions[session].process
+                goes_on = [Note("", is_outlived=True).about(session, "")] if is_noted else []  # it has not exited
+                commands = [*goes_on, Close(session), Forced(session, "", "", 0, by)]
             case _:
                 raise ProtocolError(f"{query.name} does not take these arguments")
         self._wait(commands[-1], connection, query)

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+from dthreading.wire.handles import TEMPORARY, flags_of
 from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import Note, note_in
 from replicas.objects import owners
@@ -96,7 +97,7 @@ class Lifetimes:
             self.end(f"\0\0{token}", is_loss=False)
         if note.is_told:
             self.losses.pop((self.process[session], attach.namespace, attach.name), None)
-        elif attach.lifetime == Lifetime.AUTOMATIC:
+        elif attach.lifetime != Lifetime.PRIVATE:
             self._enter(session, attach, note)
             found = objects.get((attach.namespace, attach.name))
             if found is not None and found not in self.run and not found.attached and not found.kept():
@@ -108,6 +109,12 @@ class Lifetimes:
     def attaches(self, session: int, attach: Attach) -> None:
         """Prepare for an attachment, or refuse it."""
         self._enter(session, attach, Note(""))
+        found = self._reference.objects.get((attach.namespace, attach.name))
+        if flags_of(attach.handle) & TEMPORARY and found is not None and found.lifetime != Lifetime.AUTOMATIC:
+            run = self._run_for(*found.key)
+            for other, known in self._reference.sessions.items():
+                if run and found in known.handles.values():
+                    self._join(other, run)
         lost = self.losses.get((self.process.get(session, ""), attach.namespace, attach.name))
         if lost is not None and self._reference.objects.get(lost.key) is not lost:
             raise Raises("gone")
