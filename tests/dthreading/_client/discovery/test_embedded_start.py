@@ -189,3 +189,23 @@ def test_server_startup_error_reaches_caller(home: Path, monkeypatch: pytest.Mon
     with pytest.raises(GroupUnreachable, match="written by a newer version"):
         starter.ensure(0.2)
     starter.found()
+
+
+def test_first_calls_wait_for_a_start_that_outlasts_the_lease(home: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("DTHREADING_LEASE", "0.5")
+    one = program("""
+        import dthreading.asyncio as asyncio
+        from dthreading._client.calls import runtime
+        from dthreading._client.discovery import embedded_start
+
+        embedded_start.MAIN = "import time; time.sleep(1); " + embedded_start.MAIN
+
+        async def main():
+            client, lock = runtime.client(), asyncio.Lock(name="orders")
+            blocking, opening = asyncio.to_thread(lock.locked), asyncio.to_thread(lambda: bool(client.cluster))
+            print(await asyncio.gather(blocking, opening, asyncio.Dict(name="rates").size()))
+
+        asyncio.run(main())
+    """)
+    output, errors = one.communicate(timeout=60)
+    assert output == "[False, True, 0]\n", errors
