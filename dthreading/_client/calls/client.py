@@ -52,6 +52,9 @@ TIMEOUT_MAX: Final = _thread.TIMEOUT_MAX
 EXIT_S: Final = 1.0
 """How long an exiting process waits for its last messages to be sent."""
 
+GROUP_START_S: Final = 10.0
+"""How long the embedded group may take to start, however short the lease is. It is the default lease."""
+
 START_AGAIN_S: Final = 0.2
 """How often a waiting call tries again to start the service thread, if that has failed."""
 
@@ -158,7 +161,7 @@ class Client(BaseClient):
         if not service.dialer.cluster:
             opened = new_wake()
             service.when_open(opened)
-            if not opened.acquire(True, self.settings.lease):
+            if not opened.acquire(True, self.answer_s()):
                 raise self._unreachable("connect")
         return service.dialer.cluster
 
@@ -300,11 +303,17 @@ class Client(BaseClient):
                 most_s = min(most_s, START_AGAIN_S) if most_s >= 0 else START_AGAIN_S
             long_waits.sleep(call, most_s, self.settings)
 
+    def answer_s(self) -> float:
+        """One lease, or longer while the embedded group may still be starting."""
+        if self._service.dialer.cluster or not self.settings.embedded:
+            return self.settings.lease
+        return max(self.settings.lease, GROUP_START_S)
+
     def _deadline(self, policy: CallPolicy, timeout: float | None) -> Deadline:
         if policy.parks:
             assert timeout is not None
             return Deadline(timeout, self.settings.patience, self._clock())
-        return Deadline(self.settings.lease, 0.0, self._clock())
+        return Deadline(self.answer_s(), 0.0, self._clock())
 
     def _unreachable(self, what: str) -> GroupUnreachable:
         error = self._service.dialer.last_error
@@ -395,7 +404,7 @@ class Client(BaseClient):
         call.sequence = next(sequence_numbers)
         now = self._clock()
         if not policy.parks:
-            call.due = now + self.settings.lease if former is None else former.due
+            call.due = now + self.answer_s() if former is None else former.due
         service = self._service
         session = service.session
         self._burst = self._burst + 1 if now < self._burst_until else 1

@@ -214,10 +214,9 @@ def ask_now(request: Request) -> Answer:
     for half of `patience`, until one is answered.
     """
     client = runtime.client()
-    lease = client.settings.lease
     if running_loop() is None:
-        return client.call_in_turn(request, lease)
-    seconds = min(lease, BLOCK_MAX_S)
+        return client.call_in_turn(request, client.answer_s())
+    seconds = min(client.answer_s(), BLOCK_MAX_S)
     is_away = bool(_away_until) and monotonic() < _away_until.pop(client, 0.0)
     try:
         return client.call_in_turn(request, client.settings.patience / 2 if is_away else seconds)
