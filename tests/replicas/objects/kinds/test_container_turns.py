@@ -55,3 +55,23 @@ def test_turn_for_the_whole_defers_other_writes_but_no_reads(ending: str) -> Non
     at(bench, bench.machine.clock.now_us + (TICK_MS * 1000 if ending == "time" else 1))
     assert (append.outcome(), writer.entry(-1, True)[1]) == (None, b"last")
     assert not any(session.holdings for session in bench.machine.sessions.values())
+
+
+def test_large_clear_passes_turns_on_alike_after_a_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("replicas.objects.kinds.container_batches.AT_ONCE", 1)
+    bench = bench_of(5)
+    leaver, shared = (bench.open().attach("Dict", "x") for _ in range(2))
+    versions = {key: shared.store(key, b"value", None)[1][3] for key in (b"a", b"b")}
+    leaver.parked("changed", b"a", versions[b"a"], 1)
+    for key in b"b", b"a":
+        shared.parked("changed", key, versions[key], 1)
+        shared.key_turn(key, 2)
+        shared.parked("key_turn", key, 3)
+    leaver.client.close()
+    before = bench.machine.dump()
+    shared.cut(None, None)
+    turns = list(bench.object("x").turns)
+    bench.machine = Machine.restore([before])
+    restored = bench.object("x")
+    restored._remove_all()
+    assert list(restored.turns) == turns
