@@ -205,7 +205,8 @@ class ContainerEntries(Replicated):
 
     def _remove_all(self) -> None:
         """As `_remove_range` of all entries, but without looking at each."""
-        woken = [key for key in self.waiting.by_key if key is not None and self._find(key) is not None]
+        keys = dict.fromkeys(waiter.payload for waiter in self.waiting)  # the order of `by_key` is not in snapshots
+        woken = [key for key in keys if key is not None and self._find(key) is not None]
         for writer, size in tuple(self.stored.items()):
             self._add_bytes(writer, -size)
         for large in self.staged.values():
