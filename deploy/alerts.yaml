@@ -137,6 +137,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a lock that others wait for has not been handed on for {{ $value | humanizeDuration }}"
+      - alert: DthreadingFailedItems
+        expr: dthreading_failed_items > 0
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} items have failed: `dthreading top` names their queues, and `dthreading show` says why"
+      - alert: DthreadingBacklogWithoutConsumers
+        expr: dthreading_backlog_unserved_seconds > 300
+        labels: {severity: warning}
+        annotations:
+          summary: "nobody has taken a queue's items for {{ $value | humanizeDuration }}: `dthreading top` names it"
       - alert: DthreadingSessionsInJeopardy
         expr: dthreading_sessions_in_jeopardy > 0
         for: 15s

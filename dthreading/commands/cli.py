@@ -13,9 +13,21 @@ from dthreading._system.completion import add_completion
 from dthreading._system.spellings import expanded
 from dthreading.commands import docs, lock, settings
 from dthreading.commands.failures import Failed
-from dthreading.commands.manage import backup, delete, grant, members, objects, release, resize, secret, up
+from dthreading.commands.manage import (
+    backup,
+    delete,
+    grant,
+    members,
+    objects,
+    purge,
+    release,
+    resize,
+    retry,
+    secret,
+    up,
+)
 from dthreading.commands.printing import print_error
-from dthreading.commands.show import locks, page, sessions, status, top, why
+from dthreading.commands.show import contents, locks, page, sessions, status, top, why
 from dthreading.errors import GroupUnreachable
 
 __all__ = ["main", "make_parser"]
@@ -105,11 +117,14 @@ def make_parser() -> argparse.ArgumentParser:
     locks.add_parser(commands, common)
     lock.add_parser(commands, connection_options)
     why.add_parser(commands, common)
+    contents.add_parser(commands, common)
     top.add_parser(commands, common)
     page.add_parser(commands, connection_options)
     sessions.add_parser(commands, common)
     release.add_parser(commands, common)
     resize.add_parser(commands, common)
+    purge.add_parser(commands, common)
+    retry.add_parser(commands, common)
     delete.add_parser(commands, common)
     backup.add_parser(commands, common)
     settings.add_parser(commands, common)

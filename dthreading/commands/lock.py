@@ -23,6 +23,7 @@ from dthreading._system.spellings import seconds_of
 from dthreading.commands.printing import print_error
 from dthreading.commands.queries import settings_of
 from dthreading.errors import DThreadingError, GroupUnreachable, ObjectGone
+from dthreading.wire.admin.listing import RUNS
 
 __all__ = ["add_parser"]
 
@@ -141,7 +142,7 @@ def _label(command: list[str]) -> str:
     The other arguments may be secrets.
     """
     files = [word for word in command[1:] if os.path.isfile(word)]  # noqa: PTH113 - it never raises
-    return " ".join(["lock --", *(Path(word).name for word in (command[0], *files[:1]))])
+    return " ".join([RUNS, *(Path(word).name for word in (command[0], *files[:1]))])
 
 
 def _take(name: str, shared: int | None, wait_s: float | None) -> _Hold | None:

@@ -6,13 +6,14 @@ from __future__ import annotations
 import difflib
 import json
 import sys
+import time
 import unicodedata
 from collections.abc import Iterable, Iterator, Sequence
 from typing import Any, Final
 
 __all__ = [
-    "cut", "did_you_mean", "duration_of", "escaped", "print_error", "print_json", "print_table", "say", "table_of",
-    "who",
+    "counted", "cut", "did_you_mean", "duration_of", "escaped", "moment_of", "print_error", "print_json", "print_table",
+    "say", "table_of", "who",
 ]  # fmt: skip
 
 _UNITS: Final = ((86400, "days"), (3600, "h"), (60, "min"))
@@ -89,6 +90,16 @@ def did_you_mean(name: str, names: Iterable[str]) -> str:
     near = difflib.get_close_matches(name.lower(), by_lower, 1)
     near = near or sorted((known for known in by_lower if name.lower() in known), key=len)
     return f"; did you mean {by_lower[near[0]]!r}?" if near else ""
+
+
+def counted(count: int, one: str, many: str = "") -> str:
+    """The number with its noun."""
+    return f"{count} {one if count == 1 else many or one + 's'}"
+
+
+def moment_of(seconds: float) -> str:
+    """Seconds since 1970 as a local date and time. A `Claim` may have been taken for ever."""
+    return time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds)) if seconds < 2**34 else "further notice"
 
 
 def duration_of(party: dict[str, Any]) -> str:

@@ -6,6 +6,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.errors import ProtocolError
+from dthreading.wire.auth.rights import Rights
 from dthreading.wire.messages import Answer, Query
 from replicas.daemon.disk.backup_sender import Backups
 from replicas.daemon.settings.address import Address, BadOptions
@@ -57,6 +58,8 @@ class AdminQueries:
         elif name.startswith("backup."):
             self._backups.asked(connection, query, core, clients.rights(connection))
             daemon.woken()  # the core may have a snapshot to write now
+        elif name == "contents" and (why := _forbids(clients.rights(connection), query)):
+            answer({"refused": why})
         elif name == "where":
             session = query.arguments[0] if query.arguments else None
             program = core.clients.connection(session) if type(session) is int else None
@@ -75,6 +78,11 @@ class AdminQueries:
         """Drops the backup or trace of a connection that has closed."""
         self._backups.gone(connection)
         self._page.gone(connection)
+
+
+def _forbids(rights: Rights, query: Query) -> str:
+    """Why these rights do not cover the data in the namespace that is the query's first argument; "" if they do."""
+    return rights.forbids_namespace(str(next(iter(query.arguments), "")))
 
 
 def validate_address(query: Query) -> str:

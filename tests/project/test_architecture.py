@@ -90,7 +90,7 @@ ARROWS: dict[str, tuple[str, ...]] = {
     "dthreading.queue": ("dthreading._client", *SHARED),
     "dthreading.asyncio": ("dthreading.asyncio", "dthreading.queue", "dthreading._client", *SHARED),
     "dthreading.commands": (
-        "=dthreading", "dthreading.commands", "dthreading._client.kinds",
+        "=dthreading", "dthreading.commands", "dthreading._client.kinds", "dthreading._client.containers.keys",
         *(f"dthreading._client.{layer}" for layer in CLIENT_LAYERS[CLIENT_LAYERS.index("calls") :]), *SHARED,
     ),
     "dthreading": ("dthreading",),

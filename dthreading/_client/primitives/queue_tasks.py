@@ -20,7 +20,7 @@ from dthreading._client.calls import runtime
 from dthreading._client.primitives.queue_batches import as_count
 from dthreading._client.primitives.queue_items import Timer
 from dthreading._client.process.interpreter import Forwarded
-from dthreading._client.process.thread_ids import new_token
+from dthreading._client.process.thread_ids import block_owners, new_token
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import Record, is_own, outliving, record_of
 from dthreading._client.session.calls import GIVE_BACK
@@ -282,10 +282,12 @@ class _OpenBlocks(Record):
 
     def add(self, block: Block) -> None:
         self.blocks.add(block)
+        block_owners[block.token] = block.owner
         outliving.add(self)
 
     def discard(self, block: Block) -> None:
         self.blocks.discard(block)
+        block_owners.pop(block.token, None)
         if not self.blocks:
             outliving.discard(self)
             if self.blocks:  # another thread has added one meanwhile
@@ -302,7 +304,8 @@ class _OpenBlocks(Record):
         return counts
 
     def forget_all(self) -> None:
-        self.blocks.clear()
+        for block in list(self.blocks):
+            self.discard(block)
         outliving.discard(self)
 
     def leave_to_parent(self, forker: int) -> None:

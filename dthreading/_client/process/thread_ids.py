@@ -28,6 +28,7 @@ if TYPE_CHECKING:
 
 __all__ = [
     "Ticket",
+    "block_owners",
     "coroutines_of",
     "frames_in",
     "frames_of",
@@ -92,6 +93,8 @@ _reserved: Final[dict[int, int]] = {}
 _alive: Final[weakref.WeakValueDictionary[int, _Alive]] = weakref.WeakValueDictionary()
 _tickets: Final[weakref.WeakValueDictionary[int, Ticket]] = weakref.WeakValueDictionary()
 _local = _Local()
+block_owners: Final[dict[int, int]] = {}
+"""By the token of an open `with task()` block, that of its thread or task."""
 
 
 def thread_token() -> int:
@@ -140,7 +143,8 @@ def renumber() -> int:
 def locate(asked: StackRequest) -> StackReply:
     """Answers where those threads are: files and lines only, none of the program's data."""
     frames = sys._current_frames()  # noqa: SLF001 - there is no other way to see other threads
-    return StackReply(asked.number, tuple([places(frames_of(token, frames)) for token in asked.threads]))
+    owners = [block_owners.get(token, token) for token in asked.threads]
+    return StackReply(asked.number, tuple([places(frames_of(token, frames)) for token in owners]))
 
 
 def task_of(token: int) -> Task[Any] | None:

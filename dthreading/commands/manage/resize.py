@@ -4,15 +4,13 @@
 from __future__ import annotations
 
 import argparse
-from pathlib import Path
 from typing import Any, Final
 
 from dthreading._client.calls import runtime
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.session.calls import CALL, Target
-from dthreading._system.modules.project_root import project_of
 from dthreading.commands.failures import Failed, Refused
-from dthreading.commands.lookup import add_name, described, find_one
+from dthreading.commands.lookup import add_name, described, find_one, own_place
 from dthreading.commands.printing import print_json, say
 from dthreading.commands.queries import settings_of
 from dthreading.errors import DThreadingError, NotAllowed, ObjectGone, ObjectMismatch
@@ -45,8 +43,7 @@ def _run(arguments: argparse.Namespace) -> int:
     if not 0 <= limit <= LIMIT_MAX:
         raise Refused(f"a limit is between 0 and {LIMIT_MAX}, not {limit}")
     settings = settings_of(arguments)
-    own = project_of(str(Path.cwd() / "here.py")) if settings.embedded else settings.namespace
-    _, entry = find_one(settings, arguments, own=own)
+    _, entry = find_one(settings, arguments, own=own_place(settings))
     if entry.get("class", entry["kind"]) not in {*RESIZABLE, RATE_LIMITER}:
         raise Refused(f"{described(entry)} has no limit: only semaphores, queues and rate limiters can be resized")
     try:

@@ -34,7 +34,7 @@ EVENTS_SHOWN: Final = 5
 
 PLAIN, BOLD, FAINT, RED, YELLOW = "0", "1", "2", "1;31", "33"
 
-_COUNTS: Final = ("queued", "unfinished", "failed")
+_COUNTS: Final = ("queued", "unfinished", "failed", "delayed")
 
 _KEY: Final = re.compile(rb"\x1b[\[O][\d;]*[A-Z~]|.", re.DOTALL)
 """One key: an escape sequence, or a byte."""
@@ -179,7 +179,7 @@ def _lines_of(overview: dict[str, Any], events_max: int | None = None) -> list[L
     lines += _table(("replica", "address", "role", "behind", "zone"), members)
     events = [(_clock(event["at"]), event["text"]) for event in overview["events"][:events_max]]
     lines += _table(("time", "within the last hour"), events)
-    lines += _table((*_COUNTS, "kind", "name", "namespace"), _queue_rows(overview["objects"]))
+    lines += _table((*_COUNTS, "oldest", "kind", "name", "namespace"), _queue_rows(overview["objects"]))
     columns = ("waiting", "longest", "kind", "name", "held by", "for", "at", "namespace")
     return lines + _table(columns, [_row(entry) for entry in overview["objects"]])
 
@@ -201,7 +201,11 @@ def _queue_rows(objects: list[dict[str, Any]]) -> list[tuple[str, ...]]:
     """The queues that have any items or tasks, the fullest first. Replicas of release 0.2.0 report none."""
     queues = [entry for entry in objects if any(entry.get("backlog", {}).values())]
     return [
-        (*(str(entry["backlog"].get(what, "-")) for what in _COUNTS), entry["kind"], entry["name"], place_of(entry))
+        (
+            *(str(entry["backlog"].get(what, "-")) for what in _COUNTS),
+            duration_of(entry.get("oldest", {})).removeprefix("for ") or "-",
+            *(entry["kind"], entry["name"], place_of(entry)),
+        )
         for entry in sorted(queues, key=lambda entry: -entry["backlog"]["queued"])
     ]
 

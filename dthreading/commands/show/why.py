@@ -14,12 +14,12 @@ from typing import Any, Final
 
 from dthreading._client.settings.config import Settings
 from dthreading.commands.failures import Refused
-from dthreading.commands.lookup import add_name, described, find_one, place_of
-from dthreading.commands.printing import escaped, print_json, say, who
+from dthreading.commands.lookup import add_name, claimed, described, find_one, place_of
+from dthreading.commands.printing import counted, duration_of, escaped, print_json, say, who
 from dthreading.commands.queries import NoAnswer, ask_one, settings_of
 from dthreading.commands.show import trace
 from dthreading.wire.admin.deadlocks import ShownDeadlock, format_deadlock
-from dthreading.wire.admin.listing import backlog_of, chain_of, holders_of
+from dthreading.wire.admin.listing import backlog_of, chain_of, command_of, holders_of, is_unserved, own_line
 from dthreading.wire.limits import PLACES_SHOWN
 
 __all__ = ["add_parser"]
@@ -73,7 +73,10 @@ def _add_stacks(settings: Settings, answer: dict[str, Any], entry: dict[str, Any
     it, so each is tried.
     """
     entry["holders"] = holders_of(entry)
-    parties = [party for party in (*entry["holders"], *entry["waiters"]) if party.get("thread")][:ASKED_MAX]
+    parties = [*entry["holders"], *entry["waiters"]]
+    for party in filter(command_of, parties):
+        party["command"] = command_of(party)
+    parties = [party for party in parties if party.get("thread") and "command" not in party][:ASKED_MAX]
     servers = [answer["asked"], *(server for server in answer["servers"] if server != answer["address"])]
 
     def ask(party: dict[str, Any]) -> None:
@@ -97,16 +100,20 @@ def _lines(entry: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[S
         yield f"{described(entry)} is busy: {running['method']} has been running for {running['for_s']:.0f} s"
     elif backlog:
         yield f"{described(entry)} has {', '.join(f'{count} {what}' for what, count in backlog.items())}"
+    elif claimed(entry):
+        yield f"{described(entry)} is {claimed(entry)}"
     elif not entry["holders"]:
         yield f"{described(entry)} is held by nobody"
     if entry.get("shut_down") or entry.get("phase") == "broken":
         yield from _ended_lines(entry)
-    if backlog.get("failed"):
-        yield f"  The failed items were delivered {entry['max_deliveries']} times each, and are in its queue `failed`"
+    yield from _backlog_lines(entry)
     if entry.get("trouble"):
         yield f"  What it does by itself has failed: {entry['trouble']}"
     for holder in entry["holders"]:
-        yield f"{described(entry)} is {'kept' if entry.get('kept') else 'held'} by {who(holder)}"
+        if "block_items" in holder:
+            yield f"A block has {counted(holder['block_items'], 'item')}: {who(holder)}"
+        else:
+            yield f"{described(entry)} is {'kept' if entry.get('kept') else 'held'} by {who(holder)}"
         yield from _stack_lines(holder)
     for each in chain:
         yield f"  which waits for {described(each)}, held by {' and '.join(map(who, each['holders'])) or 'nobody'}"
@@ -124,6 +131,14 @@ def _lines(entry: dict[str, Any], chain: list[dict[str, Any]], deadlocks: list[S
         yield f"... and {more} more wait"
 
 
+def _backlog_lines(entry: dict[str, Any]) -> Iterator[str]:
+    if "oldest" in entry:
+        unserved = ", and the queue has no consumers" if is_unserved(entry) else ""
+        yield f"  The oldest item has been there {duration_of(entry['oldest'])}{unserved}"
+    if entry.get("failed"):
+        yield f"  The failed items were delivered {entry['max_deliveries']} times each: `dthreading show` says why"
+
+
 def _ended_lines(entry: dict[str, Any]) -> Iterator[str]:
     """For a queue that was shut down, or a barrier that is broken."""
     is_named = entry["lifetime"] == "named"
@@ -136,8 +151,11 @@ def _ended_lines(entry: dict[str, Any]) -> Iterator[str]:
 
 
 def _stack_lines(party: dict[str, Any]) -> Iterator[str]:
-    if places := party.get("places"):
-        yield f"  at {', called from '.join(places[:PLACES_SHOWN])}"
+    if "command" in party:
+        yield f"  it is `dthreading lock`, for the command {party['command']}"
+    elif places := party.get("places"):
+        shown = places[:PLACES_SHOWN]
+        yield f"  at {', called from '.join(shown)}" + ("" if own_line(places) in shown else f", in {own_line(places)}")
     elif places is not None:
         yield "  where it stands it does not say: it is stopped, hangs, or has an older dthreading"
     if "lease_left_s" in party:

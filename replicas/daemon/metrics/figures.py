@@ -11,16 +11,18 @@ from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.admin.problems import Kind, problems_of
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from replicas.daemon.disk.data_directory import disk_bytes
 from replicas.daemon.process.distribution import version
 from replicas.daemon.process.timing import Durations
 from replicas.daemon.readiness import unready
-from replicas.machine.reports.census import Census
+from replicas.machine.reports.census import SLICE, Census
 from replicas.replica.clients.quota_limits import Shares
 
 if TYPE_CHECKING:
     from replicas.daemon.health_check import HealthCheck
     from replicas.daemon.server import Daemon
+    from replicas.objects.kinds.simple_queue import SimpleQueue
     from replicas.replica.core import Replica
 
 __all__ = ["Figure", "FigureReader", "Figures"]
@@ -74,11 +76,11 @@ class FigureReader:
         for _ in census.work():
             await asyncio.sleep(0)
         self._census = census
-        found |= self._of_group(core) | _of_objects(core, census)
+        found |= self._of_group(core) | _of_objects(core, census) | await _of_backlogs(core, census)
         if core.paxos.leads:
             found["sessions_in_jeopardy"] = endangered
         if daemon.options.metrics_names:
-            found |= _named(census)
+            found |= _named(core, census)
         return found
 
     def _of_daemon(self) -> Figures:
@@ -151,11 +153,30 @@ def _of_objects(core: Replica, census: Census) -> Figures:
         "queued_items_most": census.items_most,
         "unfinished_tasks": census.unfinished,
         "failed_items": census.failed,
+        "delayed_items": census.delayed,
         "queued_bytes": sum(usage.bytes for usage in usages),
     }
 
 
-def _named(census: Census) -> Figures:
+async def _of_backlogs(core: Replica, census: Census) -> Figures:
+    """The greatest ages among all queues but those of failed items, which wait for an operator."""
+    oldest_s = unserved_s = 0.0
+    for count, (queue, *_) in enumerate(census.backlogs, 1):
+        if not queue.name.endswith(FAILED_SUFFIX):
+            observer = core.observer()
+            oldest_s = max(oldest_s, _oldest_s(core, queue))
+            unserved_s = max(unserved_s, observer.ages.unserved_ms(queue, observer.now_ms) / 1000)
+        if not count % SLICE:
+            await asyncio.sleep(0)
+    return {"oldest_item_seconds": oldest_s, "backlog_unserved_seconds": unserved_s}
+
+
+def _oldest_s(core: Replica, queue: SimpleQueue) -> float:
+    observer = core.observer()
+    return observer.ages.of_oldest(queue, observer.now_ms).least_ms / 1000 if queue.size else 0.0
+
+
+def _named(core: Replica, census: Census) -> Figures:
     busiest = {(line.owner.namespace, line.owner.name, line.owner.kind): line for line in census.busiest(NAMED_MAX)}
     holders = {name: census.holder(line.owner) for name, line in busiest.items()}
     fullest = {(one.owner.namespace, one.owner.name, one.owner.kind): one for one in census.fullest(NAMED_MAX)}
@@ -163,6 +184,8 @@ def _named(census: Census) -> Figures:
         "object_queued_items": {name: backlog.items for name, backlog in fullest.items()},
         "object_unfinished_tasks": {name: backlog.unfinished for name, backlog in fullest.items()},
         "object_failed_items": {name: backlog.failed for name, backlog in fullest.items()},
+        "object_delayed_items": {name: backlog.owner.delayed.size for name, backlog in fullest.items()},
+        "object_oldest_item_seconds": {name: _oldest_s(core, backlog.owner) for name, backlog in fullest.items()},
         "object_line": {name: line.length for name, line in busiest.items()},
         "object_stands_still_seconds": {name: line.still_s for name, line in busiest.items()},
         "object_held": {(*name, program): 1 for name, program in holders.items() if program},

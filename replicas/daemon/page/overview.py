@@ -10,15 +10,25 @@ from __future__ import annotations
 
 import asyncio
 import json
-import re
+import shlex
 import time
 from collections import Counter
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dthreading.wire.admin.listing import backlog_of, by_urgency, chain_of, holders_of, state_of
+from dthreading.wire.admin.listing import (
+    backlog_of,
+    by_urgency,
+    chain_of,
+    command_of,
+    holders_of,
+    is_unserved,
+    own_line,
+    state_of,
+)
 from dthreading.wire.admin.problems import Kind, partial_revocations, problems_of
 from dthreading.wire.auth.rights import Rights
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
 from replicas.daemon.sockets.admin_client import MemberClient
 
@@ -57,8 +67,6 @@ PATIENCE_S: Final = 0.3
 
 PLACES_MAX: Final = 8
 """The most stack frames that are kept of a thread; our clients send no more."""
-
-_LIBRARY: Final = re.compile(r"^<|[/\\](lib[/\\]python3\.\d+t?|Lib|(site|dist)-packages)[/\\]")
 
 
 class View(NamedTuple):
@@ -160,7 +168,7 @@ class Overview:
             "totals": {} if view.namespaces else {key: best[key] for key in ("sessions", "objects", "waiting")},
             "members": list(_members(own, statuses, self._health.silent())),
             "deadlocks": deadlocks,
-            "worries": _problems(statuses, now_s),
+            "worries": [*_problems(statuses, now_s), *_queue_problems(busiest)],
             "objects": objects,
             "is_cut": len(objects) == LISTED_MAX,
             # What a session holds may be of any namespace.
@@ -175,12 +183,13 @@ class Overview:
         parties = [holder for known in full for each in (known, *known["chain"]) for holder in each["holders"][:1]]
         parties += [waiter for known in full for waiter in known["waiters"][: 8 if known["is_open"] else 1]]
         parties += [holder for known in objects for holder in known["holders"] if holder.get("for_s")]
+        parties = [party for party in parties if not command_of(party)]
         threads = dict.fromkeys((party["session"], party["thread"]) for party in parties if party.get("thread", 0) > 0)
         asked = {one: self._once(one, partial(self._where, servers, *one)) for one in list(threads)[:LOCATED_MAX]}
         said = await self._latest(asked)
         for party in parties:
             if (places := said.get((party["session"], party.get("thread")))) is not None:
-                party |= {"places": places, "line": _line(places)}
+                party |= {"places": places, "line": own_line(places)}
 
     async def _where(self, servers: list[str], session: int, thread: int) -> Any:
         """Only the replica that a program is connected to can ask it."""
@@ -188,11 +197,6 @@ class Overview:
             if (places := await self._members.ask(server, "where", session, thread)) is not None:
                 return [place[-PLACE_CHARACTERS_MAX:] for place in places[0][:PLACES_MAX]] if places else []
         return None
-
-
-def _line(places: Sequence[str]) -> str:
-    """The innermost frame that is not in a library."""
-    return next(iter([place for place in places if not _LIBRARY.search(place)] or places), "")
 
 
 def _concerns(event: dict[str, Any], may: Rights) -> bool:
@@ -208,7 +212,7 @@ def _deadlocks(found: Sequence[ShownDeadlock], may: Rights) -> Iterator[dict[str
         waits = [
             {"waits_for": wait["waits_for"], "operation": ""}
             if may.forbids_namespace(wait["namespace"])
-            else {**wait, "line": _line(wait["places"])}
+            else {**wait, "line": own_line(wait["places"])}
             for wait in deadlock["waits"]
         ]
         if any(wait["operation"] for wait in waits):
@@ -250,6 +254,7 @@ def _copy(known: dict[str, Any], waiters: int | None) -> dict[str, Any]:
         **{key: known[key] for key in ("kind", "namespace", "name", "waiting", "fault")},
         "state": state_of(known),
         "backlog": backlog_of(known),
+        "oldest": known.get("oldest", {}),
         "is_kept": bool(known.get("kept")),
         "holders": holders_of(known),
         "waiters": [dict(waiter) for waiter in known["waiters"][:waiters]],
@@ -265,6 +270,19 @@ def _problems(statuses: dict[str, Any], now_s: float) -> list[str]:
                 other_replica, _ = problem.about
                 texts.setdefault(other_replica or problem.text, problem.text)
     return [*texts.values(), *partial_revocations(statuses.values())]
+
+
+def _queue_problems(listed: Sequence[dict[str, Any]]) -> list[str]:
+    """Failed items, and backlogs without consumers. Either of a queue and its failed items may be listed alone."""
+    texts = []
+    for known in filter(backlog_of, listed):
+        name = known["name"].removesuffix(FAILED_SUFFIX)
+        queue = f"Queue {name!r}" + (f" of {known['namespace']}" if known["namespace"] else "")
+        if failed := known.get("failed") if name == known["name"] else known["size"]:
+            texts.append(f"{queue} has {failed} failed: `dthreading show {shlex.quote(name)}` says why")
+        if is_unserved(known):
+            texts.append(f"{queue} has {known['size']} queued and no consumers: check that its workers run")
+    return list(dict.fromkeys(texts))
 
 
 def _members(own: dict[str, Any], statuses: dict[str, Any], silent: dict[int, str]) -> Iterator[dict[str, Any]]:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from heapq import nlargest
 from typing import TYPE_CHECKING, Final, NamedTuple
 
+from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from replicas.objects.kinds.simple_queue import SimpleQueue
 from replicas.objects.registry import GONE
 
@@ -41,7 +42,7 @@ class Line(NamedTuple):
 class Backlog(NamedTuple):
     """The counts of one queue that has items or tasks."""
 
-    owner: Replicated
+    owner: SimpleQueue
     items: int
     unfinished: int
     failed: int
@@ -70,7 +71,7 @@ class Census:
         """The items in all queues together."""
         self.items_most = 0
         """The items in the fullest queue."""
-        self.unfinished = self.failed = 0
+        self.unfinished = self.failed = self.delayed = 0
         self.backlogs: list[Backlog] = []
 
     def work(self) -> Iterator[None]:
@@ -100,12 +101,17 @@ class Census:
 
     def _count_items(self, queue: SimpleQueue) -> None:
         summary = queue.summary()
-        backlog = Backlog(queue, summary["size"], summary["unfinished"], summary.get("failed", 0))
+        failed = summary.get("failed", 0)
+        origin = queue.namespace, queue.name.removesuffix(FAILED_SUFFIX)
+        if origin not in self.state.registry.objects:  # it was dropped, being empty and unused
+            failed += queue.size
+        backlog = Backlog(queue, summary["size"], summary["unfinished"], failed)
+        self.delayed += queue.delayed.size
         self.items += backlog.items
         self.items_most = max(self.items_most, backlog.items)
         self.unfinished += backlog.unfinished
         self.failed += backlog.failed
-        if backlog.items or backlog.unfinished or backlog.failed:
+        if backlog.items or backlog.unfinished or backlog.failed or queue.delayed.size:
             self.backlogs.append(backlog)
 
     def fullest(self, most: int) -> list[Backlog]:

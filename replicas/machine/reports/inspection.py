@@ -16,11 +16,12 @@ from typing import Any, Final
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import NAME_BYTES_MAX, OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Lifetime
+from replicas.machine.reports.contents import contents
 from replicas.machine.state import State
 from replicas.objects.base import Replicated, Waiter
 from replicas.objects.registry import GONE
 
-__all__ = ["QUERIES", "SHOWN_MAX", "holder_of", "waiter_of"]
+__all__ = ["QUERIES", "SHOWN_MAX", "WAITERS_MAX", "holder_of", "waiter_of"]
 
 WAITERS_MAX: Final = 50
 """The most waiters listed for one object; their count is always exact."""
@@ -135,4 +136,6 @@ def _status(state: State, *_: Any) -> dict[str, Any]:
     }
 
 
-QUERIES: Final[dict[str, Callable[..., Any]]] = {"locks": _locks, "sessions": _sessions, "status": _status}
+QUERIES: Final[dict[str, Callable[..., Any]]] = {
+    "contents": contents, "locks": _locks, "sessions": _sessions, "status": _status,
+}  # fmt: skip

@@ -248,6 +248,12 @@ class Container(ContainerBatches):
         """Drops the parts of a write that the caller has abandoned."""
         self._take_staged(call.session, item_ref)
 
+    def first_entries(self, most: int, places: tuple[bytes | int, ...] = ()) -> list[Entry]:
+        """For operators: its first entries, or those at these places. Expired ones are left out."""
+        serials = self.order.slice(0, min(most, self.order.size))
+        found = map(self._find, places or [self.entries[serial].key for serial in serials])
+        return [entry for entry in found if entry is not None]
+
     # --- inside
 
     def _newer(self, chosen: range, after: int) -> list[Entry]:

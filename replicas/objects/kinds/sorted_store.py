@@ -20,6 +20,8 @@ from itertools import chain, islice
 from operator import add, itemgetter, mul, sub
 from typing import Any, Final, NamedTuple, TypeAlias
 
+import msgpack
+
 from dthreading.wire.codec import pack_each, pack_state, unpack_state, unpack_stream
 from dthreading.wire.kinds.batches import count_fitting
 from replicas.objects.kinds.entries import (
@@ -123,6 +125,14 @@ class _Packed:
         priorities, serials, rests, cut = zip(*unpack_stream(self.data), strict=True)
         items = map(add, rests, map(mul, pack_each(priorities), map(bool, cut))) if any(cut) else rests
         return sorted(zip(priorities, serials, items, self.putters, strict=True), key=self._sort_key)
+
+    def first_serial(self) -> int:
+        """The serial of the entry that was added first. The others stay packed."""
+        unpacker = msgpack.Unpacker(max_buffer_size=2 * PACKED_BYTES_MAX)
+        unpacker.feed(self.data[: 2 * PACKED_BYTES_MAX])
+        unpacker.read_array_header()
+        unpacker.skip()
+        return int(unpacker.unpack())
 
     def halves(self) -> tuple[_Packed, _Key, _Packed]:
         """The lower half, its greatest key, and the upper half. This takes half as long as by way of `entries`."""
@@ -263,6 +273,9 @@ class Sorted:
 
     def peek_sizes(self, n: int) -> Sequence[int]:
         return item_sizes(list(self.peek(n)), n)
+
+    def oldest(self) -> int:
+        return min(one.first_serial() if isinstance(one, _Packed) else min(map(_serial, one)) for one in self._blocks)
 
     def reinsert(self, entry: Entry) -> bool:
         """Returns an entry to its old place. False: it cannot be compared with the entries put meanwhile."""

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator
 from enum import IntEnum
-from itertools import islice
+from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
-from dthreading.wire.classes.program import RATE_LIMITER, TAKES_OVER
+from dthreading.wire.classes.program import CLAIM, RATE_LIMITER, TAKES_OVER
 from replicas.classes.worker_messages import Change, Key, Step, Stored, Tag, leaver_of, unpack
 from replicas.objects.base import PARKED, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.objects.class_catalogue import Definition, other_constants
@@ -32,6 +32,12 @@ REVISED_SINCE: Final = 4
 """From this version on, an object that is back in its initial state is dropped, a rate limit can be changed, and a
 program is refused when another has replaced the constants of its class.
 """
+
+TAKERS_SINCE: Final = 5
+"""From this version on, a Claim records who has taken it."""
+
+_NONE: Final = b"\xc0"
+"""The encoded answer of a `take` that has failed."""
 
 _UNKNOWN: Final = Refused("outcome_unknown", "the call may have happened, once: the group is being upgraded")
 
@@ -65,6 +71,7 @@ class _Row(IntEnum):
     ENTRIES = 1
     PART = 2
     EVENT = 3
+    TAKER = 4
 
 
 def outdated(name: str, version: int, older: int) -> Refused:
@@ -127,6 +134,8 @@ class UserObject(Replicated):
         self.missed: list[int] = []
         """Those that have ended and are not reported yet."""
         self.due_ms: int | None = None
+        self.taker = ""
+        """For a Claim, the label of the session that has taken it last."""
         self.last_error = ""
         self.waiting = WaitQueue(self)
         self.rows: list[tuple[Any, ...]] = []
@@ -336,6 +345,9 @@ class UserObject(Replicated):
             return
         if _method_of(waiter) == "resize" and self._is_resizable and (rate := rate_in_answer(value)):
             self.rates = (*[one for one in self.rates if one != rate], rate)[-ACCEPTED_MAX:]
+        is_taken = self.class_name == CLAIM and _method_of(waiter) == "take" and type(value) is bytes and value != _NONE
+        if is_taken and self.machine.limits.machine_version >= TAKERS_SINCE:
+            self.taker = self.machine.label_of(waiter.session)
         waiter.answer(value)
 
     def _listen_to(self, session: int) -> None:
@@ -404,6 +416,8 @@ class UserObject(Replicated):
     def summary(self) -> dict[str, Any]:
         version, _ = self.written_by
         shown = {"kind": self.short_class_name, "class": self.class_name, "version": version}
+        if self.class_name == CLAIM and self.due_ms is not None:
+            shown |= {"taken_by": self.taker[:200], "taken_until": self.due_ms // 1000}
         return {**shown, "trouble": self.last_error} if self.last_error else shown
 
     def title(self, waiter: Waiter) -> str:
@@ -425,7 +439,8 @@ class UserObject(Replicated):
 
     def dump_rows(self) -> Iterable[Any]:
         tables = {number: {**entries} for number, entries in self.tables.items()}
-        return _rows(self.rows, self.image, tables, [*self._parts], [*self.journal])
+        taker = [(_Row.TAKER, self.taker)] if self.taker else []
+        return chain(_rows(self.rows, self.image, tables, [*self._parts], [*self.journal]), taker)
 
     def load_row(self, row: Any) -> None:
         match row:
@@ -435,6 +450,8 @@ class UserObject(Replicated):
                 self.tables.setdefault(number, {}).update(zip(flat[::2], flat[1::2], strict=True))
             case _Row.PART, part:
                 self._parts.append(part)
+            case _Row.TAKER, label:
+                self.taker = label
             case _Row.EVENT, tag, *about:
                 self.journal.append((tag, *about))
                 if tag == Tag.CLASS:

@@ -4,6 +4,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
@@ -11,7 +12,9 @@ from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Answer, Query
 from replicas.machine.core import Machine
+from replicas.machine.reports.inspection import WAITERS_MAX, holder_of
 from replicas.objects.base import Replicated
+from replicas.objects.kinds.queue_contents import QueueContents
 from replicas.objects.kinds.user_object import UserObject
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION
 from replicas.paxos.consensus import Consensus, Role
@@ -141,7 +144,29 @@ class Observer(NamedTuple):
             for shown in value:
                 if (place := (shown["namespace"], shown["name"])) in running:
                     shown["running"] = running[place]
+                if isinstance(queue := machine.registry.objects.get(place), QueueContents):
+                    self._complete_queue(machine, queue, shown)
         return Answer(query.number, value)
+
+    def _complete_queue(self, machine: Machine, queue: QueueContents, shown: dict[str, Any]) -> None:
+        """Adds the ages of its backlog. Each open block becomes a holder, in the place of its session."""
+        if queue.size:
+            shown["oldest"] = self.ages.of_oldest(queue, self.now_ms).told()
+            shown["unserved_s"] = self.ages.unserved_ms(queue, self.now_ms) / 1000
+        blocks = (
+            holder_of(machine, {"session": session, "thread": one.thread, "block_items": len(one.entries)})
+            | self.ages.of_delivery(queue, ticket, self.now_ms).told()
+            for session, taker in queue.deliveries.takers.items()
+            for ticket, one in taker.items.items()
+            if one.is_block
+        )
+        holders = sorted(islice(blocks, min(queue.deliveries.in_blocks, WAITERS_MAX)), key=lambda one: -one["for_s"])
+        for holder in holders:
+            self._add(holder)
+        sessions = {holder["session"] for holder in holders}
+        shown["holders"] = [*holders, *(one for one in shown["holders"] if one["session"] not in sessions)][
+            :WAITERS_MAX
+        ]
 
     def counts_in_jeopardy(self, machine: Machine) -> Iterator[int]:
         """How many sessions this leader has not heard for half a lease, as partial counts that are each quick."""

@@ -3,9 +3,15 @@
 
 import pytest
 
+import dthreading.queue
 from dthreading._client.discovery import admin_client
 from dthreading._client.settings import config
 from dthreading.commands.cli import main
+from dthreading.wire.codec import decode, encode
+from dthreading.wire.messages import Query
+from replicas.machine.log_commands import Delete, codec
+from replicas.replica.admin.ages import Ages
+from replicas.replica.admin.queries import Observer
 from tests.client_files import host_in
 from tests.dthreading.commands.harness import FakeGroup, Result
 
@@ -24,6 +30,36 @@ def fake_group(host, monkeypatch) -> FakeGroup:
     monkeypatch.setattr(admin_client, "with_connection", group.with_connection)
     config.configure(servers=list(group.statuses), namespace="shop")
     return group
+
+
+@pytest.fixture
+def shop(fake_group, group, monkeypatch):
+    """The in-process group, which also answers the commands' queries about objects."""
+    prepared = fake_group._reply
+
+    def reply(server, name, arguments):
+        group.catch_up()
+        if name == "delete":
+            group.submit(codec.encode(Delete(*arguments[:2])), wait=True)
+            return True
+        if name in {"locks", "contents"}:
+            answer = Observer(Ages(), None, 0, tuple).answer(group.machine, Query(1, name, arguments))
+            return decode(encode(answer)).value
+        return prepared(server, name, arguments) | {"machine_version": group.machine.limits.machine_version}
+
+    monkeypatch.setattr(fake_group, "_reply", reply)
+    return group
+
+
+@pytest.fixture
+def jobs(shop):
+    """A queue with "a" and "b" waiting, "later" delayed, and "bad" failed."""
+    made = dthreading.queue.Queue(name="jobs", max_deliveries=1)
+    made.put_many(["bad", "a", "b"])
+    made.put("later", delay=3600)
+    with pytest.raises(OSError, match="no database"), made.task():
+        raise OSError("no database\x1b[2J")
+    return made
 
 
 @pytest.fixture

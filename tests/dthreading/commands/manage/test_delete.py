@@ -4,10 +4,14 @@
 from __future__ import annotations
 
 import io
+import json
 import sys
 
 import pytest
 
+import dthreading
+from dthreading.objects import named
+from dthreading.objects.ready import Claim
 from dthreading.wire.messages import Close
 from tests.cluster import Cluster
 from tests.dthreading.commands.harness import ask, entry
@@ -67,3 +71,26 @@ def test_delete_of_object_that_has_just_gone_is_refused(command, fake_group) -> 
     fake_group.objects = [entry("orders")]
     fake_group.answer("delete", False)
     assert command("delete", "orders") == (2, "", "dthreading: Lock 'orders' of shop has gone by itself\n")
+
+
+def test_delete_says_what_it_discards_and_takes_failed_items_along(command, shop, jobs) -> None:
+    jobs.get()
+    said = command("delete", "jobs", "--force").out
+    assert said == "deleted Queue 'jobs' of shop, and discarded 1 queued, 1 running, 1 delayed, 1 failed\n"
+    assert not shop.machine.registry.objects
+    dthreading.Dict(name="prices").update(a=1, b=2)
+    assert json.loads(command("delete", "prices", "--force", "--json").out)["discarded"] == {"entries": 2}
+
+
+@pytest.mark.parametrize(("seconds", "until"), [(3600, "2"), (float("inf"), "further notice")])
+def test_taken_claim_is_shown_and_deleted_only_by_force(command, shop, seconds, until) -> None:
+    for label in ("first.py", "second.py"):
+        with shop.client(label) as program:
+            named("export", Claim).take(seconds)
+        shop.lose(program)
+    assert command("why", "export").out.startswith(f"Claim 'export' of shop is taken by first.py until {until}")
+    claim = shop.machine.registry.objects["shop", "export"]
+    rows, claim.taker = list(claim.dump_rows()), ""
+    claim.load_row(rows[-1])  # as from a snapshot
+    assert "is in use (taken by first.py until " in command("delete", "export").err
+    assert command("delete", "export", "--force").code == 0

@@ -11,6 +11,7 @@ import pytest
 
 from tests.cluster import ROOT, Cluster
 from tests.command_runner import run
+from tests.dthreading.commands.harness import entry, party
 from tests.system.programs import Programs, temporary_home, unconfigured_environment, until
 
 PATIENCE_S = "600"
@@ -201,3 +202,31 @@ def test_why_says_how_to_clear_what_an_earlier_run_has_ended(programs: Programs)
     said = why(programs.environment, "aborted")
     assert "  It was broken by an earlier run\n" in said
     assert "`dthreading delete aborted --namespace shop` clears it" in said
+
+
+def test_why_shows_each_open_block_with_its_line(programs: Programs) -> None:
+    source = """
+        import asyncio, dthreading.asyncio
+        async def work(jobs):
+            async with jobs.task():
+                say("has both")
+                await asyncio.Event().wait()  # in the task
+        jobs = queue.Queue(name="busy")
+        jobs.put_many(range(4))
+        with jobs.tasks(2):
+            asyncio.run(work(dthreading.asyncio.Queue(name="busy")))  # in the thread
+    """
+    programs(source, script="worker").hears("has both")
+    text = (programs.folder / "worker.py").read_text().splitlines()
+    _, oldest, *lines = why_with_stacks(programs.environment, "busy").splitlines()
+    assert oldest.startswith("  The oldest item has been there for ")
+    for head, place, count, mark in ((*lines[:2], "2 items", "thread"), (*lines[2:], "1 item", "task")):
+        assert head.startswith(f"A block has {count}: worker.py ")
+        assert head.endswith(" s")
+        assert f"worker.py:{next(at for at, line in enumerate(text, 1) if line.endswith(f'in the {mark}'))}" in place
+
+
+def test_why_shows_command_of_dthreading_lock_and_no_stack(command, fake_group) -> None:
+    fake_group.objects = [entry("deploy", holders=[party(2, label="lock -- sh deploy.sh one:77")])]
+    assert command("why", "deploy").out.splitlines()[1:] == ["  it is `dthreading lock`, for the command sh deploy.sh"]
+    assert not fake_group.queries

@@ -15,7 +15,7 @@ import yaml
 
 from dthreading.commands.lookup import signature
 from dthreading.testing import slow_disk
-from dthreading.wire.messages import Call, Keepalive, Reply, Status, Wait, Waits
+from dthreading.wire.messages import Call, Close, Keepalive, Reply, Status, Wait, Waits
 from replicas.daemon.metrics.table import METRICS, PREFIX
 from replicas.storage.disk import LOCK_NAME
 from tests.cluster import ROOT, Cluster, Node
@@ -153,6 +153,21 @@ def limit_reached(group: Watched) -> None:
         group.until("DthreadingLimitReached", before, act=put)
 
 
+def neglected_queue(group: Watched) -> None:
+    """Failed items count also after their queue, being empty and unused, was dropped."""
+    before = group.look()
+    with session(group) as raw:
+        handle = raw.attach("Queue", "jobs", 0, False, 1)
+        raw.call(handle, "put", True, b"item")
+        group.until("DthreadingBacklogWithoutConsumers", before, 0.5)
+        assert any(group.seen[f"{PREFIX}oldest_item_seconds"].values())
+        raw.call(handle, "get_many", True, 1, 1, 2)
+        raw.call(handle, "end_block", 2, 0, False)
+        raw.say(Close(raw.session))
+        group.cluster.until(lambda: len(group.cluster.leader().ask("locks", "jobs")) == 1)
+    group.until("DthreadingFailedItems", before)
+
+
 def silent_program(group: Watched) -> None:
     before = group.look()
     with session(group, SHORT_MS):
@@ -253,6 +268,7 @@ SCENARIOS = (
     healthy_group,
     stuck_lock,
     self_deadlock,
+    neglected_queue,
     limit_reached,
     silent_program,
     slowing_disk,

@@ -5,8 +5,9 @@ from __future__ import annotations
 
 import re
 
-from replicas.daemon.page.overview import LISTED_MAX
+from replicas.daemon.page.overview import LISTED_MAX, _queue_problems
 from tests.cluster import Cluster
+from tests.dthreading.commands.harness import entry
 from tests.replicas.daemon.page.scenarios import address, holding, piled_up, seen, typed
 from tests.system.programs import until
 
@@ -16,6 +17,20 @@ def test_backlog_is_shown_among_more_held_locks_than_are_listed(group: Cluster) 
     with holding(group, *(f"lock {number}" for number in range(LISTED_MAX + 1))), piled_up(group):
         wanted = {"queued": 27, "unfinished": 28, "failed": 1}
         seen(address(environment), lambda overview: wanted in [entry["backlog"] for entry in overview["objects"]])
-        table = r"QUEUED +UNFINISHED +FAILED .*\n27 +28 +1 +Queue +jobs "
+        table = r"QUEUED +UNFINISHED +FAILED +DELAYED +OLDEST .*\n27 +28 +1 +- +(at least )?\d+ s +Queue +jobs "
         until(lambda: re.search(table, typed(environment, "top").stdout))
+        assert "Queue 'jobs' of test has 1 failed: `dthreading show jobs` says why" in typed(environment, "top").stdout
         assert "has 27 queued, 28 unfinished, 1 failed\n" in typed(environment, "why", "jobs").stdout
+
+
+def test_failed_items_and_backlog_without_consumers_are_pointed_out_once() -> None:
+    def queue(name: str, **fields: float) -> dict:
+        return entry(name, "Queue", **{"size": 3, "unfinished": 3, **fields})
+
+    listed = [queue("a", failed=3), queue("a.failed", unserved_s=99), queue("b.failed"), queue("c", unserved_s=10)]
+    listed += [queue("d", unserved_s=9, failed=0), entry("e", "JobQueue", **{"class": "shop.JobQueue"})]
+    assert _queue_problems(listed) == [
+        "Queue 'a' of shop has 3 failed: `dthreading show a` says why",
+        "Queue 'b' of shop has 3 failed: `dthreading show b` says why",
+        "Queue 'c' of shop has 3 queued and no consumers: check that its workers run",
+    ]

@@ -3,7 +3,16 @@
 
 from __future__ import annotations
 
+import random
+
+import pytest
+
+import dthreading.queue
+from dthreading.testing.local import local_group
+from dthreading.wire.messages import Query
+from replicas.replica.admin import ages as ages_module
 from replicas.replica.admin.ages import LOOK_MS, SAMPLES_MAX, Ages
+from replicas.replica.admin.queries import Observer
 
 YEAR_MS = 365 * 86_400_000
 
@@ -50,3 +59,66 @@ def test_samples_stay_bounded_and_accurate_over_years() -> None:
         least_ms, most_ms = ages.of_fence(now_ms - ago_ms, now_ms)
         assert least_ms <= ago_ms <= most_ms
         assert most_ms - least_ms <= max(2 * LOOK_MS, now_ms // 1_000, ago_ms // 40)
+
+
+@pytest.fixture
+def group():
+    with local_group.group() as made:
+        yield made
+
+
+class Watch:
+    """Samples an in-process group, by a clock of its own."""
+
+    def __init__(self, group) -> None:
+        self.group, self.ages, self.now_ms = group, Ages(), 0
+
+    def wait(self, seconds: int) -> None:
+        self.group.catch_up()
+        machine = self.group.machine
+        for _ in range(seconds):
+            self.ages.sample(machine.applied, machine.fence, 0, self.now_ms, machine.registry.numbers)
+            self.now_ms += LOOK_MS
+
+    def shown(self, name: str) -> dict:
+        self.group.catch_up()
+        return (
+            Observer(self.ages, None, self.now_ms, tuple)
+            .answer(self.group.machine, Query(1, "locks", (name,)))
+            .value[0]
+        )
+
+
+@pytest.mark.parametrize(("kind", "oldest_s"), [("Queue", 20), ("LifoQueue", 50), ("PriorityQueue", 50)])
+def test_oldest_item_and_open_blocks_have_their_ages(group, kind: str, oldest_s: int) -> None:
+    watch, jobs = Watch(group), getattr(dthreading.queue, kind)(name="jobs")
+    watch.wait(1)
+    jobs.put((5000, "first"))
+    watch.wait(30)
+    jobs.put_many([(number, "") for number in random.Random(1).sample(range(9000), 3000)])
+    watch.wait(5)
+    assert watch.shown("jobs")["unserved_s"] == 35
+    with jobs.task():
+        watch.wait(10)
+        with jobs.tasks(2):
+            watch.wait(5)
+            shown = watch.shown("jobs")
+    assert (shown["oldest"], shown["unserved_s"]) == ({"for_s": oldest_s}, 0)
+    assert [(one["block_items"], one["for_s"]) for one in shown["holders"]] == [(1, 15), (2, 5)]
+    assert watch.shown("jobs")["unserved_s"] == 5
+
+
+def test_many_queues_take_turns_and_keep_few_samples(group, monkeypatch) -> None:
+    monkeypatch.setattr(ages_module, "OBJECTS_AT_ONCE", 2)
+    watch, queues = Watch(group), [dthreading.queue.Queue(name=f"jobs {number}") for number in range(3)]
+    for _ in range(600):
+        for jobs in queues:
+            jobs.put(0)
+        watch.wait(1)
+    assert [watch.shown(f"jobs {number}")["oldest"]["for_s"] for number in range(3)] == [599, 600, 600]
+    assert max(len(one._samples) for one in watch.ages._queues.values()) <= 250
+    for jobs in queues:
+        jobs.get_many(600)
+        jobs.task_done(600)
+    watch.wait(2)
+    assert not watch.ages._queues

@@ -1,0 +1,39 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading purge`, against an in-process group."""
+
+import json
+
+import pytest
+
+import dthreading.queue
+
+
+def test_purge_discards_waiting_and_delayed_items_and_open_block_goes_on(command, jobs):
+    with jobs.task():
+        assert command("purge", "jobs") == (0, "purged 2 items from Queue 'jobs' of shop\n", "")
+    jobs.join()
+    jobs.put("right")
+    assert (jobs.get_nowait(), jobs.failed.qsize()) == ("right", 1)
+
+
+def test_purge_of_failed_items_leaves_the_others(command, jobs):
+    assert json.loads(command("purge", "jobs.failed", "--json").out)["count"] == 1
+    assert (jobs.qsize(), jobs.failed.qsize()) == (2, 0)
+
+
+def test_purge_in_other_namespace_needs_its_name(command, shop, monkeypatch):
+    jobs = dthreading.queue.LifoQueue(5, name="jobs")
+    jobs.put(1)
+    monkeypatch.setattr("dthreading.commands.lookup.own_place", lambda _: "mill")
+    assert "--namespace shop purges it" in command("purge", "jobs").err
+    assert jobs.qsize() == 1
+    assert command("purge", "jobs", "--namespace", "shop").out == "purged 1 item from LifoQueue 'jobs' of shop\n"
+
+
+@pytest.mark.parametrize(("verb", "message"), [("purge", "cannot be purged"), ("retry", "has no failed items")])
+def test_container_is_refused(command, shop, verb, message):
+    prices = dthreading.Dict(name="prices")
+    prices["a"] = 1
+    result = command(verb, "prices")
+    assert (result.code, len(prices)) == (2, 1)
+    assert message in result.err

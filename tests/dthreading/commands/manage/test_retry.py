@@ -1,0 +1,35 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading retry`, against an in-process group."""
+
+import json
+
+import pytest
+
+import dthreading.queue
+
+
+def test_retry_moves_failed_items_back(command, jobs):
+    assert json.loads(command("retry", "jobs", "--limit", 0, "--json").out)["count"] == 0
+    assert command("retry", "jobs") == (0, "moved 1 failed item back to Queue 'jobs' of shop\n", "")
+    assert jobs.get_many(9) == ["a", "b", "bad"]
+
+
+def test_failed_items_of_queue_that_was_dropped_are_shown_and_retried(command, shop):
+    with shop.client("worker") as worker:
+        jobs = dthreading.queue.PriorityQueue(7, name="jobs", max_deliveries=1)
+        jobs.put(3)
+        with pytest.raises(KeyError), jobs.task():
+            raise KeyError
+    shop.lose(worker)
+    assert ("shop", "jobs") not in shop.machine.registry.objects
+    assert "has 0 queued, 0 unfinished, 1 failed\nFailed:\n  3\n" in command("show", "jobs").out
+    assert command("purge", "jobs").out == "purged 0 items from Queue 'jobs' of shop\n"
+    assert command("retry", "jobs").out == "moved 1 failed item back to PriorityQueue 'jobs' of shop\n"
+    assert dthreading.queue.PriorityQueue(7, name="jobs", max_deliveries=1).get_nowait() == 3
+
+
+def test_retry_after_shutdown_or_with_negative_limit_is_refused(command, jobs):
+    assert "--limit takes a number of items" in command("retry", "jobs", "--limit", -1).err
+    jobs.shutdown()
+    assert command("retry", "jobs") == (2, "", "dthreading: Queue 'jobs' of shop was shut down\n")
+    assert jobs.failed.qsize() == 1

@@ -1,0 +1,89 @@
+# SPDX-License-Identifier: Apache-2.0
+"""`dthreading show`, against an in-process group."""
+
+import datetime as dt
+import json
+
+import pytest
+
+import dthreading
+import dthreading.queue
+from tests.cluster import Cluster
+from tests.dthreading.commands.harness import ask, entry
+
+
+def test_queue_is_shown_with_its_failed_items_and_stays_as_it_is(command, jobs):
+    *lines, reason = command("show", "jobs", "--limit", 1).out.splitlines()
+    head = "Queue 'jobs' of shop has 2 queued, 3 unfinished, 1 failed, 1 delayed"
+    assert lines == [head, "  'a'", "  ... and 1 more", "Failed:", "  'bad'"]
+    assert reason.startswith("    OSError: no database\\x1b[2J (in this process")
+    shown = json.loads(command("show", "jobs", "--json").out)
+    assert [row["value"] for row in shown["items"]] == jobs.get_many(9) == ["a", "b"]
+    assert shown["failed"][0]["reason"] == "OSError: no database\x1b[2J"
+
+
+@pytest.mark.parametrize("kind", ["Queue", "LifoQueue", "PriorityQueue", "SimpleQueue"])
+def test_items_are_shown_in_the_order_of_their_delivery(command, shop, kind):
+    jobs = getattr(dthreading.queue, kind)(name="jobs")
+    for item in (2, 3, 1):
+        jobs.put(item)
+    rows = json.loads(command("show", "jobs", "--json").out)["items"]
+    assert [row["value"] for row in rows] == [jobs.get() for _ in range(3)]
+
+
+def test_large_item_is_shown_by_its_size(command, shop):
+    dthreading.queue.Queue(name="jobs").put(bytearray(20_000_000))
+    assert ", 200000" in command("show", "jobs").out
+
+
+@pytest.mark.parametrize(
+    ("key", "text"),
+    [("1", "'text'"), ("2", "'int'"), ("(1, 'a')", "[1]"), ("'2'", None), ("a b", "'\\x1b'"), ("(", None)],
+)
+def test_key_is_text_or_else_a_literal(command, shop, key, text):
+    len(dthreading.Dict({"1": "text", 1: "int", 2: "int", (1, "a"): [1], "a b": "\x1b"}, name="it"))
+    assert command("show", "it", key)[:2] == ((0, f"{text}\n") if text else (2, ""))
+
+
+def test_containers_are_listed(command, shop):
+    len(dthreading.Dict({"a": dt.date(2020, 1, 1), True: None}, name="dict"))
+    len(dthreading.List(["x", "y", "z"], name="list"))
+    len(dthreading.Set({7}, name="set"))
+    assert command("show", "dict").out.splitlines()[1].startswith("  'a': <pickled datetime.date, ")
+    assert command("show", "dict").out.endswith("  True: None\n")
+    assert command("show", "list", "--limit", 2).out.endswith("3 entries\n  0: 'x'\n  1: 'y'\n  ... and 1 more\n")
+    assert command("show", "list", "-1").out == "'z'\n"
+    assert command("show", "set").out == "Set 'set' of shop has 1 entry\n  7\n"
+
+
+@pytest.mark.parametrize(
+    ("words", "message"),
+    [
+        (["lock"], "neither a queue nor a container"),
+        (["jobs", "key"], "has no keys"),
+        (["jobs", "--limit", 1001], "between 1 and 1000"),
+        (["jobs"], "needs dthreading 0.4.0"),
+    ],
+)
+def test_wrong_object_argument_or_release_is_refused(command, fake_group, words, message):
+    fake_group.objects = [entry("lock"), entry("jobs", "Queue", size=1, unfinished=1)]
+    result = command("show", *words)
+    assert result.code == 2
+    assert message in result.err
+
+
+def test_grant_confines_show_purge_and_retry_to_its_namespaces(tmp_path):
+    with Cluster(1, memory=True) as cluster, cluster.client() as client:
+        client.open(600_000)
+        for namespace in ("shop", "bank"):
+            client.call(client.attach("Queue", "jobs", 0, False, 1, namespace=namespace), "put", True, b"m\x07")
+        grant = tmp_path / "grant"
+        grant.touch(0o600)
+        grant.write_text(ask(cluster, "grant", "--role", "operator", "--namespace", "shop").stdout)
+        variables = {"DTHREADING_SECRET_FILE": str(grant), "DTHREADING_NAMESPACE": "shop"}
+        for verb in ("show", "purge", "retry"):
+            refused = ask(cluster, verb, "jobs", "--namespace", "bank", **variables)
+            assert (refused.returncode, refused.stdout) == (2, ""), refused.stderr
+            assert "and not for 'bank'" in refused.stderr
+        assert ask(cluster, "show", "jobs", **variables).stdout.endswith("  7\n")
+        assert ask(cluster, "purge", "jobs", **variables).stdout == "purged 1 item from Queue 'jobs' of shop\n"

@@ -1,0 +1,68 @@
+# SPDX-License-Identifier: Apache-2.0
+"""Stored values as text, without loading a pickle."""
+
+import collections
+import dataclasses
+import decimal
+import http
+import json
+import random
+
+import pytest
+
+from dthreading.commands.show.previews import key_text, preview
+from dthreading.wire.kinds.containers import pack_strings, spelled
+from dthreading.wire.values import encode_item
+
+loaded = []
+
+
+@dataclasses.dataclass
+class Job:
+    data: object = None
+
+    def __setstate__(self, state):
+        loaded.append(state)
+
+
+@pytest.mark.parametrize(
+    ("value", "name"),
+    [
+        (Job([Job()]), f"{__name__}.Job"),
+        ((Job(), 1), "tuple"),
+        ([Job(), Job()], "list"),
+        (dict.fromkeys(range(2000)), "dict"),
+        ({1, 2}, "set"),
+        (decimal.Decimal(1), "decimal.Decimal"),
+        (collections.defaultdict(list, a=[1]), "collections.defaultdict"),
+        (http.HTTPStatus.OK, "http.HTTPStatus"),
+        (KeyError("a"), "builtins.KeyError"),
+        (Job, f"{__name__}.Job"),
+    ],
+)
+def test_pickle_is_shown_by_its_class_and_size(value, name):
+    body = encode_item(value)
+    assert preview(body, len(body))["text"] == f"<pickled {name}, {len(body)} bytes>"
+    assert not loaded
+
+
+def test_pickle_that_is_cut_short_still_has_its_class():
+    body = encode_item(Job(bytes(100_000)))
+    assert preview(body[:1000], len(body))["class"] == f"{__name__}.Job"
+
+
+def test_pickle_inside_key_is_not_loaded():
+    key = spelled(b"n", encode_item(Job()))
+    assert key_text(key).startswith("<pickled ")
+    assert key_text(b"t" + pack_strings([key])).startswith("b")
+    assert not loaded
+
+
+def test_damaged_bytes_are_shown_as_valid_json():
+    chance = random.Random(1)
+    for value in ({"a": (1.5, b"x", float("nan")), 2: None}, Job({1: (2, {3})}), 10**5000):
+        for _ in range(300):
+            body = bytearray(encode_item(value))
+            body[chance.randrange(len(body))] = chance.randrange(256)
+            assert json.dumps(preview(bytes(body), len(body)), allow_nan=False)
+            assert key_text(bytes(body))
