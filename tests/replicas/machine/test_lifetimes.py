@@ -426,3 +426,9 @@ def test_version_4_forgets_lost_tasks() -> None:
     jobs = bench.open().attach("Queue", "jobs", 0, False)
     bench.expire(took_a_task(bench))
     assert jobs.join() is True
+
+
+@pytest.mark.parametrize("lifetime", [Lifetime.NAMED, Lifetime.AUTOMATIC])
+def test_sentinel_without_task_done_does_not_fail_a_quick_restart(bench: Bench, lifetime: int) -> None:
+    took_a_task(bench, lifetime).close()
+    assert bench.open().attach("Queue", "jobs", 0, False, lifetime=lifetime).join() is True
