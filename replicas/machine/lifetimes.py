@@ -167,7 +167,7 @@ def before_end(state: State, session: Session, *, has_exited: bool, is_closed: b
             continue
         if session.process and not is_over and obj.lifetime != Lifetime.NAMED:
             registry.keep(session.process, obj)
-        elif obj.lost_tasks and not is_closed and obj.lifetime == Lifetime.NAMED:  # for a later `join`
+        elif obj.lost_tasks and not is_closed and obj.lifetime != Lifetime.PRIVATE:  # for a later `join`
             _join(state, session, process_key(str(session.id)))
             registry.keep(process_key(str(session.id)), obj)
 

@@ -198,7 +198,7 @@ class Registry:
                     continue
                 if obj.lifetime == Lifetime.PRIVATE and obj.keepers:
                     continue
-                has_news = obj.lost_tasks and (obj.keepers or obj.run is not None)
+                has_news = obj.lost_tasks and obj.keepers
                 initial = obj.fault is None and obj.is_initial() and not has_news
                 if initial or (obj.lifetime == Lifetime.PRIVATE and not obj.is_needed()):
                     self.drop(obj)

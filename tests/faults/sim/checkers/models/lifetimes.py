@@ -49,7 +49,7 @@ class Lifetimes:
         """Return whether an object stays although nobody is attached and it may be in its initial state."""
         if model.lifetime == Lifetime.PRIVATE:
             return bool(self.kept.get(model))
-        return bool(getattr(model, "lost", 0)) and (model.lifetime == Lifetime.AUTOMATIC or bool(self.kept.get(model)))
+        return bool(getattr(model, "lost", 0)) and bool(self.kept.get(model))
 
     def _run_for(self, namespace: str, name: str) -> str:
         parts = name.split(".")
@@ -133,7 +133,7 @@ class Lifetimes:
         for model in models:
             if is_absent and model.lifetime != Lifetime.NAMED:
                 self.kept.setdefault(model, set()).add(process)
-            elif model.lifetime == Lifetime.NAMED and getattr(model, "lost", 0) and not is_closed:
+            elif model.lifetime != Lifetime.PRIVATE and getattr(model, "lost", 0) and not is_closed:
                 self._join(session, f"\0\0{session}")
                 self.kept.setdefault(model, set()).add(f"\0\0{session}")
         self.joined.pop(session, None)
