@@ -179,10 +179,11 @@ class Users(Chaos):
         self._exchange(entry)
 
     def _idle(self) -> dict[str, int]:
-        """The unused namespaces that have objects to reset, each with the slot of its last session."""
+        """The unused namespaces and processes that have objects, each with the slot of its last session."""
         used = {name for session in self.reference.sessions.values() for name in session.namespaces}
         left = [key for key, model in self.reference.objects.items() if model.lifetime == Lifetime.AUTOMATIC]
-        return {name: self.reference.members[name] for name, _ in left if name not in used}
+        owners = {name for name, _ in left if name not in used}.union(*self.reference.lifetimes.kept.values())
+        return {owner: self.reference.members[owner] for owner in owners}
 
     def _exchange(self, entry: Entry) -> None:
         """Replaces the machine by a snapshot that was written while it changed, plus the log since then."""
