@@ -281,12 +281,13 @@ class AsyncLocalBlocks(LocalBlocks):
         """The next items."""
         if self.delayed:
             self.watch(queue)
-        to_head, stored = _TO_HEAD.get((type(queue)._get, type(queue._queue))), queue._queue
-        if to_head is None:
+        kind, stored = queue._proxy_kind, queue._queue
+        if not isinstance(stored, deque if kind == "Queue" else list):
             raise TypeError(f"{type(queue).__qualname__} stores its items in its own way, so it needs its own peek()")
-        if to_head is not deque.appendleft:
-            stored = reversed(stored) if to_head is list.append else heapq.nsmallest(most, stored)
-        return list(islice(chain(stored, self.postponed), most))
+        in_order = (
+            stored if kind == "Queue" else reversed(stored) if kind == "LifoQueue" else heapq.nsmallest(most, stored)
+        )
+        return list(islice(chain(self.head, in_order, self.postponed), most))
 
     def put_back_into(self, queue: Any, items: list[Any]) -> None:
         """Moves the items from the list to the queue."""

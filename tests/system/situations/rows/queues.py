@@ -27,6 +27,26 @@ def put_two(jobs):
     jobs.put_nowait(2)
 
 
+def put_failed(jobs):
+    jobs.failed.put_nowait(1)
+
+
+def put_and_hold(jobs):
+    put_one(jobs)
+    return jobs.task()
+
+
+def holding_row(label, cls, counts, item_of, **options):
+    """A block as a hold. The state is the number of items that workers have."""
+
+    def in_hand(jobs):
+        size, unfinished = counts(jobs)
+        return unfinished - size
+
+    uses = [Use(lambda x: item_of(x.task()), given=put_one, returns=1)]
+    return Row(label, cls, in_hand, uses, hold=put_and_hold, **options)
+
+
 def take_one(jobs):
     jobs.put_nowait(1)
     jobs.get_nowait()
@@ -84,6 +104,8 @@ def queue_uses(order, block, item_of, empty):
         Use(lambda x: block(x.tasks(5), fail), given=put_two, raises=KeyError),
         Use(lambda x: (x.qsize(), x.empty(), x.full(), x.maxsize), given=put_two, returns=(2, False, True, 2)),
         Use(lambda x: x.resize(3)),
+        Use(lambda x: x.peek(5), given=put_two, returns=order),
+        Use(lambda x: x.clear(), given=put_two, returns=2, leaves=(0, 0), partly=[(1, 1)]),
         Use(lambda x: x.shutdown(immediate=True), given=put_two, leaves=(0, 0)),
     ]
 
@@ -109,6 +131,8 @@ def failing_uses(block, item_of):
         Use(lambda x: block(x.task(), fail), given=put_one, raises=KeyError, leaves=(0, 0, 1)),
         Use(lambda x: item_of(x.task()), given=put_one, returns=1, leaves=(0, 0, 0), partly=[(0, 0, 1)]),
         Use(lambda x: x.failed.qsize(), returns=0),
+        Use(lambda x: x.retry_failed(), given=put_failed, returns=1, leaves=(1, 1, 0)),
+        Use(lambda x: x.peek_failed(), given=put_failed, returns=[(1, "", None, "")]),
     ]
 
 
@@ -163,6 +187,8 @@ ROWS = [
             Use(lambda x: (x.qsize(), x.empty()), returns=(0, True)),
         ],
     ),
+    holding_row("Queue.task", queue.Queue, counts, item_of),
+    holding_row("asyncio.Queue.task", asyncio.Queue, counts_of_tasks, awaited_item_of, is_async=True),
     task_row(asyncio.Queue, [1, 2]),
     task_row(asyncio.LifoQueue, [2, 1]),
     task_row(asyncio.PriorityQueue, [1, 2]),
