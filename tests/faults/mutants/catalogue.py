@@ -37,6 +37,7 @@ SIMULATIONS: Final = {
     "coroutines": ("coroutines",),
     "queues": ("queues",),
     "delays": ("delays",),
+    "queue_endings": ("queue-endings",),
     "read_write": ("read-write",),
     "containers": ("containers",),
     "deadlocks": ("deadlocks",),

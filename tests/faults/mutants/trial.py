@@ -121,6 +121,12 @@ def _queues() -> Callable[[int], Any]:
     return lambda seed: running.run_group(seed, running.QUEUES)
 
 
+def _queue_endings() -> Callable[[int], Any]:
+    """Return a runner for the simulations in which queues are cleared, retried and shut down."""
+    running = importlib.import_module("tests.faults.sim.runner")
+    return lambda seed: running.run_group(seed, running.QUEUE_ENDINGS)
+
+
 def _delays() -> Callable[[int], Any]:
     """Return a runner for the simulations with delayed items."""
     running = importlib.import_module("tests.faults.sim.runner")
@@ -180,6 +186,7 @@ SIMULATIONS: Final[dict[str, Callable[[], Callable[[int], Any]]]] = {
     "database": _database,
     "queues": _queues,
     "delays": _delays,
+    "queue-endings": _queue_endings,
     "read-write": _read_write,
     "containers": _containers,
     "deadlocks": _deadlocks,

@@ -54,6 +54,8 @@ class Options(NamedTuple):
     """Select the scenario of batches and blocks."""
     delays: bool = False
     """Select that scenario with delayed items and retries."""
+    queue_endings: bool = False
+    """Select that scenario with queues that are cleared, retried and shut down."""
     deadlocks: bool = False
     """Select the deadlock scenario."""
     database: bool = False
@@ -73,6 +75,8 @@ class Options(NamedTuple):
             return database_scenario.plan_of(seed).without(self.without)
         if self.containers:
             return containers_scenario.plan_of(seed).without(self.without)
+        if self.queue_endings:
+            return queue_blocks.plan_of(seed, "ending:j").without(self.without)
         if self.queues or self.delays:
             return queue_blocks.plan_of(seed, "delayed:j" if self.delays else "jobs:j").without(self.without)
         if self.read_write:
@@ -113,6 +117,7 @@ COROUTINES = Options(coroutines=True)
 DATABASE = Options(database=True)
 QUEUES = Options(queues=True)
 DELAYS = Options(delays=True)
+QUEUE_ENDINGS = Options(queue_endings=True)
 READ_WRITE = Options(read_write=True)
 CONTAINERS = Options(containers=True)
 DEADLOCKS = Options(deadlocks=True)

@@ -150,6 +150,8 @@ class BlackBox:
         if ask.operation not in OPERATIONS.get(kind, ()) or target.lifetime != Lifetime.NAMED:
             if kind == "RLock":
                 self._left_out.add(name)  # its release_save calls would be missing
+            if kind.endswith("Queue") and ask.operation in {"clear", "fail_block", "get_in_block", "retry_failed"}:
+                self._left_out.add(name)  # only the reference checks these
             return None
         if name.endswith(FAILED_SUFFIX):
             return None  # its items are not put by calls

@@ -5,7 +5,7 @@ from __future__ import annotations
 
 import pytest
 
-from tests.faults.sim.runner import DELAYS, QUEUES, run_group
+from tests.faults.sim.runner import DELAYS, QUEUE_ENDINGS, QUEUES, run_group
 
 SEEDS = 18
 """Each kind of queue three times, with and without redelivery."""
@@ -24,3 +24,10 @@ def test_delayed_items_are_neither_early_nor_lost(seed: int) -> None:
     seen = run_group(seed, DELAYS).kernel.seen
     assert seen["jobs: a delayed item has come"]
     assert seen["jobs: a block was done"]
+
+
+def test_queues_are_cleared_retried_and_shut_down() -> None:
+    seen = run_group(0, QUEUE_ENDINGS).kernel.seen
+    assert seen["rounds: a round has ended"]
+    assert seen["rounds: clear found items"]
+    assert seen["rounds: retry_failed found items"]

@@ -17,6 +17,7 @@ from tests.faults.sim.workloads.mixed import Philosophers, Pipeline
 from tests.faults.sim.workloads.objects import CrewUse, DepotUse
 from tests.faults.sim.workloads.queue_blocks import Jobs
 from tests.faults.sim.workloads.queue_delays import DelayedJobs
+from tests.faults.sim.workloads.queue_endings import EndingJobs
 from tests.faults.sim.workloads.queue_variants import LifoQueueUse, PriorityQueueUse, QueueUse, SimpleQueueUse
 from tests.faults.sim.workloads.queues import RedeliveringQueueUse
 from tests.faults.sim.workloads.semaphores import ExcessReleases, PermitUse, SemaphoreUse, Tickets
@@ -44,6 +45,7 @@ KINDS: dict[str, type[Workload]] = {
     "simple": SimpleQueueUse,
     "jobs": Jobs,
     "delayed": DelayedJobs,
+    "ending": EndingJobs,
     "private": PrivateLocks,
     "automatic": Automatic,
     "misfits": MismatchedNames,
