@@ -227,8 +227,7 @@ class Queue(Shareable, asyncio.Queue[T]):
 
     def full(self) -> bool:
         """Whether it has `maxsize` items or more at this moment, with the delayed ones."""
-        blocks = self._local_blocks
-        return 0 < self._maxsize <= self.qsize() + (0 if blocks is None else len(blocks.delayed))
+        return 0 < self._maxsize <= self.qsize() + (len(blocks.delayed) if (blocks := self._local_blocks) else 0)
 
     async def put_many(
         self,
@@ -238,7 +237,7 @@ class Queue(Shareable, asyncio.Queue[T]):
         *,
         delay: float | None = None,
     ) -> None:
-        """Put `items` in order, as `dthreading.queue.Queue.put_many` does.
+        """Put `items` in order, perhaps with a `delay`, as `dthreading.queue.Queue.put_many` does.
 
         If it is cancelled, the items that were put until then stay in the queue.
 

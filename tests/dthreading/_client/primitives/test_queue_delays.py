@@ -125,3 +125,11 @@ def test_invalid_delay_is_refused(placement, seconds, error):
             with pytest.raises(error, match=f"'{name}' must be"):
                 cls(**placement, **{name: seconds})
     assert jobs.unfinished_tasks == 0
+
+
+@pytest.mark.usefixtures("_old_group")
+def test_old_group_refuses_delays():
+    jobs, retrying = queue.Queue(name="jobs"), queue.Queue(name="retrying", retry_delay=1)
+    for call in (lambda: jobs.put(1, delay=1), lambda: jobs.put_many([1, 2], delay=1), retrying.qsize):
+        with pytest.raises(TypeError, match=r"needs dthreading 0\.4\.0"):
+            call()
