@@ -162,10 +162,10 @@ function bar(share, isStuck) {
 function backlog({ backlog: { queued, unfinished, failed, delayed }, oldest }) {
   if (queued === undefined) return null;
   return h("span.backlog", h(queued ? "b" : "span", number(queued)), " queued",
-    lasting(oldest) && `, the oldest for ${lasting(oldest)}`,
     delayed > 0 && ` · ${number(delayed)} delayed`,
     unfinished !== undefined && ` · ${number(unfinished)} unfinished`,
-    failed > 0 && [" ", h("span.tag.bad", `${number(failed)} failed`)]);
+    failed > 0 && [" ", h("span.tag.bad", `${number(failed)} failed`)],
+    lasting(oldest) && ` · oldest ${lasting(oldest)}`);
 }
 
 function row(object, longest) {

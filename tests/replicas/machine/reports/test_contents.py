@@ -1,0 +1,32 @@
+# SPDX-License-Identifier: Apache-2.0
+"""The query of `dthreading show`: its answers are bounded, and no argument harms the replica."""
+
+from contextlib import suppress
+from itertools import product
+
+from dthreading.wire.admin.listing import CONTENTS_MAX
+from replicas.machine.reports.contents import ANSWER_BYTES
+from tests.replicas.machine.harness import client_of
+
+
+def test_answer_is_bounded() -> None:
+    client = client_of(5)
+    jobs = client.attach("Queue", "jobs", 0, False)
+    for _ in range(CONTENTS_MAX + 1):
+        jobs.put(True, bytes(2000))
+    rows = client.bench.machine.describe("contents", ("n", "jobs", 10**9))["rows"]
+    assert [size for _, _, size, _ in rows] == [2000] * CONTENTS_MAX
+    assert sum(len(value) for _, value, _, _ in rows) <= ANSWER_BYTES
+
+
+def test_bad_arguments_raise_only_what_the_replica_refuses() -> None:
+    client = client_of(5)
+    client.attach("Queue", "jobs", 0, False).put(True, b"item")
+    client.attach("Dict", "prices").store(b"sa", b"m1", None)
+    client.attach("List", "empty").size()
+    machine = client.bench.machine
+    odd = (None, -1, 2**63, 1.5, "a", b"+", {}, {1: 2}, (None, 0, -(2**63), b"", b"+\xff", "a"))
+    for name, most, places in product(("jobs", "prices", "empty", "none", {}), (9, *odd), odd):
+        with suppress(KeyError, TypeError):
+            assert len(machine.describe("contents", ("n", name, most, places))["rows"]) <= 1
+    assert machine.describe("contents", ("n", "prices", 9, (b"sa",)))["rows"] == [(b"sa", b"m1", 2, None)]
