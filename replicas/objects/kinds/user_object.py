@@ -34,7 +34,7 @@ program is refused when another has replaced the constants of its class.
 """
 
 TAKERS_SINCE: Final = 5
-"""From this version on, a Claim records who has taken it."""
+"""From this version on, who has taken a Claim is part of the state. Before, a snapshot omits it."""
 
 _NONE: Final = b"\xc0"
 """The encoded answer of a `take` that has failed."""
@@ -136,6 +136,7 @@ class UserObject(Replicated):
         self.due_ms: int | None = None
         self.taker = ""
         """For a Claim, the label of the session that has taken it last."""
+        self._saves_taker = False
         self.last_error = ""
         self.waiting = WaitQueue(self)
         self.rows: list[tuple[Any, ...]] = []
@@ -345,9 +346,9 @@ class UserObject(Replicated):
             return
         if _method_of(waiter) == "resize" and self._is_resizable and (rate := rate_in_answer(value)):
             self.rates = (*[one for one in self.rates if one != rate], rate)[-ACCEPTED_MAX:]
-        is_taken = self.class_name == CLAIM and _method_of(waiter) == "take" and type(value) is bytes and value != _NONE
-        if is_taken and self.machine.limits.machine_version >= TAKERS_SINCE:
+        if self.class_name == CLAIM and _method_of(waiter) == "take" and type(value) is bytes and value != _NONE:
             self.taker = self.machine.label_of(waiter.session)
+            self._saves_taker = self.machine.limits.machine_version >= TAKERS_SINCE
         waiter.answer(value)
 
     def _listen_to(self, session: int) -> None:
@@ -439,7 +440,7 @@ class UserObject(Replicated):
 
     def dump_rows(self) -> Iterable[Any]:
         tables = {number: {**entries} for number, entries in self.tables.items()}
-        taker = [(_Row.TAKER, self.taker)] if self.taker else []
+        taker = [(_Row.TAKER, self.taker)] if self._saves_taker else []
         return chain(_rows(self.rows, self.image, tables, [*self._parts], [*self.journal]), taker)
 
     def load_row(self, row: Any) -> None:
@@ -451,7 +452,7 @@ class UserObject(Replicated):
             case _Row.PART, part:
                 self._parts.append(part)
             case _Row.TAKER, label:
-                self.taker = label
+                self.taker, self._saves_taker = label, True
             case _Row.EVENT, tag, *about:
                 self.journal.append((tag, *about))
                 if tag == Tag.CLASS:
