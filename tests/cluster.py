@@ -11,7 +11,7 @@ from typing import Any, Self
 from dthreading.testing.groups import Group
 from dthreading.testing.groups.replicas import READY_S, Replica, Site
 from dthreading.wire.auth.keys import load_keys
-from dthreading.wire.messages import Role
+from dthreading.wire.messages import ConnectorRole
 from tests.raw_client import Raw
 
 __all__ = ["READY_S", "ROOT", "Cluster", "Node"]
@@ -38,7 +38,7 @@ class Node(Replica):
 
     def ask(self, query_name: str, *arguments: object, timeout_s: float = 5.0) -> Any:
         """Send an operator's query to this replica and return the answer. Raise `Refused` if it is rejected."""
-        with Raw(self.address, self.cluster.secret, Role.ADMIN, timeout_s) as raw:
+        with Raw(self.address, self.cluster.secret, ConnectorRole.ADMIN, timeout_s) as raw:
             answer = raw.ask(query_name, *arguments)
         if query_name == "status":
             self.id_known = answer["replica"]

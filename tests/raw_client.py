@@ -18,6 +18,7 @@ from dthreading.wire.messages import (
     BoundChallenge,
     Call,
     Challenge,
+    ConnectorRole,
     Ended,
     Lifetime,
     Message,
@@ -26,7 +27,6 @@ from dthreading.wire.messages import (
     Query,
     Rejected,
     Reply,
-    Role,
     Status,
     Welcome,
 )
@@ -41,7 +41,13 @@ class Refused(Exception):
 class Raw:
     """A connection. `say` sends, `hear` receives the next message, and `expect` the next of a given class."""
 
-    def __init__(self, address: str, secret: bytes | None, role: Role = Role.CLIENT, timeout_s: float = TIMEOUT_S):
+    def __init__(
+        self,
+        address: str,
+        secret: bytes | None,
+        role: ConnectorRole = ConnectorRole.CLIENT,
+        timeout_s: float = TIMEOUT_S,
+    ):
         self.socket = connect(address, timeout_s)
         self._decoder = FrameDecoder()
         self._came: list[bytes] = []

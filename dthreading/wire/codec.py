@@ -265,7 +265,7 @@ TAGS: Final[dict[int, type]] = {
     4: messages.Welcome,
     5: messages.Rejected,
     6: messages.BoundChallenge,
-    7: messages.Claim,
+    7: messages.GrantHello,
     10: messages.Open,
     11: messages.Resume,
     12: messages.Close,

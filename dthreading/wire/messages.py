@@ -28,7 +28,7 @@ PROTOCOL_VERSION: Final = 1
 """Raised when a frame's meaning changes. The acceptor takes the connector's version or refuses it by name."""
 
 
-class Role(IntEnum):
+class ConnectorRole(IntEnum):
     """What the connecting side is."""
 
     CLIENT = 0
@@ -61,7 +61,7 @@ class Hello(NamedTuple):
     nonce: bytes
 
 
-class Claim(NamedTuple):
+class GrantHello(NamedTuple):
     """`Hello` of a connector that has a grant. `grant` is its text, without the key."""
 
     magic: str
@@ -380,7 +380,7 @@ class Lifetime(IntEnum):
     """Unique: while its creator's session or any attached session lives; never made anew."""
 
 
-Handshake: TypeAlias = Hello | Claim | Challenge | BoundChallenge | Proof | Welcome | Rejected
+Handshake: TypeAlias = Hello | GrantHello | Challenge | BoundChallenge | Proof | Welcome | Rejected
 Command: TypeAlias = Open | Resume | Close | Attach | Detach | Call | Withdraw | Acknowledge
 ToReplica: TypeAlias = Command | Keepalive | CloseAtEnd | Waits | Query
 ToClient: TypeAlias = (

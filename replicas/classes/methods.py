@@ -10,9 +10,9 @@ from inspect import Parameter
 from typing import Any
 
 from dthreading.wire.classes.marks import ATTRIBUTE, is_public, is_wrapped_method, parameters_of
-from replicas.classes.images import Refusal
+from replicas.classes.images import CallRefused
 
-__all__ = ["Method", "Methods"]
+__all__ = ["GuardedMethod", "Methods"]
 
 
 class _Function:
@@ -42,7 +42,7 @@ class _Function:
         return self.function(me, *arguments, **named)
 
 
-class Method(_Function):
+class GuardedMethod(_Function):
     """A method and its guard."""
 
     def __init__(self, name: str, function: Callable[..., Any]) -> None:
@@ -66,22 +66,22 @@ class Methods:
 
     def __init__(self, cls: type) -> None:
         self._cls = cls
-        self._found: dict[str, Method] = {}
+        self._found: dict[str, GuardedMethod] = {}
         marked = [one for name in dir(cls) if inspect.isfunction(one := inspect.getattr_static(cls, name, None))]
         self.left = [one for one in marked if "left" in vars(one)]
         self.at = [one for one in marked if "at" in vars(one)]
 
-    def find(self, name: str, *, private: bool = False) -> Method:
+    def find(self, name: str, *, private: bool = False) -> GuardedMethod:
         """The method of that name; for "name=", the property's setter. With the prefix `ATTRIBUTE`, a method that reads
         or sets that attribute. Raises Refusal if callers have no such method.
         """
         method = self._found.get(name)
         if method is None and name.startswith(ATTRIBUTE) and not name.startswith(f"{ATTRIBUTE}_"):
-            return Method(name, _accessor(name.removeprefix(ATTRIBUTE)))  # not cached: callers choose the names
+            return GuardedMethod(name, _accessor(name.removeprefix(ATTRIBUTE)))  # not cached: callers choose the names
         if method is None and (function := self._function(name)) is not None:
-            method = self._found[name] = Method(name, function)
+            method = self._found[name] = GuardedMethod(name, function)
         if method is None or not (private or is_public(name)):
-            raise Refusal("type", f"{self._cls.__name__} has no method {name[:64]!r} in the group")
+            raise CallRefused("type", f"{self._cls.__name__} has no method {name[:64]!r} in the group")
         return method
 
     def _function(self, name: str) -> Any:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from dthreading.wire.classes.instance_parts import state_of
 from replicas.classes import legacy_objects
 from replicas.classes.class_loader import Loaded
-from replicas.classes.images import Image, Refusal
+from replicas.classes.images import CallRefused, Image
 from replicas.classes.initial_state import INITIAL_BYTES_MAX, initial_image
 from replicas.classes.instance import Corrupted, Instance
 from replicas.classes.library import Clock
@@ -164,7 +164,7 @@ class Worker:
             loaded = self._loaded(stored.program)
             past = legacy_objects.replay(stored, self._upgraded, lambda: begins(MAKING))
             image = self._upgraded(loaded, stored.version, past.stored)
-        except Refusal as refusal:
+        except CallRefused as refusal:
             run.refusal = Step.REFUSED, (refusal.args[0], f"{stored.name!r}: {refusal.args[1]}", *refusal.args[2:])
             return False
         except _NotMade as failure:
@@ -194,11 +194,11 @@ class Worker:
                 loaded = Loaded(program, self._clock, dates=not self._is_alone, is_alone=self._is_alone)
             except ModuleNotFoundError as error:
                 why = f"its class needs the package {error.name}: install that for {sys.executable} on each replica"
-                raise Refusal("class_mismatch", why, False) from None
+                raise CallRefused("class_mismatch", why, False) from None
             except MemoryError:
                 raise
             except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
-                raise Refusal("class_mismatch", f"its class cannot be made: {error!r}"[:500], True) from None
+                raise CallRefused("class_mismatch", f"its class cannot be made: {error!r}"[:500], True) from None
             if len(self._programs) >= PROGRAMS_KEPT:
                 del self._programs[next(iter(self._programs))]
             self._programs[program] = loaded
@@ -233,7 +233,7 @@ class Worker:
         except BaseException as error:  # noqa: BLE001 - whatever the user's code raises
             module, line = loaded.place_of(error)
             place = f" ({module}, line {line})" if line else ""
-            raise Refusal("class_mismatch", f"{doing} {error!r}"[:500] + place, True) from None
+            raise CallRefused("class_mismatch", f"{doing} {error!r}"[:500] + place, True) from None
         if stored.rows or stored.written_by != (version, loaded.digest):
             image.capture(sys.maxsize)
         return image

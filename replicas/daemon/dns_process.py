@@ -19,7 +19,7 @@ from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address
 from replicas.daemon.settings.domain import DomainOptions
 from replicas.daemon.sockets.listener import bind
-from replicas.dns.view import Node, View
+from replicas.dns.view import ReachableMember, View
 from replicas.paxos.consensus import Role
 
 if TYPE_CHECKING:
@@ -102,7 +102,9 @@ class DnsProcess:
         if core is None or core.paxos.role is Role.LEARNER:
             return None
         addresses = ((member.id, Address.parse(member.address)) for member in core.machine.roster.members.values())
-        nodes = tuple(Node(member, address.host, address.port) for member, address in addresses if not address.path)
+        nodes = tuple(
+            ReachableMember(member, address.host, address.port) for member, address in addresses if not address.path
+        )
         return View(core.paxos.configuration.cluster, core.machine.configuration_epoch, nodes, core.paxos.ready)
 
     def _spawn(self) -> None:

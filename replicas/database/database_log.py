@@ -21,13 +21,13 @@ import msgpack
 from replicas.database.requests import (
     Answer,
     Append,
-    Batch,
     Confirm,
+    ConnectionLost,
     DatabaseRequest,
     Doubt,
+    EntryBatch,
     Found,
     Load,
-    Lost,
     Read,
     Save,
     SnapshotTask,
@@ -127,7 +127,7 @@ class DatabaseLog:
 
         self._term = 0  # the term, while it is this replica's
         self._was_last_leader = False  # as far as it has seen, nobody has led since
-        self._unanswered: Batch | None = None  # the last batch sent, until it is known to be chosen
+        self._unanswered: EntryBatch | None = None  # the last batch sent, until it is known to be chosen
         self._next: list[tuple[int, bytes]] = []
         self._next_bytes = 0
         self._in_flight: list[tuple[int, bytes]] = []
@@ -278,7 +278,9 @@ class DatabaseLog:
             self._tokens_in_flight, self._tokens = self._tokens, []
             first = self.chosen + 1
             chain = _chain(self.chain, _entries(first, self.ballot, self._in_flight))
-            self._unanswered = Batch(first, self.chosen + len(self._in_flight), chain, msgpack.packb(self._in_flight))
+            self._unanswered = EntryBatch(
+                first, self.chosen + len(self._in_flight), chain, msgpack.packb(self._in_flight)
+            )
             append = Append(self._term, self._unanswered, begins=not self.ready)
             if self._successor is not None:
                 self._planned = Take(self._term, self._term + 1, self._successor, Doubt.NONE)
@@ -311,7 +313,7 @@ class DatabaseLog:
                     self._on_found(answer)
             case _, Written(done=False):
                 self._step_down()
-            case _, Lost():
+            case _, ConnectionLost():
                 self._step_down()
                 self._read_due = not isinstance(asked, Read)  # at once, but not again and again
                 self._last_sign, self._doubted_ms, self._was_disconnected = (), None, True
@@ -320,7 +322,7 @@ class DatabaseLog:
         if self._pending_outcome and self._planned is None:
             self.outcome = self._pending_outcome
 
-    def _on_appended(self, batch: Batch) -> None:
+    def _on_appended(self, batch: EntryBatch) -> None:
         if not self.leads:
             self._read_due = True
             if batch.first == self.chosen + 1:
@@ -454,7 +456,7 @@ class DatabaseLog:
             self._start_task(Load())
         return False
 
-    def _choose(self, batch: Batch) -> bool:
+    def _choose(self, batch: EntryBatch) -> bool:
         """Hands out a batch that was read, if its hash chain continues ours. Returns whether it did."""
         try:
             entries = _entries(batch.first, self.ballot, msgpack.unpackb(batch.entries))

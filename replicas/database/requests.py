@@ -2,7 +2,7 @@
 """The requests that a replica sends to the database that keeps its log, and the answers. Values only.
 
 Requests go over one connection, and each is answered before the next is sent. So no answer can be mistaken for
-another's, and all answers between two `Lost` come from the same database.
+another's, and all answers between two `ConnectionLost` come from the same database.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ class Location(NamedTuple):
     """Changes with each failover."""
 
 
-class Batch(NamedTuple):
+class EntryBatch(NamedTuple):
     """Entries that are durable as one."""
 
     first: int
@@ -75,7 +75,7 @@ class Append(NamedTuple):
     """Appends the batch, if the term is still this one and the log ends just before it."""
 
     term: int
-    batch: Batch
+    batch: EntryBatch
     begins: bool
     """Whether it is a leader's first batch, which clears the doubt."""
 
@@ -117,7 +117,7 @@ class Found(NamedTuple):
     last: int
     """The end of the log, or of the snapshot if that reaches further; with its chain."""
     chain: int
-    batches: tuple[Batch, ...]
+    batches: tuple[EntryBatch, ...]
     """The first few batches that end after the slot that was asked for; the first may begin at or before it."""
 
 
@@ -128,13 +128,13 @@ class Written(NamedTuple):
     """False: its condition did not hold, and nothing is changed."""
 
 
-class Lost(NamedTuple):
+class ConnectionLost(NamedTuple):
     """The connection has ended or was abandoned. The request may or may not have taken effect, or still may."""
 
     why: str
 
 
-Answer: TypeAlias = Found | Written | Lost
+Answer: TypeAlias = Found | Written | ConnectionLost
 
 
 # --- snapshot tasks, one at a time beside the requests; `DatabaseLog.finished` follows each, even if it failed

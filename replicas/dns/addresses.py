@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Final
 
 from dthreading._system.text import is_numeric
-from replicas.dns.view import Node
+from replicas.dns.view import ReachableMember
 
 __all__ = ["HostResolver"]
 
@@ -32,7 +32,7 @@ class HostResolver:
         """The host's numeric addresses, as far as they are known."""
         return (host,) if is_numeric(host) else self._found.get(host, ())
 
-    async def look_up(self, nodes: Sequence[Node]) -> None:
+    async def look_up(self, nodes: Sequence[ReachableMember]) -> None:
         """Resolves all nodes that have a host name."""
         named = [node.host for node in nodes if not is_numeric(node.host)]
         answers = await asyncio.gather(*map(_resolve, named), *(_resolve(f"{host}.") for host in named))

@@ -6,10 +6,10 @@ from __future__ import annotations
 import json
 from typing import NamedTuple
 
-__all__ = ["Node", "View"]
+__all__ = ["ReachableMember", "View"]
 
 
-class Node(NamedTuple):
+class ReachableMember(NamedTuple):
     """A member that others can reach by TCP."""
 
     id: int
@@ -28,7 +28,7 @@ class View(NamedTuple):
     """Its id."""
     epoch: int
     """Grows with each change of the members."""
-    nodes: tuple[Node, ...]
+    nodes: tuple[ReachableMember, ...]
     leads: bool
     """Whether this replica leads the group now."""
 
@@ -40,4 +40,4 @@ class View(NamedTuple):
     def of_line(cls, line: bytes) -> View:
         """The inverse of `line`."""
         group, epoch, nodes, leads = json.loads(line)
-        return cls(group, epoch, tuple(Node(*node) for node in nodes), leads)
+        return cls(group, epoch, tuple(ReachableMember(*node) for node in nodes), leads)

@@ -25,8 +25,8 @@ from replicas.daemon.settings import option_table, options
 from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.placement import for_rejoining
 from replicas.installing import systemd_service
-from replicas.installing.steps import Step, StepFailed, perform, run_locally
-from replicas.installing.systemd_service import CONFIG, DATA, SECRET, UNIT, Service
+from replicas.installing.steps import InstallStep, StepFailed, perform, run_locally
+from replicas.installing.systemd_service import CONFIG, DATA, SECRET, UNIT, SystemdService
 from replicas.storage.identity_file import IDENTITY_NAME
 
 __all__ = ["run"]
@@ -89,7 +89,7 @@ def _check_host(verb: str) -> None:
             )
 
 
-def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
+def _install(words: Sequence[str], root: str) -> tuple[list[InstallStep], str]:
     """The steps, and the message to print after them."""
     typed = {key: value for key, value in vars(option_table.parser().parse_args(words)).items() if value is not None}
     source, backup = typed.pop("secret_file", None), typed.pop("restore", "")
@@ -109,7 +109,7 @@ def _install(words: Sequence[str], root: str) -> tuple[list[Step], str]:
     _check(parsed, values, root)
     secret = _secret_to_write(source, parsed, Path(root + SECRET)) if "secret_file" in values else None
     places = (parsed.listen, parsed.metrics, parsed.page, parsed.names and parsed.names.listen)
-    wanted = Service(
+    wanted = SystemdService(
         _program(),
         options=None if values == present else values,
         secret=secret,
@@ -183,7 +183,7 @@ def _secret_to_write(source: str | None, parsed: options.Options, path: Path) ->
     return None if there else text
 
 
-def _uninstall(root: str, *, purge: bool) -> tuple[list[Step], str]:
+def _uninstall(root: str, *, purge: bool) -> tuple[list[InstallStep], str]:
     user, group = (
         any(row[0].startswith("dthreading:") for row in rows_of(f"{root}/etc/{name}")) for name in ("passwd", "group")
     )

@@ -8,7 +8,7 @@ import subprocess
 from collections.abc import Callable, Iterable, Sequence
 from typing import Final, NamedTuple, TypeAlias
 
-__all__ = ["Runner", "Step", "StepFailed", "output_of", "perform", "run_locally", "write"]
+__all__ = ["InstallStep", "Runner", "StepFailed", "output_of", "perform", "run_locally", "write"]
 
 
 # `install` gets a regular file: not every implementation reads /dev/stdin, and not every login may open that.
@@ -18,7 +18,7 @@ _WRITE: Final = (
 )
 
 
-class Step(NamedTuple):
+class InstallStep(NamedTuple):
     """One command."""
 
     what: str
@@ -31,9 +31,9 @@ class Step(NamedTuple):
         return f"{self.what}\n    {shlex.join(self.command)}"
 
 
-def write(what: str, path: str, mode: str, text: bytes) -> Step:
+def write(what: str, path: str, mode: str, text: bytes) -> InstallStep:
     """The step that writes a file, and makes its parent folders."""
-    return Step(f"write {what}", ("sh", "-c", _WRITE, "sh", mode, path), text)
+    return InstallStep(f"write {what}", ("sh", "-c", _WRITE, "sh", mode, path), text)
 
 
 Runner: TypeAlias = Callable[[Sequence[str], bytes], "subprocess.CompletedProcess[bytes]"]
@@ -56,7 +56,7 @@ def output_of(done: subprocess.CompletedProcess[bytes]) -> str:
     )
 
 
-def perform(steps: Iterable[Step], runner: Runner) -> None:
+def perform(steps: Iterable[InstallStep], runner: Runner) -> None:
     """Runs the steps in order, and stops at the first that fails.
 
     Raises:

@@ -12,9 +12,20 @@ from collections.abc import Iterator, Mapping
 from typing import Any, Final, NamedTuple
 
 from replicas.daemon.settings import options
-from replicas.installing.steps import Step, write
+from replicas.installing.steps import InstallStep, write
 
-__all__ = ["CONFIG", "DATA", "SECRET", "UNIT", "Service", "install", "options_text", "parsed", "uninstall", "user_unit"]
+__all__ = [
+    "CONFIG",
+    "DATA",
+    "SECRET",
+    "UNIT",
+    "SystemdService",
+    "install",
+    "options_text",
+    "parsed",
+    "uninstall",
+    "user_unit",
+]
 
 NAME: Final = "dthreading"
 """The name of the unit, its user and that user's group."""
@@ -90,7 +101,7 @@ WantedBy=default.target
 """
 
 
-class Service(NamedTuple):
+class SystemdService(NamedTuple):
     """The settings of one replica's service."""
 
     program: str
@@ -138,20 +149,20 @@ def parsed(values: Mapping[str, Any]) -> options.Options:
     return options.parse([name if value is True else f"{name}={value}" for name, value in named.items()], {})
 
 
-def install(service: Service, root: str = "") -> Iterator[Step]:
+def install(service: SystemdService, root: str = "") -> Iterator[InstallStep]:
     """The steps that install the service. With `root`, a folder that stands for `/`, nothing is started."""
     within = (f"--root={root}",) if root else ()
     if root:
-        yield Step("make the folder for the list of users", ("mkdir", "-p", f"{root}/etc"))
+        yield InstallStep("make the folder for the list of users", ("mkdir", "-p", f"{root}/etc"))
     user = f'u {NAME} - "dthreading replica" {DATA}'
-    yield Step(f"make the user {NAME}, who cannot log in", ("systemd-sysusers", *within, "--inline", user))
+    yield InstallStep(f"make the user {NAME}, who cannot log in", ("systemd-sysusers", *within, "--inline", user))
     if service.secret is not None:
         yield write("the group's secret", root + SECRET, "600", service.secret)
     if service.options is not None:
         text = options_text(service.options)
         yield write(f"the options ({', '.join(text.splitlines())})", root + CONFIG, "644", text.encode())
     data = _quoted(service.data)
-    yield Step(
+    yield InstallStep(
         f"give that user {service.data}, closed to others, and let it read the secret",
         ("systemd-tmpfiles", *within, "--create", "-"),
         f"d {data} 0700 {NAME} {NAME}\nZ {data} - {NAME} {NAME}\n"
@@ -159,36 +170,36 @@ def install(service: Service, root: str = "") -> Iterator[Step]:
     )
     if service.backup:
         places = ("--config", root + CONFIG, "--data-dir", root + service.data)
-        yield Step("make a new group of the backup", (service.program, *places, "--restore", service.backup))
+        yield InstallStep("make a new group of the backup", (service.program, *places, "--restore", service.backup))
     low = ", with the right to ports below 1024" if service.has_low_port else ""
     yield write(f"the unit{low}", root + UNIT, "644", service.unit().encode())
-    yield Step("let it start with the machine", ("systemctl", *within, "enable", NAME))
+    yield InstallStep("let it start with the machine", ("systemctl", *within, "enable", NAME))
     if not root:
         yield _RELOAD
         waiting = f"start it anew, and wait until it is ready (`journalctl -u {NAME}` says what it does)"
-        yield Step(waiting, ("systemctl", "restart", NAME))
+        yield InstallStep(waiting, ("systemctl", "restart", NAME))
 
 
-def uninstall(root: str = "", *, has_unit: bool, purge: bool, has_user: bool, has_group: bool) -> Iterator[Step]:
+def uninstall(root: str = "", *, has_unit: bool, purge: bool, has_user: bool, has_group: bool) -> Iterator[InstallStep]:
     """The steps that remove the service; with `purge` also its data, secret, options and user."""
     if has_unit:
         how = f"--root={root}" if root else "--now"
-        yield Step("stop it, and let it start no more", ("systemctl", how, "disable", NAME))
-        yield Step("remove the unit", ("rm", "-f", root + UNIT))
+        yield InstallStep("stop it, and let it start no more", ("systemctl", how, "disable", NAME))
+        yield InstallStep("remove the unit", ("rm", "-f", root + UNIT))
         if not root:
             yield _RELOAD
     if purge:
         # Mount points stay, and so do other files beside the options, such as certificates.
-        yield Step("delete its data", ("sh", "-c", _EMPTY, "sh", root + DATA))
-        yield Step("delete the secret and the options", ("rm", "-f", root + SECRET, root + CONFIG))
+        yield InstallStep("delete its data", ("sh", "-c", _EMPTY, "sh", root + DATA))
+        yield InstallStep("delete the secret and the options", ("rm", "-f", root + SECRET, root + CONFIG))
         within = ("--prefix", root) if root else ()
         if has_group:  # first, since some systems remove it with the user and some do not
-            yield Step(f"remove the group {NAME}", ("groupdel", *within, "--force", NAME))
+            yield InstallStep(f"remove the group {NAME}", ("groupdel", *within, "--force", NAME))
         if has_user:
-            yield Step(f"remove the user {NAME}", ("userdel", *within, NAME))
+            yield InstallStep(f"remove the user {NAME}", ("userdel", *within, NAME))
 
 
-_RELOAD: Final = Step("tell systemd", ("systemctl", "daemon-reload"))
+_RELOAD: Final = InstallStep("tell systemd", ("systemctl", "daemon-reload"))
 
 _EMPTY: Final = 'test ! -d "$1" || { find "$1/" -xdev -mindepth 1 -delete && { rmdir "$1" || chown root:root "$1"; }; }'
 

@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from dthreading.wire.messages import Reply, Status
 from replicas.objects.base import Operation, Refused, Replicated, Waiter
 
-__all__ = ["CallSlot", "Session", "Sessions", "parked", "refused"]
+__all__ = ["CallRecord", "Session", "Sessions", "parked", "refused"]
 
 
 def refused(call_slot: int, number: int, refusal: Refused) -> Reply:
@@ -28,7 +28,7 @@ def parked(call_slot: int, number: int) -> Reply:
 
 
 @dataclass(slots=True, eq=False)
-class CallSlot:
+class CallRecord:
     """At most one of `waiter` and `reply` is set; neither: the answer was acknowledged."""
 
     number: int
@@ -69,7 +69,7 @@ class Session:
     """Raised by every Open and Resume, which makes any Expire proposed earlier stale."""
     handle_top: int = 0
     """The highest handle ever attached or detached, which exposes a duplicate or late Attach."""
-    call_slots: dict[int, CallSlot] = field(default_factory=dict)
+    call_slots: dict[int, CallRecord] = field(default_factory=dict)
     handles: dict[int, Replicated | Refused] = field(default_factory=dict)
     """The object of each handle, or why its Attach was refused."""
     holdings: dict[int, Replicated] = field(default_factory=dict)

@@ -19,7 +19,7 @@ from typing import Any, Final, TypeAlias
 from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack_state, unpack_state
 from dthreading.wire.messages import Lifetime, Reply
-from replicas.machine.sessions import CallSlot, Session
+from replicas.machine.sessions import CallRecord, Session
 from replicas.machine.state import State
 from replicas.objects import KINDS
 from replicas.objects.base import Refused, Replicated, Waiter
@@ -390,7 +390,7 @@ class _Loader:
     def _link(self, session: Session, kind: int, fields: list[Any]) -> None:
         match kind, fields:
             case _Record.CALL_SLOT, [number, last, reply, subject, operation]:
-                call_slot = session.call_slots[number] = CallSlot(last)
+                call_slot = session.call_slots[number] = CallRecord(last)
                 owner = self._objects.get(subject)
                 if reply is not None:
                     performed = owner.operations[operation] if owner else None

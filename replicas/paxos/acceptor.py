@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final, NamedTuple
 
-from replicas.paxos.log import Log
+from replicas.paxos.log import PaxosLog
 from replicas.paxos.values import Ballot, ChosenTo, Durable, Entry, Promised, Record
 
 _NONE_WRITTEN: Final = 1 << 62
@@ -29,7 +29,7 @@ class Acceptor:
     def __init__(self, durable: Durable) -> None:
         self.promised = durable.promised
         self.promised_durably = durable.promised
-        self.log = Log(durable.snapshot_slot, durable.chain, durable.entries)
+        self.log = PaxosLog(durable.snapshot_slot, durable.chain, durable.entries)
         self.doubtful = {slot for slot in durable.doubtful if slot > durable.snapshot_slot}
         self.unsealed: list[Record] = []
         """Records to be persisted that the shell has not taken yet."""

@@ -15,7 +15,7 @@ from replicas.paxos.acceptor import Acceptor
 from replicas.paxos.candidate import Candidacy
 from replicas.paxos.catchup import CatchUp
 from replicas.paxos.consensus import Output, Role, Timing
-from replicas.paxos.election import Election
+from replicas.paxos.election import ElectionTimer
 from replicas.paxos.follower import Following
 from replicas.paxos.leader import Leadership
 from replicas.paxos.messages import (
@@ -71,7 +71,7 @@ class Paxos:
         self._now_ms = now_ms
         self._acceptor = Acceptor(durable)
         self._log = self._acceptor.log
-        self._election = Election(timing, rng, now_ms)
+        self._election = ElectionTimer(timing, rng, now_ms)
         self._catch_up = CatchUp(2 * timing.heartbeat_ms)
         self._confirmations = Confirmations()
         self._following: Following | None = None

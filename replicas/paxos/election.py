@@ -8,7 +8,7 @@ from collections.abc import Callable
 from replicas.paxos.consensus import Timing
 
 
-class Election:
+class ElectionTimer:
     """The timing of elections; the votes are in candidate.py."""
 
     __slots__ = ("_heard_ms", "_rng", "_timeout_ms", "_timing", "deadline_ms", "leader")

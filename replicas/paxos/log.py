@@ -21,7 +21,7 @@ def link(chain: int, entry: Entry) -> int:
     return crc32(entry.value, chain ^ (entry.slot * 4 + entry.kind) * _SPREAD & 0xFFFFFFFF)
 
 
-class Log:
+class PaxosLog:
     """Slots `first` to `last`, of which those up to `chosen` are chosen."""
 
     __slots__ = ("_before", "_chains", "_entries", "chain", "chosen", "first", "last")

@@ -12,7 +12,7 @@ from replicas.storage.files import (
 )
 from replicas.storage.identity_file import Identity
 from replicas.storage.memory import MemoryStorage
-from replicas.storage.snapshot_file import SnapshotHeader, SnapshotWriter
+from replicas.storage.snapshot_file import SnapshotFileWriter, SnapshotHeader
 from replicas.storage.store import Recovered, Storage
 
 __all__ = [
@@ -22,8 +22,8 @@ __all__ = [
     "MemoryStorage",
     "Recovered",
     "SnapshotDamaged",
+    "SnapshotFileWriter",
     "SnapshotHeader",
-    "SnapshotWriter",
     "Storage",
     "StorageError",
     "StorageFailed",

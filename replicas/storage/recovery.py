@@ -24,7 +24,7 @@ FIRST_INDEX: Final = 1
 
 
 @dataclass(frozen=True, slots=True)
-class Lost:
+class DoubtfulBatch:
     """A doubtful last batch: its segment, its surviving header, and which of its slots are saved or in doubt."""
 
     index: int
@@ -52,7 +52,7 @@ class LogState:
     doubtful: set[int] = field(default_factory=set)
     last_batch: tuple[int, bytes] = (0, b"")
     """The position of the last whole batch in its segment, and its sectors: its sync may never have completed."""
-    lost: Lost | None = None
+    lost: DoubtfulBatch | None = None
     rot: str | None = None
     """What is damaged, as the end of a sentence."""
 
@@ -245,7 +245,7 @@ class _Reader:
         for later in self._rest:
             yield _Place(later, load_segment(self._disk, later), 0)
 
-    def _salvage(self, index: int, header: Header, body: bytes) -> Lost:
+    def _salvage(self, index: int, header: Header, body: bytes) -> DoubtfulBatch:
         # A slot occurs at most once in a batch, so an intact record is that slot's latest, whatever follows it.
         state = self._state
         told = state.keep(header, decode_all(body))
@@ -253,7 +253,7 @@ class _Reader:
         state.doubtful.update(slot for slot in slots if slot not in told and slot > state.floor)
         doubted = sorted(state.doubtful.intersection(slots))
         saved = [state.entries[slot] for slot in sorted(told - state.doubtful) if slot > state.floor]
-        return Lost(index, header, saved, doubted)
+        return DoubtfulBatch(index, header, saved, doubted)
 
 
 def _was_durable(

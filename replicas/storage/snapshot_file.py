@@ -143,7 +143,7 @@ class Snapshots:
             self._reading.release()
 
 
-class SnapshotWriter:
+class SnapshotFileWriter:
     """One snapshot on its way to the disk. Any thread may do the writing, one at a time.
 
     `write` as often as there is something; then `advance` until it is False, or `finish`, which is the same in one go.

@@ -19,9 +19,9 @@ from replicas.storage.snapshot_file import (
     SNAPSHOT_ASIDE,
     SNAPSHOT_NAME,
     SNAPSHOT_RECEIVED,
+    SnapshotFileWriter,
     SnapshotHeader,
     Snapshots,
-    SnapshotWriter,
 )
 from replicas.storage.write_ahead_log import WriteAheadLog
 
@@ -117,12 +117,12 @@ class Storage:
         """The durable snapshot's header."""
         return self._snapshots.header
 
-    def begin_snapshot(self, header: SnapshotHeader) -> SnapshotWriter:
+    def begin_snapshot(self, header: SnapshotHeader) -> SnapshotFileWriter:
         """Begins a snapshot of our own, one at a time. The header's `size` and `checksum` are filled in here."""
         self._open()
-        return SnapshotWriter(self._snapshots, header, received=False)
+        return SnapshotFileWriter(self._snapshots, header, received=False)
 
-    def receive_snapshot(self, header: SnapshotHeader) -> SnapshotWriter:
+    def receive_snapshot(self, header: SnapshotHeader) -> SnapshotFileWriter:
         """A peer's snapshot, with the peer's header. One at a time; an interrupted one is aborted, or just begun again.
 
         When it is finished, the promise and every accepted entry above its slot are still there.
@@ -132,7 +132,7 @@ class Storage:
         if former is not None:
             # The former snapshot's promise may not be recorded anywhere else yet.
             header = header._replace(promised=max(header.promised, former.promised))
-        return SnapshotWriter(self._snapshots, header, received=True)
+        return SnapshotFileWriter(self._snapshots, header, received=True)
 
     def read_snapshot(self, offset: int, length: int) -> bytes:
         """A part of the durable snapshot's contents, for a peer or for restoring from. Empty at its end."""

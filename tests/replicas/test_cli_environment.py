@@ -26,7 +26,7 @@ from pathlib import Path
 
 import pytest
 
-from dthreading.wire.messages import Role
+from dthreading.wire.messages import ConnectorRole
 from replicas.daemon.process.log_output import WAITING_MAX, _Handler, _Writer, log
 from replicas.daemon.settings.options import BadOptions, parse
 from replicas.daemon.sockets import listener
@@ -143,7 +143,7 @@ def test_non_utf8_data_dir_name_is_supported(tmp_path: Path) -> None:
     """Regression: a status query crashed a replica in such a directory."""
     data = Path(os.fsdecode(os.fsencode(tmp_path / "data") + b"\xff"))
     with started(tmp_path, subprocess.DEVNULL, "--data-dir", str(data)) as (process, address):
-        with Raw(address, secret_in(tmp_path / "secret"), Role.ADMIN) as operator:
+        with Raw(address, secret_in(tmp_path / "secret"), ConnectorRole.ADMIN) as operator:
             assert operator.ask("status")["directory"] == f"{tmp_path / 'data'}\\xff"
         process.send_signal(signal.SIGTERM)
         assert process.wait(TIMEOUT_S) == 0
@@ -241,7 +241,7 @@ def test_blocked_log_reader_does_not_block_replica(stuck: tuple[int, int], tmp_p
     """The reader may be a hung supervisor, a pager or a stopped terminal. The log continues when it reads again."""
     reading, writing = stuck
     with started(tmp_path, writing, "--memory", *(["--log-json"] if as_json else [])) as (process, address):
-        with Raw(address, secret_in(tmp_path / "secret"), Role.ADMIN) as operator:
+        with Raw(address, secret_in(tmp_path / "secret"), ConnectorRole.ADMIN) as operator:
             assert operator.ask("status")["replica"] == 1
         lines = drained(reading).splitlines()
         process.send_signal(signal.SIGTERM)
@@ -338,7 +338,7 @@ def test_closed_standard_descriptors_are_opened_on_devnull(tmp_path: Path) -> No
     with subprocess.Popen(words, cwd=ROOT, env={**os.environ, "PYTHONPATH": str(ROOT)}) as process:
         try:
             until(lambda: listens(address))
-            with Raw(f"unix:{address}", None, Role.ADMIN) as operator:
+            with Raw(f"unix:{address}", None, ConnectorRole.ADMIN) as operator:
                 assert operator.ask("status")["replica"] == 1
             for number in range(3):
                 assert Path(f"/proc/{process.pid}/fd/{number}").readlink() == Path(os.devnull)

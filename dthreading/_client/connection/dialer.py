@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from dthreading._client.connection import deadlock_reports
 from dthreading._client.connection.link import LAST_WRITE_S, STUCK_S, Link
-from dthreading._client.connection.move import Move
+from dthreading._client.connection.move import MoveToLeader
 from dthreading._client.discovery.server_rotation import connect_part
 from dthreading._client.process import notices
 from dthreading._client.process.logger import logger
@@ -106,7 +106,7 @@ class Dialer:
         """The latest connection whose replica would not see this process die, so that no lock is kept on it."""
         self.link: Link | None = None
         """The connection on which the session is accepted."""
-        self.move: Move | None = None
+        self.move: MoveToLeader | None = None
         """The attempt to reach the leader, beside the current connection."""
         self.last_error: DThreadingError | None = None
         """Why there is none, as far as is known."""
@@ -311,14 +311,14 @@ class Dialer:
             self._attempt_s = min(2 * self._attempt_s, ATTEMPT_S_FAR)
         self.drop(session, now, f"{link.name} did not answer within {waited_s:.3g} s")
 
-    def _ensure_move(self, link: Link, now: float) -> Move | None:
+    def _ensure_move(self, link: Link, now: float) -> MoveToLeader | None:
         """The move away from `link`, which is begun if it is due."""
         if self.move is None and self._route.should_move(self._finder.name, link.peer, now):
             assert link.welcome is not None
-            self.move = Move(self._finder, self._connect, link.welcome.cluster, self._attempt_s, now)
+            self.move = MoveToLeader(self._finder, self._connect, link.welcome.cluster, self._attempt_s, now)
         return self.move
 
-    def _check_move(self, move: Move, link: Link, session: ClientSession, now: float) -> None:
+    def _check_move(self, move: MoveToLeader, link: Link, session: ClientSession, now: float) -> None:
         """Leaves `link` if the leader is reached, and stays on it if the leader cannot be."""
         if (leader := move.tick(now)) is not None:
             self.move = None

@@ -27,7 +27,7 @@ from dthreading.wire.auth.handshake import UNIX, Binding, Connector, refusal
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.limits import FRAME_BYTES_MAX, HANDSHAKE_FRAME_BYTES_MAX
-from dthreading.wire.messages import Message, Rejected, Role, Welcome
+from dthreading.wire.messages import ConnectorRole, Message, Rejected, Welcome
 from dthreading.wire.sockets.unix_sockets import AF_UNIX, connect, to_unix
 
 if TYPE_CHECKING:
@@ -101,7 +101,7 @@ class Link:
         """Frames that a caller has read but not handled. The service thread handles them before it reads more."""
         self.catching_up = False
         """The service thread has taken frames from `inbox`, and may not have handled them yet."""
-        self._connector = Connector(Role.CLIENT, identity, os.urandom(16))
+        self._connector = Connector(ConnectorRole.CLIENT, identity, os.urandom(16))
         self._decoder = FrameDecoder(HANDSHAKE_FRAME_BYTES_MAX)
         self._writing = _thread.allocate_lock()
         self._writer = 0

@@ -20,10 +20,10 @@ if TYPE_CHECKING:
     from dthreading._client.connection.link import Link
     from dthreading._client.discovery.discovery import Finder
 
-__all__ = ["Move"]
+__all__ = ["MoveToLeader"]
 
 
-class Move:
+class MoveToLeader:
     """One attempt to reach the leader. It belongs to the service thread.
 
     Args:

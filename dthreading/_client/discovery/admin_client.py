@@ -16,12 +16,12 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import (
     Answer,
+    ConnectorRole,
     Leader,
     Message,
     MoveOn,
     Query,
     Rejected,
-    Role,
     Welcome,
 )
 from dthreading.wire.sockets.unix_sockets import connect, to_unix
@@ -92,7 +92,7 @@ def with_connection(
         DThreadingError: it rejects us, or cannot be trusted.
 
     """
-    return _reach(settings, server, Role.ADMIN, timeout_s, lambda connection: speak(connection.ask))
+    return _reach(settings, server, ConnectorRole.ADMIN, timeout_s, lambda connection: speak(connection.ask))
 
 
 def meet(settings: Settings, server: str, timeout_s: float) -> Welcome:
@@ -103,10 +103,12 @@ def meet(settings: Settings, server: str, timeout_s: float) -> Welcome:
         DThreadingError: it rejects us, or cannot be trusted.
 
     """
-    return _reach(settings, server, Role.CLIENT, timeout_s, lambda connection: connection.welcome)
+    return _reach(settings, server, ConnectorRole.CLIENT, timeout_s, lambda connection: connection.welcome)
 
 
-def _reach(settings: Settings, server: str, role: Role, timeout_s: float, use: Callable[[_Connection], T]) -> T:
+def _reach(
+    settings: Settings, server: str, role: ConnectorRole, timeout_s: float, use: Callable[[_Connection], T]
+) -> T:
     """Connects to the first address of `server` that works, and calls `use`. All queries go through these checks."""
 
     def use_at(endpoint: Endpoint, identity: Identity | None) -> T:
@@ -144,7 +146,9 @@ class _NotLeader(ConnectionError):
 class _Connection:
     """Messages over a connected, blocking socket. Creating it performs the handshakes: TLS if required, then ours."""
 
-    def __init__(self, stream: socket.socket, endpoint: Endpoint, identity: Identity | None, role: Role) -> None:
+    def __init__(
+        self, stream: socket.socket, endpoint: Endpoint, identity: Identity | None, role: ConnectorRole
+    ) -> None:
         self._stream = stream
         self._name = endpoint.name
         self._decoder = FrameDecoder()

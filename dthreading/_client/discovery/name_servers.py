@@ -23,7 +23,7 @@ import dns.resolver
 
 from dthreading._system.text import family_of, is_numeric, rows_of
 
-__all__ = ["NameServers", "Service"]
+__all__ = ["NameServers", "ServiceRecord"]
 
 SERVICE: Final = "_dthreading._tcp"
 """The prefix of a group's SRV records."""
@@ -47,7 +47,7 @@ down.
 """
 
 
-class Service(NamedTuple):
+class ServiceRecord(NamedTuple):
     """Where one replica listens."""
 
     host: str
@@ -72,12 +72,12 @@ class NameServers:
         self.last_error = ""
         """Why the last failed query failed."""
 
-    def services(self, domain: str) -> list[Service]:
+    def services(self, domain: str) -> list[ServiceRecord]:
         """The replicas of that domain in the order to try; empty if no SRV records are found."""
         for name in self._candidates(domain):
             if found := self._ask(f"{SERVICE}.{name}", "SRV"):
                 records = sorted(found, key=lambda record: (record.priority, -record.weight))
-                return [Service(record.target.to_text(), record.port, found.ttl) for record in records]
+                return [ServiceRecord(record.target.to_text(), record.port, found.ttl) for record in records]
         return []
 
     def addresses(self, host: str) -> list[str]:

@@ -48,7 +48,7 @@ __all__ = ["LocalCondition"]
 class LocalCondition(Condition, Local, shared=Condition):
     """A private Condition."""
 
-    _local: deque[Waiter]
+    _local: deque[ConditionWaiter]
     """The threads that wait to be notified."""
 
     def _local_begin(self) -> None:
@@ -89,7 +89,7 @@ class LocalCondition(Condition, Local, shared=Condition):
     # --- waiting and waking
 
     def wait(self, timeout: float | None = None) -> bool:
-        waiter = Waiter(timeout_in_seconds(timeout))
+        waiter = ConditionWaiter(timeout_in_seconds(timeout))
         if has_warning(self):
             self._proxy_warn()
         for _ in range(INTERRUPTS_MAX):
@@ -140,7 +140,7 @@ class LocalCondition(Condition, Local, shared=Condition):
 # --- Calls that may be under way during a move. Functions, since the object's class may have changed by then.
 
 
-def _wait(condition: LocalCondition, waiter: Waiter) -> bool:
+def _wait(condition: LocalCondition, waiter: ConditionWaiter) -> bool:
     """Performs the wait, or resumes it after an interrupt."""
     lock, line = condition._lock, condition._local
     lock_group = lock._local
@@ -174,7 +174,7 @@ def _wait(condition: LocalCondition, waiter: Waiter) -> bool:
     return bool(waiter.notified)
 
 
-def _follow(condition: LocalCondition, waiter: Waiter) -> None:
+def _follow(condition: LocalCondition, waiter: ConditionWaiter) -> None:
     """Finishes a wait in the group, where the move has begun it under this thread's token."""
     assert waiter.call is not None
     client, call = waiter.call
@@ -203,7 +203,7 @@ def _own_lock(condition: LocalCondition) -> Any:
 # --- Waiters, and the lock that moves with them
 
 
-class Waiter:
+class ConditionWaiter:
     """A thread that waits locally.
 
     An interrupt may come between any two lines of a wait, and the lock must be held again when it is raised. So each
@@ -261,7 +261,7 @@ _is_locked: Final = operator.methodcaller("locked")
 _release: Final = operator.methodcaller("release")
 
 
-def wake_all(waiters: Iterable[Waiter]) -> None:
+def wake_all(waiters: Iterable[ConditionWaiter]) -> None:
     """Wakes them atomically, skipping those that were woken and have not run yet."""
     exhaust(map(_release, filter(_is_locked, map(_asleep, waiters))))
 

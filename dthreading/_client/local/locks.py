@@ -23,7 +23,15 @@ import weakref
 from typing import TYPE_CHECKING, Any, ClassVar, Final
 
 from dthreading._client.primitives.locks import Lock, Ownable, RLock
-from dthreading._client.process.interpreter import NOBODY, Decisions, Exit, Forwarded, Holder, holder_of, wait_for_exits
+from dthreading._client.process.interpreter import (
+    NOBODY,
+    Decisions,
+    Exit,
+    Forwarded,
+    LocalHolder,
+    holder_of,
+    wait_for_exits,
+)
 from dthreading._client.process.thread_ids import token_of, token_of_unknown_holder
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.holding.holds import Hold, generation, is_inherited
@@ -51,7 +59,7 @@ TURN_S: Final = 0.02
 
 _AT_ONCE: Final = itertools.repeat(False)
 _NOT_YET: Final[Iterator[bool]] = iter(())
-_ANYBODY: Final = Holder(0, 1)
+_ANYBODY: Final = LocalHolder(0, 1)
 """The holder of a Lock, which has no owner."""
 _ref: Final = weakref.ref
 
@@ -61,13 +69,13 @@ class Closing(Decisions):
 
     __slots__ = ()
 
-    def close(self, inside: Holder) -> bool:
+    def close(self, inside: LocalHolder) -> bool:
         """Tries to close with that holder, who then holds the group's lock. Returns whether it succeeded."""
         return self.decide("inside", inside) is not None
 
-    def closed_on(self) -> Holder | None:
+    def closed_on(self) -> LocalHolder | None:
         """The holder at the moment of closing. None: it has not closed, and this call makes the attempt fail."""
-        inside: Holder | None = self.decide("inside", None)
+        inside: LocalHolder | None = self.decide("inside", None)
         return inside
 
     def claim(self) -> bool:
@@ -310,7 +318,7 @@ def _shared_class(lock: LocalOwnable) -> Any:
 # --- The steps of a move. Functions too: a signal handler that uses the lock may finish the move in between.
 
 
-def _holder(lock: LocalOwnable) -> Holder:
+def _holder(lock: LocalOwnable) -> LocalHolder:
     if isinstance(lock, RLock):
         return holder_of(lock._local_lock)
     return _ANYBODY if lock._local_lock.locked() else NOBODY

@@ -42,8 +42,8 @@ def move_all(items: deque[Any], into: list[Any] | deque[Any]) -> None:
         run_uninterrupted(repeat(items.popleft), into)
 
 
-class Line:
-    """Items and waiting getters. Closing is final: after a failed move the queue gets a new `Line`."""
+class SimpleQueueState:
+    """Items and waiting getters. Closing is final: after a failed move the queue gets a new `SimpleQueueState`."""
 
     __slots__ = ("closed", "items", "leaving", "taking", "waiting")
 
@@ -114,11 +114,11 @@ class Line:
 class LineQueue(SharedOnDemand):
     """The methods that a private SimpleQueue has in place of calls to the group."""
 
-    _local: Line
+    _local: SimpleQueueState
     _serializer: Any
 
     def _local_begin(self) -> None:
-        self._local_open(Line())
+        self._local_open(SimpleQueueState())
 
     def put(self, item: Any, block: bool = True, timeout: float | None = None) -> None:  # noqa: ARG002
         # As in the shared class: nothing so far has allocated an object that could start the garbage collector.
@@ -141,7 +141,7 @@ class LineQueue(SharedOnDemand):
                 if timeout < 0:
                     raise ValueError("'timeout' must be a non-negative number")
                 seconds = timeout_in_seconds(timeout)
-            elif line.items and not line.waiting:  # as in `Line.get`, where there is nobody to wake
+            elif line.items and not line.waiting:  # as in `SimpleQueueState.get`, where there is nobody to wake
                 with line.taking:
                     if line.closed is None and line.items:
                         taken.extend(map(operator.call, (line.items.popleft,)))
@@ -180,7 +180,7 @@ class LineQueue(SharedOnDemand):
 
     def _local_reopen(self) -> None:
         """Replaces the closed line. Calls that still find the old one are redirected to the new one."""
-        former, line = self._local, Line()
+        former, line = self._local, SimpleQueueState()
         if former.closed is not None:
             line.items.extend(former.leaving)
             move_all(former.items, line.items)
@@ -197,7 +197,7 @@ class LineQueue(SharedOnDemand):
             runtime.client().call_each(self._proxy_target, "put", each, PUT_SIMPLE)
 
     def _local_replace(self, closed: Any) -> None:
-        former, self._local = self._local, Line()
+        former, self._local = self._local, SimpleQueueState()
         self._local.leaving.extend(former.items)
         self._local.close(closed)
 
@@ -209,7 +209,7 @@ class _LocalSimpleQueue(LineQueue, SimpleQueue[Any], shared=SimpleQueue):
 # --- Calls that may be under way during a move. Functions, since the queue's class may have changed by then.
 
 
-def _retry_target(queue: Any, line: Line) -> Any:
+def _retry_target(queue: Any, line: SimpleQueueState) -> Any:
     """The object on which to retry a call that found the line closed."""
     assert line.closed is not None
     why = line.closed()
@@ -218,13 +218,13 @@ def _retry_target(queue: Any, line: Line) -> Any:
     return moved_to(queue)
 
 
-def _follow_move(queue: Any, line: Line, item: Any) -> None:
+def _follow_move(queue: Any, line: SimpleQueueState, item: Any) -> None:
     """Passes on an item that was just put into a closed line."""
     if _takes_back(queue, line, item):
         _retry_target(queue, line).put(item)
 
 
-def _takes_back(queue: Any, line: Line, item: Any) -> bool:
+def _takes_back(queue: Any, line: SimpleQueueState, item: Any) -> bool:
     """Takes back an item that was just put into a closed line. False: the move has sent it, or will."""
     with sharing:
         if moving_counterpart(queue) is not None:

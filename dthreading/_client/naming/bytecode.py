@@ -14,7 +14,7 @@ if TYPE_CHECKING:
     from types import CodeType
 
 __all__ = [
-    "Store", "attribute_store_after", "called_name", "inside_loop", "instruction_at", "is_collected",
+    "StoreInstruction", "attribute_store_after", "called_name", "inside_loop", "instruction_at", "is_collected",
     "is_stored_under_key", "next_store", "operation_after", "operation_at", "store_after",
 ]  # fmt: skip
 
@@ -63,7 +63,7 @@ def _after(code: CodeType, offset: int, *, skipping: tuple[str, ...] = ()) -> _I
     return len(code.co_code), "", 0
 
 
-class Store(NamedTuple):
+class StoreInstruction(NamedTuple):
     """The instruction that takes a call's result."""
 
     target: str
@@ -71,12 +71,12 @@ class Store(NamedTuple):
     """Whether the name is declared `global`."""
 
 
-def store_after(code: CodeType, call: int) -> Store | None:
+def store_after(code: CodeType, call: int) -> StoreInstruction | None:
     """What takes the result of the call at offset `call`, if one plain store does, also in `a, b = Lock(), Lock()`."""
     if not 0 <= call < len(code.co_code) or not operation_at(code, call).startswith(("CALL", "PRECALL")):
         return None  # no call made the object, but a `defaultdict` or an iterator
     _, operation, argument = _consumer(code, call)
-    return Store(code.co_names[argument], operation == "STORE_GLOBAL") if operation in _NAME_STORES else None
+    return StoreInstruction(code.co_names[argument], operation == "STORE_GLOBAL") if operation in _NAME_STORES else None
 
 
 def is_collected(code: CodeType, call: int) -> bool:
@@ -88,11 +88,11 @@ def is_collected(code: CodeType, call: int) -> bool:
     return operation in _COMPREHENDING or (is_in_display and operation.startswith((*_NAME_STORES, "UNPACK_")))
 
 
-def next_store(code: CodeType, start: int) -> Store | None:
+def next_store(code: CodeType, start: int) -> StoreInstruction | None:
     """The store that ends the statement at that offset, if it binds a name. A `for` statement's variable is none."""
     for offset, operation, argument in _instructions(code, start):
         if operation in _NAME_STORES:
-            return Store(code.co_names[argument], operation == "STORE_GLOBAL")
+            return StoreInstruction(code.co_names[argument], operation == "STORE_GLOBAL")
         if operation in {"STORE_ATTR", "STORE_SUBSCR", "FOR_ITER"} and offset > start:
             break
         if operation.startswith("CALL") and operation_after(code, offset) == "POP_TOP":

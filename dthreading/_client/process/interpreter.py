@@ -27,7 +27,7 @@ __all__ = [
     "Decisions",
     "Exit",
     "Forwarded",
-    "Holder",
+    "LocalHolder",
     "exhaust",
     "holder_of",
     "run_uninterrupted",
@@ -83,17 +83,17 @@ def wait_for_exits() -> None:
         sys._current_frames()  # noqa: SLF001
 
 
-class Holder(NamedTuple):
+class LocalHolder(NamedTuple):
     """Who has an RLock, and how many times."""
 
     ident: int
     depth: int
 
 
-NOBODY: Final = Holder(0, 0)
+NOBODY: Final = LocalHolder(0, 0)
 
 
-def holder_of(lock: Any) -> Holder:
+def holder_of(lock: Any) -> LocalHolder:
     """The holder of a `_thread.RLock`, which other threads can read only from its repr."""
     found = re.search(r"owner=([1-9]\d*) count=([1-9]\d*)", repr(lock))
-    return NOBODY if found is None else Holder(int(found[1]), int(found[2]))
+    return NOBODY if found is None else LocalHolder(int(found[1]), int(found[2]))

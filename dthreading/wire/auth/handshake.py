@@ -13,7 +13,7 @@ same for both ends: the certificate that the acceptor showed or, without encrypt
 exposes a relay that takes the port of a stopped replica and passes the handshake on to a live one. On a Unix socket in
 a folder that only its user can enter, the kernel has checked already, and neither side uses a key.
 
-A connector with a grant instead of the secret sends Claim, with the grant's text, instead of Hello, and proves that it
+A connector with a grant instead of the secret sends GrantHello, with its text, instead of Hello, and proves that it
 knows the grant's key. It has to see the certificate that the grant names, so it always encrypts.
 
 Version 0.1.0 knows no binding. Newer connectors mark the first bytes of their nonce, which the proof covers, so a relay
@@ -34,12 +34,12 @@ from dthreading.wire.messages import (
     PROTOCOL_VERSION,
     BoundChallenge,
     Challenge,
-    Claim,
+    ConnectorRole,
+    GrantHello,
     Hello,
     Message,
     Proof,
     Rejected,
-    Role,
     Welcome,
 )
 
@@ -52,9 +52,9 @@ __all__ = [
     "ENCRYPT",
     "UNIX",
     "UNIX_OF_OTHER_USER",
-    "Acceptor",
     "Binding",
     "Connector",
+    "HandshakeAcceptor",
     "Relayed",
     "is_loopback",
     "refusal",
@@ -148,7 +148,7 @@ class Connector:
     `nonce` is fresh random bytes, handed in because this module does no I/O of its own.
     """
 
-    def __init__(self, role: Role, identity: Identity | None, nonce: bytes) -> None:
+    def __init__(self, role: ConnectorRole, identity: Identity | None, nonce: bytes) -> None:
         assert len(nonce) == NONCE_BYTES
         self._role = role
         self._key = key = identity if isinstance(identity, Key) else None  # a certificate is shown before all this
@@ -157,7 +157,7 @@ class Connector:
         self.satisfied = False
         """Whether the acceptor has proved itself. Nothing else that it sends is trusted before that."""
 
-    def hello(self, binding: Binding) -> Hello | Claim:
+    def hello(self, binding: Binding) -> Hello | GrantHello:
         """The first frame, once there is a connection.
 
         Raises:
@@ -176,7 +176,7 @@ class Connector:
                 "the server shows another certificate than this client's grant names: something stands between them, or"
                 " the group has changed its secret since (`dthreading grant` makes a new one)"
             )
-        return Claim(*hello, self._key.grant)
+        return GrantHello(*hello, self._key.grant)
 
     def step(self, message: object, send: "Callable[[Message], object]") -> Welcome | None:
         """Handles one message of the acceptor, and replies through `send`. Returns the Welcome once it is trusted.
@@ -253,7 +253,7 @@ class Connector:
         return _unbound_mac(secret, b"connector", self._role, self._nonce, challenge.nonce)
 
 
-class Acceptor:
+class HandshakeAcceptor:
     """The side that listens. `step` takes each frame and returns the answer; in the end `role` is set.
 
     Args:
@@ -286,9 +286,9 @@ class Acceptor:
         self._takes_unbound = unbound
         self._expected: dict[bytes, Key | None] = {}
         """The valid proofs, each with the key that it proves."""
-        self._role: Role | None = None
+        self._role: ConnectorRole | None = None
         """The role that the connector asked for in its Hello."""
-        self.role: Role | None = None
+        self.role: ConnectorRole | None = None
         """The connector's role, once it is authenticated."""
         self.key: Key | None = None
         """The secret that the connector has proved, or that its grant derives from; None if no proof is required."""
@@ -307,7 +307,7 @@ class Acceptor:
 
         """
         match message:
-            case Hello() | Claim() if self._role is None:
+            case Hello() | GrantHello() if self._role is None:
                 return self._greet(message)
             case Proof() if self._role is not None and self.role is None:
                 return self._check(self._role, message)
@@ -316,8 +316,8 @@ class Acceptor:
             case _:
                 raise ProtocolError(f"{type(message).__name__} in the middle of a handshake")
 
-    def _greet(self, hello: Hello | Claim) -> Challenge | BoundChallenge | Rejected:
-        if hello.magic != PROTOCOL_MAGIC or len(hello.nonce) != NONCE_BYTES or hello.role not in set(Role):
+    def _greet(self, hello: Hello | GrantHello) -> Challenge | BoundChallenge | Rejected:
+        if hello.magic != PROTOCOL_MAGIC or len(hello.nonce) != NONCE_BYTES or hello.role not in set(ConnectorRole):
             raise ProtocolError("not a dthreading client")
         if hello.version != PROTOCOL_VERSION:
             reason = (
@@ -329,7 +329,7 @@ class Acceptor:
         if not self._binding.encrypted and not self._binding.local:
             why = "beyond its own machine this server takes encrypted connections only"
             return Rejected(ENCRYPT, why) if binds else Rejected("protocol", f"{why}: upgrade dthreading on the client")
-        self._role = Role(hello.role)
+        self._role = ConnectorRole(hello.role)
         if self._keys is None or (self._binding.certified and not binds):
             self._expected = {b"": None}
             return Challenge(PROTOCOL_VERSION, self._nonce, b"")
@@ -337,12 +337,12 @@ class Acceptor:
             return Rejected("not_authenticated", "this server knows no secret, and takes its own user alone")
         if not self._keys.all:
             return Rejected("not_authenticated", "this server knows no secret: it asks for a certificate (tls_cert)")
-        if isinstance(hello, Claim):
+        if isinstance(hello, GrantHello):
             return self._challenge_granted(hello, self._keys)
         candidates = [(key.secret, key) for key in self._keys.all]
         return self._challenge(hello, candidates) if binds else self._challenge_unbound(hello, self._keys)
 
-    def _challenge(self, hello: Hello | Claim, candidates: list[tuple[bytes, Key]]) -> BoundChallenge:
+    def _challenge(self, hello: Hello | GrantHello, candidates: list[tuple[bytes, Key]]) -> BoundChallenge:
         """`candidates`: each key that the connector may know, with the secret that it derives from."""
         fields = (b"%d" % hello.role, hello.nonce, self._nonce, self._binding.text.encode())
         self._expected = {_mac(known, b"connector", *fields): key for known, key in candidates}
@@ -350,7 +350,7 @@ class Acceptor:
             self._nonce, self._binding.text, tuple(_mac(known, b"acceptor", *fields) for known, _ in candidates)
         )
 
-    def _challenge_granted(self, claim: Claim, keys: Keys) -> BoundChallenge | Rejected:
+    def _challenge_granted(self, claim: GrantHello, keys: Keys) -> BoundChallenge | Rejected:
         if not self._binding.encrypted:
             return Rejected(ENCRYPT, "who has a grant encrypts")
         from dthreading.wire.auth.grants import Grant, key_of  # noqa: PLC0415 - as above
@@ -371,7 +371,7 @@ class Acceptor:
         self._expected = {_unbound_mac(secret, b"connector", *fields): keys.first}
         return Challenge(PROTOCOL_VERSION, self._nonce, _unbound_mac(secret, b"acceptor", *fields))
 
-    def _check(self, role: Role, proof: Proof) -> Rejected | None:
+    def _check(self, role: ConnectorRole, proof: Proof) -> Rejected | None:
         for expected, key in self._expected.items():
             if hmac.compare_digest(expected, proof.proof):
                 if why := self._refusal_reason(role):
@@ -380,7 +380,7 @@ class Acceptor:
                 return None
         return Rejected("not_authenticated", "this server's secret is another than the client's")
 
-    def _refusal_reason(self, role: Role) -> str:
+    def _refusal_reason(self, role: ConnectorRole) -> str:
         """Why the connector is refused although it is authenticated; "" if it is admitted."""
         grant = self.grant
         if grant is not None:

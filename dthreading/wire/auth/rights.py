@@ -3,7 +3,7 @@
 
 from typing import Final, NamedTuple
 
-from dthreading.wire.messages import Role
+from dthreading.wire.messages import ConnectorRole
 
 __all__ = ["CLIENT", "OPERATOR", "PEER", "ROLES", "Rights", "covers"]
 
@@ -16,17 +16,17 @@ OPERATOR: Final = "operator"
 PEER: Final = "peer"
 """May also be a member."""
 
-ROLES: Final[dict[str, frozenset[Role]]] = {
-    CLIENT: frozenset({Role.CLIENT}),
-    OPERATOR: frozenset({Role.CLIENT, Role.ADMIN}),
-    PEER: frozenset(Role),
+ROLES: Final[dict[str, frozenset[ConnectorRole]]] = {
+    CLIENT: frozenset({ConnectorRole.CLIENT}),
+    OPERATOR: frozenset({ConnectorRole.CLIENT, ConnectorRole.ADMIN}),
+    PEER: frozenset(ConnectorRole),
 }
 """What each may connect as."""
 
 _AS: Final = {
-    Role.CLIENT: "use locks and queues",
-    Role.ADMIN: "look at the group or change it",
-    Role.REPLICA: "be in it",
+    ConnectorRole.CLIENT: "use locks and queues",
+    ConnectorRole.ADMIN: "look at the group or change it",
+    ConnectorRole.REPLICA: "be in it",
 }
 
 
@@ -40,7 +40,7 @@ class Rights(NamedTuple):
     whose: str = "the group's secret"
     """The credential that gives these rights, for error messages."""
 
-    def forbids(self, role: Role) -> str:
+    def forbids(self, role: ConnectorRole) -> str:
         """Why these rights do not allow connecting in that role; "" if they do."""
         if not self.role:
             return f"{self.whose} is in no line of the replica's file of names (--tls-names)"

@@ -17,7 +17,7 @@ from replicas.daemon.process.exits import ExitCode, FatalError
 from replicas.daemon.process.log_output import log
 from replicas.daemon.server import HAND_OVER_POLL_S, HAND_OVER_S, Daemon, now_ms
 from replicas.database.database_log import DatabaseLog
-from replicas.database.requests import Answer, Append, Doubt, Found, Lost, Save, SnapshotTask, are_related
+from replicas.database.requests import Answer, Append, ConnectionLost, Doubt, Found, Save, SnapshotTask, are_related
 from replicas.replica.members.admission import Admission
 from replicas.storage import MemoryStorage
 
@@ -154,7 +154,7 @@ class DatabaseDaemon(Daemon):
         if core is None:
             return
         consensus.heard(answer)
-        if type(answer) is Lost:
+        if type(answer) is ConnectionLost:
             if not self._last_error:
                 log.info("the connection to the database is lost: %s", answer.why)
             self._last_error = answer.why

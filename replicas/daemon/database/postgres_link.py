@@ -16,18 +16,18 @@ import psycopg
 from psycopg import pq
 
 from replicas.daemon.database.silence import Silence
-from replicas.daemon.database.tables import SETTINGS, UPLOAD_TIMEOUT, Connection, reason
+from replicas.daemon.database.tables import SETTINGS, UPLOAD_TIMEOUT, DatabaseConnection, reason
 from replicas.daemon.process.exits import FatalError
 from replicas.database.requests import (
     Answer,
     Append,
-    Batch,
     Confirm,
+    ConnectionLost,
     DatabaseRequest,
     Doubt,
+    EntryBatch,
     Found,
     Location,
-    Lost,
     Read,
     Take,
     Written,
@@ -72,7 +72,7 @@ class PostgresLink:
         self,
         loop: Loop,
         replica: int,
-        connect: Callable[[], tuple[Connection, Location]],
+        connect: Callable[[], tuple[DatabaseConnection, Location]],
         answered: Callable[[Answer], None],
         refused: Callable[[FatalError], None],
     ) -> None:
@@ -83,8 +83,8 @@ class PostgresLink:
             answered,
             refused,
         )
-        self._connection: Connection | None = None
-        self._given_up: Connection | None = None
+        self._connection: DatabaseConnection | None = None
+        self._given_up: DatabaseConnection | None = None
         self._location = Location("", "")
         self._descriptor = -1
         self._request: DatabaseRequest | None = None
@@ -146,7 +146,7 @@ class PostgresLink:
             except FatalError as error:
                 self._loop.call_soon_threadsafe(self._refused, error)
 
-    def _connected(self, connection: Connection, location: Location) -> None:
+    def _connected(self, connection: DatabaseConnection, location: Location) -> None:
         self._connection, self._location, self._allows_huge = connection, location, False
         connection.add_notice_handler(self._warned)
         # libpq closes its descriptor when the connection breaks, before we can remove it from epoll.
@@ -175,11 +175,11 @@ class PostgresLink:
         why, self._error = self._error, ""
         if self._request is not None:
             self._request = None
-            self._answered(Lost(why))
+            self._answered(ConnectionLost(why))
 
     # --- a request
 
-    def _send(self, connection: Connection) -> None:
+    def _send(self, connection: DatabaseConnection) -> None:
         values: tuple[int | str | bytes, ...]
         match self._request:
             case Append(term, batch, begins):
@@ -276,5 +276,5 @@ class PostgresLink:
             snapshot=snapshot,
             last=last,
             chain=chain,
-            batches=tuple(Batch(first, end, linked, entries) for (first, end, linked), entries in batches),
+            batches=tuple(EntryBatch(first, end, linked, entries) for (first, end, linked), entries in batches),
         )

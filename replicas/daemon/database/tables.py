@@ -27,7 +27,7 @@ from replicas.database.requests import Doubt, Location, are_related
 from replicas.objects.machine_limits import MACHINE_VERSION
 from replicas.storage import SnapshotHeader
 
-__all__ = ["SCHEMA", "SETTINGS", "UPLOAD_TIMEOUT", "Connection", "Tables", "reason"]
+__all__ = ["SCHEMA", "SETTINGS", "UPLOAD_TIMEOUT", "DatabaseConnection", "Tables", "reason"]
 
 FORMAT: Final = 1
 """The version of the schema. A server leaves tables of an unknown version alone."""
@@ -174,7 +174,7 @@ parameter is the id of the group.
 """
 
 
-class Connection(psycopg.Connection[tuple[Any, ...]]):
+class DatabaseConnection(psycopg.Connection[tuple[Any, ...]]):
     """A connection on which nothing blocks for ever: see `SILENCE_S`."""
 
     fell_silent: Callable[[], None]
@@ -208,7 +208,7 @@ def reason(error: Exception) -> str:
     return " ".join(str(error).split())
 
 
-def _location_of(connection: Connection) -> Location:
+def _location_of(connection: DatabaseConnection) -> Location:
     """Identifies the database. Where a managed service hides that, each restart counts as a failover."""
     # Tables that were made of a dump, or copied with their database, have other numbers.
     table = "'dthreading_group'::regclass::oid"
@@ -221,7 +221,7 @@ def _location_of(connection: Connection) -> Location:
     return Location(f"{system}/{place}", timeline)
 
 
-def _row(connection: Connection, statement: str, *values: object) -> tuple[Any, ...]:
+def _row(connection: DatabaseConnection, statement: str, *values: object) -> tuple[Any, ...]:
     """The first row of the result, or ()."""
     return connection.execute(statement, values or None).fetchone() or ()
 
@@ -281,15 +281,15 @@ class Tables:
         }
         self._parameters = self._parameters | {key: ",".join([*rest, first]) for key, (first, *rest) in lists.items()}
 
-    def _open(self) -> Connection:
+    def _open(self) -> DatabaseConnection:
         try:
-            connection = Connection.connect(autocommit=True, prepare_threshold=None, **self._parameters)
+            connection = DatabaseConnection.connect(autocommit=True, prepare_threshold=None, **self._parameters)
         except UnicodeError as error:
             raise FatalError(ExitCode.REFUSED, f"--database names a host that cannot be looked up: {error}") from None
         connection.fell_silent = self._rotate_hosts
         return connection
 
-    def connect(self) -> Connection:
+    def connect(self) -> DatabaseConnection:
         """A new connection to the group's tables.
 
         Raises:
@@ -316,7 +316,7 @@ class Tables:
                 connection.group = self._checked_group(connection)
         return connection
 
-    def _is_pooled(self, connection: Connection) -> bool:
+    def _is_pooled(self, connection: DatabaseConnection) -> bool:
         """Whether statements of several connections share backends. A gateway may only hide the backend's id."""
         statement, host = "SELECT pg_backend_pid()", (connection.info.host, connection.info.port)
         backend = _row(connection, statement)
@@ -333,7 +333,7 @@ class Tables:
             self._gateways.add(host)
         return False
 
-    def _checked_group(self, connection: Connection) -> str:
+    def _checked_group(self, connection: DatabaseConnection) -> str:
         ours, found = self.group, "".join(_row(connection, "SELECT id FROM dthreading_group"))
         if not found:
             raise psycopg.OperationalError("the table dthreading_group is empty")
@@ -413,7 +413,7 @@ class Tables:
             _write(connection, statement, id=row[0])
             return int(row[0])
 
-    def connect_log(self, replica: int, address: str) -> tuple[Connection, Location]:
+    def connect_log(self, replica: int, address: str) -> tuple[DatabaseConnection, Location]:
         """The connection for `STATEMENTS`, by which the others see that this replica is there."""
         statement = f"""
             INSERT INTO dthreading_server AS s
@@ -435,7 +435,7 @@ class Tables:
                 connection.execute(f"PREPARE dthreading_{name} AS {text}")
             return connection, _location_of(connection)
 
-    def beat(self, connection: Connection, replica: int) -> None:
+    def beat(self, connection: DatabaseConnection, replica: int) -> None:
         """Gives a sign of life, if that replica leads."""
         statement = "SELECT nextval('dthreading_beat') FROM dthreading_group WHERE id = %s AND leader = %s"
         connection.execute(statement, (self.group, replica))
@@ -480,12 +480,12 @@ class Tables:
             return is_saved
 
 
-def _write(connection: Connection, statement: str, **values: object) -> psycopg.Cursor[tuple[Any, ...]]:
+def _write(connection: DatabaseConnection, statement: str, **values: object) -> psycopg.Cursor[tuple[Any, ...]]:
     """Executes a statement that has the condition `_OURS`."""
     return connection.execute(statement, {**values, "group": connection.group})
 
 
-def _write_parts(connection: Connection, name: str, header: SnapshotHeader, contents: bytes) -> bool:
+def _write_parts(connection: DatabaseConnection, name: str, header: SnapshotHeader, contents: bytes) -> bool:
     """Writes a snapshot, which has no effect until the group's row names it. False: the tables hold another group."""
     view = memoryview(contents)
     parts = [header.encode(), *(view[start : start + PART_BYTES] for start in range(0, len(view), PART_BYTES))]
@@ -498,7 +498,7 @@ def _write_parts(connection: Connection, name: str, header: SnapshotHeader, cont
 
 
 @contextlib.contextmanager
-def _closing_on_error(connection: Connection) -> Iterator[None]:
+def _closing_on_error(connection: DatabaseConnection) -> Iterator[None]:
     try:
         yield
     except BaseException:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
-from replicas.daemon.disk.worker import Worker
+from replicas.daemon.disk.worker import JobThread
 from replicas.daemon.process.timing import Durations
 from replicas.storage.files import StorageFailed
 
@@ -78,7 +78,7 @@ class LogWriter:
         self.took = Durations()
         self.slow_until_s = 0.0
         """Until then (by the loop's clock) the thread writes."""
-        self._worker = Worker("dthreading-log", loop, self._give_up)
+        self._worker = JobThread("dthreading-log", loop, self._give_up)
 
     @property
     def idle(self) -> bool:

@@ -10,7 +10,7 @@ from __future__ import annotations
 import gc
 from typing import TYPE_CHECKING, Final, NamedTuple, Protocol, TypeVar
 
-from replicas.daemon.disk.worker import Worker
+from replicas.daemon.disk.worker import JobThread
 from replicas.daemon.process.log_output import log
 from replicas.machine.core import Machine
 from replicas.replica.output import (
@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable, Iterator
 
-    from replicas.storage import MemoryStorage, SnapshotWriter, Storage
+    from replicas.storage import MemoryStorage, SnapshotFileWriter, Storage
     from replicas.storage.memory import MemorySnapshotWriter
 
 __all__ = ["SnapshotKeeper", "restored"]
@@ -44,7 +44,7 @@ class _Unfinished(NamedTuple):
     """A snapshot that is being written."""
 
     header: SnapshotHeader
-    writer: SnapshotWriter | MemorySnapshotWriter
+    writer: SnapshotFileWriter | MemorySnapshotWriter
 
 
 class SnapshotHandler(Protocol):
@@ -65,7 +65,7 @@ class SnapshotKeeper:
         self._storage = storage
         self._loop = loop
         self._handler = handler
-        self._worker = Worker("dthreading-snapshots", loop, self._failed)
+        self._worker = JobThread("dthreading-snapshots", loop, self._failed)
         self._preparing = False  # whether `_prepare` is queued
         # These two belong to the thread.
         self._writing: _Unfinished | None = None
@@ -175,7 +175,7 @@ class SnapshotKeeper:
         log.info("fetching a snapshot of slot %d, %d bytes", header.slot, header.size)
         self._receiving = _Unfinished(header, self._storage.receive_snapshot(header))
 
-    def _install(self, writer: SnapshotWriter | MemorySnapshotWriter) -> None:
+    def _install(self, writer: SnapshotFileWriter | MemorySnapshotWriter) -> None:
         header = writer.finish()
         machine = restored(self._storage)
         self._loop.call_soon_threadsafe(self._handler.snapshot_installed, header, machine)

@@ -11,13 +11,13 @@ if TYPE_CHECKING:
     import asyncio
     from collections.abc import Callable
 
-__all__ = ["Worker"]
+__all__ = ["JobThread"]
 
 CLOSE_S: Final = 2.0
 """How long `close` waits for the running job: a disk that hangs must not keep the process alive."""
 
 
-class Worker:
+class JobThread:
     """Runs jobs in order. The thread starts with the first one.
 
     Args:

@@ -23,7 +23,7 @@ from replicas.daemon.settings.paths import resolve_path
 from replicas.daemon.settings.placement import DEFAULT_LISTEN
 from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 
-__all__ = ["CONNECTIONS_MAX", "LEASE_S", "OPTIONS", "Kind", "Option", "parser", "read_file"]
+__all__ = ["CONNECTIONS_MAX", "LEASE_S", "OPTIONS", "Option", "OptionType", "parser", "read_file"]
 
 CONNECTIONS_MAX: Final = 16_000
 """Connections a replica holds at one time: a descriptor and about 4 KB each. Ten thousand idle ones must be no harm."""
@@ -32,7 +32,7 @@ LEASE_S: Final = 10.0
 """How long automatic objects outlive the last session of their namespace: by default as long as a lease."""
 
 
-class Kind(Enum):
+class OptionType(Enum):
     """What an option takes, as an error message names it."""
 
     TEXT = "a string"
@@ -46,17 +46,17 @@ class Kind(Enum):
         """The value, parsed if it is a string. Raises BadOptions where it is of another kind."""
         with contextlib.suppress(ValueError, OverflowError):
             match self, value:
-                case Kind.TEXT | Kind.LIST, str():
+                case OptionType.TEXT | OptionType.LIST, str():
                     return value
-                case Kind.LIST, list() if all(type(item) is str for item in value):
+                case OptionType.LIST, list() if all(type(item) is str for item in value):
                     return ",".join(value)
-                case Kind.FLAG, str() | int():
+                case OptionType.FLAG, str() | int():
                     return flag_of(str(value))
-                case Kind.NUMBER, str() | int() | float():
+                case OptionType.NUMBER, str() | int() | float():
                     return seconds_of(str(value))
-                case Kind.MILLISECONDS, str() if unquoted(value)[-1:].isalpha():
+                case OptionType.MILLISECONDS, str() if unquoted(value)[-1:].isalpha():
                     return round(1000 * seconds_of(value))
-                case Kind.WHOLE | Kind.MILLISECONDS, str() | int():
+                case OptionType.WHOLE | OptionType.MILLISECONDS, str() | int():
                     return int(unquoted(str(value)))
         raise BadOptions(f"{where} must be {self.value}")
 
@@ -66,7 +66,7 @@ class Option:
     """One row."""
 
     name: str
-    kind: Kind
+    kind: OptionType
     takes: str
     """The metavar in the help; "" for a flag. FILE and DIR are paths."""
     help: str
@@ -97,12 +97,12 @@ class Option:
             raise BadOptions(f"{where} {NOT_A_PATH}")
         if self.takes in {"FILE", "DIR"}:
             return resolve_path(where, value, folder)
-        if self.kind is Kind.LIST:
+        if self.kind is OptionType.LIST:
             return ",".join(addresses_of(value))
         return address_of(value) if self.takes in {"ADDRESS", "HOST:PORT", "MEMBER"} else unquoted(value)
 
 
-_T, _W, _N, _F, _L, _MS = Kind
+_T, _W, _N, _F, _L, _MS = OptionType
 
 OPTIONS: Final = (
     Option(
@@ -176,7 +176,7 @@ def parser() -> argparse.ArgumentParser:
         allow_abbrev=False,
     )
     for option in OPTIONS:
-        if option.kind is Kind.FLAG:
+        if option.kind is OptionType.FLAG:
             made.add_argument(f"--{option.name}", action="store_true", default=None, help=option.help)
         else:
             parse = functools.partial(option.parse, f"--{option.name}")

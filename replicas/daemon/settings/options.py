@@ -25,7 +25,7 @@ from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import DomainOptions, domain_options
 from replicas.daemon.settings.option_table import CONNECTIONS_MAX, LEASE_S, parser, read_file
 from replicas.daemon.settings.paths import resolve_path
-from replicas.daemon.settings.placement import Place, explicit_place, for_rejoining, locate
+from replicas.daemon.settings.placement import Placement, explicit_place, for_rejoining, locate
 from replicas.paxos.consensus import Timing
 from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX
 from replicas.storage.identity_file import IDENTITY_NAME
@@ -217,7 +217,7 @@ def _checked(values: dict[str, Any], environment: Mapping[str, str]) -> Options:
     return options
 
 
-def _located(values: dict[str, Any], data_dir: Path) -> tuple[Place, str]:
+def _located(values: dict[str, Any], data_dir: Path) -> tuple[Placement, str]:
     """Its place, and the problem in the options. If the directory was used before, a problem is not raised yet: see
     `start_mode`.
     """

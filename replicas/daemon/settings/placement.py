@@ -19,7 +19,7 @@ from replicas.daemon.settings.address import ADDRESS_BYTES_MAX, Address, BadOpti
 __all__ = [
     "DEFAULT_LISTEN",
     "EMBEDDED_SOCKET",
-    "Place",
+    "Placement",
     "explicit_place",
     "for_rejoining",
     "is_wildcard",
@@ -42,7 +42,7 @@ GROUP_SIZES: Final = (1, 3, 5, 7)
 """The sizes a group may be formed with. An even group survives no more losses than the odd one below it."""
 
 
-class Place(NamedTuple):
+class Placement(NamedTuple):
     """A replica's addresses, and those of its group."""
 
     address: Address
@@ -54,7 +54,7 @@ class Place(NamedTuple):
     join: tuple[Address, ...]
 
 
-def locate(values: dict[str, Any]) -> Place:
+def locate(values: dict[str, Any]) -> Placement:
     """Combines the options `listen`, `advertise`, `cluster`, `join`, `listen-fd` and `embedded`.
 
     Raises:
@@ -78,16 +78,16 @@ def locate(values: dict[str, Any]) -> Place:
             f"--join names {far[0]}, and {address} is this machine's alone: nobody there could reach this replica;"
             " --listen takes an address that others can reach"
         )
-    return Place(address, _bindable(listen), members or (address,), others)
+    return Placement(address, _bindable(listen), members or (address,), others)
 
 
-def explicit_place(values: dict[str, Any]) -> Place | None:
+def explicit_place(values: dict[str, Any]) -> Placement | None:
     """The place that the options give explicitly, ignoring `cluster` and `join`; None if they give none."""
     listen = _listen(values)
     if listen is None:
         return None
     address = _advertised(values) or listen
-    return Place(address, _bindable(listen), (address,), ())
+    return Placement(address, _bindable(listen), (address,), ())
 
 
 def listening_for(address: Address, listen: Address | None) -> Address | None:

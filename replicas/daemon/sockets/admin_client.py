@@ -13,7 +13,7 @@ from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import limits
 from dthreading.wire.auth.handshake import Connector, Relayed, refusal
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.messages import Answer, Query, Rejected, Role, Welcome
+from dthreading.wire.messages import Answer, ConnectorRole, Query, Rejected, Welcome
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets.clients import QUERIES_MAX, Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
@@ -38,7 +38,7 @@ class AdminConnection(Connection):
     def __init__(self, outgoing: Outgoing, identity: Identity | None, server: str) -> None:
         super().__init__(outgoing, limits.FRAME_BYTES_MAX)
         self._server = server
-        self._connector = Connector(Role.ADMIN, identity, os.urandom(16))
+        self._connector = Connector(ConnectorRole.ADMIN, identity, os.urandom(16))
         self._welcome: Welcome | None = None
         self._handshake_over = asyncio.Event()
         """Set on success and on failure."""

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Final, Protocol
 
 from dthreading.errors import ProtocolError
 from dthreading.wire import limits
-from dthreading.wire.auth.handshake import Acceptor
+from dthreading.wire.auth.handshake import HandshakeAcceptor
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.codec import check_ints_of_caller, decode, encode
 from dthreading.wire.framing import frame
@@ -25,13 +25,13 @@ from dthreading.wire.messages import (
     NOTICE,
     Answer,
     CloseAtEnd,
+    ConnectorRole,
     Keepalive,
     MoveOn,
     Open,
     Query,
     Rejected,
     Reply,
-    Role,
     StackReply,
     StackRequest,
     Status,
@@ -249,7 +249,7 @@ class Clients:
         if not connection.is_surplus or len(self._all) <= self.most:
             return False
         why = f"{self.most} connections are the most (--connections-max)"
-        if connection.role is Role.CLIENT:
+        if connection.role is ConnectorRole.CLIENT:
             connection.send(encode(Rejected("limit", why)))
         self.complain(connection, why)
         connection.disconnect()
@@ -268,7 +268,7 @@ class Clients:
 
     def authenticated(self, connection: _Accepted) -> None:
         self._unauthenticated.pop(connection, None)
-        if connection.role is Role.REPLICA:
+        if connection.role is ConnectorRole.REPLICA:
             self.handler.on_replica_connected(connection)
         else:
             self._clients[connection.number] = connection
@@ -291,9 +291,9 @@ class _Accepted(Connection):
     def __init__(self, clients: Clients) -> None:
         super().__init__(clients.outgoing, limits.HANDSHAKE_FRAME_BYTES_MAX)
         self._clients = clients
-        self._acceptor: Acceptor | None = None
+        self._acceptor: HandshakeAcceptor | None = None
         self.number = next(clients.numbers)
-        self.role: Role | None = None
+        self.role: ConnectorRole | None = None
         self.key: Key | None = None
         """The secret that it authenticated with."""
         self.name = ""
@@ -328,7 +328,7 @@ class _Accepted(Connection):
             assert self._transport is not None
             credentials, bound = self._clients.credentials, binding(self._transport, "sockname")
             self.name = self._transport.get_extra_info("certified") or ""
-            self._acceptor = acceptor = Acceptor(
+            self._acceptor = acceptor = HandshakeAcceptor(
                 None if self.is_own else credentials.keys,
                 os.urandom(16),
                 bound,
@@ -346,7 +346,7 @@ class _Accepted(Connection):
         self._acceptor = None
         self._welcome(acceptor)
 
-    def _welcome(self, acceptor: Acceptor) -> None:
+    def _welcome(self, acceptor: HandshakeAcceptor) -> None:
         """The handshake is done."""
         clients = self._clients
         role = self.role = acceptor.role
@@ -356,16 +356,18 @@ class _Accepted(Connection):
             return
         if clients.close_if_surplus(self):
             return
-        self.expect_bodies_up_to(limits.FRAME_BYTES_MAX if role is Role.REPLICA else limits.COMMAND_BYTES_MAX)
+        self.expect_bodies_up_to(limits.FRAME_BYTES_MAX if role is ConnectorRole.REPLICA else limits.COMMAND_BYTES_MAX)
         self.send(encode(clients.handler.welcome()))
-        if role is Role.CLIENT:
+        if role is ConnectorRole.CLIENT:
             self.on_frame = self._from_old_client if acceptor.is_unbound else self._from_client
         else:
             self.on_frame = self._from_operator
             if acceptor.is_unbound:
-                clients.warn_of_old(self, f"a {'replica' if role is Role.REPLICA else 'command'} of the first release")
+                clients.warn_of_old(
+                    self, f"a {'replica' if role is ConnectorRole.REPLICA else 'command'} of the first release"
+                )
         clients.authenticated(self)
-        if role is Role.CLIENT and acceptor.rights.namespaces:
+        if role is ConnectorRole.CLIENT and acceptor.rights.namespaces:
             clients.handler.set_client_rights(self.number, acceptor.rights)
         if self.grant is not None:
             clients.has_expiring_grants = clients.has_expiring_grants or bool(self.grant.until)

@@ -27,7 +27,7 @@ from dthreading.wire import limits
 from dthreading.wire.auth.handshake import ENCRYPT, Connector, Relayed
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import frame
-from dthreading.wire.messages import Rejected, Role
+from dthreading.wire.messages import ConnectorRole, Rejected
 from dthreading.wire.sockets import dead_peers
 from replicas.daemon.process.log_output import log
 from replicas.daemon.settings.address import Address, BadOptions
@@ -404,7 +404,7 @@ class _Dialed(Connection):
         super().__init__(dialer.peers.outgoing, limits.HANDSHAKE_FRAME_BYTES_MAX)
         self._dialer = dialer
         self._why = CLOSED
-        self._connector = Connector(Role.REPLICA, identity, os.urandom(16))
+        self._connector = Connector(ConnectorRole.REPLICA, identity, os.urandom(16))
         self._deadline: asyncio.TimerHandle | None = None
         self._is_admitted: bool | None = None
         """Whether the peer may send more than acknowledgements; None until it has introduced itself."""

@@ -18,7 +18,7 @@ from replicas.daemon.settings.address import BadOptions
 from replicas.daemon.settings.placement import GROUP_SIZES
 from replicas.installing.remote import bundle
 from replicas.installing.remote.plan import Plan
-from replicas.installing.remote.remote_host import RemoteHost, Reply, json_in, say
+from replicas.installing.remote.remote_host import CommandResult, RemoteHost, json_in, say
 from replicas.installing.steps import StepFailed
 
 __all__ = ["Group"]
@@ -41,7 +41,7 @@ EXIT_LOG_LINES: Final = 5
 """How many lines of its log are shown when a replica has exited."""
 
 
-class View(NamedTuple):
+class GroupStatus(NamedTuple):
     """The result of one `dthreading status`."""
 
     answers: dict[str, dict[str, Any]]
@@ -355,7 +355,7 @@ class Group:
                 " this machine, and name it with `secret-file`"
             )
 
-    def _check_members(self, view: View) -> None:
+    def _check_members(self, view: GroupStatus) -> None:
         """Every member has to be on a host of the plan, and have its data."""
         hosts, file = {host.address: host for host in self._hosts}, self._plan.file
         for member in view.members:
@@ -401,18 +401,18 @@ class Group:
                 return host
         raise BadOptions(f"{self._plan.file} has no host {name!r}, but {', '.join(host.name for host in self._hosts)}")
 
-    def _silent(self, view: View) -> list[RemoteHost]:
+    def _silent(self, view: GroupStatus) -> list[RemoteHost]:
         return [host for host in self._running if host.address not in view.answers]
 
-    def _view(self, addresses: Iterable[str]) -> View:
+    def _view(self, addresses: Iterable[str]) -> GroupStatus:
         if not self._running:
-            return View({}, [])
+            return GroupStatus({}, [])
         reply = self._query_host.ask("status", "--json", "--servers", ",".join(addresses))
         if (found := json_in(reply.output)) is None:
             raise StepFailed(f"{self._query_host.name} cannot ask the group: {reply.text}")
-        return View({one["address"]: one for one in found["replicas"] if "error" not in one}, found["worries"])
+        return GroupStatus({one["address"]: one for one in found["replicas"] if "error" not in one}, found["worries"])
 
-    def _views(self, addresses: list[str], timeout_s: float) -> Iterator[View]:
+    def _views(self, addresses: list[str], timeout_s: float) -> Iterator[GroupStatus]:
         """Polls those addresses until the time is up; at least once."""
         deadline = time.monotonic() + timeout_s
         yield self._view(addresses)
@@ -420,7 +420,7 @@ class Group:
             time.sleep(POLL_S)
             yield self._view(addresses)
 
-    def _view_after_election(self) -> View:
+    def _view_after_election(self) -> GroupStatus:
         """The first view in which no election is under way, or else the last one."""
         running = {host.address for host in self._running}
         for view in self._views(self._addresses, ELECTION_S):
@@ -428,10 +428,12 @@ class Group:
                 break
         return view
 
-    def _until_healthy(self, members: list[str]) -> View:
+    def _until_healthy(self, members: list[str]) -> GroupStatus:
         return self._until(members, lambda view: view.is_healthy(members), self._at(members))
 
-    def _until(self, addresses: list[str], condition: Callable[[View], bool], needed: list[RemoteHost]) -> View:
+    def _until(
+        self, addresses: list[str], condition: Callable[[GroupStatus], bool], needed: list[RemoteHost]
+    ) -> GroupStatus:
         """Polls until the condition holds. Fails at once if one of the `needed` replicas has exited."""
         for view in self._views(addresses, TIMEOUT_S):
             if condition(view):
@@ -457,7 +459,7 @@ def _in_parallel(do: Callable[[RemoteHost], T], hosts: list[RemoteHost]) -> list
         return list(pool.map(do, hosts))
 
 
-def _show(reply: Reply) -> int:
+def _show(reply: CommandResult) -> int:
     """Prints each output of a remote command to the same stream here, and returns its exit code."""
     if reply.output:
         say(reply.output)

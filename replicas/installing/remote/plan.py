@@ -12,15 +12,15 @@ from dthreading._system.spellings import NOT_A_PATH, is_secret
 from dthreading._system.text import family_of, text_of
 from dthreading.wire.auth.keys import default_secret_path
 from replicas.daemon.settings.address import Address, BadOptions
-from replicas.daemon.settings.option_table import OPTIONS, Kind
+from replicas.daemon.settings.option_table import OPTIONS, OptionType
 from replicas.daemon.settings.options import PATHS
 from replicas.daemon.settings.placement import DEFAULT_PORT, GROUP_SIZES, is_wildcard
 from replicas.installing.systemd_service import parsed
 
 __all__ = ["HostEntry", "Plan", "read_plan"]
 
-GROUP_KEYS: Final = {"replicas": Kind.WHOLE, "secret_file": Kind.TEXT, "modules": Kind.LIST}
-HOST_KEYS: Final = dict.fromkeys(("ssh", "address", "python", "folder"), Kind.TEXT)
+GROUP_KEYS: Final = {"replicas": OptionType.WHOLE, "secret_file": OptionType.TEXT, "modules": OptionType.LIST}
+HOST_KEYS: Final = dict.fromkeys(("ssh", "address", "python", "folder"), OptionType.TEXT)
 RESERVED: Final = frozenset({"advertise", "cluster", "join", "replace", "memory", "database", *PATHS})
 """Options of a replica that `up` sets itself, or that contradict those."""
 REPLICA_KEYS: Final = {option.key: option.kind for option in OPTIONS if option.in_file and option.key not in RESERVED}
@@ -97,7 +97,7 @@ def read_plan(file: str) -> Plan:
     return Plan(file, tuple(hosts), replicas, secret_file, tuple(common.get("modules", "").replace(",", " ").split()))
 
 
-def _checked(table: dict[str, Any], known: dict[str, Kind], where: str) -> dict[str, Any]:
+def _checked(table: dict[str, Any], known: dict[str, OptionType], where: str) -> dict[str, Any]:
     values: dict[str, Any] = {}
     for written, value in table.items():
         key = written.replace("-", "_")

@@ -23,10 +23,10 @@ from replicas.installing import systemd_service
 from replicas.installing.remote import bundle, leftovers, survey
 from replicas.installing.remote.plan import HostEntry, Plan
 from replicas.installing.remote.ssh import LOGIN_FAILED
-from replicas.installing.steps import Runner, Step, StepFailed, perform, write
+from replicas.installing.steps import InstallStep, Runner, StepFailed, perform, write
 from replicas.storage.identity_file import IDENTITY_NAME
 
-__all__ = ["RemoteHost", "Reply", "json_in", "say"]
+__all__ = ["CommandResult", "RemoteHost", "json_in", "say"]
 
 SKEW_MAX_S: Final = 60.0
 """How wrong a host's clock may be. No lease depends on it, but the expiry of a grant or a certificate does."""
@@ -48,7 +48,7 @@ _UNPACK: Final = (
 )
 
 
-class Reply(NamedTuple):
+class CommandResult(NamedTuple):
     """The result of a command on a host."""
 
     code: int
@@ -116,7 +116,7 @@ class RemoteHost:
         clock = [f"its clock is {skew_s:.0f} s off this machine's: set the wrong one"] if skew_s > SKEW_MAX_S else []
         return [*found["problems"], *clock]
 
-    def ask(self, *words: str) -> Reply:
+    def ask(self, *words: str) -> CommandResult:
         """Runs `dthreading` there."""
         if "bin/dthreading" not in self.facts.files:
             raise StepFailed(
@@ -167,28 +167,32 @@ class RemoteHost:
         """Copies the bundle there, beside the one that may be in use."""
         library = self._library
         self._perform(
-            Step(f"make {self.facts.folder}", ("install", "-d", "-m", "700", self.facts.folder)),
+            InstallStep(f"make {self.facts.folder}", ("install", "-d", "-m", "700", self.facts.folder)),
             write(f"dthreading {bundle.version()}", f"{library}.zip", "600", bundle.archive(self.bundle)),
-            Step("unpack it, and try it", ("sh", "-c", _UNPACK, "sh", self.facts.python, library)),
+            InstallStep("unpack it, and try it", ("sh", "-c", _UNPACK, "sh", self.facts.python, library)),
         )
 
     def configure(self, bootstrap: dict[str, str]) -> None:
         """Writes the files that differ, and removes other bundles."""
         steps = list(self._outdated_files(bootstrap))
         if others := [f"{self.facts.folder}/lib/{name}" for name in self.facts.libraries if name != self.bundle.name]:
-            steps.append(Step("remove the former version", ("rm", "-rf", *others)))
+            steps.append(InstallStep("remove the former version", ("rm", "-rf", *others)))
         self._perform(*steps)
 
     def start(self) -> None:
         """Starts its replica, without waiting until it serves."""
         if not self.facts.has_systemd:
-            self._perform(Step("start it, without systemd: it will not start with the host", self._background("start")))
+            self._perform(
+                InstallStep("start it, without systemd: it will not start with the host", self._background("start"))
+            )
             return
         if not self.facts.lingers:
-            self._perform(Step("let this user's services run after logging out", ("loginctl", "enable-linger")))
+            self._perform(InstallStep("let this user's services run after logging out", ("loginctl", "enable-linger")))
         self._perform(
-            Step("let it start with the host", ("systemctl", "--user", "enable", f"{self.facts.folder}/{self._unit}")),
-            Step("start it", ("systemctl", "--user", "restart", "--no-block", self._unit)),
+            InstallStep(
+                "let it start with the host", ("systemctl", "--user", "enable", f"{self.facts.folder}/{self._unit}")
+            ),
+            InstallStep("start it", ("systemctl", "--user", "restart", "--no-block", self._unit)),
         )
 
     def stop(self) -> None:
@@ -200,12 +204,14 @@ class RemoteHost:
                 raise StepFailed(f"{self.name}: the process {left[0]} does not end")
             self.refresh()
         if self.facts.is_started and self.facts.has_systemd:
-            steps = [Step("stop it", ("systemctl", "--user", "stop", self._unit))]
+            steps = [InstallStep("stop it", ("systemctl", "--user", "stop", self._unit))]
             if self._unit in self.facts.files:  # systemd refuses to disable a unit whose file is gone
-                steps.append(Step("let it not start with the host", ("systemctl", "--user", "disable", self._unit)))
+                steps.append(
+                    InstallStep("let it not start with the host", ("systemctl", "--user", "disable", self._unit))
+                )
             self._perform(*steps)
         elif self.facts.is_started:
-            self._perform(Step("stop it", self._background("stop")))
+            self._perform(InstallStep("stop it", self._background("stop")))
 
     def retire(self) -> None:
         """Stops its replica, and renames the data directory: `up` never deletes data."""
@@ -213,7 +219,7 @@ class RemoteHost:
         if self.facts.has_data:
             data = f"{self.facts.folder}/data"
             aside = f"{data}-{time.strftime('%Y%m%dT%H%M%SZ', time.gmtime())}"
-            self._perform(Step(f"put its data aside, as {aside}", ("mv", "-T", data, aside)))
+            self._perform(InstallStep(f"put its data aside, as {aside}", ("mv", "-T", data, aside)))
 
     # --- the files that it should have
 
@@ -221,7 +227,7 @@ class RemoteHost:
     def _library(self) -> str:
         return f"{self.facts.folder}/lib/{self.bundle.name}"
 
-    def _outdated_files(self, bootstrap: dict[str, str]) -> Iterator[Step]:
+    def _outdated_files(self, bootstrap: dict[str, str]) -> Iterator[InstallStep]:
         folder = self.facts.folder
         options = self._entry.options | {"data_dir": f"{folder}/data", "secret_file": f"{folder}/secret"} | bootstrap
         client = {"DTHREADING_SERVERS": self.address, "DTHREADING_SECRET_FILE": f"{folder}/secret"}
@@ -251,7 +257,7 @@ class RemoteHost:
 
     # --- running commands
 
-    def _perform(self, *steps: Step) -> None:
+    def _perform(self, *steps: InstallStep) -> None:
         try:
             for step in steps:
                 say(f"{self.name}: {step.what}")
@@ -262,9 +268,11 @@ class RemoteHost:
         if steps:
             self.refresh()
 
-    def _run(self, *command: str, stdin: bytes = b"") -> Reply:
+    def _run(self, *command: str, stdin: bytes = b"") -> CommandResult:
         done = self._runner(command, stdin)
-        return Reply(done.returncode, *(text.decode(errors="replace").strip() for text in (done.stdout, done.stderr)))
+        return CommandResult(
+            done.returncode, *(text.decode(errors="replace").strip() for text in (done.stdout, done.stderr))
+        )
 
     def _call(self, module: ModuleType, function: str, *arguments: object) -> Any:
         """Sends the module's source there, and returns the dict that this function of it returns."""

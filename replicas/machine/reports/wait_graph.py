@@ -25,7 +25,7 @@ from dthreading.wire.messages import Wait, Waits
 from replicas.machine.state import State
 from replicas.objects.base import Blockers, Waiter, WaitQueue
 
-__all__ = ["Graph", "Member", "Node", "blockers_of", "parked"]
+__all__ = ["BlockedCall", "Graph", "Node", "blockers_of", "parked"]
 
 CHECKED_MAX: Final = 200
 """The most nodes of a deadlock that are checked again, in one step, before it is reported."""
@@ -37,7 +37,7 @@ Party: TypeAlias = tuple[int, int]
 Node: TypeAlias = Party | Waiter | WaitQueue
 
 
-class Member(NamedTuple):
+class BlockedCall(NamedTuple):
     """A parked call without a timeout. Members sort by age, the youngest last, alike on all replicas."""
 
     slot: int
@@ -62,7 +62,7 @@ class Graph:
 
     def __init__(self, state: State) -> None:
         self._state = state
-        self.members: dict[Waiter, Member] = {}
+        self.members: dict[Waiter, BlockedCall] = {}
         self._calls: dict[Party, list[Waiter]] = {}
         self._takers: dict[int, dict[Party, int]] = {}
         """By the number of the object."""
@@ -76,7 +76,7 @@ class Graph:
         for wait, slot in zip(reported.waits, slots, strict=False):
             if (waiter := parked(self._state, reported.session, wait)) is not None:
                 party = reported.session, wait.thread
-                self.members[waiter] = Member(slot, reported.session, wait)
+                self.members[waiter] = BlockedCall(slot, reported.session, wait)
                 self._calls.setdefault(party, []).append(waiter)
                 if wait.may_signal:
                     self._signalling.setdefault(waiter, []).append(party)

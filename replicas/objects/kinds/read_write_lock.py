@@ -19,7 +19,7 @@ HOLDS_MAX: Final = 10_000
 """Per session and lock. No process has as many threads, and a client that never releases must not fill memory."""
 
 
-class Hold(NamedTuple):
+class SideHold(NamedTuple):
     """One grant."""
 
     thread: int
@@ -36,7 +36,7 @@ class ReadWriteLock(Replicated):
     def __init__(self, machine: Services, *arguments: Any) -> None:
         super().__init__(machine, *arguments)
         # Invariants: while a hold writes, all holds are one thread's. The first waiter does not fit.
-        self.holds: dict[int, dict[int, Hold]] = {}
+        self.holds: dict[int, dict[int, SideHold]] = {}
         """By session and fence."""
         self.writing = 0
         """How many of them write."""
@@ -49,9 +49,9 @@ class ReadWriteLock(Replicated):
         if len(holds) >= HOLDS_MAX:
             raise Refused("limit", f"a session has at most {HOLDS_MAX} holds of one ReadWriteLock (HOLDS_MAX)")
         # A thread that already has such a hold would wait for itself in the queue.
-        is_inside = Hold(thread, writes=True) in holds.values() or Hold(thread, writes) in holds.values()
+        is_inside = SideHold(thread, writes=True) in holds.values() or SideHold(thread, writes) in holds.values()
         if is_inside or (not self.waiting and self._fits(writes)):
-            return self._grant(call.session, Hold(thread, writes))
+            return self._grant(call.session, SideHold(thread, writes))
         return call.park(self.waiting, writes, thread) if blocking else False
 
     @operation
@@ -70,7 +70,7 @@ class ReadWriteLock(Replicated):
     def _fits(self, writes: bool) -> bool:
         return not (self.holds if writes else self.writing)
 
-    def _grant(self, session: int, hold: Hold) -> int:
+    def _grant(self, session: int, hold: SideHold) -> int:
         fence = self.machine.next_fence()
         if session not in self.holds:
             self.machine.add_holder(session, self)
@@ -93,7 +93,7 @@ class ReadWriteLock(Replicated):
         """Grants from the head of the queue for as long as the waiters fit."""
         while (first := next(iter(self.waiting), None)) is not None and self._fits(first.payload):
             first.leave()
-            first.answer(self._grant(first.session, Hold(first.thread, first.payload)))
+            first.answer(self._grant(first.session, SideHold(first.thread, first.payload)))
 
     # --- hooks of `Replicated`
 
@@ -147,7 +147,7 @@ class ReadWriteLock(Replicated):
 
     def load_row(self, row: Any) -> None:
         session, fence, thread, writes = row
-        self.holds.setdefault(session, {})[fence] = Hold(thread, writes)
+        self.holds.setdefault(session, {})[fence] = SideHold(thread, writes)
         self.writing += writes
 
 

@@ -15,13 +15,13 @@ from typing import Final, TypeAlias
 from dthreading.wire.limits import LANES_PER_SESSION_MAX
 from dthreading.wire.messages import Call, Ended, ToClient
 
-__all__ = ["PENDING_PER_CONNECTION_MAX", "ClientTable", "Link", "Pending"]
+__all__ = ["PENDING_PER_CONNECTION_MAX", "ClientLink", "ClientTable", "Pending"]
 
 PENDING_PER_CONNECTION_MAX: Final = 100_000
 """The most unapplied commands of one client, over twice what its call slots allow. Beyond it, it is disconnected."""
 
 
-class Link:
+class ClientLink:
     """One client connection after its handshake."""
 
     __slots__ = ("close_at_end", "forbidden", "nonce", "pending", "repeats", "session", "unasked")
@@ -56,13 +56,13 @@ class ClientTable:
     """The tables of one replica's clients. `Replica` makes the decisions."""
 
     def __init__(self) -> None:
-        self._links: defaultdict[int, Link] = defaultdict(Link)
+        self._links: defaultdict[int, ClientLink] = defaultdict(ClientLink)
         self._connection_of_session: dict[int, int] = {}
         self._connection_of_nonce: dict[bytes, int] = {}
         self.pending: dict[bytes, Pending] = {}
         """Unapplied commands in order of arrival, so that forwarding them again keeps each client's order."""
 
-    def link(self, connection: int) -> Link:
+    def link(self, connection: int) -> ClientLink:
         """The connection's state, created on first use."""
         return self._links[connection]
 
@@ -131,7 +131,7 @@ class ClientTable:
         if connection is not None and connection in self._links:
             self._links[connection].session = None
 
-    def gone(self, connection: int) -> Link | None:
+    def gone(self, connection: int) -> ClientLink | None:
         """The connection has ended. Its commands stay pending: they were accepted, and the client may wait for them."""
         link = self._links.pop(connection, None)
         if link is None:
@@ -170,7 +170,7 @@ class ClientTable:
         self._links[connection].pending -= 1
         return pending
 
-    def _forget_opening(self, link: Link, connection: int) -> None:
+    def _forget_opening(self, link: ClientLink, connection: int) -> None:
         if link.nonce is not None and self._connection_of_nonce.get(link.nonce) == connection:
             del self._connection_of_nonce[link.nonce]
 

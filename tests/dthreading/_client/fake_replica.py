@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.auth.handshake import UNIX, Acceptor, Binding
+from dthreading.wire.auth.handshake import UNIX, Binding, HandshakeAcceptor
 from dthreading.wire.auth.keys import Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
@@ -355,7 +355,7 @@ class _Peer:
         self.fake = fake
         self.socket = accepted
         self.decoder = FrameDecoder()
-        self.acceptor: Acceptor | None = Acceptor(
+        self.acceptor: HandshakeAcceptor | None = HandshakeAcceptor(
             None if fake.secret is None else Keys.of(fake.secret),
             os.urandom(16),
             UNIX if fake.secret is None else Binding.to_address(accepted.getsockname()),

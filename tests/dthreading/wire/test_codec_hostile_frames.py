@@ -14,7 +14,7 @@ import pytest
 
 from dthreading.errors import LimitExceeded, ProtocolError
 from dthreading.wire import codec, limits, messages
-from dthreading.wire.auth.handshake import UNIX, Acceptor
+from dthreading.wire.auth.handshake import UNIX, HandshakeAcceptor
 from dthreading.wire.auth.keys import Keys
 from tests.tracing import traced
 
@@ -64,7 +64,7 @@ def test_hello_with_huge_int_raises_protocol_error(place: int) -> None:
     hello: list[Any] = [1, messages.PROTOCOL_MAGIC, messages.PROTOCOL_VERSION, 0, b"n" * 16]
     hello[place + 1] = HUGE
     with pytest.raises(ProtocolError):
-        Acceptor(Keys.of(b"s" * 32), b"n" * 16, UNIX).step(codec.decode(msgpack.packb(hello)))
+        HandshakeAcceptor(Keys.of(b"s" * 32), b"n" * 16, UNIX).step(codec.decode(msgpack.packb(hello)))
 
 
 @pytest.mark.parametrize("head", [ARRAY_16, ARRAY_32], ids=["16", "32"])

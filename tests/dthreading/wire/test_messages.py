@@ -8,7 +8,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.codec import TAGS, decode, encode
 
 RELEASED = [
-    (wire.Hello(magic="m", version=1, role=wire.Role.ADMIN, nonce=b"n"), [1, "m", 1, 2, b"n"]),
+    (wire.Hello(magic="m", version=1, role=wire.ConnectorRole.ADMIN, nonce=b"n"), [1, "m", 1, 2, b"n"]),
     (wire.Welcome(cluster="g", replica=1, leader="a", servers=("b",)), [4, "g", 1, "a", ["b"]]),
     (wire.Rejected(code="c", reason="r"), [5, "c", "r"]),
     (wire.Open(nonce=b"n", ttl_ms=500, namespace="s", label="l"), [10, b"n", 500, "s", "l"]),

@@ -72,7 +72,7 @@ class ScheduledRLock(ScheduledLock):
         return f"<owner={self._owner} count={self._count}>"
 
 
-class ScheduledWaiter(conditions.Waiter):
+class ScheduledWaiter(conditions.ConditionWaiter):
     """A worker that waits on a private condition."""
 
     latest: ClassVar[dict[Worker | None, ScheduledWaiter]] = {}

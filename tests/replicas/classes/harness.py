@@ -15,7 +15,7 @@ from dthreading.testing.local.class_workers import LocalWorkers
 from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import Data
 from dthreading.wire.classes.marks import parameters_of
-from replicas.classes.methods import Method
+from replicas.classes.methods import GuardedMethod
 from replicas.classes.worker_messages import Key, Step, Stored, Tag
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
@@ -126,7 +126,7 @@ class Replica(Led):
         """What the caller gets: a value, or the exception raised."""
         function = getattr(self._cls, name)
         function = getattr(function, "fget", function)
-        values = Method(name, function).values(arguments, {}) if parameters_of(function) else []
+        values = GuardedMethod(name, function).values(arguments, {}) if parameters_of(function) else []
         return self.say(self.handle, name, *values)
 
 

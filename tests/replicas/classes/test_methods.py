@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.classes.marks import ATTRIBUTE, at, left, when
-from replicas.classes.images import Refusal
+from replicas.classes.images import CallRefused
 from replicas.classes.methods import Methods
 
 
@@ -87,14 +87,14 @@ def test_name_with_equals_sign_is_setter(name: str) -> None:
 
 @pytest.mark.parametrize("name", ["missing", "limit", "static", "read_only=", "__init__", f"{ATTRIBUTE}__dict__"])
 def test_name_that_is_not_public_method_is_refused(name: str) -> None:
-    with pytest.raises(Refusal, match="Shop has no method"):
+    with pytest.raises(CallRefused, match="Shop has no method"):
         Methods(Shop).find(name)
 
 
 def test_private_method_stays_hidden_after_internal_lookup() -> None:
     methods = Methods(Shop)
     assert methods.find("_private", private=True).call(Shop(), []) == "private"
-    with pytest.raises(Refusal, match="Shop has no method"):
+    with pytest.raises(CallRefused, match="Shop has no method"):
         methods.find("_private")
 
 

@@ -14,7 +14,7 @@ from typing import Any, TypeVar
 from dthreading.wire import limits
 from dthreading.wire.auth.handshake import UNIX, Connector
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.messages import Answer, Attach, Call, Lifetime, Open, Opened, Query, Reply, Role, Welcome
+from dthreading.wire.messages import Answer, Attach, Call, ConnectorRole, Lifetime, Open, Opened, Query, Reply, Welcome
 from replicas.daemon.admin_queries import AdminQueries
 from replicas.daemon.health_check import HealthCheck
 from replicas.daemon.page.page_service import PageService
@@ -67,7 +67,7 @@ class ManualLoop(Loop):
 class Client(Connection):
     """A connection that has passed the handshake. `received` has the messages that the test has not taken yet."""
 
-    def __init__(self, loop: ManualLoop, daemon: Daemon, role: Role) -> None:
+    def __init__(self, loop: ManualLoop, daemon: Daemon, role: ConnectorRole) -> None:
         super().__init__(Outgoing(loop.soon), limits.FRAME_BYTES_MAX)
         self.received: list[Any] = []
         self.session = 0
@@ -138,11 +138,11 @@ class Running:
                 loop.advance(0.125)
 
     def operator(self) -> Client:
-        return Client(self.loop, self.daemon, Role.ADMIN)
+        return Client(self.loop, self.daemon, ConnectorRole.ADMIN)
 
     def client(self) -> Client:
         """A client with a session."""
-        client = Client(self.loop, self.daemon, Role.CLIENT)
+        client = Client(self.loop, self.daemon, ConnectorRole.CLIENT)
         client.open_session()
         return client
 

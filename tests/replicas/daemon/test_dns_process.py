@@ -16,7 +16,7 @@ from replicas.daemon import dns_process
 from replicas.daemon.dns_process import BACKOFF_S_MAX, POLL_S, DnsProcess
 from replicas.daemon.settings.address import Address, BadOptions
 from replicas.daemon.settings.domain import DomainOptions
-from replicas.dns.view import Node, View
+from replicas.dns.view import ReachableMember, View
 from tests.replicas.daemon.harness import Running
 
 WITHOUT_SOCKETS = DomainOptions("locks.example.org", None, route53="")
@@ -30,7 +30,7 @@ def test_each_view_is_sent_once_and_output_is_logged(
     monkeypatch.setattr(dns_process, "MAIN", ECHO)
     running = start_daemon("--listen", "127.0.0.1:7001")
     loop, core = running.loop, running.daemon.core
-    first = View(core.paxos.configuration.cluster, 1, (Node(1, "127.0.0.1", 7001),), leads=True)
+    first = View(core.paxos.configuration.cluster, 1, (ReachableMember(1, "127.0.0.1", 7001),), leads=True)
     logged.clear()
     with contextlib.closing(DnsProcess(WITHOUT_SOCKETS, running.daemon)) as supervisor:
         supervisor.start()

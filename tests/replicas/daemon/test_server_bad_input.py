@@ -15,7 +15,18 @@ import pytest
 from dthreading.wire import limits
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
-from dthreading.wire.messages import Attach, Call, Keepalive, Lifetime, Open, Proof, Reply, Resume, Role, Status
+from dthreading.wire.messages import (
+    Attach,
+    Call,
+    ConnectorRole,
+    Keepalive,
+    Lifetime,
+    Open,
+    Proof,
+    Reply,
+    Resume,
+    Status,
+)
 from tests.cluster import Cluster
 from tests.raw_client import Raw, Refused, connect
 
@@ -259,7 +270,7 @@ def test_idle_connections_do_not_block_other_clients(cluster: Cluster, healthy: 
                 stack.enter_context(connect(cluster.nodes[0].address))
             assert is_served(healthy)
             known = [stack.enter_context(Raw(cluster.nodes[0].address, cluster.secret)) for _ in range(100)]
-            operator = stack.enter_context(Raw(cluster.nodes[0].address, cluster.secret, Role.ADMIN))
+            operator = stack.enter_context(Raw(cluster.nodes[0].address, cluster.secret, ConnectorRole.ADMIN))
             assert operator.ask("status")["replica"] == 1
             assert is_served(healthy)
             assert all(client.open() for client in known)

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from replicas.database.database_log import BATCH_ENTRIES, DatabaseLog
-from replicas.database.requests import Append, Doubt, Lost, Read, Save
+from replicas.database.requests import Append, ConnectionLost, Doubt, Read, Save
 from replicas.paxos.consensus import Role, Timing
 from replicas.paxos.values import Configuration, EntryKind
 from replicas.storage import SnapshotHeader
@@ -57,11 +57,11 @@ class Server:
         request, self.log.request = self.log.request, None
         if request is not None and self.is_cut:
             self.is_cut = False
-            self.log.heard(Lost("cut"))
+            self.log.heard(ConnectionLost("cut"))
         elif request is not None:
             self.database.connected[self.id] = f"r{self.id}"
             answer = self.database.answer(self.id, request)
-            self.log.heard(answer if hears else Lost("cut"))
+            self.log.heard(answer if hears else ConnectionLost("cut"))
         return request is not None
 
     def run_once(self, now_ms: int) -> None:

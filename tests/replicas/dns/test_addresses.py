@@ -13,10 +13,10 @@ from dns.rdatatype import RdataType
 
 from replicas.dns import addresses
 from replicas.dns.addresses import HostResolver
-from replicas.dns.view import Node, View
+from replicas.dns.view import ReachableMember, View
 from replicas.dns.zone import zone_of
 
-ONE, TWO = Node(1, "one", 7450), Node(2, "two", 7450)
+ONE, TWO = ReachableMember(1, "one", 7450), ReachableMember(2, "two", 7450)
 
 Found = dict[str, list[str] | OSError]
 
@@ -36,7 +36,7 @@ def system(monkeypatch: pytest.MonkeyPatch) -> Found:
     return found
 
 
-def looked_up(at: HostResolver, *nodes: Node) -> list[tuple[str, ...]]:
+def looked_up(at: HostResolver, *nodes: ReachableMember) -> list[tuple[str, ...]]:
     """Looks the hosts up, and returns their addresses."""
     asyncio.run(at.look_up(nodes))
     return [tuple(at.addresses(node.host)) for node in nodes]
@@ -61,7 +61,7 @@ def test_loopback_address_is_replaced_by_source_address(system: Found, monkeypat
 
 def test_search_domain_name_is_replaced_by_in_zone_name(system: Found) -> None:
     """A name such as `locks-0.locks.default.svc` resolves only with the cluster's search domain."""
-    full, short = Node(1, "one.example.org", 7450), Node(2, "locks-0.locks.default.svc", 7450)
+    full, short = ReachableMember(1, "one.example.org", 7450), ReachableMember(2, "locks-0.locks.default.svc", 7450)
     at, domain = HostResolver(), dns.name.from_text("locks.example.org")
     system.update({"one.example.org": ["192.0.2.1"], "one.example.org.": ["192.0.2.1"], short.host: ["192.0.2.2"]})
 

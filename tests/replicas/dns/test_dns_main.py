@@ -12,7 +12,7 @@ import dns.message
 import dns.query
 import dns.rcode
 
-from replicas.dns.view import Node, View
+from replicas.dns.view import ReachableMember, View
 from tests.call_helpers import until
 from tests.cluster import ROOT
 
@@ -41,6 +41,6 @@ def test_process_serves_latest_view_ignores_signals_and_exits_at_end_of_input() 
             assert ask().rcode() == dns.rcode.SERVFAIL
             for port, number in ((7001, signal.SIGINT), (7002, signal.SIGTERM)):
                 process.send_signal(number)
-                process.stdin.write(View("1f", port, (Node(1, "127.0.0.1", port),), leads=False).line())
+                process.stdin.write(View("1f", port, (ReachableMember(1, "127.0.0.1", port),), leads=False).line())
                 until(lambda: [record.port for records in ask().answer for record in records] == [port])
     assert process.returncode == 0

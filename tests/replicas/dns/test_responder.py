@@ -16,7 +16,7 @@ from dns.message import Message
 
 from dthreading._system.text import is_numeric
 from replicas.dns.responder import CACHED_MAX, PLAIN_BYTES_MAX, UDP_BYTES_MAX, Responder
-from replicas.dns.view import Node, View
+from replicas.dns.view import ReachableMember, View
 from replicas.dns.zone import zone_of
 
 DOMAIN = dns.name.from_text("locks.example.org")
@@ -26,10 +26,10 @@ FOUR = View(
     "1f2e",
     7,
     (
-        Node(1, "192.0.2.1", 7450),
-        Node(3, "2001:db8::3", 7451),
-        Node(5, "five.example.net", 7452),
-        Node(6, "six", 7453),
+        ReachableMember(1, "192.0.2.1", 7450),
+        ReachableMember(3, "2001:db8::3", 7451),
+        ReachableMember(5, "five.example.net", 7452),
+        ReachableMember(6, "six", 7453),
     ),
     leads=False,
 )
@@ -174,7 +174,9 @@ def test_any_query_returns_one_record_set() -> None:
 
 
 def test_large_answer_is_truncated_over_udp_and_whole_over_tcp() -> None:
-    members = tuple(Node(number, f"{'long' * 15}.{'name' * 15}.{number}.example.net", 7450) for number in range(1, 12))
+    members = tuple(
+        ReachableMember(number, f"{'long' * 15}.{'name' * 15}.{number}.example.net", 7450) for number in range(1, 12)
+    )
     large = responder(View("1f2e", 1, members, leads=False))
     for most, more in ((PLAIN_BYTES_MAX, {}), (1000, {"payload": 1000}), (UDP_BYTES_MAX, {"payload": 4096})):
         answer = ask(large, SERVICE, "SRV", **more)

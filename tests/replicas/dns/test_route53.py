@@ -14,13 +14,13 @@ from botocore.exceptions import ClientError
 from moto.server import ThreadedMotoServer
 
 from replicas.dns import route53
-from replicas.dns.view import Node, View
+from replicas.dns.view import ReachableMember, View
 from replicas.dns.zone import Zone, zone_of
 from tests.cluster import Cluster
 
 DOMAIN = dns.name.from_text("locks.example.org")
-THREE = View("1f2e", 7, tuple(Node(number, f"192.0.2.{number}", 7450) for number in (1, 2, 3)), leads=True)
-FOURTH = THREE._replace(epoch=8, nodes=(*THREE.nodes[1:], Node(4, "192.0.2.4", 7450)))
+THREE = View("1f2e", 7, tuple(ReachableMember(number, f"192.0.2.{number}", 7450) for number in (1, 2, 3)), leads=True)
+FOURTH = THREE._replace(epoch=8, nodes=(*THREE.nodes[1:], ReachableMember(4, "192.0.2.4", 7450)))
 """A fourth replica took the place of the first."""
 
 

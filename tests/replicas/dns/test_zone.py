@@ -9,7 +9,7 @@ import dns.name
 import pytest
 from dns.rdatatype import RdataType
 
-from replicas.dns.view import Node, View
+from replicas.dns.view import ReachableMember, View
 from replicas.dns.zone import TEXT_BYTES_MAX, Zone, zone_of
 
 DOMAIN = dns.name.from_text("locks.example.org")
@@ -17,7 +17,7 @@ DOMAIN = dns.name.from_text("locks.example.org")
 
 def zone(*hosts: str, private: Container[str] = ()) -> Zone:
     """Each host but "unknown" resolves to the same two addresses."""
-    nodes = tuple(Node(number, host, 7450) for number, host in enumerate(hosts, 1))
+    nodes = tuple(ReachableMember(number, host, 7450) for number, host in enumerate(hosts, 1))
     addresses = ["192.0.2.1", "2001:db8::1"]
     return zone_of(DOMAIN, View("1f", 7, nodes, leads=False), lambda host: addresses * (host != "unknown"), private)
 

@@ -9,13 +9,13 @@ from collections.abc import Iterable
 import pytest
 
 from replicas.daemon.settings.address import BadOptions
-from replicas.installing.steps import Step
+from replicas.installing.steps import InstallStep
 from replicas.installing.systemd_service import (
     CONFIG,
     DATA,
     SECRET,
     UNIT,
-    Service,
+    SystemdService,
     install,
     options_text,
     parsed,
@@ -24,24 +24,27 @@ from replicas.installing.systemd_service import (
 )
 
 
-def written(steps: Iterable[Step]) -> dict[str, str]:
+def written(steps: Iterable[InstallStep]) -> dict[str, str]:
     """The mode of each file that the steps write, by its path."""
     return {step.command[-1]: step.command[-2] for step in steps if step.what.startswith("write")}
 
 
-def systemctl(steps: Iterable[Step]) -> list[str]:
+def systemctl(steps: Iterable[InstallStep]) -> list[str]:
     return [" ".join(step.command[1:]) for step in steps if step.command[0] == "systemctl"]
 
 
 def test_unit_allows_low_ports_and_other_directory_only_on_request() -> None:
-    plain, special = Service("/bin/server").unit(), Service("/bin/server", data="/srv/a", has_low_port=True).unit()
+    plain, special = (
+        SystemdService("/bin/server").unit(),
+        SystemdService("/bin/server", data="/srv/a", has_low_port=True).unit(),
+    )
     for line in ("\nAmbientCapabilities=CAP_NET_BIND_SERVICE\n", "\nReadWritePaths=/srv/a\n"):
         assert line in special
         assert line not in plain
 
 
 def test_paths_in_units_are_quoted() -> None:
-    assert "\nExecStart='/opt/100%% ours' --config " in Service("/opt/100% ours").unit()
+    assert "\nExecStart='/opt/100%% ours' --config " in SystemdService("/opt/100% ours").unit()
     assert "\nExecStart=/bin/server --config '/a b/%%h'\n" in user_unit("/bin/server", "/a b/%h")
 
 
@@ -58,20 +61,20 @@ def test_parsed_handles_flags_and_values_that_look_like_options() -> None:
 
 
 def test_install_writes_only_given_files_and_never_shows_secret() -> None:
-    assert written(install(Service("/bin/server"))) == {UNIT: "644"}
-    steps = list(install(Service("/bin/server", {"zone": "a"}, b"c0ffee")))
+    assert written(install(SystemdService("/bin/server"))) == {UNIT: "644"}
+    steps = list(install(SystemdService("/bin/server", {"zone": "a"}, b"c0ffee")))
     assert written(steps) == {SECRET: "600", CONFIG: "644", UNIT: "644"}
     assert not any("c0ffee" in str(step) for step in steps)
 
 
 def test_install_below_root_starts_nothing() -> None:
-    steps = list(install(Service("/bin/server", {}, b"secret"), "/image"))
+    steps = list(install(SystemdService("/bin/server", {}, b"secret"), "/image"))
     assert systemctl(steps) == ["--root=/image enable dthreading"]
     assert all(any("/image" in word for word in step.command) for step in steps)
 
 
 def test_backup_is_restored_before_service_starts() -> None:
-    *before, start = install(Service("/bin/server", backup="/backup"))
+    *before, start = install(SystemdService("/bin/server", backup="/backup"))
     assert start.command == ("systemctl", "restart", "dthreading")
     restore = ("/bin/server", "--config", CONFIG, "--data-dir", DATA, "--restore", "/backup")
     assert restore in [step.command for step in before]

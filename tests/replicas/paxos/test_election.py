@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from replicas.paxos.consensus import Role
-from replicas.paxos.election import Election
+from replicas.paxos.election import ElectionTimer
 from replicas.paxos.messages import (
     Accepted,
     Chosen,
@@ -363,7 +363,7 @@ def test_wake_ms_is_set_for_every_role() -> None:
 def test_election_timeout_is_randomized_for_each_attempt() -> None:
     """Otherwise two replicas with equal timeouts could collide in every election."""
     draws = iter([0.1, 0.2, 0.3, 0.4, 0.5])
-    election = Election(TIMING, lambda: next(draws), 0)
+    election = ElectionTimer(TIMING, lambda: next(draws), 0)
     deadlines = []
     for _ in range(3):
         election.wait(0)

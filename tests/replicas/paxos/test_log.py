@@ -6,13 +6,13 @@ from __future__ import annotations
 import pytest
 
 from replicas.paxos.limits import ENTRY_OVERHEAD_BYTES, PAGE_BYTES, PAGE_ENTRIES
-from replicas.paxos.log import Log, link
+from replicas.paxos.log import PaxosLog, link
 from replicas.paxos.values import Ballot
 from tests.replicas.paxos.harness import entry
 
 
-def log_of(*values: bytes) -> Log:
-    return Log(0, 0, [entry(slot, (1, 2), value) for slot, value in enumerate(values, 1)])
+def log_of(*values: bytes) -> PaxosLog:
+    return PaxosLog(0, 0, [entry(slot, (1, 2), value) for slot, value in enumerate(values, 1)])
 
 
 def test_choose_returns_each_entry_once() -> None:
@@ -45,7 +45,7 @@ def test_page_is_limited_by_entries_and_bytes_but_never_empty(count: int, size: 
 
 
 def test_two_values_for_slot_and_ballot_in_log_asserts() -> None:
-    log = Log(0, 0, [entry(1, (1, 2), b"a")])
+    log = PaxosLog(0, 0, [entry(1, (1, 2), b"a")])
     log.put(entry(1, (1, 2), b"a"))
     with pytest.raises(AssertionError, match="two values"):
         log.put(entry(1, (1, 2), b"b"))
@@ -54,7 +54,7 @@ def test_two_values_for_slot_and_ballot_in_log_asserts() -> None:
 
 
 def test_changing_chosen_value_asserts() -> None:
-    log = Log(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
+    log = PaxosLog(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
     log.choose(1)
     log.put(entry(1, (2, 3), b"a"))
     log.put(entry(2, (2, 3), b"x"))
@@ -63,7 +63,7 @@ def test_changing_chosen_value_asserts() -> None:
 
 
 def test_log_gap_or_write_below_snapshot_asserts() -> None:
-    log = Log(5, 0, [])
+    log = PaxosLog(5, 0, [])
     with pytest.raises(AssertionError, match="gap"):
         log.put(entry(7, (1, 2), b"a"))
     with pytest.raises(AssertionError, match="snapshot"):
@@ -73,7 +73,7 @@ def test_log_gap_or_write_below_snapshot_asserts() -> None:
 
 
 def test_choosing_missing_slot_or_lowering_floor_asserts() -> None:
-    log = Log(0, 0, [entry(1, (1, 2), b"a")])
+    log = PaxosLog(0, 0, [entry(1, (1, 2), b"a")])
     with pytest.raises(AssertionError):
         log.choose(2)
     log.choose(1)
@@ -92,7 +92,7 @@ def test_hash_chain_covers_entries_but_not_ballots() -> None:
 
 
 def test_forget_below_first_slot_is_noop() -> None:
-    log = Log(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
+    log = PaxosLog(0, 0, [entry(1, (1, 2), b"a"), entry(2, (1, 2), b"b")])
     log.choose(2)
     log.forget(2)
     log.forget(1)

@@ -8,12 +8,12 @@ import inspect
 import pytest
 
 from replicas.paxos.values import Durable
-from replicas.storage import Identity, MemoryStorage, SnapshotWriter, Storage
+from replicas.storage import Identity, MemoryStorage, SnapshotFileWriter, Storage
 from replicas.storage.memory import MemorySnapshotWriter
 from tests.replicas.storage.harness import accepted
 
 
-@pytest.mark.parametrize(("real", "memory"), [(Storage, MemoryStorage), (SnapshotWriter, MemorySnapshotWriter)])
+@pytest.mark.parametrize(("real", "memory"), [(Storage, MemoryStorage), (SnapshotFileWriter, MemorySnapshotWriter)])
 def test_memory_storage_has_same_interface_as_storage(real: type, memory: type) -> None:
     for name, method in inspect.getmembers(real, inspect.isfunction):
         if not name.startswith("_"):

@@ -9,7 +9,7 @@ import random
 import pytest
 
 from replicas.paxos.values import Ballot, Configuration, Member, Promised
-from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotHeader, SnapshotWriter, Storage, StorageFailed
+from replicas.storage import MemoryStorage, SnapshotDamaged, SnapshotFileWriter, SnapshotHeader, Storage, StorageFailed
 from replicas.storage.memory import MemorySnapshotWriter
 from replicas.storage.snapshot_file import SYNC_SLICE_BYTES
 from tests.faults.sim.core.disk import PowerCut, SimulatedDisk
@@ -70,7 +70,7 @@ def test_aborted_snapshot_keeps_previous_one(storage: Storage | MemoryStorage) -
     assert take_snapshot(storage, 6).slot == 6
 
 
-def write_all(writer: SnapshotWriter | MemorySnapshotWriter, contents: bytes) -> SnapshotHeader:
+def write_all(writer: SnapshotFileWriter | MemorySnapshotWriter, contents: bytes) -> SnapshotHeader:
     writer.write(contents)
     return writer.finish()
 

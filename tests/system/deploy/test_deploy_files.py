@@ -18,7 +18,7 @@ import yaml
 
 from dthreading.wire.auth.keys import load_keys
 from replicas.daemon.settings import options
-from replicas.installing.systemd_service import Service
+from replicas.installing.systemd_service import SystemdService
 from tests.cluster import ROOT, Cluster
 from tests.system.deploy.install_helpers import service_of
 
@@ -37,7 +37,7 @@ def run_validator(program: str, *words: str) -> str:
 
 
 def test_shipped_unit_file_matches_installed_unit() -> None:
-    assert Service("/opt/dthreading/bin/dthreading-server").unit() == UNIT
+    assert SystemdService("/opt/dthreading/bin/dthreading-server").unit() == UNIT
 
 
 @pytest.mark.parametrize("more", [{}, {"has_low_port": True, "data": "/srv/100% ours"}])
@@ -46,7 +46,7 @@ def test_systemd_accepts_unit_file(more: dict[str, object], tmp_path: Path) -> N
     program = tmp_path / "a 100% place" / "dthreading-server"
     program.parent.mkdir()
     program.touch(0o755)
-    (tmp_path / "dthreading.service").write_text(Service(str(program))._replace(**more).unit())
+    (tmp_path / "dthreading.service").write_text(SystemdService(str(program))._replace(**more).unit())
     assert "dthreading" not in run_validator("systemd-analyze", "verify", str(tmp_path / "dthreading.service"))
 
 

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from replicas.installing import systemd_service
-from replicas.installing.steps import Step, StepFailed, perform
+from replicas.installing.steps import InstallStep, StepFailed, perform
 from tests.cluster import Cluster
 from tests.command_runner import run
 from tests.system.deploy.install_helpers import can_install, service_in
@@ -142,13 +142,13 @@ def test_install_restores_from_backup(root: Path, tmp_path: Path) -> None:
 
 def test_install_steps_run_on_any_host_until_first_failure() -> None:
     """The steps are self-contained, so the host may be remote."""
-    ran: list[Step] = []
+    ran: list[InstallStep] = []
 
     def host(command: Any, stdin: bytes) -> subprocess.CompletedProcess[bytes]:
-        ran.append(Step("", command, stdin))
+        ran.append(InstallStep("", command, stdin))
         return subprocess.CompletedProcess(command, "daemon-reload" in command, b"no bus")
 
-    steps = list(systemd_service.install(systemd_service.Service("/opt/x", {"zone": "a"}, b"secret")))
+    steps = list(systemd_service.install(systemd_service.SystemdService("/opt/x", {"zone": "a"}, b"secret")))
     with pytest.raises(StepFailed, match="`systemctl daemon-reload` has failed: no bus"):
         perform(steps, host)
     assert [step[1:] for step in ran] == [step[1:] for step in steps[:-1]]

@@ -15,7 +15,7 @@ from dthreading._client.connection.link import Link
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import messages as wire
-from dthreading.wire.auth.handshake import Acceptor, Binding
+from dthreading.wire.auth.handshake import Binding, HandshakeAcceptor
 from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
@@ -79,7 +79,7 @@ def test_welcome_after_failed_challenge_is_refused(peer: UntrustedServer) -> Non
 
 
 def test_welcome_after_valid_challenge_is_accepted(peer: UntrustedServer) -> None:
-    acceptor = Acceptor(Keys.of(SECRET), os.urandom(16), peer.binding)
+    acceptor = HandshakeAcceptor(Keys.of(SECRET), os.urandom(16), peer.binding)
     challenge = acceptor.step(peer.receive())
     peer.send(challenge)
     assert peer.read() == []
@@ -90,7 +90,7 @@ def test_welcome_after_valid_challenge_is_accepted(peer: UntrustedServer) -> Non
 
 
 def test_second_challenge_raises_protocol_error(peer: UntrustedServer) -> None:
-    challenge = Acceptor(Keys.of(SECRET), os.urandom(16), peer.binding).step(peer.receive())
+    challenge = HandshakeAcceptor(Keys.of(SECRET), os.urandom(16), peer.binding).step(peer.receive())
     peer.send(challenge, challenge)
     with pytest.raises(ProtocolError, match="Challenge"):
         peer.read()

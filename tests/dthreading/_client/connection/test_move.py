@@ -10,7 +10,7 @@ import pytest
 from client_fake import Fake, State
 
 from dthreading._client.calls.client import Client
-from dthreading._client.connection.move import Move
+from dthreading._client.connection.move import MoveToLeader
 from dthreading._client.discovery import server_rotation
 from dthreading._client.session.calls import READ
 from dthreading.wire.messages import Leader, Open, Resume
@@ -21,16 +21,16 @@ MakeClient = Callable[..., Client]
 
 
 @pytest.fixture
-def moves(monkeypatch: pytest.MonkeyPatch) -> list[Move]:
+def moves(monkeypatch: pytest.MonkeyPatch) -> list[MoveToLeader]:
     """The moves that have been begun."""
-    begun: list[Move] = []
-    begin = Move.__init__
+    begun: list[MoveToLeader] = []
+    begin = MoveToLeader.__init__
 
-    def record(move: Move, *arguments: Any) -> None:
+    def record(move: MoveToLeader, *arguments: Any) -> None:
         begin(move, *arguments)
         begun.append(move)
 
-    monkeypatch.setattr(Move, "__init__", record)
+    monkeypatch.setattr(MoveToLeader, "__init__", record)
     return begun
 
 
@@ -71,7 +71,7 @@ def echo(client: Client) -> None:
 
 
 def test_client_stays_at_follower_when_move_fails(
-    fake: Fake, make_client: MakeClient, no_leader: str, moves: list[Move]
+    fake: Fake, make_client: MakeClient, no_leader: str, moves: list[MoveToLeader]
 ) -> None:
     client = make_client(fake)
     echo(client)
@@ -89,7 +89,7 @@ def test_client_stays_at_follower_when_move_fails(
 
 
 def test_session_opens_on_first_connection_when_move_fails(
-    fake: Fake, make_client: MakeClient, no_leader: str, moves: list[Move]
+    fake: Fake, make_client: MakeClient, no_leader: str, moves: list[MoveToLeader]
 ) -> None:
     fake.leader = no_leader
     client = make_client(fake, patience=20.0)
@@ -102,7 +102,7 @@ def test_session_opens_on_first_connection_when_move_fails(
 
 
 def test_session_moves_onto_connection_that_was_made_first(
-    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[Move]
+    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[MoveToLeader]
 ) -> None:
     client = make_client(fake)
     echo(client)
@@ -113,7 +113,7 @@ def test_session_moves_onto_connection_that_was_made_first(
 
 
 def test_client_moves_once_leader_is_reachable_again(
-    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[Move], monkeypatch: pytest.MonkeyPatch
+    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[MoveToLeader], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The follower names the leader only once, and by a host name."""
     monkeypatch.setattr(server_rotation, "AVOID_S", 0.001)
@@ -133,7 +133,9 @@ def test_client_moves_once_leader_is_reachable_again(
     echo(client)
 
 
-def test_exiting_client_does_not_move(fake: Fake, leader: Fake, make_client: MakeClient, moves: list[Move]) -> None:
+def test_exiting_client_does_not_move(
+    fake: Fake, leader: Fake, make_client: MakeClient, moves: list[MoveToLeader]
+) -> None:
     """Its session ends with the connection, while daemon threads may still hold locks."""
     client = make_client(fake)
     echo(client)

@@ -12,7 +12,7 @@ from dthreading._client.connection.secure_link import SecureLink
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading.errors import NotAuthenticated, ProtocolError
 from dthreading.wire.auth.certificates import make_certificate
-from dthreading.wire.auth.handshake import Acceptor, Binding
+from dthreading.wire.auth.handshake import Binding, HandshakeAcceptor
 from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.auth.tls_channel import Channel, server_context
 from dthreading.wire.codec import decode, encode
@@ -59,7 +59,7 @@ class Server:
         return self.channel.encrypt(frame(encode(message)))
 
     def shake_hands(self, certificate):
-        acceptor = Acceptor(Keys.of(KEY.secret), os.urandom(16), Binding.to_certificate(certificate))
+        acceptor = HandshakeAcceptor(Keys.of(KEY.secret), os.urandom(16), Binding.to_certificate(certificate))
         self.deliver(self.encrypt(acceptor.step(self.receive())))
         assert acceptor.step(self.receive()) is None
         self.deliver(self.encrypt(Welcome("group", 1, "", ())))

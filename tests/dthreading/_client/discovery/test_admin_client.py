@@ -16,7 +16,7 @@ from client_fake import SECRET
 from dthreading._client.discovery import admin_client
 from dthreading._client.settings.config import Settings
 from dthreading.errors import GroupUnreachable, ProtocolError
-from dthreading.wire.auth.handshake import Acceptor, Binding
+from dthreading.wire.auth.handshake import Binding, HandshakeAcceptor
 from dthreading.wire.auth.keys import Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
@@ -33,7 +33,7 @@ def stopping() -> Iterator[Any]:
         connection, _ = listener.accept()
         decoder, acceptor = (
             FrameDecoder(),
-            Acceptor(Keys.of(SECRET), os.urandom(16), Binding.to_address(listener.getsockname())),
+            HandshakeAcceptor(Keys.of(SECRET), os.urandom(16), Binding.to_address(listener.getsockname())),
         )
         with listener, connection:
             while True:

@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 
 from dthreading._client.discovery import name_servers, resolve
-from dthreading._client.discovery.name_servers import NameServers, Service
+from dthreading._client.discovery.name_servers import NameServers, ServiceRecord
 from dthreading._client.discovery.resolve import Endpoint
 from dthreading.errors import GroupUnreachable
 from tests.dthreading._client.discovery.lookups import names
@@ -110,9 +110,9 @@ def test_missing_dnspython_error_names_the_extra(monkeypatch: pytest.MonkeyPatch
         resolve.endpoints("locks.example.org")
 
 
-def services(*servers: str) -> list[Service]:
+def services(*servers: str) -> list[ServiceRecord]:
     """The SRV records for these "host:port" strings."""
-    return [Service(host, int(port), 60.0) for host, _, port in (server.partition(":") for server in servers)]
+    return [ServiceRecord(host, int(port), 60.0) for host, _, port in (server.partition(":") for server in servers)]
 
 
 def test_srv_target_without_address_is_skipped(monkeypatch: pytest.MonkeyPatch, serve: object) -> None:

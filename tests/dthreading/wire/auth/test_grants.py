@@ -9,10 +9,10 @@ import pytest
 
 from dthreading.errors import NotAllowed, NotAuthenticated, ProtocolError
 from dthreading.wire.auth.grants import Grant, key_of
-from dthreading.wire.auth.handshake import Acceptor, Binding, Connector, refusal
+from dthreading.wire.auth.handshake import Binding, Connector, HandshakeAcceptor, refusal
 from dthreading.wire.auth.keys import Key, Keys, read_keys
 from dthreading.wire.auth.rights import Rights
-from dthreading.wire.messages import BoundChallenge, Proof, Rejected, Role
+from dthreading.wire.messages import BoundChallenge, ConnectorRole, Proof, Rejected
 
 SECRET, OTHER = b"s" * 32, b"o" * 32
 GROUP = Key.of(SECRET).group
@@ -28,11 +28,16 @@ def key(grant: Grant, secret: bytes = SECRET) -> Key:
 
 
 def meet(
-    known: Key, role: Role = Role.CLIENT, *, now_s: float = BEFORE, keys: Keys | None = None, binding: Binding = SHOWN
-) -> Rejected | Acceptor:
+    known: Key,
+    role: ConnectorRole = ConnectorRole.CLIENT,
+    *,
+    now_s: float = BEFORE,
+    keys: Keys | None = None,
+    binding: Binding = SHOWN,
+) -> Rejected | HandshakeAcceptor:
     """Runs a handshake with that key. Returns the rejection, or the acceptor if it succeeds."""
     one = Connector(role, known, b"a" * 16)
-    other = Acceptor(keys or Keys.of(SECRET), b"b" * 16, binding, now_s=now_s)
+    other = HandshakeAcceptor(keys or Keys.of(SECRET), b"b" * 16, binding, now_s=now_s)
     challenge = other.step(one.hello(binding))
     if isinstance(challenge, Rejected):
         return challenge
@@ -44,7 +49,7 @@ def meet(
 
 def test_grant_is_accepted_with_its_rights() -> None:
     accepted = meet(key(GRANT))
-    assert isinstance(accepted, Acceptor)
+    assert isinstance(accepted, HandshakeAcceptor)
     assert accepted.grant == GRANT
     assert accepted.grant.rights == Rights("client", ("orders*",), "the grant 7")
     assert accepted.key == Key.of(SECRET), "the secret that it was made of"
@@ -55,16 +60,20 @@ def test_edited_grant_fails_authentication() -> None:
     with pytest.raises(NotAuthenticated):
         meet(read_keys(line.encode(), "x").first)
     # Nor does the acceptor believe one who goes on all the same.
-    other = Acceptor(Keys.of(SECRET), b"b" * 16, SHOWN, now_s=BEFORE)
+    other = HandshakeAcceptor(Keys.of(SECRET), b"b" * 16, SHOWN, now_s=BEFORE)
     widened = read_keys(line.encode(), "x").first
-    other.step(Connector(Role.CLIENT, widened, b"a" * 16).hello(SHOWN))
+    other.step(Connector(ConnectorRole.CLIENT, widened, b"a" * 16).hello(SHOWN))
     assert isinstance(other.step(Proof(b"x" * 32)), Rejected)
 
 
 REFUSED = {
-    "operator": (GRANT, {"role": Role.ADMIN}, "role client, which may not look at the group or change it"),
-    "member": (GRANT, {"role": Role.REPLICA}, "role client, which may not be in it"),
-    "operator as a member": (GRANT._replace(role="operator", namespaces=()), {"role": Role.REPLICA}, "not be in it"),
+    "operator": (GRANT, {"role": ConnectorRole.ADMIN}, "role client, which may not look at the group or change it"),
+    "member": (GRANT, {"role": ConnectorRole.REPLICA}, "role client, which may not be in it"),
+    "operator as a member": (
+        GRANT._replace(role="operator", namespaces=()),
+        {"role": ConnectorRole.REPLICA},
+        "not be in it",
+    ),
     "ended": (GRANT, {"now_s": AFTER}, "has ended: it was good until 2027-01-01, and here it is 2027-"),
     "revoked": (GRANT, {"keys": Keys((Key.of(SECRET),), frozenset({"7"}))}, "was revoked"),
 }
@@ -92,8 +101,8 @@ def test_grant_holder_rejects_server_with_other_certificate() -> None:
 
 
 def test_grant_requires_encrypted_connection() -> None:
-    claim = Connector(Role.CLIENT, key(GRANT), b"a" * 16).hello(SHOWN)
-    told = Acceptor(Keys.of(SECRET), b"b" * 16, Binding.to_address(("127.0.0.1", 7450))).step(claim)
+    claim = Connector(ConnectorRole.CLIENT, key(GRANT), b"a" * 16).hello(SHOWN)
+    told = HandshakeAcceptor(Keys.of(SECRET), b"b" * 16, Binding.to_address(("127.0.0.1", 7450))).step(claim)
     assert isinstance(told, Rejected)
 
 

@@ -13,14 +13,14 @@ from dthreading.wire.auth.handshake import (
     ENCRYPT,
     UNIX,
     UNIX_OF_OTHER_USER,
-    Acceptor,
     Binding,
     Connector,
+    HandshakeAcceptor,
     Relayed,
     refusal,
 )
 from dthreading.wire.auth.keys import Key, Keys
-from dthreading.wire.messages import BoundChallenge, Challenge, Hello, Message, Proof, Rejected, Role, Welcome
+from dthreading.wire.messages import BoundChallenge, Challenge, ConnectorRole, Hello, Message, Proof, Rejected, Welcome
 
 A, B = b"a" * 16, b"b" * 16
 SECRET, OTHER = b"s" * 32, b"o" * 32
@@ -28,15 +28,15 @@ HERE = Binding.to_address(("127.0.0.1", 7450))
 SEALED = Binding.to_certificate(b"the server's")
 
 
-def connector(role: Role = Role.CLIENT, secret: bytes | None = SECRET) -> Connector:
+def connector(role: ConnectorRole = ConnectorRole.CLIENT, secret: bytes | None = SECRET) -> Connector:
     return Connector(role, None if secret is None else Key.of(secret), A)
 
 
-def acceptor(*secrets: bytes, nonce: bytes = B, binding: Binding = HERE, unbound: bool = True) -> Acceptor:
-    return Acceptor(Keys.of(*(secrets or (SECRET,))), nonce, binding, unbound=unbound)
+def acceptor(*secrets: bytes, nonce: bytes = B, binding: Binding = HERE, unbound: bool = True) -> HandshakeAcceptor:
+    return HandshakeAcceptor(Keys.of(*(secrets or (SECRET,))), nonce, binding, unbound=unbound)
 
 
-def challenge_of(acceptor: Acceptor, connector: Connector, binding: Binding = HERE) -> BoundChallenge:
+def challenge_of(acceptor: HandshakeAcceptor, connector: Connector, binding: Binding = HERE) -> BoundChallenge:
     challenge = acceptor.step(connector.hello(binding))
     assert isinstance(challenge, BoundChallenge)
     return challenge
@@ -44,18 +44,18 @@ def challenge_of(acceptor: Acceptor, connector: Connector, binding: Binding = HE
 
 @pytest.mark.parametrize("binding", [HERE, SEALED], ids=["plain", "encrypted"])
 def test_handshake_succeeds_with_shared_secret(binding: Binding) -> None:
-    one, other = connector(Role.REPLICA), acceptor(binding=binding)
+    one, other = connector(ConnectorRole.REPLICA), acceptor(binding=binding)
     assert other.step(one.challenged(challenge_of(other, one, binding))) is None
-    assert other.role is Role.REPLICA
+    assert other.role is ConnectorRole.REPLICA
     assert other.key == Key.of(SECRET)
 
 
 def test_unix_socket_needs_no_secret() -> None:
-    one, other = connector(secret=None), Acceptor(None, B, UNIX)
+    one, other = connector(secret=None), HandshakeAcceptor(None, B, UNIX)
     challenge = other.step(one.hello(UNIX))
     assert isinstance(challenge, Challenge)
     assert other.step(one.challenged(challenge)) is None
-    assert other.role is Role.CLIENT
+    assert other.role is ConnectorRole.CLIENT
     assert not other.is_old, "it can be asked where its threads stand"
 
 
@@ -64,7 +64,7 @@ def test_unix_socket_between_users_requires_secret() -> None:
     one, other = connector(), acceptor(binding=UNIX)
     assert other.step(one.challenged(challenge_of(other, one, UNIX_OF_OTHER_USER))) is None
     assert other.key == Key.of(SECRET)
-    own, without_secret = Acceptor(None, B, UNIX), connector(secret=None)
+    own, without_secret = HandshakeAcceptor(None, B, UNIX), connector(secret=None)
     challenge = own.step((one := connector()).hello(UNIX))
     assert isinstance(challenge, Challenge)
     assert own.step(one.challenged(challenge)) is None
@@ -85,7 +85,7 @@ def test_server_with_wrong_secret_gets_no_proof() -> None:
 @pytest.mark.parametrize("binding", [HERE, SEALED, UNIX_OF_OTHER_USER], ids=["plain", "encrypted", "another user's"])
 def test_client_with_secret_rejects_server_without_proof(binding: Binding) -> None:
     one = connector()
-    challenge = Acceptor(None, B, UNIX if binding == UNIX_OF_OTHER_USER else binding).step(one.hello(binding))
+    challenge = HandshakeAcceptor(None, B, UNIX if binding == UNIX_OF_OTHER_USER else binding).step(one.hello(binding))
     assert isinstance(challenge, Challenge)
     with pytest.raises(NotAuthenticated):
         one.challenged(challenge)
@@ -112,7 +112,7 @@ def test_proof_is_bound_to_role_nonces_and_side() -> None:
     own = challenge_of(reflected, one)
     assert isinstance(reflected.step(Proof(own.proofs[0])), Rejected)
     promoted = acceptor()
-    promoted.step(one.hello(HERE)._replace(role=Role.REPLICA))
+    promoted.step(one.hello(HERE)._replace(role=ConnectorRole.REPLICA))
     assert isinstance(promoted.step(proof), Rejected)
 
 
@@ -177,7 +177,7 @@ def released(secret: bytes, side: bytes, role: int, *nonces: bytes) -> bytes:
 
 
 def test_old_client_is_accepted_locally_unless_disabled() -> None:
-    hello = Hello("dthreading", 1, Role.CLIENT, A)
+    hello = Hello("dthreading", 1, ConnectorRole.CLIENT, A)
     other = acceptor()
     challenge = other.step(hello)
     assert challenge == Challenge(1, B, released(SECRET, b"acceptor", 0, A, B))
@@ -192,14 +192,14 @@ def test_old_client_is_accepted_locally_unless_disabled() -> None:
 def test_old_client_reading_two_secrets_as_one_is_accepted() -> None:
     """During a rotation it reads the same file as newer clients."""
     other = acceptor(SECRET, OTHER)
-    challenge = other.step(Hello("dthreading", 1, Role.CLIENT, A))
+    challenge = other.step(Hello("dthreading", 1, ConnectorRole.CLIENT, A))
     assert isinstance(challenge, Challenge)
     assert challenge.proof == released(SECRET + OTHER, b"acceptor", 0, A, B)
 
 
 def test_old_replica_is_trusted_only_locally() -> None:
     for binding in (HERE, SEALED, Binding.to_address(("10.0.0.1", 7450))):
-        one = connector(Role.REPLICA)
+        one = connector(ConnectorRole.REPLICA)
         nonce = one.hello(binding).nonce
         challenge = Challenge(1, B, released(SECRET, b"acceptor", 1, nonce, B))
         if binding is HERE:

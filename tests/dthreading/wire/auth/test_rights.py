@@ -6,7 +6,7 @@ from __future__ import annotations
 import pytest
 
 from dthreading.wire.auth.rights import Rights, covers
-from dthreading.wire.messages import Role
+from dthreading.wire.messages import ConnectorRole
 
 
 @pytest.mark.parametrize(
@@ -28,10 +28,15 @@ def test_star_is_only_wildcard_in_namespace_pattern(pattern: str, yes: list[str]
 
 @pytest.mark.parametrize(
     ("role", "allowed"),
-    [("", []), ("client", [Role.CLIENT]), ("operator", [Role.CLIENT, Role.ADMIN]), ("peer", list(Role))],
+    [
+        ("", []),
+        ("client", [ConnectorRole.CLIENT]),
+        ("operator", [ConnectorRole.CLIENT, ConnectorRole.ADMIN]),
+        ("peer", list(ConnectorRole)),
+    ],
 )
-def test_role_allows_connecting_as(role: str, allowed: list[Role]) -> None:
-    assert [one for one in Role if not Rights(role).forbids(one)] == allowed
+def test_role_allows_connecting_as(role: str, allowed: list[ConnectorRole]) -> None:
+    assert [one for one in ConnectorRole if not Rights(role).forbids(one)] == allowed
 
 
 def test_namespace_must_match_one_pattern_if_there_are_any() -> None:

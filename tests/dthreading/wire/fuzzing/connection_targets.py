@@ -126,7 +126,7 @@ class _Daemon:
 class _Remote:
     """The other end of one connection."""
 
-    def __init__(self, daemon: _Daemon, rng: random.Random, role: wire.Role) -> None:
+    def __init__(self, daemon: _Daemon, rng: random.Random, role: wire.ConnectorRole) -> None:
         self.daemon = daemon
         self.rng = rng
         self.connector = Connector(role, Key.of(SECRET), rng.randbytes(16))
@@ -171,10 +171,10 @@ class _Remote:
                 self.send(rng.randbytes(rng.choice((1, 4, 9, 200))))
             case 2:
                 self.send(rng.choice((0, 4097, 2**24, 2**24 + 1, 2**32 - 1)).to_bytes(4, "big"))
-            case 3 if self.role is wire.Role.REPLICA:
+            case 3 if self.role is wire.ConnectorRole.REPLICA:
                 body = introductions.encode(words.message(rng, Introduction))
                 self.say(body if rng.random() < 0.7 else words.body(rng, peers._checks.table))
-            case 3 if self.role is wire.Role.ADMIN:
+            case 3 if self.role is wire.ConnectorRole.ADMIN:
                 name = rng.choice(("status", "locks", "sessions", "delete", "members", "", "x"))
                 self.say(codec.encode(wire.Query(words.integer(rng), name, words.plain(rng, 1) and ("a", "b"))))
             case _:
@@ -186,7 +186,7 @@ class _Remote:
 
 async def _run_case(rng: random.Random) -> int:
     daemon = _Daemon()
-    honest = _Remote(daemon, rng, wire.Role.CLIENT)
+    honest = _Remote(daemon, rng, wire.ConnectorRole.CLIENT)
     await honest.shake_hands()
     await honest.hear()
     honest.say(codec.encode(wire.Open(b"honest", 10_000, "n", "l")))
@@ -195,7 +195,7 @@ async def _run_case(rng: random.Random) -> int:
     frames = 0
     for _ in range(STEPS):
         if len(remotes) < 2 * CONNECTIONS_MAX and rng.random() < 0.4:
-            remotes.append(_Remote(daemon, rng, rng.choice(list(wire.Role))))
+            remotes.append(_Remote(daemon, rng, rng.choice(list(wire.ConnectorRole))))
         if remotes:
             await rng.choice(remotes).misbehave()
             daemon.send_output()

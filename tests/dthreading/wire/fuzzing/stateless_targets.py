@@ -17,7 +17,7 @@ import msgpack
 from dthreading._system.modules import module_names
 from dthreading.errors import LimitExceeded, NotAuthenticated, ProtocolError
 from dthreading.wire import codec, limits, messages, values
-from dthreading.wire.auth.handshake import UNIX, UNIX_OF_OTHER_USER, Acceptor, Binding, Connector
+from dthreading.wire.auth.handshake import UNIX, UNIX_OF_OTHER_USER, Binding, Connector, HandshakeAcceptor
 from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.framing import FrameDecoder
 from replicas.daemon.sockets.introduction import Introduction, introductions
@@ -139,7 +139,7 @@ BINDINGS: Final = (
 
 def acceptors(rng: random.Random) -> int:
     """No sequence of a connector's messages is accepted without the secret, or raises another error."""
-    acceptor = Acceptor(Keys.of(b"s" * 32), rng.randbytes(16), rng.choice(BINDINGS))
+    acceptor = HandshakeAcceptor(Keys.of(b"s" * 32), rng.randbytes(16), rng.choice(BINDINGS))
     table = {tag: cls for tag, cls in codec.TAGS.items() if tag < 10}
     count = rng.randrange(1, 6)
     for _ in range(count):
@@ -176,7 +176,7 @@ def connectors(rng: random.Random) -> int:
     """Whatever an acceptor says: a connector proves nothing to one that does not know the secret. (It need not where
     the kernel says that it is our own user's.)
     """
-    connector = Connector(messages.Role.CLIENT, Key.of(b"s" * 32), b"n" * 16)
+    connector = Connector(messages.ConnectorRole.CLIENT, Key.of(b"s" * 32), b"n" * 16)
     connector.hello(rng.choice([UNIX_OF_OTHER_USER if binding == UNIX else binding for binding in BINDINGS]))
     challenge = words.message(rng, rng.choice((messages.Challenge, messages.BoundChallenge)))
     try:

@@ -53,14 +53,14 @@ def test_largest_command_fits_in_peer_frames() -> None:
 def test_client_frame_limit_is_command_bytes_max(monkeypatch: pytest.MonkeyPatch) -> None:
     """The connection checks the length prefix. Another replica may send a frame of full size."""
     expected = {}
-    for role in wire.Role:
+    for role in wire.ConnectorRole:
         accepted = _accepted(role, monkeypatch)
         expected[role] = accepted._decoder.body_bytes_max
-    assert expected[wire.Role.CLIENT] == expected[wire.Role.ADMIN] == limits.COMMAND_BYTES_MAX
-    assert expected[wire.Role.REPLICA] == limits.FRAME_BYTES_MAX
+    assert expected[wire.ConnectorRole.CLIENT] == expected[wire.ConnectorRole.ADMIN] == limits.COMMAND_BYTES_MAX
+    assert expected[wire.ConnectorRole.REPLICA] == limits.FRAME_BYTES_MAX
 
 
-def _accepted(role: wire.Role, monkeypatch: pytest.MonkeyPatch) -> Any:
+def _accepted(role: wire.ConnectorRole, monkeypatch: pytest.MonkeyPatch) -> Any:
     """An accepted connection whose handshake is done. Its output is discarded."""
     from dthreading.wire.auth.handshake import UNIX, Connector
     from replicas.daemon.sockets.credentials import Credentials
@@ -373,7 +373,7 @@ def test_disconnected_operator_is_removed_from_client_table() -> None:
 
     async def story() -> tuple[int, ...]:
         daemon = _Daemon()
-        operator = _Remote(daemon, random.Random(1), wire.Role.ADMIN)
+        operator = _Remote(daemon, random.Random(1), wire.ConnectorRole.ADMIN)
         await operator.shake_hands()
         operator.say(codec.encode(wire.Query(1, "delete", ("n", "x"))))
         assert wire.Answer(1, False) in await operator.hear()

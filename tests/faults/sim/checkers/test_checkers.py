@@ -101,7 +101,7 @@ def _forget_the_next(self: Ownable) -> None:
 
 
 def _no_copies(self: Machine, session: Any, index: int, number: int) -> Any:
-    return session.call_slots.setdefault(index, sessions.CallSlot(number))
+    return session.call_slots.setdefault(index, sessions.CallRecord(number))
 
 
 @pytest.mark.parametrize(

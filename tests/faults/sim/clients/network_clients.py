@@ -19,7 +19,7 @@ from dthreading._client.session.core import ClientSession
 from dthreading.errors import DThreadingError, NotAllowed, NotAuthenticated
 from dthreading.wire.auth.handshake import Binding, Connector, refusal
 from dthreading.wire.auth.keys import Key
-from dthreading.wire.messages import BoundChallenge, Lifetime, Message, Proof, Rejected, Role
+from dthreading.wire.messages import BoundChallenge, ConnectorRole, Lifetime, Message, Proof, Rejected
 from tests.faults.sim.clients.client import Ask, Outcome, SimulatedClient, Sleep, Thread
 from tests.faults.sim.clients.connection import Line, SimulatedLink
 from tests.faults.sim.group.replica import ConnectionEnded, ToClient
@@ -41,7 +41,7 @@ class Kind(NamedTuple):
     """The role in its grant, or "" if it has a secret."""
     patterns: tuple[str, ...] = ()
     namespace: str = "orders-1"
-    asks: Role = Role.CLIENT
+    asks: ConnectorRole = ConnectorRole.CLIENT
     begins: bool = True
     """Whether it has access at the start."""
     insists: bool = False
@@ -58,9 +58,9 @@ KINDS: Final[dict[str, Kind]] = {
     "a made-up proof": Kind(NotAuthenticated, begins=False, insists=True),
     "a grant of a former secret": Kind(NotAuthenticated, "client", begins=False),
     "a grant for others": Kind(NotAllowed, "client", ("orders*",), "wages", begins=False),
-    "an operator's clothes": Kind(NotAllowed, "client", asks=Role.ADMIN, begins=False),
-    "a peer's clothes": Kind(NotAllowed, "operator", asks=Role.REPLICA, begins=False),
-    "another group's secret": Kind(NotAuthenticated, asks=Role.REPLICA, begins=False),
+    "an operator's clothes": Kind(NotAllowed, "client", asks=ConnectorRole.ADMIN, begins=False),
+    "a peer's clothes": Kind(NotAllowed, "operator", asks=ConnectorRole.REPLICA, begins=False),
+    "another group's secret": Kind(NotAuthenticated, asks=ConnectorRole.REPLICA, begins=False),
 }
 
 
@@ -115,7 +115,7 @@ class GuestLink(SimulatedLink):
         self._decoder = SimpleNamespace(body_bytes_max=0)
         self._connector: Connector
 
-    def begin(self, role: Role, nonce: bytes) -> None:
+    def begin(self, role: ConnectorRole, nonce: bytes) -> None:
         """Start the handshake for that role."""
         self._connector = Connector(role, self.key, nonce)
 

@@ -8,10 +8,10 @@ from typing import Any
 
 from replicas.database.requests import (
     Append,
-    Batch,
     Confirm,
     DatabaseRequest,
     Doubt,
+    EntryBatch,
     Found,
     Location,
     Read,
@@ -34,7 +34,7 @@ class Rows:
 
     header: SnapshotHeader
     contents: Any
-    log: tuple[Batch, ...] = ()
+    log: tuple[EntryBatch, ...] = ()
     term: int = 0
     leader: int = 0
     beat: int = 0

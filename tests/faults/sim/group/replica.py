@@ -32,8 +32,8 @@ from replicas.replica.peer_messages import SnapshotPart
 from replicas.replica.snapshot_policy import SnapshotTaker
 from replicas.storage import (
     SnapshotDamaged,
+    SnapshotFileWriter,
     SnapshotHeader,
-    SnapshotWriter,
     Storage,
     StorageFailed,
     StorageRefused,
@@ -140,8 +140,8 @@ class GroupProgram:
         self._storage: Storage | None = None
         self._pending: list[list[Any]] = []
         self._connections: dict[int, _Connection] = {}
-        self._writing: SnapshotWriter | None = None
-        self._receiving: SnapshotWriter | None = None
+        self._writing: SnapshotFileWriter | None = None
+        self._receiving: SnapshotFileWriter | None = None
         self._fetched = False
         """Whether nothing was written to the log since a fetched snapshot was installed."""
         self._to_send: list[tuple[int, Any]] = []

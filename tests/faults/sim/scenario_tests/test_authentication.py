@@ -14,7 +14,7 @@ from dthreading.wire.auth.handshake import Binding, Connector
 from dthreading.wire.auth.keys import Key, Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import frame
-from dthreading.wire.messages import BoundChallenge, Claim, Hello, Message, Proof, Role, Welcome
+from dthreading.wire.messages import BoundChallenge, ConnectorRole, GrantHello, Hello, Message, Proof, Welcome
 from replicas.daemon.sockets.clients import Clients
 from replicas.daemon.sockets.connections import Outgoing, shared_buffer
 from tests.faults.sim.clients.network_clients import SOMETIMES, certificate_of
@@ -46,7 +46,7 @@ class Door:
         self.wire.protocol = clients.accept()
         self.wire.protocol.connection_made(self.wire)
 
-    def say(self, message: Hello | Claim | Proof) -> Message | None:
+    def say(self, message: Hello | GrantHello | Proof) -> Message | None:
         """Send a message, and return the answer or None."""
         data = frame(encode(message))
         shared_buffer[: len(data)] = data
@@ -72,7 +72,7 @@ def _granted() -> Key:
 def test_secret_file_change_applies_to_handshake_in_progress(key: Key, then: Keys, why: str) -> None:
     """Otherwise a client in mid-handshake when the file was reread could stay connected indefinitely."""
     binding = certificate_of(key.group)
-    door, connector = Door(binding), Connector(Role.CLIENT, key, bytes(16))
+    door, connector = Door(binding), Connector(ConnectorRole.CLIENT, key, bytes(16))
     challenge = door.say(connector.hello(binding))
     assert isinstance(challenge, BoundChallenge)
     door.keys = then

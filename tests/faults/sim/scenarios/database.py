@@ -13,7 +13,7 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from replicas.database.database_log import DatabaseLog
-from replicas.database.requests import DatabaseRequest, Doubt, Lost, Save, SnapshotTask
+from replicas.database.requests import ConnectionLost, DatabaseRequest, Doubt, Save, SnapshotTask
 from replicas.machine.core import Machine
 from replicas.paxos.values import NO_BALLOT
 from replicas.replica.core import Replica
@@ -131,7 +131,7 @@ class Server(GroupProgram):
         self._simulation.database.connected.pop(self.id, None)
         self._connection = self._simulation.kernel.fresh()
         if self._asked:
-            self._tell(Lost("cut"))
+            self._tell(ConnectionLost("cut"))
 
     def fail_over(self) -> None:
         asked = self._asked

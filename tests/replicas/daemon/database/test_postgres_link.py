@@ -10,7 +10,7 @@ import pytest
 
 from replicas.daemon.database.postgres_link import PostgresLink
 from replicas.daemon.process.exits import ExitCode, FatalError
-from replicas.database.requests import Answer, Lost, Read
+from replicas.database.requests import Answer, ConnectionLost, Read
 from tests.replicas.daemon.database.lock_holder import Holder, Start, waiting
 from tests.replicas.daemon.database.postgres import Postgres, Servers
 from tests.replicas.daemon.harness import ManualLoop
@@ -24,7 +24,7 @@ def test_failed_connect_loses_request_and_next_request_reconnects(loop: ManualLo
         link.ask(Read(0))
         assert not answers
         loop.until(lambda: answers)
-        assert answers.pop() == Lost(expected)
+        assert answers.pop() == ConnectionLost(expected)
 
 
 def test_fatal_error_is_reported_instead_of_answer(loop: ManualLoop) -> None:

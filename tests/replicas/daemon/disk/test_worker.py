@@ -10,7 +10,7 @@ from functools import partial
 import pytest
 
 from replicas.daemon.disk import worker as worker_module
-from replicas.daemon.disk.worker import Worker
+from replicas.daemon.disk.worker import JobThread
 from tests.replicas.daemon.harness import ManualLoop
 
 NAME = "worker under test"
@@ -26,14 +26,14 @@ def failures() -> list[tuple[Exception, threading.Thread]]:
 
 
 @pytest.fixture
-def worker(loop: ManualLoop, failures: list[tuple[Exception, threading.Thread]]) -> Iterator[Worker]:
-    made = Worker(NAME, loop, lambda error: failures.append((error, threading.current_thread())))
+def worker(loop: ManualLoop, failures: list[tuple[Exception, threading.Thread]]) -> Iterator[JobThread]:
+    made = JobThread(NAME, loop, lambda error: failures.append((error, threading.current_thread())))
     yield made
     made.close()
     loop.until(lambda: not threads())
 
 
-def test_jobs_run_in_order_on_thread_started_by_first_job(worker: Worker, loop: ManualLoop) -> None:
+def test_jobs_run_in_order_on_thread_started_by_first_job(worker: JobThread, loop: ManualLoop) -> None:
     assert not threads()
     done: list[tuple[int, str]] = []
     for number in range(3):
@@ -43,7 +43,7 @@ def test_jobs_run_in_order_on_thread_started_by_first_job(worker: Worker, loop: 
 
 
 def test_first_error_is_reported_in_loop_and_later_jobs_are_dropped(
-    worker: Worker, loop: ManualLoop, failures: list[tuple[Exception, threading.Thread]]
+    worker: JobThread, loop: ManualLoop, failures: list[tuple[Exception, threading.Thread]]
 ) -> None:
     done: list[str] = []
     for job in (partial(int, "x"), partial(done.append, "later"), partial(divmod, 1, 0)):
@@ -57,7 +57,7 @@ def test_first_error_is_reported_in_loop_and_later_jobs_are_dropped(
 
 
 def test_close_gives_up_on_hanging_job_and_drops_queued_ones(
-    worker: Worker, loop: ManualLoop, monkeypatch: pytest.MonkeyPatch
+    worker: JobThread, loop: ManualLoop, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(worker_module, "CLOSE_S", 0)
     started, released, queued_ran = threading.Event(), threading.Event(), threading.Event()

@@ -6,7 +6,7 @@ from __future__ import annotations
 import re
 
 from replicas.daemon.process.exits import EXIT_CODES_HELP, ExitCode
-from replicas.installing.systemd_service import Service
+from replicas.installing.systemd_service import SystemdService
 
 
 def test_help_lists_every_exit_code() -> None:
@@ -14,6 +14,6 @@ def test_help_lists_every_exit_code() -> None:
 
 
 def test_systemd_restarts_only_after_codes_that_may_be_transient() -> None:
-    (listed,) = re.findall(r"^RestartPreventExitStatus=(.*)", Service("server").unit(), re.MULTILINE)
+    (listed,) = re.findall(r"^RestartPreventExitStatus=(.*)", SystemdService("server").unit(), re.MULTILINE)
     restarted = set(ExitCode) - {ExitCode.STOPPED} - {ExitCode(int(code)) for code in listed.split()}
     assert restarted == {ExitCode.FAILED, ExitCode.REFUSED}

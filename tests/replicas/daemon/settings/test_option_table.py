@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from replicas.daemon.settings.address import BadOptions
-from replicas.daemon.settings.option_table import OPTIONS, Kind, parser
+from replicas.daemon.settings.option_table import OPTIONS, OptionType, parser
 from replicas.daemon.settings.options import parse
 
 
@@ -53,15 +53,15 @@ def test_config_file_in_other_encoding_is_refused(tmp_path: Path, encoding: str,
 @pytest.mark.parametrize(
     ("kind", "given", "expected"),
     [
-        (Kind.LIST, ["a:1", "b:1"], "a:1,b:1"),
-        (Kind.FLAG, "false", False),
-        (Kind.WHOLE, "12", 12),
-        (Kind.NUMBER, 3, 3.0),
-        (Kind.MILLISECONDS, "250", 250),
-        (Kind.MILLISECONDS, "1.5s", 1500),
+        (OptionType.LIST, ["a:1", "b:1"], "a:1,b:1"),
+        (OptionType.FLAG, "false", False),
+        (OptionType.WHOLE, "12", 12),
+        (OptionType.NUMBER, 3, 3.0),
+        (OptionType.MILLISECONDS, "250", 250),
+        (OptionType.MILLISECONDS, "1.5s", 1500),
     ],
 )
-def test_value_is_converted_to_its_kind(kind: Kind, given: object, expected: object) -> None:
+def test_value_is_converted_to_its_kind(kind: OptionType, given: object, expected: object) -> None:
     value = kind.check("--option", given)
     assert (value, type(value)) == (expected, type(expected))
 

@@ -23,6 +23,7 @@ from dthreading.wire.messages import (
     Answer,
     BoundChallenge,
     Challenge,
+    ConnectorRole,
     Hello,
     Keepalive,
     Opened,
@@ -30,7 +31,6 @@ from dthreading.wire.messages import (
     Query,
     Rejected,
     Reply,
-    Role,
     Status,
     Welcome,
 )
@@ -104,7 +104,7 @@ class Peer:
     def say(self, message: object) -> None:
         self.writer.write(frame(encode(message)))
 
-    async def shake_hands(self, role: Role = Role.CLIENT, secret: bytes | None = SECRET) -> object:
+    async def shake_hands(self, role: ConnectorRole = ConnectorRole.CLIENT, secret: bytes | None = SECRET) -> object:
         connector = Connector(role, None if secret is None else Key.of(secret), os.urandom(16))
         self.say(connector.hello(Binding.to_address(self.writer.get_extra_info("peername"))))
         challenge = await self.hear()
@@ -358,7 +358,7 @@ def test_half_closed_client_is_dropped_after_linger_timeout(monkeypatch: pytest.
 def test_unknown_query_disconnects_operator() -> None:
     async def scenario(bench: Bench) -> None:
         operator = await bench.connect()
-        await operator.shake_hands(Role.ADMIN)
+        await operator.shake_hands(ConnectorRole.ADMIN)
         operator.say(Query(3, "known", ()))
         assert await operator.hear() == Answer(3, {})
         operator.say(Query(4, "unknown", ()))
@@ -370,7 +370,7 @@ def test_unknown_query_disconnects_operator() -> None:
 def test_oversized_query_answer_becomes_error() -> None:
     async def scenario(bench: Bench) -> None:
         operator = await bench.connect()
-        await operator.shake_hands(Role.ADMIN)
+        await operator.shake_hands(ConnectorRole.ADMIN)
         bench.clients.send(1, Answer(1, bytes(limits.FRAME_BYTES_MAX + 1)))
         answer = await operator.hear()
         assert isinstance(answer, Answer)
@@ -382,7 +382,7 @@ def test_oversized_query_answer_becomes_error() -> None:
 def test_client_sending_large_replica_message_is_disconnected() -> None:
     async def scenario(bench: Bench) -> None:
         peer = await bench.connect()
-        await peer.shake_hands(Role.REPLICA)
+        await peer.shake_hands(ConnectorRole.REPLICA)
         assert len(bench.handler.replicas) == 1
         client = await bench.connect()
         await client.shake_hands()
@@ -426,7 +426,7 @@ def test_too_many_pending_queries_disconnect_operator() -> None:
         bench.handler.asked = ask  # type: ignore[method-assign]
         patient, hasty = await bench.connect(), await bench.connect()
         for operator in (patient, hasty):
-            await operator.shake_hands(Role.ADMIN)
+            await operator.shake_hands(ConnectorRole.ADMIN)
         first, second = bench.clients._clients
         for number in range(3 * clients_module.QUERIES_MAX):
             patient.say(Query(number, "locks", ()))

@@ -13,7 +13,7 @@ import pytest
 from replicas.daemon.settings.address import BadOptions
 from replicas.installing.remote import group_commands
 from replicas.installing.remote.group_commands import Group
-from replicas.installing.remote.remote_host import RemoteHost, Reply
+from replicas.installing.remote.remote_host import CommandResult, RemoteHost
 
 HOSTS = ["one", "two", "three"]
 
@@ -26,14 +26,14 @@ def replace_the_first(*looks: dict[str, int | None], folder: Path) -> None:
     """Each status query takes the next dict, which maps the answering hosts to their leader. The last repeats."""
     coming = list(looks)
 
-    def ask(*_: str) -> Reply:
+    def ask(*_: str) -> CommandResult:
         leaders = coming.pop(0) if len(coming) > 1 else coming[0]
         alike = {"member": True, "cluster": "c", "epoch": 1, "servers": HOSTS, "ids": [1, 2, 3], "behind": 0}
         answers = [
             {**alike, "address": host, "replica": HOSTS.index(host) + 1, "leader": leader}
             for host, leader in leaders.items()
         ]
-        return Reply(1, json.dumps({"replicas": answers, "worries": []}))
+        return CommandResult(1, json.dumps({"replicas": answers, "worries": []}))
 
     sites = []
     for host in HOSTS:
