@@ -140,12 +140,43 @@ def test_change_writes_nothing_on_error():
     assert (shared, default) == ({"log": [1]}, [])
 
 
-def test_change_stores_none_that_discards_no_change():
-    shared = Dict(owner={"id": 1}, count=1, stack=[1])
-    shared.change("owner", lambda owner: None if owner["id"] == 1 else owner)
-    shared.change("count", lambda _: None)
-    shared.change("stack", lambda stack: (stack.pop(), stack or None)[1])
-    assert shared == {"owner": None, "count": None, "stack": None}
+def finish(job):
+    job["done"] = True
+
+
+def count_down(job):
+    if job["n"] == 1:
+        return None
+    job["n"] -= 1
+    return job
+
+
+@pytest.mark.parametrize(
+    ("value", "function"),
+    [
+        ({"ann"}, lambda users: users.discard("bob")), ({"ann"}, lambda users: users.discard("ann")),
+        ({"done": True}, finish), ({"done": False}, lambda job: finish(job)), ([1], list.sort),  # noqa: PLW0108
+    ],
+)  # fmt: skip
+def test_change_that_edits_in_place_and_returns_none_raises(value, function):
+    shared = Dict(a=value)
+    with pytest.raises(TypeError, match="return the new value"):
+        shared.change("a", function)
+    assert shared["a"] == value
+
+
+@pytest.mark.parametrize(
+    ("value", "function"),
+    [
+        (1, lambda _: None), ([1], lambda _: None), ({"id": 1}, lambda owner: None if owner["id"] == 1 else owner),
+        ({"id": 1}, lambda link: link.get("next")), ([1], lambda stack: (stack.pop(), stack or None)[1]),
+        ({"n": 1}, count_down),
+    ],
+)  # fmt: skip
+def test_change_stores_none_that_is_returned_on_purpose(value, function):
+    shared = Dict(a=value)
+    shared.change("a", function)
+    assert shared["a"] is None
 
 
 def test_change_refuses_coroutine_function():
