@@ -8,12 +8,11 @@ from types import CoroutineType, GenericAlias
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from dthreading._client import loader as _loader  # noqa: F401 - makes forks know of unpickled containers
-from dthreading._client.containers import copies, keys, nested, parts, sources, steps, turns, values
+from dthreading._client.containers import copies, keys, nested, parts, procedures, sources, steps, turns, values
 from dthreading._client.containers.steps import WHOLE, Row, Step, Steps
 from dthreading._client.process import pending_writes
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.errors import ItemUnreadable
-from dthreading.wire.classes.instance_parts import is_immutable
 from dthreading.wire.kinds.containers import pack_strings
 from dthreading.wire.limits import ITEM_BYTES_MAX
 from dthreading.wire.messages import Lifetime
@@ -40,12 +39,6 @@ def _not_coroutine(result: T, of: str) -> T:
         result.close()
         raise TypeError(f"{of} must be a plain function, not a coroutine function")
     return result
-
-
-def _is_discarded(value: object, original: object) -> bool:
-    """Whether storing None would lose a change of `value`. One that was emptied has nothing to lose."""
-    is_empty = isinstance(value, dict | list | set) and not value
-    return not (is_empty or is_immutable(value) or parts.is_equal(value, original))
 
 
 class Container(Proxy):
@@ -184,10 +177,10 @@ class Container(Proxy):
             value = self._proxy_decode(body := self._proxy_encode_value(missing()) if row is None else row.value)
             follow = None if row is None or type(value) in parts.SCALARS else nested.follow_change(self, row, value)
             result = _not_coroutine(function(value), "the function of change()")
-            if result is None and _is_discarded(value, self._proxy_decode(body)):
+            if result is None and procedures.is_none_by_mistake(function, value, self._proxy_decode(body)):
                 raise TypeError(
-                    f"the function of change() changed its {type(value).__name__} in place and returned None: return"
-                    " the new value. To store None, leave the argument as it is"
+                    f"the function of change() edits its {type(value).__name__} in place and returned None: return"
+                    " the new value. To store None, return it without editing the argument"
                 )
             return self._proxy_encode_value(result)
 
