@@ -128,6 +128,26 @@ def test_threads_of_one_process_do_not_conflict():
     assert shared["rows"] == [{"n": 15}] * 4
 
 
+def test_change_by_another_thread_during_a_read_is_no_conflict(between):
+    shared = Dict(rows=[{"n": 0}, {"n": 0}])
+    between("entry", lambda: shared["rows"][0].update(n=1))
+    shared["rows"][1]["n"] = 2
+    assert shared["rows"] == [{"n": 1}, {"n": 2}]
+
+
+def test_first_reads_by_two_threads_give_the_same_value(monkeypatch):
+    shared, others = Dict(rows=[]), []
+    decode = Dict._proxy_decode
+
+    def interleaved(self, body):
+        monkeypatch.setattr(Dict, "_proxy_decode", decode)
+        others.append(shared["rows"])
+        return decode(self, body)
+
+    monkeypatch.setattr(Dict, "_proxy_decode", interleaved)
+    assert shared["rows"] is others[0]
+
+
 def test_loop_gives_held_value_with_the_changes_made_during_it():
     shared = Dict(a=[], b=[])
     last = shared["b"]
