@@ -150,8 +150,13 @@ class Container(Proxy):
 
     def _proxy_get(self, place: steps.Place) -> Steps[Any]:
         """The value at that place, or MISSING."""
-        row = yield from steps.fetch(place)
-        return MISSING if row is None else nested.load(self, row)
+        written: set[sources.Source] = set()
+        try:
+            sources.reads[id(written)] = written
+            row = yield from steps.fetch(place)
+            return MISSING if row is None else nested.load(self, row)
+        finally:
+            sources.reads.pop(id(written), None)
 
     def _proxy_set(self, key: bytes, value: object) -> Steps[None]:
         row = yield from steps.store(key, self._proxy_encode_value(value))

@@ -9,6 +9,8 @@ same nodes until another writer changes it, and the containers report here what 
 
 from __future__ import annotations
 
+import _thread
+import os
 from collections.abc import Callable, Iterable
 from typing import Any, Final, TypeAlias
 from weakref import WeakValueDictionary
@@ -26,6 +28,9 @@ _Entries: TypeAlias = WeakValueDictionary[bytes, Entry]
 
 _containers: Final[WeakValueDictionary[tuple[object, str, str], _Entries]] = WeakValueDictionary()
 """By process, namespace and name, the entries of which values are held, by the identity of their key."""
+
+_creating: Final = _thread.RLock()
+"""Held while an entry gets a source, so that two threads do not make one each."""
 
 
 def _address(owner: Owner) -> tuple[object, str, str]:
@@ -45,12 +50,15 @@ def _entry(owner: Owner, key: bytes) -> Entry:
     return entries.setdefault(identity_of(key), Entry(entries))
 
 
-def _source(owner: Owner, row: Row) -> Source | None:
-    """The source whose nodes show that row, or a later one that this process has written, if there is one."""
+def _latest(owner: Owner, row: Row) -> Source | None:
     entries = _entries(owner)
     entry = entries.get(identity_of(row.key)) if entries else None
-    source = entry.latest() if entry else None
-    if source is None:
+    return entry.latest() if entry else None
+
+
+def _source(owner: Owner, row: Row) -> Source | None:
+    """The source whose nodes show that row, or a later one that this process has written, if there is one."""
+    if (source := _latest(owner, row)) is None:
         return None
     with source.lock:  # another thread may be writing that very row
         own = source.row
@@ -67,7 +75,8 @@ def has_values(owner: Owner) -> bool:
 
 def load(owner: Owner, row: Row) -> Any:
     """The value of an entry, for the program."""
-    if _containers and (source := _source(owner, row)) is not None:
+    former = _latest(owner, row) if _containers else None
+    if former is not None and (source := _source(owner, row)) is not None:
         with source.lock:
             return source.shown(source.root)
     value = owner._proxy_decode(row.value)
@@ -76,7 +85,12 @@ def load(owner: Owner, row: Row) -> Any:
     watch(owner, row, found := parts.survey(value))
     if all(content is None for _, content in found.values()):
         return value
-    return Source(owner, _entry(owner, row.key), row, value).shown(value)
+    with _creating:
+        source = Source(owner, _entry(owner, row.key), row, value) if _latest(owner, row) is former else None
+    if source is None:
+        return load(owner, row)
+    with source.lock:
+        return source.shown(source.root)
 
 
 def release(owner: Owner, keys: Iterable[bytes] | None = None) -> None:
@@ -130,3 +144,7 @@ def follow_change(owner: Owner, row: Row, value: object) -> Callable[[Row, objec
                 source.follow(new, result, pairs)
 
     return follow
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_creating._at_fork_reinit)  # type: ignore[attr-defined]

@@ -37,7 +37,7 @@ from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import Target
 from dthreading.errors import DThreadingError
 
-__all__ = ["COMPARED_MAX", "Entry", "Owner", "Source", "flush", "watch"]
+__all__ = ["COMPARED_MAX", "Entry", "Owner", "Source", "flush", "reads", "watch"]
 
 T = TypeVar("T")
 
@@ -50,6 +50,9 @@ A read of a whole container compares all, and so does `pending_writes`.
 """
 
 _LIST_CHANGED: Final = "the list has changed since"
+
+reads: Final[dict[int, set[Source]]] = {}
+"""For each read in progress, the sources that have written meanwhile. They stay alive, as its answer may be older."""
 
 _just_read: Final[dict[Source, None]] = {}
 """The sources whose nodes may have returned a loose part: all since the last call, and the latest before it."""
@@ -262,6 +265,8 @@ class Source:
             node._node_show(content)
             node._node_conflict = ""
         self.row, self._sent = row, (b"", {})
+        for written in reads.copy().values():
+            written.add(self)
         watch(self.owner, row, found)
         if self.loose:
             pending_writes.sources[self] = None
@@ -475,3 +480,4 @@ runtime.exit_hooks.insert(0, pending_writes.write)
 if hasattr(os, "register_at_fork"):
     os.register_at_fork(before=pending_writes.write, after_in_child=pending_writes.sources.clear)
     os.register_at_fork(after_in_child=_just_read.clear)
+    os.register_at_fork(after_in_child=reads.clear)
