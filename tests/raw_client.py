@@ -13,7 +13,6 @@ from dthreading.wire.auth.keys import Key, load_keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import (
-    Answer,
     Attach,
     BoundChallenge,
     Call,
@@ -25,6 +24,7 @@ from dthreading.wire.messages import (
     Open,
     Opened,
     Query,
+    QueryAnswer,
     Rejected,
     Reply,
     Status,
@@ -98,7 +98,7 @@ class Raw:
         """Send an operator's query and return the answer."""
         self.number += 1
         self.say(Query(self.number, query_name, arguments))
-        answer = self.expect(Answer)  # a replica that is shutting down sends a notice first
+        answer = self.expect(QueryAnswer)  # a replica that is shutting down sends a notice first
         assert answer.number == self.number
         return answer.value
 

@@ -61,12 +61,12 @@ class Instant:
 
     def __getattr__(self, name: str) -> Any:
         value = getattr(self._client, name)
-        if name not in {"launch", "withdraw", "leave", "call_in_turn"}:
+        if name not in {"start_call", "withdraw", "leave", "call_ordered"}:
             return value
 
         def call(*arguments: Any) -> Any:
             try:
-                return value(arguments[0], WAIT_S) if name == "call_in_turn" else value(*arguments)
+                return value(arguments[0], WAIT_S) if name == "call_ordered" else value(*arguments)
             finally:
                 self._catch_up()
 

@@ -18,7 +18,7 @@ if TYPE_CHECKING:
     from contextlib import AbstractAsyncContextManager
     from types import TracebackType
 
-__all__ = ["Acquirable", "Within", "lock_timeout", "semaphore_timeout"]
+__all__ = ["Acquirable", "AsyncWithin", "lock_timeout", "semaphore_timeout"]
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -46,7 +46,7 @@ def lock_timeout(blocking: bool, timeout: float | None) -> float | None:
 class Acquirable:
     """The base of all that `async with` acquires."""
 
-    def within(self, seconds: float | None) -> Within:
+    def within(self, seconds: float | None) -> AsyncWithin:
         """Limit the wait of `async with`, or of a decorated function: `async with lock.within(5):`.
 
         Args:
@@ -57,7 +57,7 @@ class Acquirable:
             ValueError: `seconds` is negative.
 
         """
-        return Within(self, seconds)
+        return AsyncWithin(self, seconds)
 
     def __call__(self, function: Callable[P, Awaitable[T]], /) -> Callable[P, Coroutine[Any, Any, T]]:
         """Decorate a coroutine function, so that each call runs inside `async with`."""
@@ -71,7 +71,7 @@ class Acquirable:
         self.release()
 
 
-class Within:
+class AsyncWithin:
     """The result of `within`. It keeps no state, so any number of tasks may use it at once."""
 
     __slots__ = ("_lock", "_seconds")

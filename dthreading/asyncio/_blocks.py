@@ -25,8 +25,8 @@ from dthreading._client.connection import session_events
 from dthreading._client.process.logger import logger
 from dthreading._client.process.thread_ids import frames_in
 from dthreading.asyncio._acquirable import Acquirable
-from dthreading.asyncio._shared import Shared
-from dthreading.asyncio.task_holds import Holder, acting_as, release_lost, task_token
+from dthreading.asyncio._shared import AsyncProxy
+from dthreading.asyncio.task_holds import HoldingTask, acting_as, release_lost, task_token
 from dthreading.errors import LockLost
 
 if TYPE_CHECKING:
@@ -128,7 +128,7 @@ class _Block(CancelledByLoss):
         self.record = owner._proxy_record
         self.statement = statement
         token = task_token()
-        self.holder = Holder(token, self.record.session_of(token))
+        self.holder = HoldingTask(token, self.record.session_of(token))
 
     @property
     def session(self) -> int:
@@ -213,7 +213,7 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_watched.clear)
 
 
-class AsyncWithBlock(Shared, Acquirable):
+class AsyncWithBlock(AsyncProxy, Acquirable):
     """`async with` for a shared object. If the body has raised, an error of the release is logged instead."""
 
     _proxy_writes = False

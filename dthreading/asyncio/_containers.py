@@ -59,7 +59,7 @@ class _Awaited(Container):
 
     def _proxy_step(self, step: Step) -> Any:
         """For a change that is written through, which cannot be awaited."""
-        return event_loops.ask_now(self._proxy_request(step)).value
+        return event_loops.call_blocking(self._proxy_request(step)).value
 
     async def _proxy_await(self, work: Steps[T]) -> T:
         """As `_proxy_run`."""
@@ -95,12 +95,12 @@ class _Awaited(Container):
 
 async def _ask(request: Request, timeout: float | None) -> Any:
     if request.policy is READ:
-        return (await event_loops.ask(request)).value
+        return (await event_loops.await_call(request)).value
     if not request.policy.parks:
-        return (await event_loops.ask_to_change(request)).value
+        return (await event_loops.await_change(request)).value
     try:
         async with asyncio.timeout(timeout):
-            return (await event_loops.ask(request)).value
+            return (await event_loops.await_call(request)).value
     except TimeoutError:
         return False
 
@@ -270,7 +270,7 @@ class Namespace(NamespaceBase, _ByKey[str, Any]):
 class Set(SetBase[T], _Collection):
     """`dthreading.Set` for coroutines. For a union, a comparison and the like, use a `copy`.
 
-    `content`, `name`, `private` and `serializer` are as for `dthreading.Set`.
+    `content`, `name`, `private`, `temporary` and `serializer` are as for `dthreading.Set`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -371,7 +371,7 @@ class _ByIndex(_Collection, Indexed, Generic[T]):
 class List(ListBase[T], _ByIndex[T]):
     """`dthreading.List` for coroutines. `await x[index]` reads an element or a slice.
 
-    `content`, `name`, `private` and `serializer` are as for `dthreading.List`.
+    `content`, `name`, `private`, `temporary` and `serializer` are as for `dthreading.List`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -444,7 +444,7 @@ class _Synchronized(WithLock):
 class Value(ValueBase[T], _Synchronized, _Awaited):
     """`dthreading.Value` for coroutines. `async with` holds its lock.
 
-    `typecode`, `value`, `lock`, `name`, `private` and `serializer` are as for `dthreading.Value`.
+    `typecode`, `value`, `lock`, `name`, `private`, `temporary` and `serializer` are as for `dthreading.Value`.
     """
 
     __module__ = "dthreading.asyncio"
@@ -493,7 +493,8 @@ class Value(ValueBase[T], _Synchronized, _Awaited):
 class Array(ArrayBase, _Synchronized, _ByIndex[T]):
     """`dthreading.Array` for coroutines. `await x[index]` reads an element or a slice, and `await x.value` its text.
 
-    `typecode`, `size_or_content`, `lock`, `name`, `private` and `serializer` are as for `dthreading.Array`.
+    `typecode`, `size_or_content`, `lock`, `name`, `private`, `temporary` and `serializer` are as for
+    `dthreading.Array`.
     """
 
     __module__ = "dthreading.asyncio"

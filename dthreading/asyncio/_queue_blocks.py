@@ -91,7 +91,7 @@ def get_many(
     queue: Any, most: int, waits: bool, timeout: float | None, block: Block | None = None
 ) -> Coroutine[Any, Any, list[Any]]:
     """See `Queue.get_many`. `block`: the block that takes the items."""
-    most, timer = queue_batches.as_count(most, "max_items", 1), Timer.of(waits, timeout)
+    most, timer = queue_batches.as_item_count(most, "max_items", 1), Timer.of(waits, timeout)
     if queue._proxy_methods is None or _overrides(queue, "get", "get_nowait"):
         return _get_singly(queue, most, timer, block)
     steps: Coroutine[Any, Any, list[Any]] = queue._proxy_take(most, timer, block)

@@ -19,7 +19,7 @@ from dthreading._client.primitives.defaults import NONE, ZERO, plain
 from dthreading._client.primitives.queue_delays import as_delay_us, as_retry_delays, delay_for
 from dthreading._client.process.coroutines import coroutine_function
 from dthreading._system.modules.lazy_import import loading
-from dthreading.asyncio._shareable import DONE, Moved, Sent, Shareable
+from dthreading.asyncio._shareable import DONE, MovedWhileWaiting, Sent, Shareable
 from dthreading.errors import ShutDown
 
 if TYPE_CHECKING:
@@ -139,7 +139,7 @@ class Queue(Shareable, asyncio.Queue[T]):
             else:
                 await _blocks().put_later(self, partial(asyncio.Queue.put, self, item), as_delay_us(delay))
             return
-        except (Moved, asyncio.QueueFull):
+        except (MovedWhileWaiting, asyncio.QueueFull):
             if self._proxy_methods is None:
                 raise
         await self._proxy_methods.put(self, item, delay=delay)
@@ -157,7 +157,7 @@ class Queue(Shareable, asyncio.Queue[T]):
                     raise
             item = await self._local_blocks.get_after_shutdown(self)
             return item
-        except (Moved, asyncio.QueueEmpty):
+        except (MovedWhileWaiting, asyncio.QueueEmpty):
             if self._proxy_methods is None:
                 raise
         item = await self._proxy_methods.get(self)
@@ -168,7 +168,7 @@ class Queue(Shareable, asyncio.Queue[T]):
         try:
             await asyncio.Queue.join(self)
             return
-        except Moved:
+        except MovedWhileWaiting:
             pass
         await self._proxy_methods.join(self)
 

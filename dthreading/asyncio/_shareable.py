@@ -17,10 +17,10 @@ if TYPE_CHECKING:
     from collections.abc import Generator, Iterable
 
 
-__all__ = ["DONE", "Moved", "Sent", "Shareable", "make_shared"]
+__all__ = ["DONE", "MovedWhileWaiting", "Sent", "Shareable", "make_shared"]
 
 
-class Moved(Exception):
+class MovedWhileWaiting(Exception):
     """Raised in the tasks that wait for a private object when it moves to the group."""
 
 
@@ -50,7 +50,7 @@ class Shareable:
 
     _proxy_kind: ClassVar[str]
     """The kind's name on the wire."""
-    _proxy_moved_error: ClassVar = Moved
+    _proxy_moved_error: ClassVar = MovedWhileWaiting
 
     # When shared:
     _proxy: Any

@@ -21,7 +21,7 @@ from dthreading._client.primitives.defaults import ONE, plain
 from dthreading._client.process.coroutines import require_loop
 from dthreading.asyncio._acquirable import Acquirable, lock_timeout, semaphore_timeout
 from dthreading.asyncio._queues import LifoQueue, PriorityQueue, Queue
-from dthreading.asyncio._shareable import DONE, Moved, Sent, Shareable, make_shared
+from dthreading.asyncio._shareable import DONE, MovedWhileWaiting, Sent, Shareable, make_shared
 
 if TYPE_CHECKING:
     from collections.abc import Awaitable, Callable
@@ -94,7 +94,7 @@ class Lock(Shareable, Acquirable, asyncio.Lock):
             await asyncio.Lock.acquire(self)
             if self._proxy_methods is None:
                 return True
-        except Moved:
+        except MovedWhileWaiting:
             pass
         await self._proxy_methods.acquire(self)
         return True
@@ -213,7 +213,7 @@ class Condition(Shareable, Acquirable, asyncio.Condition):
 
     async def wait(self) -> Literal[True]:
         """Release the lock, wait to be notified, and reacquire the lock, even if cancelled."""
-        with contextlib.suppress(Moved):  # a spurious wake-up, since it may have missed a notification
+        with contextlib.suppress(MovedWhileWaiting):  # a spurious wake-up, since it may have missed a notification
             await asyncio.Condition.wait(self)
         return True
 
@@ -269,7 +269,7 @@ class Semaphore(Shareable, Acquirable, asyncio.Semaphore):
             await asyncio.Semaphore.acquire(self)
             if self._proxy_methods is None:
                 return True
-        except Moved:
+        except MovedWhileWaiting:
             pass
         except asyncio.CancelledError:
             if self._local_excess and self._proxy_methods is None:
@@ -341,7 +341,7 @@ class Event(Shareable, asyncio.Event):
         """Wait until the flag is set."""
         try:
             return await asyncio.Event.wait(self)
-        except Moved:
+        except MovedWhileWaiting:
             pass
         await self._proxy_methods.wait(self)
         return True
@@ -382,7 +382,7 @@ class Barrier(Shareable, asyncio.Barrier):
         """Wait for all parties. Returns the order of arrival, from 0 to parties - 1."""
         try:
             return await asyncio.Barrier.wait(self)
-        except Moved:
+        except MovedWhileWaiting:
             pass
         index: int = await self._proxy_methods.wait(self)
         return index

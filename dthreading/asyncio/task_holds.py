@@ -23,10 +23,10 @@ from dthreading._client.proxies.process_records import Record, is_own, outliving
 
 __all__ = [
     "NOBODY",
-    "Grant",
     "Grants",
     "HoldRecord",
-    "Holder",
+    "HoldingTask",
+    "TaskGrant",
     "acting_as",
     "new_ticket",
     "note_acquiring",
@@ -70,7 +70,7 @@ def task_token() -> int:
     return (_tasks.get(task) or _tasks.setdefault(task, Ticket(task))).token
 
 
-class Holder(NamedTuple):
+class HoldingTask(NamedTuple):
     """The task for which a release is made."""
 
     task: int
@@ -78,10 +78,10 @@ class Holder(NamedTuple):
     """The session of the hold that is meant; 0 for the task's latest."""
 
 
-_acting: Final[ContextVar[tuple["HoldRecord", Holder] | None]] = ContextVar("dthreading.releaser", default=None)
+_acting: Final[ContextVar[tuple["HoldRecord", HoldingTask] | None]] = ContextVar("dthreading.releaser", default=None)
 
 
-def acting_as(record: "HoldRecord", holder: Holder, release: Callable[[], T]) -> T:
+def acting_as(record: "HoldRecord", holder: HoldingTask, release: Callable[[], T]) -> T:
     """Calls `release` on behalf of a holder of that object. It is no argument, since subclasses override `release`."""
     former = _acting.set((record, holder))
     try:
@@ -90,10 +90,10 @@ def acting_as(record: "HoldRecord", holder: Holder, release: Callable[[], T]) ->
         _acting.reset(former)
 
 
-def releaser(record: "HoldRecord") -> Holder:
+def releaser(record: "HoldRecord") -> HoldingTask:
     """The task for which the caller releases: its own, except at the end of a block."""
     of_record, holder = _acting.get() or (None, None)
-    return holder if holder is not None and of_record == record else Holder(task_token())
+    return holder if holder is not None and of_record == record else HoldingTask(task_token())
 
 
 class HoldRecord(Protocol):
@@ -154,7 +154,7 @@ def note_released(record: HoldRecord, task: int) -> None:
             _fences.set(fences)
 
 
-def release_lost(record: HoldRecord, holder: Holder, release: Callable[[], T]) -> T:
+def release_lost(record: HoldRecord, holder: HoldingTask, release: Callable[[], T]) -> T:
     """`acting_as` for a cancelled block, whose threads and shielded tasks may run on."""
     fence = _fences.get().get((record, holder.task))
     try:
@@ -175,7 +175,7 @@ def _oldest_hold() -> fencing.Held | None:
 fencing.sources.append(_oldest_hold)
 
 
-class Grant(NamedTuple):
+class TaskGrant(NamedTuple):
     """One hold, permit or item."""
 
     task: int
@@ -192,7 +192,7 @@ class Grant(NamedTuple):
 _session: Final = operator.attrgetter("session")
 
 
-def _of_this_process(grants: Iterable[Grant]) -> Iterator[Grant]:
+def _of_this_process(grants: Iterable[TaskGrant]) -> Iterator[TaskGrant]:
     return (grant for grant in grants if not grant.session or is_own(grant.session))
 
 
@@ -207,11 +207,11 @@ class Grants(Record):
         """The thread that forked this process while tasks had grants. It is in no task any more, and may reach the end
         of its parent's `async with`.
         """
-        self._all: OrderedDict[int, Grant] = OrderedDict()
-        self._by_task: dict[int, OrderedDict[int, Grant]] = {}
+        self._all: OrderedDict[int, TaskGrant] = OrderedDict()
+        self._by_task: dict[int, OrderedDict[int, TaskGrant]] = {}
         self._updating = _thread.RLock()  # for loops in several threads
 
-    def note(self, grant: Grant) -> None:
+    def note(self, grant: TaskGrant) -> None:
         """Records a grant."""
         with self._updating:
             token, own = grant.token, self._by_task.get(grant.task) or OrderedDict()
@@ -223,7 +223,7 @@ class Grants(Record):
                 outliving.add(self)
         self.stop_keeping_others(grant.session)
 
-    def latest(self, task: int, session: int = 0) -> Grant | None:
+    def latest(self, task: int, session: int = 0) -> TaskGrant | None:
         """The latest grant of that task, else of any task: for a lock, its hold. `session`: in no other."""
         with self._updating:
             for grant in reversed(self._by_task.get(task, self._all).values()):
@@ -244,7 +244,7 @@ class Grants(Record):
             own = self._by_task.get(task)
             return own is not None and session in map(_session, reversed(own.values()))
 
-    def give_back(self, task: int, session: int = 0) -> Grant | None:
+    def give_back(self, task: int, session: int = 0) -> TaskGrant | None:
         """Removes the grant that a release by this task means: its oldest in that session or its latest one, else the
         oldest of any task, which may be lost.
         """
@@ -259,7 +259,7 @@ class Grants(Record):
                 self.forget(grant)
             return grant
 
-    def releasable(self, task: int, most: int) -> list[Grant]:
+    def releasable(self, task: int, most: int) -> list[TaskGrant]:
         """The first `most` grants in the order in which `give_back` would remove them."""
         with self._updating:
             latest, own = self.session_of(task), self._by_task.get(task, OrderedDict()).values()
@@ -271,7 +271,7 @@ class Grants(Record):
             )
             return list(itertools.islice(in_order, most))
 
-    def forget(self, grant: Grant) -> None:
+    def forget(self, grant: TaskGrant) -> None:
         """Removes a grant, if it is on record."""
         with self._updating:
             token = grant.token

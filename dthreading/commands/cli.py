@@ -12,7 +12,7 @@ from dthreading import __version__
 from dthreading._system.completion import add_completion
 from dthreading._system.spellings import expanded
 from dthreading.commands import docs, lock, settings
-from dthreading.commands.failures import Failed
+from dthreading.commands.failures import CommandFailed
 from dthreading.commands.manage import (
     backup,
     delete,
@@ -67,7 +67,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         print_error("dthreading: interrupted")
         return 130
-    except (Failed, GroupUnreachable) as error:  # the latter: there is no home to look for the embedded group in
+    except (CommandFailed, GroupUnreachable) as error:  # the latter: there is no home to look for the embedded group in
         if error.args:
             print_error(f"dthreading: {error}")
         return 1

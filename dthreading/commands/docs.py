@@ -7,7 +7,7 @@ import argparse
 from pathlib import Path
 from typing import Any, Final
 
-from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.failures import CommandFailed, CommandRefused
 from dthreading.commands.printing import did_you_mean, print_json, print_table, say
 
 __all__ = ["add_parser"]
@@ -38,14 +38,14 @@ def add_parser(commands: Any) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     folder = _folder()
     if folder is None:
-        raise Failed("this installation came without its manual")
+        raise CommandFailed("this installation came without its manual")
     pages = {path.stem: path for path in (folder / "README.md", *sorted((folder / "docs").glob("*.md")))}
     if arguments.page:
         name = arguments.page.removesuffix(".md")
         path = pages.get(FORMER_NAMES.get(name, name))
         if path is None:
             hint = did_you_mean(arguments.page, pages)
-            raise Refused(f"there is no page {arguments.page!r}, but {', '.join(pages)}{hint}")
+            raise CommandRefused(f"there is no page {arguments.page!r}, but {', '.join(pages)}{hint}")
         say(path.read_text(encoding="utf-8").rstrip())
     elif arguments.json:
         print_json({name: str(path) for name, path in pages.items()})

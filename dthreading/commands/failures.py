@@ -5,14 +5,14 @@ from __future__ import annotations
 
 from dthreading.commands.printing import escaped
 
-__all__ = ["Failed", "Refused"]
+__all__ = ["CommandFailed", "CommandRefused"]
 
 
-class Failed(Exception):
+class CommandFailed(Exception):
     """Exit code 1: no replica answered, or the result cannot be written. Without a text if the reason was printed."""
 
 
-class Refused(ValueError):
+class CommandRefused(ValueError):
     """Exit code 2, as for any ValueError: nothing was changed. The text may quote clients, so it is escaped."""
 
     def __init__(self, why: str) -> None:

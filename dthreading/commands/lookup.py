@@ -18,7 +18,7 @@ from dthreading._client.settings.config import Settings
 from dthreading._client.settings.projects import shown
 from dthreading._system.modules.module_names import readable
 from dthreading._system.modules.project_root import project_of
-from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.failures import CommandFailed, CommandRefused
 from dthreading.commands.printing import did_you_mean, escaped, moment_of
 from dthreading.commands.queries import NoAnswer, ask_one, best_answer
 from dthreading.errors import DThreadingError, NotAllowed, ObjectGone, ObjectMismatch, ShutDown
@@ -69,7 +69,7 @@ def find_one(
     else:
         hint = similar_name(settings, answer["asked"], name) or "; `dthreading locks` shows those that there are"
         why = f"there is no object of the name {name!r}{hint}"
-    raise Refused(why)
+    raise CommandRefused(why)
 
 
 def _is_failed_of(entry: dict[str, Any], name: str) -> bool:
@@ -99,7 +99,7 @@ def check_place(settings: Settings, arguments: argparse.Namespace, entry: dict[s
         if sys.stdin and sys.stdin.isatty() and input(question).strip().lower() in {"y", "yes"}:
             return
     where = shlex.quote(place)
-    raise Refused(f"{described(entry)} belongs elsewhere, and is left alone; --namespace {where} {verb}s it")
+    raise CommandRefused(f"{described(entry)} belongs elsewhere, and is left alone; --namespace {where} {verb}s it")
 
 
 def call_queue(entry: dict[str, Any], operation: str, *about: object, policy: CallPolicy = CALL) -> int:
@@ -110,15 +110,15 @@ def call_queue(entry: dict[str, Any], operation: str, *about: object, policy: Ca
     try:
         return int(runtime.client().call(target, operation, about, policy, None).value)
     except ObjectGone:
-        raise Refused(f"{described(entry)} has gone by itself") from None
+        raise CommandRefused(f"{described(entry)} has gone by itself") from None
     except ShutDown:
-        raise Refused(f"{described(entry)} was shut down") from None
+        raise CommandRefused(f"{described(entry)} was shut down") from None
     except (ObjectMismatch, TypeError):  # an older group takes neither this attachment nor this operation
-        raise Refused(too_old(operation, version_needed(entry["kind"], (), operation))) from None
+        raise CommandRefused(too_old(operation, version_needed(entry["kind"], (), operation))) from None
     except NotAllowed as error:
-        raise Refused(str(error)) from None
+        raise CommandRefused(str(error)) from None
     except DThreadingError as error:
-        raise Failed(str(error)) from None
+        raise CommandFailed(str(error)) from None
 
 
 def claimed(entry: dict[str, Any]) -> str:
@@ -159,7 +159,7 @@ def send_order(settings: Settings, server: str, done: str, order: str, *about: o
     except NoAnswer as error:
         if error.is_denied:
             raise
-        raise Failed(f"{server} did not say whether it is {done}: {error.reason}") from None
+        raise CommandFailed(f"{server} did not say whether it is {done}: {error.reason}") from None
 
 
 def signature() -> str:

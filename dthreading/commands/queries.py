@@ -14,7 +14,7 @@ from typing import Any, Final
 from dthreading._client.discovery import admin_client, embedded, resolve
 from dthreading._client.settings import config
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import Failed
+from dthreading.commands.failures import CommandFailed
 from dthreading.commands.printing import print_error
 from dthreading.errors import DThreadingError, GroupUnreachable
 
@@ -29,7 +29,7 @@ _NOT_RUNNING: Final = (
 )
 
 
-class NoAnswer(Failed):
+class NoAnswer(CommandFailed):
     """A replica could not be asked. `is_denied`: a secret, right or certificate is wrong, so waiting does not help."""
 
     def __init__(self, server: str, reason: str, *, is_denied: bool = False) -> None:
@@ -161,8 +161,8 @@ def best_answer(settings: Settings, query_name: str, *about: object) -> tuple[di
     for failure in failures_in(statuses):
         print_error(failure)
     if all("error" in answer and not answer["refused"] for answer in statuses):
-        raise Failed("no replica answered")
-    raise Failed
+        raise CommandFailed("no replica answered")
+    raise CommandFailed
 
 
 def most_current_first(statuses: list[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -176,11 +176,13 @@ def replicas_with_overview(settings: Settings) -> list[dict[str, Any]]:
     statuses = ask_all(settings)
     answers = most_current_first(statuses)
     if not answers:
-        raise Failed("; ".join(dict.fromkeys(failures_in(statuses))))
+        raise CommandFailed("; ".join(dict.fromkeys(failures_in(statuses))))
     able = [answer for answer in answers if answer.get("shows") and answer["cluster"]]
     if able:
         return able
-    raise Failed("the replicas that answer are in no group yet, or have an older dthreading: see `dthreading status`")
+    raise CommandFailed(
+        "the replicas that answer are in no group yet, or have an older dthreading: see `dthreading status`"
+    )
 
 
 def warn_if_stale(answer: dict[str, Any]) -> None:

@@ -18,7 +18,7 @@ from dthreading._client.settings import client_file, config, projects
 from dthreading._system.private_files import chown_to_folder_owner, make_folders
 from dthreading._system.spellings import expanded
 from dthreading._system.text import text_of
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.printing import escaped, print_error, print_json, print_table, say
 from dthreading.commands.queries import settings_of
 from dthreading.errors import NotAuthenticated
@@ -61,7 +61,7 @@ def _use(arguments: argparse.Namespace) -> int:
     typed = {name: getattr(arguments, name) for name in OPTIONS}
     if arguments.undo:
         if any(value is not None for value in typed.values()):
-            raise Refused("--undo removes all that `use` writes, so it takes no option but --system")
+            raise CommandRefused("--undo removes all that `use` writes, so it takes no option but --system")
         return _undo(path, system=arguments.system)
     variables = {name: os.environ.get(config.VARIABLES[name]) for name in (*typed, "nameservers")}
     if typed["secret"]:
@@ -69,7 +69,9 @@ def _use(arguments: argparse.Namespace) -> int:
     given = {name: value for name, value in variables.items() if value}
     given |= {name: value for name, value in typed.items() if value is not None}
     # Parsed without the files, so that a mistake in them cannot keep this command from replacing it.
-    settings = config.parse({name: client_file.Value(key, given.get(name)) for name, key in client_file.KEYS.items()})
+    settings = config.parse(
+        {name: client_file.RawSetting(key, given.get(name)) for name, key in client_file.KEYS.items()}
+    )
     new = _values_to_write(given, settings)
     _change(path, new, system=arguments.system)
     say(f"Wrote {path}:")
@@ -96,7 +98,7 @@ def _change(path: Path, new: dict[str, str | None], *, system: bool) -> bool:
             return False
         _write(path, text, system=system)
     except OSError as error:
-        raise Refused(f"{path} cannot be written: {error.strerror}") from None
+        raise CommandRefused(f"{path} cannot be written: {error.strerror}") from None
     return True
 
 
@@ -106,7 +108,7 @@ def _file_to_write(*, system: bool) -> Path:
     named = os.environ.get(client_file.FILE_VARIABLE)
     path = client_file.files()[0] if named else client_file.user_file(os.environ)
     if path is None:
-        raise Refused("this user has no home: set HOME, or give --system")
+        raise CommandRefused("this user has no home: set HOME, or give --system")
     return Path(path).absolute()
 
 
@@ -122,19 +124,19 @@ def _values_to_write(given: dict[str, str], settings: config.Settings) -> dict[s
 
 def _line(key: str, value: str) -> str:
     if not value.isprintable():
-        raise Refused(f"{key} {value!r} has characters that cannot be printed")
+        raise CommandRefused(f"{key} {value!r} has characters that cannot be printed")
     return f"{key} = {json.dumps(value, ensure_ascii=False)}"  # without such characters, that is TOML too
 
 
 def _updated(path: Path, new: dict[str, str | None]) -> str:
     """The file's text with the new values, and with its other lines and comments as they are."""
     if path.exists() and not path.is_file():
-        raise Refused(f"{path} is not a regular file")
+        raise CommandRefused(f"{path} is not a regular file")
     try:
         if path.exists():
             client_file.read(str(path))
     except ValueError as error:
-        raise Refused(f"{error}; correct the file or remove it") from None
+        raise CommandRefused(f"{error}; correct the file or remove it") from None
     lines, entry = [], ""
     missing = dict(new)
     for line in text_of(path.read_bytes()).splitlines() if path.exists() else ():
@@ -213,7 +215,7 @@ def _unusable_credentials(path: Path, settings: config.Settings) -> list[str]:
 
 def _show(arguments: argparse.Namespace) -> int:
     if arguments.file is not None and not Path(arguments.file).exists():
-        raise Refused(f"{arguments.file} does not exist")
+        raise CommandRefused(f"{arguments.file} does not exist")
     settings = settings_of(arguments)
     values = config.values()
     options = {name: f"--{key}" for name, key in client_file.KEYS.items()}

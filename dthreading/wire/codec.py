@@ -286,7 +286,7 @@ TAGS: Final[dict[int, type]] = {
     34: messages.Alive,
     35: messages.Leader,
     36: messages.MoveOn,
-    37: messages.Answer,
+    37: messages.QueryAnswer,
     38: messages.Servers,
     39: messages.StackRequest,
     40: messages.Probe,

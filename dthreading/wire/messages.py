@@ -358,7 +358,7 @@ class Servers(NamedTuple):
     addresses: tuple[str, ...]
 
 
-class Answer(NamedTuple):
+class QueryAnswer(NamedTuple):
     """Answers `Query(number)`; or, with the number `NOTICE`, gives a client a warning to log."""
 
     number: int
@@ -366,7 +366,7 @@ class Answer(NamedTuple):
 
 
 NOTICE: Final = 0
-"""The number of an `Answer` on a client's connection. Clients up to 0.2.0 ignore it, but refuse a new message type."""
+"""The number of a `QueryAnswer` on a client's connection. Clients up to 0.2.0 ignore it, but refuse a new message."""
 
 
 class Lifetime(IntEnum):
@@ -385,7 +385,7 @@ Command: TypeAlias = Open | Resume | Close | Attach | Detach | Call | Withdraw |
 ToReplica: TypeAlias = Command | Keepalive | CloseAtEnd | Waits | Query
 ToClient: TypeAlias = (
     Opened | Resumed | Ended | Reply | Alive | StackRequest | Probe | Deadlocked | Recall
-    | Leader | MoveOn | Servers | Answer | Rejected
+    | Leader | MoveOn | Servers | QueryAnswer | Rejected
 )  # fmt: skip
 Message: TypeAlias = Handshake | ToReplica | StackReply | ToClient
 

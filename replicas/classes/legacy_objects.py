@@ -15,7 +15,7 @@ from replicas.classes.class_loader import Loaded
 from replicas.classes.images import Image
 from replicas.classes.instance import Instance
 from replicas.classes.library import Clock
-from replicas.classes.worker_messages import Key, Step, Stored, Tag
+from replicas.classes.worker_messages import CallOutcome, Key, Stored, Tag
 
 __all__ = ["Past", "replay", "restored"]
 
@@ -130,7 +130,7 @@ class _Replay:
     def past(self) -> Past:
         self._save()
         waiting = [(key, payload) for key, payload in self._waiting.items() if key in self._still_waiting]
-        steps = self._steps | {key: (Step.SENT_ON, key, payload) for key, payload in waiting}
+        steps = self._steps | {key: (CallOutcome.SENT_ON, key, payload) for key, payload in waiting}
         return Past(self._stored._replace(waiting=waiting), [*steps.values()])
 
 

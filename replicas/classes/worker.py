@@ -17,7 +17,7 @@ from replicas.classes.initial_state import INITIAL_BYTES_MAX, initial_image
 from replicas.classes.instance import Corrupted, Instance
 from replicas.classes.library import Clock
 from replicas.classes.new_fields import add_new_fields
-from replicas.classes.worker_messages import MAKING, Change, Done, Failed, Key, Step, Stored, Tag, pack
+from replicas.classes.worker_messages import MAKING, CallOutcome, Change, Done, Key, Stored, Tag, WorkerFailed, pack
 
 __all__ = ["Worker"]
 
@@ -87,7 +87,7 @@ class Worker:
         """Whether `take` has something to do."""
         return bool(self._busy)
 
-    def take(self) -> Done | Failed:
+    def take(self) -> Done | WorkerFailed:
         """Runs a batch of the object whose turn it is."""
         run = self._busy.pop(next(iter(self._busy)))
         self._clock.told(self._told_ms)
@@ -95,7 +95,7 @@ class Worker:
             return self._batch(run)
         except Corrupted as corrupted:
             self._runs, self._busy = {}, {}
-            return Failed(run.number, self._key, *corrupted.args)
+            return WorkerFailed(run.number, self._key, *corrupted.args)
 
     def _batch(self, run: _Run) -> Done:
         stored = run.stored
@@ -105,7 +105,7 @@ class Worker:
             step, value = run.refusal
             steps = [(step, key, value) for tag, key, *_ in run.pending if tag == Tag.CALL]
             run.pending.clear()
-            _, error, *_ = value if step == Step.REFUSED else ("", "")
+            _, error, *_ = value if step == CallOutcome.REFUSED else ("", "")
             return Done(run.number, steps, b"", (), self._clock.time_ms(), None, False, False, error)
         loaded = instance.image.loaded
         loaded.enter()
@@ -165,10 +165,13 @@ class Worker:
             past = legacy_objects.replay(stored, self._upgraded, lambda: begins(MAKING))
             image = self._upgraded(loaded, stored.version, past.stored)
         except CallRefused as refusal:
-            run.refusal = Step.REFUSED, (refusal.args[0], f"{stored.name!r}: {refusal.args[1]}", *refusal.args[2:])
+            run.refusal = (
+                CallOutcome.REFUSED,
+                (refusal.args[0], f"{stored.name!r}: {refusal.args[1]}", *refusal.args[2:]),
+            )
             return False
         except _NotMade as failure:
-            run.refusal = Step.ANSWERED, failure.args
+            run.refusal = CallOutcome.ANSWERED, failure.args
             return False
         except MemoryError:
             raise Corrupted("limit", "has run out of memory") from None

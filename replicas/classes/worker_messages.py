@@ -16,8 +16,23 @@ import msgpack
 from dthreading.wire.codec import pack_state
 
 __all__ = [
-    "AT", "BOARD", "LEFT", "MAKING", "READ_BYTES", "Change", "Done", "Failed", "Key", "Step", "Stored", "Tag",
-    "frame", "frames", "leaver_of", "pack", "unpack",
+    "AT",
+    "BOARD",
+    "LEFT",
+    "MAKING",
+    "READ_BYTES",
+    "CallOutcome",
+    "Change",
+    "Done",
+    "Key",
+    "Stored",
+    "Tag",
+    "WorkerFailed",
+    "frame",
+    "frames",
+    "leaver_of",
+    "pack",
+    "unpack",
 ]  # fmt: skip
 
 Key: TypeAlias = tuple[int, int, int]
@@ -62,7 +77,7 @@ class Tag(IntEnum):
     """Key, method and arguments of a call that was waiting before the journal began."""
 
 
-class Step(IntEnum):
+class CallOutcome(IntEnum):
     """What became of a call. A step is `(one of these, key, value)`."""
 
     ANSWERED = 0
@@ -130,7 +145,7 @@ class Done(NamedTuple):
     """The last error that had no caller to report it to."""
 
 
-class Failed(NamedTuple):
+class WorkerFailed(NamedTuple):
     """A worker has become unusable."""
 
     run: int

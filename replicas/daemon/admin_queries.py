@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.auth.rights import Rights
-from dthreading.wire.messages import Answer, Query
+from dthreading.wire.messages import Query, QueryAnswer
 from replicas.daemon.disk.backup_sender import Backups
 from replicas.daemon.settings.address import Address, BadOptions
 
@@ -43,7 +43,7 @@ class AdminQueries:
         daemon, clients, core, name = self._daemon, self._daemon.clients, self._daemon.core, query.name
 
         def answer(value: dict[str, Any]) -> None:
-            clients.send(connection, Answer(query.number, value))
+            clients.send(connection, QueryAnswer(query.number, value))
 
         if name == "status":
             answer(self._health.status())

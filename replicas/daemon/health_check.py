@@ -10,7 +10,7 @@ import time
 from collections import defaultdict, deque
 from typing import TYPE_CHECKING, Any, Final
 
-from dthreading.wire.admin.problems import Kind, problems_of
+from dthreading.wire.admin.problems import ProblemKind, problems_of
 from replicas import __version__
 from replicas.daemon.disk.data_directory import disk_bytes, disk_free, is_gone
 from replicas.daemon.problem_log import ProblemLog
@@ -118,7 +118,9 @@ class HealthCheck:
         silence.
         """
         facts = self._facts()
-        logged = [member for member in facts["silent"] if self._problem_log.has_logged(Kind.MEMBER_SILENT, member)]
+        logged = [
+            member for member in facts["silent"] if self._problem_log.has_logged(ProblemKind.MEMBER_SILENT, member)
+        ]
         return {**facts, "silent": logged}
 
     def _facts(self) -> dict[str, Any]:

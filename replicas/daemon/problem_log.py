@@ -10,14 +10,14 @@ from collections.abc import Collection
 from dataclasses import dataclass, field
 from typing import Final
 
-from dthreading.wire.admin.problems import Kind, Problem
+from dthreading.wire.admin.problems import Problem, ProblemKind
 
 __all__ = ["ProblemLog"]
 
 GRACE_MS: Final = 3000
 """A transient problem is logged only if it lasts this long: several elections, or a restart on an idle machine."""
 
-TRANSIENT: Final = (Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT, Kind.DATABASE_AWAY)
+TRANSIENT: Final = (ProblemKind.NO_GROUP, ProblemKind.NO_LEADER, ProblemKind.MEMBER_SILENT, ProblemKind.DATABASE_AWAY)
 """The kinds that get that grace, since every start has them."""
 
 
@@ -32,16 +32,16 @@ class _LoggedProblem:
         if kind in TRANSIENT and now_ms - self.since_ms < GRACE_MS:
             return False
         # A new reason for being kept out of the group needs another remedy, so it is logged too.
-        return self.problem.text not in self.logged if kind is Kind.NO_GROUP else not self.logged
+        return self.problem.text not in self.logged if kind is ProblemKind.NO_GROUP else not self.logged
 
 
 class ProblemLog:
     """The problems that last. `update` is called once a second."""
 
     def __init__(self) -> None:
-        self._lasting: dict[tuple[Kind, tuple[int, str]], _LoggedProblem] = {}
+        self._lasting: dict[tuple[ProblemKind, tuple[int, str]], _LoggedProblem] = {}
 
-    def has_logged(self, kind: Kind, about: tuple[int, str]) -> bool:
+    def has_logged(self, kind: ProblemKind, about: tuple[int, str]) -> bool:
         """Whether that problem lasts and has been logged."""
         lasting = self._lasting.get((kind, about))
         return lasting is not None and bool(lasting.logged)

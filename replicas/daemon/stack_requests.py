@@ -8,7 +8,7 @@ import itertools
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.messages import Answer, Query, StackReply, StackRequest
+from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackRequest
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -56,7 +56,7 @@ class StackRequests:
         if not 0 < len(threads) <= THREADS_MAX or any(type(one) is not int or one < 0 for one in threads):
             raise ProtocolError(f"where takes a session and the numbers of 1 to {THREADS_MAX} threads")
         if program is None:
-            self._send(operator, Answer(query.number, None))
+            self._send(operator, QueryAnswer(query.number, None))
             return
         number = next(self._numbers)
         timer = asyncio.get_running_loop().call_later(ANSWER_S, self._answer, number, ())
@@ -71,4 +71,4 @@ class StackRequests:
 
     def _answer(self, number: int, places: tuple[tuple[str, ...], ...]) -> None:
         asked = self._asked.pop(number)
-        self._send(asked.operator, Answer(asked.number, places))
+        self._send(asked.operator, QueryAnswer(asked.number, places))

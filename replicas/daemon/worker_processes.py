@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Any, Final
 
-from replicas.classes.worker_messages import BOARD, MAKING, READ_BYTES, Done, Failed, frame, frames
+from replicas.classes.worker_messages import BOARD, MAKING, READ_BYTES, Done, WorkerFailed, frame, frames
 from replicas.daemon.process.log_output import LogLimiter, log
 from replicas.daemon.process.memory_files import memory_file
 
@@ -73,8 +73,8 @@ class Workers:
             self._processes.popitem()[1].kill()
 
     def _start(self, number: int, environment: tuple[str, ...]) -> None:
-        def on_message(message: Done | Failed) -> None:
-            if isinstance(message, Failed):
+        def on_message(message: Done | WorkerFailed) -> None:
+            if isinstance(message, WorkerFailed):
                 self._limiter.warn(
                     self._loop.time(), f"a worker of users' classes is given up: what it ran {message.why}"
                 )
@@ -89,7 +89,7 @@ class Workers:
             self._processes[number] = _Process(self._loop, environment, on_message, on_slow)
         except OSError as error:
             self._loop.call_soon(
-                on_message, Failed(0, MAKING, "internal", f"has no worker: none can be started ({error})")
+                on_message, WorkerFailed(0, MAKING, "internal", f"has no worker: none can be started ({error})")
             )
 
 
@@ -108,7 +108,7 @@ class _Process:
         self,
         loop: Loop,
         environment: tuple[str, ...],
-        on_message: Callable[[Done | Failed], None],
+        on_message: Callable[[Done | WorkerFailed], None],
         on_slow: Callable[..., None],
     ) -> None:
         import subprocess  # noqa: PLC0415 - slow to import, and most groups have no classes
@@ -164,7 +164,9 @@ class _Process:
         try:
             data = os.read(self._from_worker, READ_BYTES)
             self._received += data
-            messages = [Done(*one) if len(one) == len(Done._fields) else Failed(*one) for one in frames(self._received)]
+            messages = [
+                Done(*one) if len(one) == len(Done._fields) else WorkerFailed(*one) for one in frames(self._received)
+            ]
         except BlockingIOError:
             return
         except (OSError, ValueError, TypeError):  # a user's method has written to our pipe
@@ -203,7 +205,7 @@ class _Process:
         elif self._polls * POLL_S >= most_s:
             self.kill()
             why = f"has not ended after {most_s} s (METHOD_S_MAX): it is given up, and has changed nothing"
-            self._on_message(Failed(run, tuple(key), "limit", why))
+            self._on_message(WorkerFailed(run, tuple(key), "limit", why))
         elif self._polls:
             self._on_slow(run, tuple(key), int(self._polls * POLL_S * 1000))
 
@@ -215,11 +217,13 @@ class _Process:
         how = f"by {signal.Signals(-code).name}" if -code in signal.valid_signals() else f"with the status {code}"
         if serial:
             self._on_message(
-                Failed(run, tuple(key), "runtime" if run else "", f"has ended its worker {how}, and changed nothing")
+                WorkerFailed(
+                    run, tuple(key), "runtime" if run else "", f"has ended its worker {how}, and changed nothing"
+                )
             )
         else:
             why = f"has no worker: that has ended {how}; see the leader's log"
-            self._on_message(Failed(0, MAKING, "internal", why))
+            self._on_message(WorkerFailed(0, MAKING, "internal", why))
 
     def kill(self) -> None:
         """Kills the worker and its process group."""

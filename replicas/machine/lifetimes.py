@@ -15,7 +15,7 @@ from dthreading.wire.messages import Attach, Lifetime
 from dthreading.wire.notes import NOTES_SINCE, Note, note_in
 from replicas.machine.log_commands import Finish, Reset
 from replicas.machine.sessions import Session
-from replicas.machine.state import State
+from replicas.machine.state import MachineState
 from replicas.objects.base import Refused, Replicated
 from replicas.objects.owners import is_namespace, is_process, process_key, run_key
 from replicas.objects.registry import GONE
@@ -44,7 +44,7 @@ DROPPED_AT_ONCE: Final = 200
 _JUST_BEGUN: Final = Note("")
 
 
-def runs_of(state: State, attach: Attach) -> list[str]:
+def runs_of(state: MachineState, attach: Attach) -> list[str]:
     """The runs that a session joins by this attachment or note."""
     namespace, name = attach.namespace, attach.name
     if attach.lifetime == Lifetime.NAMED:
@@ -58,14 +58,14 @@ def runs_of(state: State, attach: Attach) -> list[str]:
     return list(filter(None, dict.fromkeys(runs)))
 
 
-def needs_time(state: State, command: object) -> bool:
+def needs_time(state: MachineState, command: object) -> bool:
     """Whether the group's clock has to be up to date when that command is applied."""
     if isinstance(command, Attach) and not command.handle and (finished := state.registry.owners.finished):
         return any(run in finished for run in runs_of(state, command))
     return isinstance(command, Finish)
 
 
-def on_note(state: State, session: Session, attach: Attach) -> None:
+def on_note(state: MachineState, session: Session, attach: Attach) -> None:
     """Applies a note. It comes after the attachment of a private object, and before any other."""
     registry, note = state.registry, note_in(attach)
     if note is None or state.limits.machine_version < NOTES_SINCE:
@@ -91,7 +91,7 @@ def on_note(state: State, session: Session, attach: Attach) -> None:
         registry.keep(process_key(note.owner), found)
 
 
-def before_attach(state: State, session: Session, attach: Attach) -> None:
+def before_attach(state: MachineState, session: Session, attach: Attach) -> None:
     """Has the session join the object's run, as a process that has just begun unless a note has said otherwise.
 
     Raises:
@@ -111,7 +111,7 @@ def before_attach(state: State, session: Session, attach: Attach) -> None:
             raise Refused("gone", text, attach.handle)
 
 
-def _join_earlier_users(state: State, attach: Attach, run: str) -> None:
+def _join_earlier_users(state: MachineState, attach: Attach, run: str) -> None:
     """The sessions that have opened an object by its name alone belong to its run once it becomes temporary."""
     found = state.registry.objects.get((attach.namespace, attach.name))
     if found is not None and found.run is None and found.attached:
@@ -121,7 +121,7 @@ def _join_earlier_users(state: State, attach: Attach, run: str) -> None:
                 _join(state, session, run)
 
 
-def _enter(state: State, session: Session, run: str, note: Note) -> None:
+def _enter(state: MachineState, session: Session, run: str, note: Note) -> None:
     owners = state.registry.owners
     if run in owners.finished and note.program not in owners[run].programs:
         began_us = state.clock.now_us - 1000 * note.age_ms
@@ -132,7 +132,7 @@ def _enter(state: State, session: Session, run: str, note: Note) -> None:
         owners[run].programs = (*owners[run].programs, note.program)[-PROGRAMS_MAX:]
 
 
-def _join(state: State, session: Session, key: str) -> None:
+def _join(state: MachineState, session: Session, key: str) -> None:
     if key in session.owners:
         return
     owners = state.registry.owners
@@ -146,7 +146,7 @@ def _join(state: State, session: Session, key: str) -> None:
     owners.join(key, state.applied)
 
 
-def before_end(state: State, session: Session, *, has_exited: bool, is_closed: bool) -> None:
+def before_end(state: MachineState, session: Session, *, has_exited: bool, is_closed: bool) -> None:
     """Called when the session's holds have ended, and it is still attached to its objects.
 
     Args:
@@ -172,7 +172,7 @@ def before_end(state: State, session: Session, *, has_exited: bool, is_closed: b
             registry.keep(process_key(str(session.id)), obj)
 
 
-def ending(state: State, key: str, ago_ms: int = 0) -> Finish | Reset:
+def ending(state: MachineState, key: str, ago_ms: int = 0) -> Finish | Reset:
     """The command to propose when the processes of an idle owner are taken to have ended."""
     epoch = state.registry.owners.idle[key]
     if is_namespace(key) or state.limits.machine_version < NOTES_SINCE:
@@ -180,7 +180,7 @@ def ending(state: State, key: str, ago_ms: int = 0) -> Finish | Reset:
     return Finish(key, epoch, ago_ms, *state.ballot_in_force)
 
 
-def drop_overdue(state: State) -> None:
+def drop_overdue(state: MachineState) -> None:
     """Ends the owners that finished UNUSED_US_MAX ago."""
     owners = state.registry.owners
     for _ in range(DROPPED_AT_ONCE):

@@ -20,7 +20,7 @@ from dthreading.errors import ProtocolError
 from dthreading.wire.codec import pack_state, unpack_state
 from dthreading.wire.messages import Lifetime, Reply
 from replicas.machine.sessions import CallRecord, Session
-from replicas.machine.state import State
+from replicas.machine.state import MachineState
 from replicas.objects import KINDS
 from replicas.objects.base import Refused, Replicated, Waiter
 from replicas.objects.owners import Owner, Owners
@@ -100,7 +100,7 @@ class SnapshotWriter:
 
     """
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: MachineState) -> None:
         self._state = state
         self._sessions = dict(state.sessions)
         self._objects = dict(state.registry.numbers)
@@ -162,7 +162,7 @@ class SnapshotWriter:
 # --- images: always copies, since the state changes while they are written --------------------------------------
 
 
-def image_of_head(state: State) -> Image:
+def image_of_head(state: MachineState) -> Image:
     """The global records: counters, settings, digest, members, classes and moved names."""
     round, replica = state.ballot_in_force
     settings = state.limits.to_settings()
@@ -249,7 +249,7 @@ def image_of_object(saved: Replicated) -> Image:
 # --- loading ----------------------------------------------------------------------------------------------------
 
 
-def load(state: State, chunks: Iterable[bytes]) -> None:
+def load(state: MachineState, chunks: Iterable[bytes]) -> None:
     """Fills a new machine from a snapshot, however its bytes are split into chunks.
 
     Raises:
@@ -290,7 +290,7 @@ def _bodies(chunks: Iterable[bytes]) -> Iterator[bytes]:
 class _Loader:
     """Takes the records in order, and resolves forward references at the end."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: MachineState) -> None:
         self._state = state
         self._objects = state.registry.numbers
         self._session: Session | None = None

@@ -58,7 +58,7 @@ from replicas.objects.usage import NOWHERE, Usage
 
 if TYPE_CHECKING:
     from replicas.objects.class_catalogue import Catalogue
-    from replicas.objects.clock import Clock
+    from replicas.objects.clock import GroupClock
     from replicas.objects.machine_limits import Limits
 
 __all__ = [
@@ -109,7 +109,7 @@ class Services(Protocol):
     """Users' classes."""
     now_ms: int
     """The latest time that users' classes have seen, in milliseconds since 1970."""
-    clock: Clock
+    clock: GroupClock
     """The group's clock, for delays."""
     applied: int
     """The slot that is being applied."""
@@ -559,7 +559,7 @@ class Replicated:
         """Called when the whole snapshot is loaded."""
 
     def on_time(self, most: int) -> int | None:  # noqa: ARG002 - for subclasses
-        """Its alarm is due (see `Clock`), and the clock was read after all earlier entries. Handles at most `most`
+        """Its alarm is due (see `GroupClock`), and the clock was read after all earlier entries. Handles at most `most`
         items, and returns its next alarm, if any.
         """
         return None

@@ -12,7 +12,7 @@ from typing import Any, Final, NamedTuple
 
 from replicas.objects.timers import Timers
 
-__all__ = ["SOON", "WORK_AT_ONCE", "Clock", "HostClocks", "Time"]
+__all__ = ["SOON", "WORK_AT_ONCE", "GroupClock", "HostClocks", "Time"]
 
 SOON: Final = 0
 """An alarm that the next `Time` entry rings."""
@@ -48,7 +48,7 @@ class Time(NamedTuple):
     """If not, it only records that replica's clocks."""
 
 
-class Clock:
+class GroupClock:
     """The replicated part of the clock; `Timekeeper` proposes the entries."""
 
     def __init__(self) -> None:

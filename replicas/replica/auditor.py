@@ -293,7 +293,7 @@ def _replicas(replicas: list[int]) -> str:
 def _of_this(replica: int, names: str, slot: int) -> str:
     return (
         f"the state of this replica, {replica}, differs from that of the majority in {names}, as it was in slot {slot}:"
-        " its memory has gone bad, or its program, so it takes no further part; let a newcomer on an empty data"
+        " its memory has gone bad, or its program, so it takes no further part; let a learner on an empty data"
         f" directory take its place (dthreading members replace {replica} ADDRESS), and test the machine's memory"
     )
 
@@ -301,7 +301,7 @@ def _of_this(replica: int, names: str, slot: int) -> str:
 def _of_another(replica: int, names: str, slot: int) -> str:
     return (
         f"the state of replica {replica} differs from that of the majority in {names}, as it was in slot {slot}: it"
-        f" stops by itself; let a newcomer take its place (dthreading members replace {replica} ADDRESS)"
+        f" stops by itself; let a learner take its place (dthreading members replace {replica} ADDRESS)"
     )
 
 

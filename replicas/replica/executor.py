@@ -14,7 +14,7 @@ from itertools import count
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from dthreading.wire.limits import COMMAND_BYTES_MAX
-from replicas.classes.worker_messages import AT, MAKING, Done, Failed, Key, Step, Tag, leaver_of
+from replicas.classes.worker_messages import AT, MAKING, CallOutcome, Done, Key, Tag, WorkerFailed, leaver_of
 from replicas.machine.log_commands import codec
 from replicas.objects.base import Refused
 from replicas.objects.kinds.user_object import Ran, UserObject, is_at_guard, key_of
@@ -220,12 +220,12 @@ class Executor:
                 self._stop(run)
                 self._schedule(run)
 
-    def on_worker_message(self, number: int, message: Done | Failed) -> None:
+    def on_worker_message(self, number: int, message: Done | WorkerFailed) -> None:
         """A worker has run something, or has failed."""
         worker = self._workers.get(number)
         if worker is None:
             return
-        if isinstance(message, Failed):
+        if isinstance(message, WorkerFailed):
             self._failed(worker, message)
         elif (run := worker.runs.get(message.run)) is not None:
             run.slow, run.due_ms = None, message.due_ms
@@ -365,7 +365,7 @@ class Executor:
             del self._open[worker.environment]
         self._tell(worker.number, None)
 
-    def _failed(self, worker: _Worker, failure: Failed) -> None:
+    def _failed(self, worker: _Worker, failure: WorkerFailed) -> None:
         """Refuses the call that caused it, and moves all else to another worker. If none can start, refuses all."""
         self._end(worker)
         for run in worker.runs.values():
@@ -392,10 +392,10 @@ class Executor:
         error = known.last_error
         for key, why in poison.items():
             if key in {MAKING, AT} or leaver_of(key) in known.missed:
-                steps.append((Step.UNCALLED, key, None))
+                steps.append((CallOutcome.UNCALLED, key, None))
                 _, error = why
             elif key in run.calls or known.waiting.find(*key) is not None:
-                steps.append((Step.REFUSED, key, why))
+                steps.append((CallOutcome.REFUSED, key, why))
                 run.poison[key] = why  # until it is answered: this entry may not count
         if steps:
             self._log(run, Done(0, steps, b"", (), self.now_ms, known.due_ms, False, False, error))
@@ -425,9 +425,9 @@ class Executor:
         if seen is not None:
             for step, key, _ in ran.steps:
                 run.calls.pop(key, None)
-                if counts and step == Step.REFUSED:
+                if counts and step == CallOutcome.REFUSED:
                     run.poison.pop(key, None)
-                elif step == Step.WAITS and run.known.waiting.find(*key) is None:  # its withdrawal was first
+                elif step == CallOutcome.WAITS and run.known.waiting.find(*key) is None:  # its withdrawal was first
                     self._send(run, Tag.GONE, key)
         if counts and seen is not None:
             self._show(run, seen)

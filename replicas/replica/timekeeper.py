@@ -12,7 +12,7 @@ from collections.abc import Callable
 
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
-from replicas.objects.clock import Clock, HostClocks, Time
+from replicas.objects.clock import GroupClock, HostClocks, Time
 
 __all__ = ["HostClocks", "Timekeeper"]
 
@@ -52,7 +52,7 @@ class Timekeeper:
         time = Time(host.steady_us + self._offset_us, *host, *ballot, is_leaders=False)
         return [] if host.boot in clock.offsets else [time]
 
-    def _observe(self, clock: Clock) -> None:
+    def _observe(self, clock: GroupClock) -> None:
         if clock.slot != self._seen:
             self._seen, self._offset_us = clock.slot, clock.now_us - self._read().steady_us
 
@@ -71,12 +71,12 @@ class Timekeeper:
         """It no longer leads."""
         self.is_stale = False
 
-    def record(self, clock: Clock) -> None:
+    def record(self, clock: GroupClock) -> None:
         """Proposes the time if any object waits for one, so that the next leader can go on from here."""
         if clock.alarms.due:
             self.propose()
 
-    def check(self, clock: Clock) -> None:
+    def check(self, clock: GroupClock) -> None:
         """Proposes the time if an alarm is due. One entry is in flight at a time, so that calls come in between."""
         due_us = clock.alarms.earliest
         self.is_stale = due_us is not None and due_us <= self.now_us
@@ -89,7 +89,7 @@ class Timekeeper:
         self._proposed_us, self.is_stale = max(host.steady_us + self._offset_us, self._proposed_us + 1), False
         self._propose(log_commands.codec.encode(Time(self._proposed_us, *host, *self._ballot, is_leaders=True)))
 
-    def pause_ms(self, clock: Clock) -> int | None:
+    def pause_ms(self, clock: GroupClock) -> int | None:
         """How long it is until `check` is due; None if no alarm is set, or an entry is in flight."""
         due_us = clock.alarms.earliest
         if due_us is None or self._proposed_us > clock.now_us:

@@ -78,7 +78,9 @@ def shown() -> Iterator[Entry]:
 def unmentioned(value: Any) -> list[str]:
     """The parameters that the docstring has neither under `Args:` nor in backticks. A class has its constructor's."""
     function = value.__init__ if isinstance(value, type) else value
-    if not inspect.isroutine(function) or not getattr(function, "__module__", "").startswith(("dthreading", __name__)):
+    if not inspect.isroutine(function) or not str(getattr(function, "__module__", "")).startswith(
+        ("dthreading", __name__)
+    ):
         return []  # a property, or inherited from the standard library
     docstring = inspect.getdoc(value) or ""
     mentioned = re.findall(r"^ +\**(\w+): ", docstring, re.MULTILINE)

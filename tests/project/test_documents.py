@@ -21,7 +21,7 @@ import dthreading.errors
 from dthreading._client.settings import config
 from dthreading.wire import limits
 from replicas.daemon.settings import option_table, options
-from replicas.replica.clients.quota_limits import Shares
+from replicas.replica.clients.quota_limits import QuotaLimits
 
 ROOT = Path(__file__).resolve().parents[2]
 PAGES = [ROOT / name for name in ("README.md", "CONTRIBUTING.md", "CHANGELOG.md", "ARCHITECTURE.md")]
@@ -235,7 +235,7 @@ def named_numbers(path: Path) -> list[list[str]]:
 
 
 def share_rows() -> list[list[str]]:
-    """Return the fields of `Shares`, each with its docstring."""
+    """Return the fields of `QuotaLimits`, each with its docstring."""
     tree = ast.parse((ROOT / "replicas" / "replica" / "clients" / "quota_limits.py").read_text(encoding="utf-8"))
     (declared,) = (node for node in tree.body if isinstance(node, ast.ClassDef))
     found = []
@@ -243,7 +243,7 @@ def share_rows() -> list[list[str]]:
         if isinstance(node, ast.AnnAssign) and isinstance(node.target, ast.Name):
             assert isinstance(after, ast.Expr)
             assert isinstance(after.value, ast.Constant)
-            found.append(limit_row(node.target.id, getattr(Shares(), node.target.id), after.value.value))
+            found.append(limit_row(node.target.id, getattr(QuotaLimits(), node.target.id), after.value.value))
     return found
 
 

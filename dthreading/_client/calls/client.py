@@ -3,7 +3,7 @@
 `dialer` and `link`.
 
 A calling thread encodes its call, writes it to the socket itself, and sleeps until the answer comes. A coroutine, which
-must not block its thread, uses `launch` (see `event_loops`). Launched calls reach the group in order, within one
+must not block its thread, uses `start_call` (see `event_loops`). Started calls reach the group in order, within one
 session.
 """
 
@@ -68,15 +68,15 @@ BYTES_MAX: Final = 1024 * 1024
 """The most bytes of those calls in flight: a keepalive would wait behind them."""
 
 AHEAD_MAX: Final = 256
-"""With this many calls in flight, `tell` declines. Each takes a call slot, which the replicas remember, so a program
-that reports ten thousand tasks in one loop has to slow down.
+"""With this many calls in flight, `send_one_way` declines. Each takes a call slot, which the replicas remember, so a
+program that reports ten thousand tasks in one loop has to slow down.
 """
 
 RECONNECT_S: Final = 0.01
 """How often a caller checks on a call that waits for the service thread to connect."""
 
 BURST_S: Final = 0.0005
-"""Calls launched within this time of each other are a burst, as when many tasks are woken at once."""
+"""Calls started within this time of each other are a burst, as when many tasks are woken at once."""
 
 BURST_MAX: Final = 3
 """So many calls of a burst are written by their caller. The service thread writes the rest in batches, even if the
@@ -324,7 +324,9 @@ class Client(BaseClient):
 
     # --- calls that are not waited for at once
 
-    def tell(self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, within: int) -> bool:
+    def send_one_way(
+        self, target: Target, operation: str, arguments: tuple[Any, ...], policy: CallPolicy, within: int
+    ) -> bool:
         """Sends a call that returns no value, without waiting. It reaches the group before this thread's next call,
         even if the process exits at once; an error is only logged. False: nothing was sent, so use `call`.
         """
@@ -385,10 +387,10 @@ class Client(BaseClient):
 
     # --- for event loops
 
-    def launch(
+    def start_call(
         self, request: Request, wake: Any, former: PendingCall | None = None, *, is_awaited: bool = True
     ) -> PendingCall:
-        """Begins a call behind all launched ones, without ever blocking. It must be passed to `collect` or `leave`.
+        """Begins a call behind all started ones, without ever blocking. It must be passed to `collect` or `leave`.
 
         Args:
             request: the request.
@@ -418,22 +420,16 @@ class Client(BaseClient):
                 self._submit(call, may_block=False)
             if is_awaited:
                 if not service.threaded:
-                    raise GroupUnreachable(f"{describe_call(call)}: the interpreter is shutting down")  # noqa: TRY301 - to undo it
-                if (link := service.dialer.link) is not None:
-                    link.role.awaited = True
-                    if not link.role.ours:
-                        service.wake()
-            return call
-        except BaseException:
-            self.leave(call)
-            raise
+                    raise GroupUnreachable(f"{describe_call(call)}: the interpreter is shutting down")  # noqa: TRY301 -
+                    to undo it if (link := service.dialer.link) is not None: link.role.awaited = True if not
+                    link.role.ours: service.wake() return call except BaseException: self.leave(call) raise
 
     def may_wait(self) -> bool:
         """Whether the calling thread may block: another thread would read its answer."""
         return not self._service.is_served_here() and not sys.is_finalizing()
 
-    def call_in_turn(self, request: Request, seconds: float) -> Answer:
-        """As `call`, but ordered behind all launched calls, and for `seconds` at most.
+    def call_ordered(self, request: Request, seconds: float) -> Answer:
+        """As `call`, but ordered behind all started calls, and for `seconds` at most.
 
         Raises:
             GroupUnreachable: no answer came in time, and the call has no effect or is undone.
@@ -445,7 +441,7 @@ class Client(BaseClient):
             return self.call(target, operation, arguments, policy, others=others, within=within)
         until = self._clock() + seconds
         while True:
-            call = self.launch(request, new_wake(), is_awaited=False)
+            call = self.start_call(request, new_wake(), is_awaited=False)
             try:
                 if not self._sleep_until(call, until):
                     break
@@ -479,7 +475,7 @@ class Client(BaseClient):
 def _tell_flags(link: Link) -> int:
     """The thread's next call nearly always follows at once, so the kernel holds this one back and both share a sync of
     the log. If none follows, the service thread sends it when it takes the read role back; so not while it has that.
-    See test_client_tell.py.
+    See test_client_one_way.py.
     """
     return NO_SIGNAL if link.role.ours else NO_HURRY
 

@@ -5,8 +5,9 @@ The service thread completes them like a thread's calls. Instead of a thread's l
 resolves a future in its event loop. A loop is woken once for all answers that arrive together. It never reads
 the socket itself: that would save a lone task a quarter of its time, but be a second way to read.
 
-There are three ways to call. `AsyncCall.answer` is awaited. `say` returns at once, and the call takes effect whatever
-happens to its caller. `ask_now` blocks the loop for one round trip. All reach the group in the order they were made.
+There are three ways to call. `AsyncCall.answer` is awaited. `send_call` returns at once, and the call takes effect
+whatever happens to its caller. `call_blocking` blocks the loop for one round trip. All reach the group in the order
+they were made.
 """
 
 from __future__ import annotations
@@ -35,23 +36,23 @@ __all__ = [
     "AsyncCall",
     "DeferredCancel",
     "SentCall",
-    "ask",
-    "ask_now",
-    "ask_to_change",
+    "await_call",
+    "await_change",
+    "call_blocking",
     "running_loop",
-    "say",
-    "say_now",
+    "send_blocking",
+    "send_call",
     "wait_at_exit",
 ]
 
 SENT_MAX: Final = LANES_PER_SESSION_MAX // 4
-"""The most calls of `say` in flight, since each takes a call slot. Further ones block until they are answered."""
+"""The most calls of `send_call` in flight, since each takes a call slot. Further ones block until they are answered."""
 
 EXIT_POLL_S: Final = 0.002
 """How often an exiting process checks for unanswered calls."""
 
 BLOCK_MAX_S: Final = 30.0
-"""The longest that `ask_now` blocks an event loop, however long the lease is."""
+"""The longest that `call_blocking` blocks an event loop, however long the lease is."""
 
 running_loop: Final = asyncio._get_running_loop  # noqa: SLF001 - exported, and returns None instead of raising
 
@@ -88,7 +89,7 @@ class AsyncCall:
             # Always suspend, even if the answer is there at once, so that tasks resume in the order of their answers.
             self._sleeper = sleeper = _Sleeper(self.leave)
             try:
-                call = self._client.launch(self._request, self, call)
+                call = self._client.start_call(self._request, self, call)
                 self._calls.append(call)
                 await sleeper.future
             finally:
@@ -131,7 +132,7 @@ class AsyncCall:
     def run(self, then: Callable[[Answer | Exception], object], former: PendingCall | None = None) -> None:
         """Makes the call and returns at once. `then` is called with the outcome, in any thread."""
         self._then = then
-        call = self._client.launch(self._request, self, former)
+        call = self._client.start_call(self._request, self, former)
         self._calls.append(call)
         if call.completed:  # the wake-up may have been missed
             self.release()
@@ -176,7 +177,7 @@ class AsyncCall:
             then(outcome)
 
 
-async def ask(request: Request, unheard: Callable[[Answer], object] | None = None) -> Answer:
+async def await_call(request: Request, unheard: Callable[[Answer], object] | None = None) -> Answer:
     """`Client.call` for a coroutine, without a timeout. If it is cancelled it returns at once, and leaves the call."""
     async_call = AsyncCall(request, unheard)
     try:
@@ -185,9 +186,9 @@ async def ask(request: Request, unheard: Callable[[Answer], object] | None = Non
         async_call.leave()
 
 
-async def ask_to_change(request: Request) -> Answer:
-    """`ask` for a change that cannot be undone. If it is cancelled it waits for the outcome: a change that has happened
-    returns its answer, and the cancellation is deferred.
+async def await_change(request: Request) -> Answer:
+    """`await_call` for a change that cannot be undone. If it is cancelled it waits for the outcome: a change that has
+    happened returns its answer, and the cancellation is deferred.
     """
     async_call, deferred = AsyncCall(request), DeferredCancel()
     try:
@@ -207,26 +208,27 @@ async def ask_to_change(request: Request) -> Answer:
         async_call.leave()
 
 
-def ask_now(request: Request) -> Answer:
-    """`ask` for a plain function. It waits for a lease, since replacing a silent replica takes more than half of one.
+def call_blocking(request: Request) -> Answer:
+    """`await_call` for a plain function. It waits for a lease, since replacing a silent replica takes more than half of
+    one.
 
     If a call has just waited that long in vain, the whole group is away. Further calls then block an event loop only
     for half of `patience`, until one is answered.
     """
     client = runtime.client()
     if running_loop() is None:
-        return client.call_in_turn(request, client.answer_s())
+        return client.call_ordered(request, client.answer_s())
     seconds = min(client.answer_s(), BLOCK_MAX_S)
     is_away = bool(_away_until) and monotonic() < _away_until.pop(client, 0.0)
     try:
-        return client.call_in_turn(request, client.settings.patience / 2 if is_away else seconds)
+        return client.call_ordered(request, client.settings.patience / 2 if is_away else seconds)
     except (GroupUnreachable, OutcomeUnknown):
         _away_until[client] = monotonic() + seconds
         raise
 
 
 _away_until: Final[weakref.WeakKeyDictionary[object, float]] = weakref.WeakKeyDictionary()
-"""By client, until when its last unanswered `ask_now` shows that the group is away."""
+"""By client, until when its last unanswered `call_blocking` shows that the group is away."""
 
 
 # --- calls that need not be awaited ---
@@ -268,7 +270,7 @@ class SentCall:
     def __str__(self) -> str:
         return f"{self._request.operation} of {self._request.target}"
 
-    def over(self, outcome: Answer | Exception) -> None:
+    def set_outcome(self, outcome: Answer | Exception) -> None:
         """Records the outcome, and wakes the tasks that await it."""
         if isinstance(outcome, Exception):
             self._failure = outcome
@@ -282,7 +284,7 @@ class SentCall:
 _unanswered: Final[set[SentCall]] = set()
 
 
-def say(request: Request, keeps: object) -> SentCall:
+def send_call(request: Request, keeps: object) -> SentCall:
     """Sends a call that returns no value. Without a running loop it blocks until the call is answered.
 
     Args:
@@ -290,27 +292,27 @@ def say(request: Request, keeps: object) -> SentCall:
         keeps: the proxy, which must stay alive until the answer.
 
     """
-    said = SentCall(request, keeps)
+    sent = SentCall(request, keeps)
     if (running_loop() is None or len(_unanswered) >= SENT_MAX) and (client := runtime.client()).may_wait():
-        said.over(client.call_in_turn(request, client.settings.lease))
-        return said
-    _unanswered.add(said)
+        sent.set_outcome(client.call_ordered(request, client.settings.lease))
+        return sent
+    _unanswered.add(sent)
     try:
-        AsyncCall(request).run(said.over)
+        AsyncCall(request).run(sent.set_outcome)
     except BaseException:
-        _unanswered.discard(said)
+        _unanswered.discard(sent)
         raise
-    return said
+    return sent
 
 
-def say_now(request: Request) -> SentCall:
-    """As `ask_now`, for a call whose error the caller must get at once. Returns a finished awaitable."""
-    ask_now(request)
+def send_blocking(request: Request) -> SentCall:
+    """As `call_blocking`, for a call whose error the caller must get at once. Returns a finished awaitable."""
+    call_blocking(request)
     return SentCall(request, None)
 
 
-async def wait_at_exit(said: Awaitable[None], kind: type[BaseException] | None) -> bool:
-    """Awaits `said` at the end of an `async with` whose body raised `kind`, if anything. Returns whether it completed.
+async def wait_at_exit(sent: Awaitable[None], kind: type[BaseException] | None) -> bool:
+    """Awaits `sent` at the end of an `async with` whose body raised `kind`, if anything. Returns whether it completed.
 
     A cancelled task does not wait. asyncio's own blocks exit without an await, so a cancellation that arrives here is
     deferred, and the body's result is not lost.
@@ -319,7 +321,7 @@ async def wait_at_exit(said: Awaitable[None], kind: type[BaseException] | None) 
         return False
     deferred = DeferredCancel()
     try:
-        await said
+        await sent
     except asyncio.CancelledError as cancelled:
         deferred.postpone(cancelled)
         return False
@@ -332,10 +334,10 @@ def _wait_for_answers() -> None:
     until = monotonic() + runtime.client().settings.lease if awaited else 0.0
     while _unanswered and monotonic() < until:
         sleep(EXIT_POLL_S)
-    for said in list(_unanswered):
-        logger.error("%s may not have happened: the process ends, and the group has not answered", said)
-    for said in awaited:
-        said.log_failure()
+    for sent in list(_unanswered):
+        logger.error("%s may not have happened: the process ends, and the group has not answered", sent)
+    for sent in awaited:
+        sent.log_failure()
 
 
 runtime.exit_hooks.append(_wait_for_answers)

@@ -350,7 +350,7 @@ class Dialer:
                 self.unwatched = link
             case wire.Recall(token=token):
                 self.recalled.add(token)
-            case wire.Answer(number=wire.NOTICE, value=str(text)):
+            case wire.QueryAnswer(number=wire.NOTICE, value=str(text)):
                 notices.report(text)
             case wire.StackRequest():
                 link.outbox.append(frame(encode(locate(message))))

@@ -18,13 +18,13 @@ from weakref import WeakValueDictionary
 from dthreading._client.calls import runtime
 from dthreading._client.containers import parts
 from dthreading._client.containers.nodes import Node
-from dthreading._client.containers.sources import Entry, Owner, Source, watch
+from dthreading._client.containers.sources import HeldEntry, Source, SourceContainer, watch
 from dthreading._client.containers.steps import Row
 from dthreading.wire.kinds.containers import identity_of
 
 __all__ = ["follow_change", "has_values", "load", "move", "popped", "release", "stored"]
 
-_Entries: TypeAlias = WeakValueDictionary[bytes, Entry]
+_Entries: TypeAlias = WeakValueDictionary[bytes, HeldEntry]
 
 _containers: Final[WeakValueDictionary[tuple[object, str, str], _Entries]] = WeakValueDictionary()
 """By process, namespace and name, the entries of which values are held, by the identity of their key."""
@@ -33,30 +33,30 @@ _creating: Final = _thread.RLock()
 """Held while an entry gets a source, so that two threads do not make one each."""
 
 
-def _address(owner: Owner) -> tuple[object, str, str]:
+def _address(owner: SourceContainer) -> tuple[object, str, str]:
     """The service tells processes apart, also those that an in-process group simulates."""
     if not owner._proxy_resolved:
         owner._proxy_resolve()
     return runtime.client()._service, owner._proxy_target.namespace, owner._proxy_target.name
 
 
-def _entries(owner: Owner) -> _Entries | None:
+def _entries(owner: SourceContainer) -> _Entries | None:
     return _containers.get(_address(owner)) if _containers else None
 
 
-def _entry(owner: Owner, key: bytes) -> Entry:
+def _entry(owner: SourceContainer, key: bytes) -> HeldEntry:
     if (entries := _entries(owner)) is None:
         entries = _containers.setdefault(_address(owner), WeakValueDictionary())
-    return entries.setdefault(identity_of(key), Entry(entries))
+    return entries.setdefault(identity_of(key), HeldEntry(entries))
 
 
-def _latest(owner: Owner, row: Row) -> Source | None:
+def _latest(owner: SourceContainer, row: Row) -> Source | None:
     entries = _entries(owner)
     entry = entries.get(identity_of(row.key)) if entries else None
     return entry.latest() if entry else None
 
 
-def _source(owner: Owner, row: Row) -> Source | None:
+def _source(owner: SourceContainer, row: Row) -> Source | None:
     """The source whose nodes show that row, or a later one that this process has written, if there is one."""
     if (source := _latest(owner, row)) is None:
         return None
@@ -68,12 +68,12 @@ def _source(owner: Owner, row: Row) -> Source | None:
         return source if is_shown and source.is_current else None
 
 
-def has_values(owner: Owner) -> bool:
+def has_values(owner: SourceContainer) -> bool:
     """Whether this process holds values of that container."""
     return bool(_entries(owner))
 
 
-def load(owner: Owner, row: Row) -> Any:
+def load(owner: SourceContainer, row: Row) -> Any:
     """The value of an entry, for the program."""
     former = _latest(owner, row) if _containers else None
     if former is not None and (source := _source(owner, row)) is not None:
@@ -93,7 +93,7 @@ def load(owner: Owner, row: Row) -> Any:
         return source.shown(source.root)
 
 
-def release(owner: Owner, keys: Iterable[bytes] | None = None) -> None:
+def release(owner: SourceContainer, keys: Iterable[bytes] | None = None) -> None:
     """Makes the values of these entries, or of all, local: this process has removed or replaced them."""
     if entries := _entries(owner):
         for key in list(entries) if keys is None else map(identity_of, keys):
@@ -101,14 +101,14 @@ def release(owner: Owner, keys: Iterable[bytes] | None = None) -> None:
                 entry.is_released = True
 
 
-def popped(owner: Owner, row: Row) -> Any:
+def popped(owner: SourceContainer, row: Row) -> Any:
     """The value of an entry that this process has removed."""
     source = _source(owner, row)
     release(owner, [row.key])
     return owner._proxy_decode(row.value) if source is None else source.shown(source.root)
 
 
-def stored(owner: Owner, row: Row, value: object) -> None:
+def stored(owner: SourceContainer, row: Row, value: object) -> None:
     """Notes that this process has assigned an entry. `row.version` is 0 if it is not known.
 
     A node that has thereby become local, or was so before, writes through to the entry from now on.
@@ -120,7 +120,7 @@ def stored(owner: Owner, row: Row, value: object) -> None:
         source.is_current = not source.loose  # an assignment stores a copy of those
 
 
-def move(owner: Owner, moves: Iterable[tuple[Row, Row]]) -> None:
+def move(owner: SourceContainer, moves: Iterable[tuple[Row, Row]]) -> None:
     """Follows the elements of a sequence that this process has moved, from the old row to the new."""
     entries = _entries(owner)
     for old, new in moves:
@@ -130,7 +130,7 @@ def move(owner: Owner, moves: Iterable[tuple[Row, Row]]) -> None:
                 source.row = new
 
 
-def follow_change(owner: Owner, row: Row, value: object) -> Callable[[Row, object], None] | None:
+def follow_change(owner: SourceContainer, row: Row, value: object) -> Callable[[Row, object], None] | None:
     """For `change()`, whose function is about to get `value`: what to call with the new row and the result."""
     source = _source(owner, row)
     if source is None:

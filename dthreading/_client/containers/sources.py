@@ -37,7 +37,7 @@ from dthreading._client.proxies.proxy import Proxy
 from dthreading._client.session.calls import Target
 from dthreading.errors import DThreadingError
 
-__all__ = ["COMPARED_MAX", "Entry", "Owner", "Source", "flush", "reads", "watch"]
+__all__ = ["COMPARED_MAX", "HeldEntry", "Source", "SourceContainer", "flush", "reads", "watch"]
 
 T = TypeVar("T")
 
@@ -66,7 +66,7 @@ class _Own(_thread._local):
 _own: Final = _Own()
 
 
-class Owner(Protocol):
+class SourceContainer(Protocol):
     """The container that a value was read from."""
 
     _proxy_target: Target
@@ -78,7 +78,7 @@ class Owner(Protocol):
     def _proxy_decode(self, body: bytes) -> Any: ...
 
 
-class Entry:
+class HeldEntry:
     """An entry of which this process holds values. It has several sources if others have changed it between reads."""
 
     __slots__ = ("__weakref__", "is_released", "latest", "siblings")
@@ -94,7 +94,7 @@ class Entry:
 class Source:
     """The value `root` of the entry `row`."""
 
-    def __init__(self, owner: Owner, entry: Entry, row: Row, root: Any) -> None:
+    def __init__(self, owner: SourceContainer, entry: HeldEntry, row: Row, root: Any) -> None:
         self.owner, self.entry, self.row, self.root = owner, entry, row, root
         self.loose: Survey = {}
         """The loose parts, with the content that was last written."""
@@ -467,7 +467,7 @@ def _others(found: Survey) -> list[Any]:
     return [one for one, content in found.values() if content is None and not isinstance(one, Enum | type | Proxy)]
 
 
-def watch(owner: Owner, row: Row, found: Survey) -> None:
+def watch(owner: SourceContainer, row: Row, found: Survey) -> None:
     """Watches the objects in the value of `row` that cannot write their changes through (see `copies`)."""
     if others := _others(found):
         originals = functools.cache(lambda: _others(parts.survey(owner._proxy_decode(row.value))))

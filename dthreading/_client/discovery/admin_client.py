@@ -15,12 +15,12 @@ from dthreading.wire.auth.handshake import Binding, Connector, Relayed, refusal
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import (
-    Answer,
     ConnectorRole,
     Leader,
     Message,
     MoveOn,
     Query,
+    QueryAnswer,
     Rejected,
     Welcome,
 )
@@ -159,7 +159,7 @@ class _Connection:
     def ask(self, query_name: str, *arguments: Any) -> Any:
         """Sends one query, and returns its answer."""
         self._send(Query(1, query_name, arguments))
-        return self._expect(Answer).value
+        return self._expect(QueryAnswer).value
 
     def _start_tls(self, identity: Identity | None, host: str) -> Channel:
         with loading():

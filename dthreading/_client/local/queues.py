@@ -104,7 +104,7 @@ class MonitoredQueue(SharedOnDemand):
 
     def task_done(self, n: int = 1) -> None:
         try:
-            if n == 1 or (n := queue_batches.as_count(n, "n", 0)):
+            if n == 1 or (n := queue_batches.as_item_count(n, "n", 0)):
                 self._local.task_done(n)
             return
         except Moved:

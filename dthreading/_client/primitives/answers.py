@@ -3,10 +3,10 @@
 
 from typing import NamedTuple
 
-__all__ = ["BarrierState", "Holder", "QueueState"]
+__all__ = ["BarrierState", "HolderAnswer", "QueueState"]
 
 
-class Holder(NamedTuple):
+class HolderAnswer(NamedTuple):
     """The answer to `holder` of a lock that is held."""
 
     session: int

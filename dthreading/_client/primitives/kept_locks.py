@@ -26,7 +26,7 @@ from dthreading._client.primitives.with_statement import WithBlock
 from dthreading._client.process import outer_waits
 from dthreading._client.process.interpreter import Decisions
 from dthreading._client.proxies.holding import fencing
-from dthreading._client.proxies.holding.holds import Hold, Holds, Waiter
+from dthreading._client.proxies.holding.holds import Hold, Holds, KeptWaiter
 from dthreading._client.proxies.process_records import USES, KeepableRecord, Record, all_records, keeping, outliving
 from dthreading._client.proxies.proxy import Proxy
 from dthreading.wire.messages import Lifetime
@@ -62,7 +62,7 @@ HOLDERS_MAX: Final = 200
 NOTED_MAX: Final = 1000
 """The most threads that a line remembers. A server may start a new thread for each use."""
 
-_OPENING: Final = Waiter(ANYBODY, _thread.allocate_lock(), 0)
+_OPENING: Final = KeptWaiter(ANYBODY, _thread.allocate_lock(), 0)
 """Stands first in line until the group answers. Threads that already wait in the group go first; new ones wait here."""
 
 _getpid: Final = os.getpid
@@ -111,7 +111,7 @@ class Kept(KeepProtocol):
 
     # --- what locks and semaphores differ in
 
-    def _holds_in(self, line: list[Waiter]) -> tuple[list[Waiter], int, Iterator[Any]]:
+    def _holds_in(self, line: list[KeptWaiter]) -> tuple[list[KeptWaiter], int, Iterator[Any]]:
         """The waiters of this line that hold the object, the argument for `give_back`, and the holds to record."""
         raise NotImplementedError
 
@@ -138,12 +138,12 @@ class Kept(KeepProtocol):
         """The keeper's attachment, if the line is open and `target` is not attached itself."""
         return None if self.is_closed or target in self._session.handles else self._pin
 
-    def _holders(self) -> list[Waiter]:
+    def _holders(self) -> list[KeptWaiter]:
         """The waiters that hold the object. Valid only if the line is found open after this call."""
         front = self._line[: self._places]
         return [] if front and front[0] is _OPENING else front
 
-    def holder(self, thread: int) -> Waiter | None:
+    def holder(self, thread: int) -> KeptWaiter | None:
         """The waiter by which that thread holds the lock or a permit; of an RLock, the innermost one."""
         for waiter in self._line[: self._places]:  # `_holders`, inlined for benchmarks/latency/kept_locks.py
             if waiter is _OPENING:
@@ -158,7 +158,7 @@ class Kept(KeepProtocol):
             self._renew()
         return not self.is_closed
 
-    def enter(self, waiter: Waiter, blocking: bool, timeout: float) -> bool | None:
+    def enter(self, waiter: KeptWaiter, blocking: bool, timeout: float) -> bool | None:
         """Joins the line. As `acquire`, or None if the thread has to `wait_for_turn`."""
         line = self._line
         if (not blocking or timeout == 0) and not waiter.outer and self._is_full():
@@ -174,7 +174,7 @@ class Kept(KeepProtocol):
             return True
         return None
 
-    def wait_for_turn(self, waiter: Waiter, blocking: bool, timeout: float) -> bool:
+    def wait_for_turn(self, waiter: KeptWaiter, blocking: bool, timeout: float) -> bool:
         """Returns True if the waiter holds. False: the line has closed, and it is this thread's turn to ask the group.
         It calls `remove_waiter` once it has asked, so that the waiters keep their order.
         """
@@ -199,7 +199,7 @@ class Kept(KeepProtocol):
     def _is_full(self) -> bool:
         return len(self._holders()) == self._places and not self.is_closed
 
-    def _wait(self, waiter: Waiter, seconds: float) -> bool:
+    def _wait(self, waiter: KeptWaiter, seconds: float) -> bool:
         """Sleeps until the waiter holds or, in a closed line, is first. False: it timed out, or the line has closed."""
         line, wake, was_closed = self._line, waiter.wake, self.is_closed
         until = self.clock() + seconds
@@ -212,7 +212,7 @@ class Kept(KeepProtocol):
             self._client.sleep_on(wake, left)
         return True
 
-    def leave(self, waiter: Waiter) -> bool:
+    def leave(self, waiter: KeptWaiter) -> bool:
         """As `release`, for a waiter from `holder`. False: the hold has passed to the group, and is released there."""
         if self.clock() >= self._trusted_until:
             self._renew()
@@ -221,7 +221,7 @@ class Kept(KeepProtocol):
             return True
         return not self.hands_over(waiter) and has_left
 
-    def remove_waiter(self, waiter: Waiter) -> bool:
+    def remove_waiter(self, waiter: KeptWaiter) -> bool:
         """Removes the waiter from the line and wakes the next. False: another thread has removed it."""
         line = self._line
         try:
@@ -243,7 +243,7 @@ class Kept(KeepProtocol):
 
     # --- the end
 
-    def hands_over(self, waiter: Waiter) -> bool:
+    def hands_over(self, waiter: KeptWaiter) -> bool:
         """Closes the line, and returns whether that waiter has become a hold in the group."""
         self.close()
         return waiter in self._outcome["holder"][0]
@@ -297,7 +297,7 @@ class KeptLock(Kept):
     record: Holds
     _opening_s = IDLE_S
 
-    def _holds_in(self, line: list[Waiter]) -> tuple[list[Waiter], int, Iterator[Any]]:
+    def _holds_in(self, line: list[KeptWaiter]) -> tuple[list[KeptWaiter], int, Iterator[Any]]:
         thread, _, inner = line[0] if line else _OPENING
         holds = [(thread, Hold(self.fence, self.session_id, 1, inner=inner))] if thread else []
         return line[: inner + 1], thread, iter(holds)
@@ -316,7 +316,7 @@ class KeptSemaphore(Kept):
     record: Taken
     _opening_s = OPENING_S
 
-    def _holds_in(self, line: list[Waiter]) -> tuple[list[Waiter], int, Iterator[Any]]:
+    def _holds_in(self, line: list[KeptWaiter]) -> tuple[list[KeptWaiter], int, Iterator[Any]]:
         waiters = line[: 1 if _OPENING in line else self._places]
         permits = [(thread, self.session_id) for thread, _, _ in waiters if thread]
         return waiters, len(permits), iter(permits)
@@ -338,7 +338,7 @@ class Keepable(WithBlock, Proxy):
         """Asks the group. `timeout`: as a Lock's. `begun`: as for `Client.call`."""
         raise NotImplementedError
 
-    def _undo_waiter(self, kept: Kept, waiter: Waiter) -> None:
+    def _undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
         """Releases a waiter that was handed over to the group while its acquire was interrupted."""
         raise NotImplementedError
 
@@ -360,7 +360,7 @@ class Keepable(WithBlock, Proxy):
         """Acquires through the line. `outer`: how many levels of the RLock this thread holds already."""
         if self._proxy_target is not kept.target and not self._join_keeping(kept):
             return self._ask_to_acquire(blocking, timeout)
-        waiter = _new_tuple(Waiter, (thread, _thread.allocate_lock(), outer))
+        waiter = _new_tuple(KeptWaiter, (thread, _thread.allocate_lock(), outer))
         since = kept.clock() if timeout > 0 else 0.0
         give_way = None
         try:
@@ -390,7 +390,7 @@ class Keepable(WithBlock, Proxy):
                 give_way()
             raise
 
-    def _give_up_waiter(self, kept: Kept, pending: list[Waiter]) -> None:
+    def _give_up_waiter(self, kept: Kept, pending: list[KeptWaiter]) -> None:
         """Undoes the acquire whose waiter is in `pending`, only once: a signal handler may make it give way, and then
         raise.
         """

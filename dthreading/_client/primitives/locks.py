@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any, ClassVar, Final, Never
 from dthreading._client.calls import runtime
 from dthreading._client.naming import names
 from dthreading._client.naming.names import name_given, private_site
-from dthreading._client.primitives.answers import Holder
+from dthreading._client.primitives.answers import HolderAnswer
 from dthreading._client.primitives.arguments import FOR_EVER_S, misplaced_argument
 from dthreading._client.primitives.kept_locks import ANYBODY, Keepable, Kept, KeptLock
 from dthreading._client.primitives.with_statement import INTERRUPTS_MAX
@@ -24,7 +24,7 @@ from dthreading._client.proxies.holding.holds import (
     ConditionWait,
     Hold,
     Holds,
-    Waiter,
+    KeptWaiter,
     generation,
     is_in_fork,
     is_inherited,
@@ -155,7 +155,7 @@ class Ownable(Keepable):
     def _check_valid(self, hold: Hold) -> None:
         check_valid(self._proxy_target, hold.session, hold.fence)
 
-    def _undo_waiter(self, kept: Kept, waiter: Waiter) -> None:
+    def _undo_waiter(self, kept: Kept, waiter: KeptWaiter) -> None:
         if (hold := self._proxy_holds.of(waiter.thread)) is not None and hold.fence == kept.fence:
             self._release_quietly()
 
@@ -262,7 +262,7 @@ class Ownable(Keepable):
     def _is_released(self, thread: int, hold: Hold) -> bool:
         """Asks the group whether the release has happened, and if so updates the record."""
         held = self._proxy_call("holder", (), READ).value
-        if held is None or (holder := Holder(*held)).fence != hold.fence:
+        if held is None or (holder := HolderAnswer(*held)).fence != hold.fence:
             self._proxy_holds.forget(hold)
         elif holder.depth < hold.depth:
             self._proxy_holds.note(thread, hold._replace(depth=holder.depth))
@@ -369,7 +369,7 @@ class Lock(Ownable, standard_types.Lock):  # type: ignore[misc]
 
     def _take_over(self, waiting: ConditionWait) -> bool:
         thread, (held, session) = runtime.thread_token(), self._proxy_call("holder", (), READ)
-        holder = None if held is None else Holder(*held)
+        holder = None if held is None else HolderAnswer(*held)
         if holder is None or (holder.session, holder.thread) != (session, thread) or holder.fence == waiting.fence:
             return False
         if waiting.is_taken_over:  # the handler holds it already
@@ -490,10 +490,10 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
             self._finish_release(thread, hold)
             raise
 
-    def _before_exit(self) -> Hold | Waiter | None:
+    def _before_exit(self) -> Hold | KeptWaiter | None:
         return self._own_waiter() or self._own_hold()
 
-    def _exit_interrupted(self, before: Hold | Waiter | None) -> None:
+    def _exit_interrupted(self, before: Hold | KeptWaiter | None) -> None:
         # By now the hold on record may be that of an outer `with`.
         hold = self._own_hold()
         if hold is None:
@@ -521,7 +521,7 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
         else:
             self._proxy_holds.forget(hold)
 
-    def _own_waiter(self) -> Waiter | None:
+    def _own_waiter(self) -> KeptWaiter | None:
         kept = self._proxy_holds.kept if self._proxy_resolved else None
         return None if kept is None else kept.holder(runtime.thread_token())
 
@@ -593,7 +593,7 @@ class RLock(Ownable, standard_types.RLock):  # type: ignore[misc]
         # The owner is (session, thread): `dthreading locks` says which process that is.
         owner, depth = "0", 0
         if held:
-            holder = Holder(*held)
+            holder = HolderAnswer(*held)
             owner, depth = f"{holder.session}/{holder.thread}", holder.depth + self._proxy_holds.inner(holder.fence)
         cls = type(self)
         name = f"{cls.__module__}.{cls.__qualname__}"

@@ -6,7 +6,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
-from dthreading._client.primitives.queue_batches import as_count
+from dthreading._client.primitives.queue_batches import as_item_count
 from dthreading._client.primitives.queue_gets import decode
 from dthreading._client.session.calls import CALL_GUARDED, READ
 from dthreading.errors import ItemUnreadable
@@ -32,7 +32,7 @@ class FailedItem(NamedTuple):
 
 def as_most(n: int | None) -> int:
     """Checks an argument that limits a number of items. None is no limit."""
-    return _ALL if n is None else min(as_count(n, "n", 0), _ALL)
+    return _ALL if n is None else min(as_item_count(n, "n", 0), _ALL)
 
 
 async def _first_rows(calls: Calls, most: int) -> list[tuple[bytes, Any]]:

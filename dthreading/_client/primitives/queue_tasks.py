@@ -17,7 +17,7 @@ from contextvars import ContextVar
 from typing import TYPE_CHECKING, Any, Final, TypeVar, cast
 
 from dthreading._client.calls import runtime
-from dthreading._client.primitives.queue_batches import as_count
+from dthreading._client.primitives.queue_batches import as_item_count
 from dthreading._client.primitives.queue_items import Timer
 from dthreading._client.process.interpreter import Forwarded
 from dthreading._client.process.thread_ids import block_owners, new_token
@@ -179,7 +179,7 @@ class BaseTaskBlock:
 
     def __init__(self, queue: Any, most: int | None, waits: bool, timeout: float | None) -> None:
         self._queue, self._waits, self._timeout = queue, waits, timeout
-        self._most = None if most is None else as_count(most, "max_items", 1)
+        self._most = None if most is None else as_item_count(most, "max_items", 1)
 
     def _begin(self, owner: int) -> Block:
         if hasattr(self, "_block"):

@@ -164,7 +164,7 @@ class Queue(Taking, standard_types.Queue[T]):
         maxsize, max_deliveries = as_maxsize(maxsize), plain(max_deliveries)
         if redeliver is None:
             redeliver = config.redelivers()
-        limit = () if max_deliveries is None else (queue_batches.as_count(max_deliveries, "max_deliveries", 1),)
+        limit = () if max_deliveries is None else (queue_batches.as_item_count(max_deliveries, "max_deliveries", 1),)
         delays = () if retry_delay is retry_delay_max is NONE else as_retry_delays(retry_delay, retry_delay_max)
         self._serializer = serializer
         self._proxy_init(
@@ -277,7 +277,9 @@ class Queue(Taking, standard_types.Queue[T]):
                 `payloads` the bytes of all.
 
         """
-        return self._proxy_get_many(queue_batches.as_count(max_items, "max_items", 1), Timer.of(block, timeout), None)
+        return self._proxy_get_many(
+            queue_batches.as_item_count(max_items, "max_items", 1), Timer.of(block, timeout), None
+        )
 
     # --- tasks
 
@@ -315,7 +317,7 @@ class Queue(Taking, standard_types.Queue[T]):
             LockLost: the session that fetched the items has ended, and they were redelivered or counted as lost.
 
         """
-        if n != 1 and not (n := queue_batches.as_count(n, "n", 0)):
+        if n != 1 and not (n := queue_batches.as_item_count(n, "n", 0)):
             return
         if not self._proxy_resolved:
             self._proxy_resolve()
@@ -510,7 +512,7 @@ class Queue(Taking, standard_types.Queue[T]):
     def _proxy_tell_done(self, token: int, taken_in: int, n: int) -> bool:
         """Sends a `task_done` without waiting. False: nothing was sent."""
         operation, arguments = ("tasks_done", (token, taken_in, n)) if n > 1 else ("task_done", (token, taken_in))
-        return runtime.client().tell(self._proxy_target, operation, arguments, GIVE_BACK, taken_in)
+        return runtime.client().send_one_way(self._proxy_target, operation, arguments, GIVE_BACK, taken_in)
 
     def _proxy_end_block(self, block: queue_tasks.Block, *, is_done: bool, waits: bool) -> None:
         """`waits`: whether to wait for the answer even if the call can be sent at once."""
@@ -518,12 +520,14 @@ class Queue(Taking, standard_types.Queue[T]):
             arguments = block.end_arguments(self, is_done=is_done)
             if block.reason:
                 self._proxy_tell_reason(block)
-            if waits or not runtime.client().tell(self._proxy_target, "end_block", arguments, GIVE_BACK, block.session):
+            if waits or not runtime.client().send_one_way(
+                self._proxy_target, "end_block", arguments, GIVE_BACK, block.session
+            ):
                 self._proxy_call("end_block", arguments, GIVE_BACK, within=block.session)
 
     def _proxy_tell_reason(self, block: queue_tasks.Block) -> None:
         call = "fail_block", (block.token, block.session, block.reason), queue_tasks.FAIL_BLOCK
-        if not runtime.client().tell(self._proxy_target, *call, block.session):
+        if not runtime.client().send_one_way(self._proxy_target, *call, block.session):
             with suppress(TypeError):  # the group is too old
                 self._proxy_call(*call, within=block.session)
 

@@ -16,7 +16,7 @@ from dthreading._system.spellings import NOT_A_PATH, expanded, is_secret
 from dthreading._system.start_directory import located
 from dthreading._system.toml_files import folder_of, read_settings, warn_once
 
-__all__ = ["FILE_VARIABLE", "KEYS", "PATHS", "SYSTEM_FILE", "Value", "files", "read", "read_all", "user_file"]
+__all__ = ["FILE_VARIABLE", "KEYS", "PATHS", "SYSTEM_FILE", "RawSetting", "files", "read", "read_all", "user_file"]
 
 FILE_VARIABLE: Final = "DTHREADING_CONFIG"
 """Names the one file that is read in place of the two."""
@@ -46,7 +46,7 @@ _LISTS: Final = frozenset({"servers", "nameservers"})
 _NOT_ONLY_STRINGS: Final = frozenset({"lease", "patience", "redeliver", "keep_locks"})
 
 
-class Value(NamedTuple):
+class RawSetting(NamedTuple):
     """A setting before it is parsed."""
 
     source: str
@@ -111,7 +111,7 @@ def _may_exist(path: str) -> bool:
     return True
 
 
-def read_all(*, has_servers: bool) -> dict[str, dict[str, Value]]:
+def read_all(*, has_servers: bool) -> dict[str, dict[str, RawSetting]]:
     """The settings of each of `files()`, by its path.
 
     A closed folder may have no file. So it is only warned of if the servers are known without it, from another file
@@ -136,7 +136,7 @@ def read_all(*, has_servers: bool) -> dict[str, dict[str, Value]]:
     return found
 
 
-def read(path: str) -> dict[str, Value]:
+def read(path: str) -> dict[str, RawSetting]:
     """The file's settings by name, each as its variable would have it.
 
     Raises:
@@ -154,7 +154,7 @@ def read(path: str) -> dict[str, Value]:
                     text = os.path.join(folder_of(path), expanded(text))
                 except ValueError as error:
                     raise ValueError(f"{source} {text!r} {error}") from None
-            values[name] = Value(source, text)
+            values[name] = RawSetting(source, text)
     return values
 
 

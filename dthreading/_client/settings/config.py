@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any, Final, NamedTuple, TypeAlias
 
 from dthreading._client.settings import child_processes, client_file, environment_check, setting_parsers
-from dthreading._client.settings.client_file import Value
+from dthreading._client.settings.client_file import RawSetting
 from dthreading._system.text import absolute
 from dthreading.errors import WrongGroup
 from dthreading.wire.auth.keys import Certificates
@@ -114,7 +114,7 @@ _given: dict[str, Any] = {}
 """The arguments of all calls of `configure` so far."""
 _bound: Settings | None = None
 """What the process's client was made with; None before the first use."""
-_written: dict[str, Value] | None = None
+_written: dict[str, RawSetting] | None = None
 """The settings of the files, for constructors; None until they are first read."""
 _fixed: Final[dict[tuple[object, int], str]] = {}
 """The results of `fixed`, by function and user."""
@@ -276,7 +276,7 @@ def _for_constructor(name: str, variable: str) -> tuple[str, str | None]:
     return (variable, text) if text is not None else _cached_files().get(name, (variable, None))
 
 
-def _cached_files() -> dict[str, Value]:
+def _cached_files() -> dict[str, RawSetting]:
     """The settings of the files, as they were last read. Their errors are raised at the first use of the group."""
     global _written  # noqa: PLW0603 - a cache for the process
     written = _written
@@ -289,7 +289,7 @@ def _cached_files() -> dict[str, Value]:
     return written
 
 
-def _read_files(given: dict[str, Any]) -> dict[str, dict[str, Value]]:
+def _read_files(given: dict[str, Any]) -> dict[str, dict[str, RawSetting]]:
     return client_file.read_all(has_servers="servers" in given or SERVERS_VARIABLE in os.environ)
 
 
@@ -300,7 +300,7 @@ def _bind(settings: Settings) -> Settings:
     return settings
 
 
-def values() -> dict[str, Value]:
+def values() -> dict[str, RawSetting]:
     """Each setting with its source, before it is parsed.
 
     Raises:
@@ -310,20 +310,20 @@ def values() -> dict[str, Value]:
     return _values(_given)
 
 
-def _values(given: dict[str, Any]) -> dict[str, Value]:
+def _values(given: dict[str, Any]) -> dict[str, RawSetting]:
     global _written  # noqa: PLW0603 - a cache for the process
     environment_check.warn_of_mistakes({*_ALL_VARIABLES.values(), client_file.FILE_VARIABLE})
     files = list(_read_files(given).values())
     _written = _merged(files)
-    variables = {name: Value(variable, os.environ.get(variable)) for name, variable in _ALL_VARIABLES.items()}
+    variables = {name: RawSetting(variable, os.environ.get(variable)) for name, variable in _ALL_VARIABLES.items()}
     explicit = {name: value for name, value in variables.items() if value.given is not None}
-    explicit |= {name: Value(name, value) for name, value in given.items()}
+    explicit |= {name: RawSetting(name, value) for name, value in given.items()}
     return variables | _merged([explicit, *files])
 
 
-def _merged(sources: list[dict[str, Value]]) -> dict[str, Value]:
+def _merged(sources: list[dict[str, RawSetting]]) -> dict[str, RawSetting]:
     """Each setting from the first source that has it. Credentials override those that cannot go with them."""
-    merged: dict[str, Value] = {}
+    merged: dict[str, RawSetting] = {}
     for source in sources:
         present = {name for name, value in merged.items() if value.given}
         overridden = {"tls_key"} if "tls_cert" in present else set()
@@ -337,7 +337,7 @@ def _read(given: dict[str, Any]) -> Settings:
     return parse(_values(given))._replace(on_lost=_on_lost(given.get("on_lost")))
 
 
-def parse(values: dict[str, Value]) -> Settings:
+def parse(values: dict[str, RawSetting]) -> Settings:
     """The settings that these values make.
 
     Raises:

@@ -15,7 +15,7 @@ from typing import Any, Final
 from dthreading._client.discovery import admin_client
 from dthreading._system.platforms import BINARY
 from dthreading._system.private_files import chown_to_folder_owner
-from dthreading.commands.failures import Failed
+from dthreading.commands.failures import CommandFailed
 from dthreading.commands.printing import print_error, print_json, say
 from dthreading.commands.queries import NoAnswer, ask_all, failures_in, most_current_first, settings_of, warn_if_stale
 from dthreading.errors import DThreadingError, GroupUnreachable, NotAllowed
@@ -59,7 +59,7 @@ def _run(arguments: argparse.Namespace) -> int:
         return 0
     for failure in failures_in(answers):
         print_error(failure)
-    raise Failed("no replica gave a backup")
+    raise CommandFailed("no replica gave a backup")
 
 
 def _file(typed: str) -> Path:
@@ -112,8 +112,8 @@ def _write(file: int, part: bytes) -> None:
 
 @contextlib.contextmanager
 def _writing(path: Path) -> Iterator[None]:
-    """Turns an OSError into `Failed`, so that it is not taken for an error of the connection."""
+    """Turns an OSError into `CommandFailed`, so that it is not taken for an error of the connection."""
     try:
         yield
     except OSError as error:
-        raise Failed(f"{path} cannot be written: {error.strerror or error}") from None
+        raise CommandFailed(f"{path} cannot be written: {error.strerror or error}") from None

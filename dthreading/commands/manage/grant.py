@@ -15,7 +15,7 @@ from typing import Any
 
 from dthreading._client.discovery.client_credentials import read_key
 from dthreading._system.platforms import IS_POSIX
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.printing import say
 from dthreading.commands.queries import settings_of
 from dthreading.errors import NotAuthenticated
@@ -50,9 +50,9 @@ def _run(arguments: argparse.Namespace) -> int:
     try:
         line = _line(arguments)
     except NotAuthenticated as error:
-        raise Refused(str(error)) from None
+        raise CommandRefused(str(error)) from None
     except ImportError:
-        raise Refused(NEEDED) from None
+        raise CommandRefused(NEEDED) from None
     _make_output_private()
     say(line)
     return 0
@@ -69,7 +69,7 @@ def _make_output_private() -> None:
 def _line(arguments: argparse.Namespace) -> str:
     key = read_key(settings_of(arguments).secret)
     if key.grant:
-        raise Refused("the secret file holds a grant itself: only the group's secret makes others")
+        raise CommandRefused("the secret file holds a grant itself: only the group's secret makes others")
     certificate, _ = make_certificate(key.secret, key.group)
     grant = Grant(
         group=key.group,
@@ -81,7 +81,7 @@ def _line(arguments: argparse.Namespace) -> str:
     )
     text = str(Grant.parse(str(grant)))
     if grant.has_ended(time.time()):
-        raise Refused(f"--until {arguments.until} has passed already (it is UTC)")
+        raise CommandRefused(f"--until {arguments.until} has passed already (it is UTC)")
     if len(text) > GRANT_BYTES_MAX:
-        raise Refused(f"the grant takes {len(text)} bytes, and {GRANT_BYTES_MAX} are the most")
+        raise CommandRefused(f"the grant takes {len(text)} bytes, and {GRANT_BYTES_MAX} are the most")
     return f"{text} {key_of(text, key.secret).hex()}"

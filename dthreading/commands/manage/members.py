@@ -17,7 +17,7 @@ import time
 from typing import Any, Final
 
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.failures import CommandFailed, CommandRefused
 from dthreading.commands.printing import print_error, print_json, print_table, say
 from dthreading.commands.queries import NoAnswer, ask_all, ask_one, configured_servers, is_same, settings_of
 from dthreading.commands.show.diagnosis import zone_warning
@@ -41,10 +41,10 @@ NOT_LISTENING: Final = (os.strerror(errno.ECONNREFUSED), os.strerror(errno.ENOEN
 COLUMNS: Final = ("replica", "address", "role", "state")
 
 HELP: Final = """commands:
-  list                          the members, and newcomers with how far they are
-  add ADDRESS...                make members of the newcomers that listen there (dthreading-server --join)
+  list                          the members, and the learners, which are still catching up
+  add ADDRESS...                make members of the learners that listen there (dthreading-server --join)
   remove MEMBER                 go on without it; MEMBER is an id or an address, as list shows them
-  replace MEMBER ADDRESS        let the newcomer at ADDRESS take the place of MEMBER
+  replace MEMBER ADDRESS        let the learner at ADDRESS take the place of MEMBER
   transfer-leader [MEMBER]      let another member lead, or this one
 """
 
@@ -184,7 +184,7 @@ class _Group:
                     continue
                 self._servers += [other for other in answer.get("servers", ()) if other not in self._servers]
                 if answer.get("refused"):
-                    raise Refused(answer["say"])
+                    raise CommandRefused(answer["say"])
                 if answer.get("elsewhere"):
                     why = f"{server}: {answer['say']}"
                     continue
@@ -194,10 +194,10 @@ class _Group:
                 deadline = time.monotonic() + timeout_s
                 break
             if len(denials) == len(self._servers):
-                raise Failed(denials[0])
+                raise CommandFailed(denials[0])
             if time.monotonic() > deadline:
                 why = denials[0] if denials else why
-                raise Failed(f"no replica could answer for the group ({why}); `dthreading status` says more")
+                raise CommandFailed(f"no replica could answer for the group ({why}); `dthreading status` says more")
             time.sleep(POLL_S)
 
     def member(self, typed: str) -> str:
@@ -221,18 +221,18 @@ class _Group:
 
         """
         if ":" not in address or not (address.startswith("unix:") or address.rpartition(":")[2].isdecimal()):
-            raise Refused(f"{address!r} is not an address: write host:port, as the newcomer's --listen has it")
+            raise CommandRefused(f"{address!r} is not an address: write host:port, as the learner's --listen has it")
         about = self._status_when_started(address)
         if about["role"] == "forming":
-            raise Refused(
+            raise CommandRefused(
                 f"the replica at {address} waits to form a group of its own (--cluster): clear its data directory and"
                 " start it with --join and the address of a member"
             )
         cluster = self._cluster()
         if about["cluster"] and cluster and about["cluster"] != cluster:
-            raise Refused(
+            raise CommandRefused(
                 f"the replica at {address} belongs to another group, {about['cluster']}, and this one is {cluster}:"
-                " start a newcomer on an empty data directory, with --join and the address of a member"
+                " start a learner on an empty data directory, with --join and the address of a member"
             )
         return about["address"], about["incarnation"]
 
@@ -244,10 +244,10 @@ class _Group:
                 return ask_one(self._settings, address, "status")
             except NoAnswer as error:
                 if error.is_denied:
-                    raise Refused(str(error)) from None
+                    raise CommandRefused(str(error)) from None
                 if error.reason not in NOT_LISTENING or time.monotonic() >= deadline:
-                    raise Refused(
-                        f"no newcomer answers at {address} ({error.reason}): start it first, with dthreading-server"
+                    raise CommandRefused(
+                        f"no learner answers at {address} ({error.reason}): start it first, with dthreading-server"
                         f" --listen {address} --join and the address of a member, and the secret file of the group"
                     ) from None
                 self._report_progress(f"nobody answers at {address} yet ({error.reason})")

@@ -7,7 +7,7 @@ import argparse
 from typing import Any, Final
 
 from dthreading._client.kinds import Family, kinds_of
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.lookup import add_name, call_queue, check_place, described, find_one, own_place
 from dthreading.commands.printing import counted, print_json, say
 from dthreading.commands.queries import settings_of
@@ -28,7 +28,7 @@ def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     _, entry = find_one(settings, arguments, own=own_place(settings), or_failed=True)
     if entry["kind"] not in kinds_of(Family.QUEUE) - {"SimpleQueue"} or "class" in entry:
-        raise Refused(f"{described(entry)} cannot be purged: only a Queue, LifoQueue or PriorityQueue can")
+        raise CommandRefused(f"{described(entry)} cannot be purged: only a Queue, LifoQueue or PriorityQueue can")
     check_place(settings, arguments, entry, "purge")
     count = call_queue(entry, "clear") if entry["name"] == arguments.name else 0  # else only failed items are left
     entry["name"] = arguments.name

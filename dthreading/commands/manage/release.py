@@ -8,7 +8,7 @@ from typing import Any, Final
 
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.lookup import add_name, described, find_one, send_order, signature
 from dthreading.commands.printing import escaped, print_json, say, who
 from dthreading.commands.queries import best_answer, settings_of
@@ -37,21 +37,23 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     if bool(arguments.name) == (arguments.session is not None):
-        raise Refused("name a lock, or a session with --session")
+        raise CommandRefused("name a lock, or a session with --session")
     return _end(settings, arguments) if arguments.session is not None else _release(settings, arguments)
 
 
 def _release(settings: Settings, arguments: argparse.Namespace) -> int:
     answer, entry = find_one(settings, arguments)
     if entry["kind"] not in LOCKS:
-        raise Refused(f"{described(entry)} is no lock: --session takes from a program all that it has")
+        raise CommandRefused(f"{described(entry)} is no lock: --session takes from a program all that it has")
     if not entry["holders"]:
-        raise Refused(f"{described(entry)} is held by nobody")
+        raise CommandRefused(f"{described(entry)} is held by nobody")
     holders = " and ".join(map(who, entry["holders"]))
     if entry.get("kept"):
-        raise Refused(f"{described(entry)} is kept by {holders}, whose threads take turns with it: --session takes it")
+        raise CommandRefused(
+            f"{described(entry)} is kept by {holders}, whose threads take turns with it: --session takes it"
+        )
     if not arguments.force:
-        raise Refused(f"{described(entry)} is held by {holders}; --force takes it away")
+        raise CommandRefused(f"{described(entry)} is held by {holders}; --force takes it away")
     order = ("release", entry["namespace"], entry["name"], entry["fence"])
     return _take(settings, arguments, answer["asked"], f"{described(entry)} from {holders}", entry["holders"], *order)
 
@@ -60,10 +62,12 @@ def _end(settings: Settings, arguments: argparse.Namespace) -> int:
     answer, sessions = best_answer(settings, "sessions", arguments.session)
     party = next((each for each in sessions if each["session"] == arguments.session), None)
     if party is None:
-        raise Refused(f"there is no session {arguments.session}; `dthreading sessions` shows those that there are")
+        raise CommandRefused(
+            f"there is no session {arguments.session}; `dthreading sessions` shows those that there are"
+        )
     has = ", ".join(party["holds"]) or "nothing"
     if not arguments.force:
-        raise Refused(f"{who(party)} has {has}; --force ends it")
+        raise CommandRefused(f"{who(party)} has {has}; --force ends it")
     order = ("end", arguments.session)
     return _take(settings, arguments, answer["asked"], f"{has} from {who(party)}", [party], *order)
 
@@ -73,7 +77,9 @@ def _take(
 ) -> int:
     """Sends the order, and prints what was taken."""
     if not send_order(settings, server, "done", *order, signature()):
-        raise Refused(f"nothing was taken, since the lock has changed hands, or its holder has dropped it ({what})")
+        raise CommandRefused(
+            f"nothing was taken, since the lock has changed hands, or its holder has dropped it ({what})"
+        )
     if arguments.json:
         print_json({"taken_from": parties[0]} | ({"also_from": parties[1:]} if parties[1:] else {}))
     else:

@@ -9,7 +9,7 @@ from typing import Any, Final
 from dthreading._client.calls import runtime
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.session.calls import CALL, Target
-from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.failures import CommandFailed, CommandRefused
 from dthreading.commands.lookup import add_name, described, find_one, own_place
 from dthreading.commands.printing import print_json, say
 from dthreading.commands.queries import settings_of
@@ -41,21 +41,23 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     limit = arguments.limit
     if not 0 <= limit <= LIMIT_MAX:
-        raise Refused(f"a limit is between 0 and {LIMIT_MAX}, not {limit}")
+        raise CommandRefused(f"a limit is between 0 and {LIMIT_MAX}, not {limit}")
     settings = settings_of(arguments)
     _, entry = find_one(settings, arguments, own=own_place(settings))
     if entry.get("class", entry["kind"]) not in {*RESIZABLE, RATE_LIMITER}:
-        raise Refused(f"{described(entry)} has no limit: only semaphores, queues and rate limiters can be resized")
+        raise CommandRefused(
+            f"{described(entry)} has no limit: only semaphores, queues and rate limiters can be resized"
+        )
     try:
         _resize(entry, limit)
     except ObjectGone:
-        raise Refused(f"{described(entry)} has gone by itself") from None
+        raise CommandRefused(f"{described(entry)} has gone by itself") from None
     except ObjectMismatch:  # an older group does not accept an attachment without a limit
-        raise Refused(too_old("resize", RESIZE_SINCE)) from None
+        raise CommandRefused(too_old("resize", RESIZE_SINCE)) from None
     except NotAllowed as error:
-        raise Refused(str(error)) from None
+        raise CommandRefused(str(error)) from None
     except DThreadingError as error:
-        raise Failed(str(error)) from None
+        raise CommandFailed(str(error)) from None
     if arguments.json:
         print_json({"resized": entry, "limit": limit})
     else:
@@ -77,4 +79,4 @@ def _resize(entry: dict[str, Any], limit: int) -> None:
         type(runtime.client().call(target, "call", ("resize", Data({}).dumps([limit, None])), CALL, None).value)
         is not bytes
     ):
-        raise Failed(f"{described(entry)} has refused the limit {limit}")
+        raise CommandFailed(f"{described(entry)} has refused the limit {limit}")

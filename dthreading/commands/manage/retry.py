@@ -7,7 +7,7 @@ import argparse
 from typing import Any, Final
 
 from dthreading._client.session.calls import CALL_GUARDED
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.lookup import add_name, call_queue, described, find_one, own_place
 from dthreading.commands.printing import counted, print_json, say
 from dthreading.commands.queries import settings_of
@@ -29,17 +29,17 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 
 def _run(arguments: argparse.Namespace) -> int:
     if not 0 <= (arguments.limit or 0) < 2**63:
-        raise Refused(f"--limit takes a number of items, not {arguments.limit}")
+        raise CommandRefused(f"--limit takes a number of items, not {arguments.limit}")
     settings = settings_of(arguments)
     arguments.name = arguments.name.removesuffix(FAILED_SUFFIX)
     answer, entry = find_one(settings, arguments, own=own_place(settings), or_failed=True)
     if entry["name"] != arguments.name:  # the queue is empty and unused, so it has to be made again
         origin = ask_contents(settings, answer, entry, 0)["origin"]
         if not origin or entry["lifetime"] != "named":
-            raise Refused(f"the queue of the items in {described(entry)} has gone: start a program that uses it")
+            raise CommandRefused(f"the queue of the items in {described(entry)} has gone: start a program that uses it")
         entry |= {"name": arguments.name, "kind": origin[0], "arguments": origin[1]}
     elif "max_deliveries" not in entry:
-        raise Refused(f"{described(entry)} has no failed items: only a queue with max_deliveries has")
+        raise CommandRefused(f"{described(entry)} has no failed items: only a queue with max_deliveries has")
     count = call_queue(entry, "retry_failed", -1 if arguments.limit is None else arguments.limit, policy=CALL_GUARDED)
     if arguments.json:
         print_json({"retried": entry, "count": count})

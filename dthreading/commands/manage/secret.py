@@ -8,7 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from dthreading._system.spellings import NOT_A_PATH, is_secret
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.printing import say
 from dthreading.errors import NotAuthenticated
 from dthreading.wire.auth.keys import default_secret_path, make_keys
@@ -27,13 +27,13 @@ def add_parser(commands: Any) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     """Print where the secret is, which is made if there is none."""
     if is_secret(arguments.file):
-        raise Refused(f"FILE {NOT_A_PATH}")
+        raise CommandRefused(f"FILE {NOT_A_PATH}")
     try:
         path = Path(arguments.file).absolute() if arguments.file else Path(default_secret_path())
         make_keys(path)
     except (NotAuthenticated, RuntimeError) as error:
-        raise Refused(str(error)) from None
+        raise CommandRefused(str(error)) from None
     except OSError as error:
-        raise Refused(f"the secret file cannot be written: {error.filename}: {error.strerror}") from None
+        raise CommandRefused(f"the secret file cannot be written: {error.filename}: {error.strerror}") from None
     say(str(path))
     return 0

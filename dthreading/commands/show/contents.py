@@ -11,7 +11,7 @@ from typing import Any, Final
 from dthreading._client.containers.keys import encode_key
 from dthreading._client.kinds import Family, kinds_of
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.lookup import add_name, described, failed_of, find_one, own_place
 from dthreading.commands.printing import counted, cut, escaped, moment_of, print_json, say
 from dthreading.commands.queries import ask_one, settings_of
@@ -42,23 +42,25 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 def ask_contents(settings: Settings, status: dict[str, Any], entry: dict[str, Any], *about: object) -> dict[str, Any]:
     """The answer of the replica with that status to the query "contents"."""
     if status.get("machine_version", 0) < FAILURES_SINCE:
-        raise Refused(too_old("looking into an object", FAILURES_SINCE))
+        raise CommandRefused(too_old("looking into an object", FAILURES_SINCE))
     answer: dict[str, Any] = ask_one(settings, status["asked"], "contents", entry["namespace"], entry["name"], *about)
     if "refused" in answer:
-        raise Refused(answer["refused"])
+        raise CommandRefused(answer["refused"])
     return answer
 
 
 def _run(arguments: argparse.Namespace) -> int:
     if not 0 < arguments.limit <= CONTENTS_MAX:
-        raise Refused(f"--limit is between 1 and {CONTENTS_MAX} (CONTENTS_MAX), not {arguments.limit}")
+        raise CommandRefused(f"--limit is between 1 and {CONTENTS_MAX} (CONTENTS_MAX), not {arguments.limit}")
     settings = settings_of(arguments)
     status, entry = find_one(settings, arguments, own=own_place(settings), or_failed=True)
     if entry["kind"] not in kinds_of(Family.QUEUE, Family.CONTAINER) or "class" in entry:
-        raise Refused(f"{described(entry)} is neither a queue nor a container: `dthreading why` shows who holds it")
+        raise CommandRefused(
+            f"{described(entry)} is neither a queue nor a container: `dthreading why` shows who holds it"
+        )
     is_queue = bool(backlog_of(entry))
     if is_queue and arguments.key is not None:
-        raise Refused(f"{described(entry)} has no keys")
+        raise CommandRefused(f"{described(entry)} has no keys")
     about = (arguments.limit,) if arguments.key is None else (CONTENTS_MAX, _places(arguments.key))
 
     def rows_of(known: dict[str, Any] | None) -> list[dict[str, Any]]:
@@ -73,7 +75,7 @@ def _run(arguments: argparse.Namespace) -> int:
         shown = {"items": [], "failed": rows_of(entry)}
         entry |= {"name": arguments.name, "size": 0, "unfinished": 0, "failed": entry["size"]}
     if arguments.key is not None and not shown["entries"]:
-        raise Refused(f"{described(entry)} has no entry {arguments.key!r}")
+        raise CommandRefused(f"{described(entry)} has no entry {arguments.key!r}")
     if arguments.json:
         print_json({"object": entry, **shown})
     elif arguments.key is not None:

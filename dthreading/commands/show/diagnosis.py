@@ -14,7 +14,7 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any, Final
 
-from dthreading.wire.admin.problems import UNKNOWN_ID, Kind, Problem, partial_revocations, problems_of
+from dthreading.wire.admin.problems import UNKNOWN_ID, Problem, ProblemKind, partial_revocations, problems_of
 from dthreading.wire.group_ids import descends
 
 __all__ = ["ids_of", "is_stray", "problems", "upgrade_warning", "zone_warning"]
@@ -25,7 +25,7 @@ ADVICE: Final = {
 }
 """Advice for the system's error messages."""
 
-OF_MEMBERS: Final = frozenset({Kind.NO_GROUP, Kind.NO_LEADER, Kind.MEMBER_SILENT})
+OF_MEMBERS: Final = frozenset({ProblemKind.NO_GROUP, ProblemKind.NO_LEADER, ProblemKind.MEMBER_SILENT})
 """Problems that do not apply to a replica that is no member."""
 
 
@@ -49,7 +49,7 @@ def problems(answers: list[dict[str, Any]], configured: tuple[str, ...], now_s: 
     for answer, own in found:
         for problem in own:
             _, other_address = problem.about
-            if problem.kind is Kind.NO_LEADER and (leader := leaders.get(answer["cluster"])):
+            if problem.kind is ProblemKind.NO_LEADER and (leader := leaders.get(answer["cluster"])):
                 why = "it has just started, or is cut off, which its log says then"
                 texts.append(f"{answer['address']} does not hear the leader, {leader}: {why}")
             elif other_address not in absent:

@@ -9,7 +9,7 @@ import sys
 from typing import Any, Final
 
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.printing import escaped, print_error, say
 from dthreading.commands.queries import ask_one, replicas_with_overview, settings_of
 
@@ -50,10 +50,12 @@ def _find(settings: Settings, namespaces: list[str]) -> dict[str, Any]:
     for replica in sorted(replicas_with_overview(settings), key=lambda replica: not replica["serves_page"]):
         answer: dict[str, Any] | None = ask_one(settings, replica["asked"], "page", *namespaces)
         if answer and "refused" in answer:
-            raise Refused(answer["refused"])
+            raise CommandRefused(answer["refused"])
         if answer:
             return answer
-    raise Refused("no replica that answers serves a page: start one with --page HOST:PORT. `dthreading top` needs none")
+    raise CommandRefused(
+        "no replica that answers serves a page: start one with --page HOST:PORT. `dthreading top` needs none"
+    )
 
 
 def _open(url: str) -> bool:

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from typing import Any, Final
 
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import Failed
+from dthreading.commands.failures import CommandFailed
 from dthreading.commands.lookup import add_projects, described, place_of
 from dthreading.commands.printing import cut, duration_of, escaped, print_json, say, table_of, who
 from dthreading.commands.queries import ask_one, replicas_with_overview, settings_of
@@ -73,7 +73,7 @@ def _run(arguments: argparse.Namespace) -> int:
                 failure = []
                 try:
                     overview = overviews.fetch()
-                except Failed as error:
+                except CommandFailed as error:
                     failure = [(RED, escaped(f"This is what was last known. {error}"))]
     return 0
 

@@ -18,7 +18,7 @@ from typing import Any, Final, TextIO
 
 from dthreading._client.discovery import admin_client
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.lookup import described
 from dthreading.commands.printing import escaped, print_error, print_json, say
 from dthreading.commands.queries import NoAnswer
@@ -38,7 +38,7 @@ def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], a
     """Records that object and writes the file, even if the replica is lost midway."""
     seconds, server = RECORDED_S if arguments.seconds is None else arguments.seconds, replica["asked"]
     if not replica.get("shows"):
-        raise Refused(f"{server} has an older dthreading, which records nothing")
+        raise CommandRefused(f"{server} has an older dthreading, which records nothing")
     trace: _Trace | None = None
     failure: NoAnswer | None = None
 
@@ -47,7 +47,7 @@ def record(settings: Settings, replica: dict[str, Any], entry: dict[str, Any], a
         ends_s = time.monotonic() + seconds
         first = ask("trace", entry["namespace"], entry["name"])
         if "refused" in first:
-            raise Refused(first["refused"])
+            raise CommandRefused(first["refused"])
         try:
             file = Path(arguments.trace).open("w", encoding="utf-8")  # noqa: SIM115 - the trace closes it
         except OSError as error:

@@ -13,7 +13,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any, Final
 
 from dthreading._client.settings.config import Settings
-from dthreading.commands.failures import Refused
+from dthreading.commands.failures import CommandRefused
 from dthreading.commands.lookup import add_name, claimed, described, find_one, place_of
 from dthreading.commands.printing import counted, duration_of, escaped, print_json, say, who
 from dthreading.commands.queries import NoAnswer, ask_one, settings_of
@@ -44,7 +44,7 @@ def add_parser(commands: Any, common: argparse.ArgumentParser) -> None:
 def _run(arguments: argparse.Namespace) -> int:
     settings = settings_of(arguments)
     if arguments.seconds is not None and (arguments.trace is None or not arguments.seconds >= 0):
-        raise Refused("--for takes the seconds for which --trace FILE records")
+        raise CommandRefused("--for takes the seconds for which --trace FILE records")
     answer, entry = find_one(settings, arguments)
     if arguments.trace is not None:
         trace.record(settings, answer, entry, arguments)

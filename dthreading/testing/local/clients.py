@@ -80,7 +80,7 @@ class LocalClient(BaseClient):
         call = super().call
         return call(target, operation, arguments, manner, timeout, others=others, kept=kept, within=within, begun=begun)
 
-    def tell(self, *_: Any) -> bool:
+    def send_one_way(self, *_: Any) -> bool:
         """Always declines, so the caller falls back to `call`."""
         return False
 
@@ -97,7 +97,7 @@ class LocalClient(BaseClient):
         for arguments in each:
             self.call(target, operation, arguments, manner)
 
-    def launch(self, question: Request, wake: Any, _former: object = None) -> PendingCall:
+    def start_call(self, question: Request, wake: Any, _former: object = None) -> PendingCall:
         target, operation, arguments, policy, others, within = question
         call = PendingCall(target, operation, arguments, policy, others, False, wake, within)
         call.unwaited = wake is None
@@ -111,7 +111,7 @@ class LocalClient(BaseClient):
     def may_wait(self) -> bool:
         return not self._group.is_here()
 
-    def call_in_turn(self, question: Request, _seconds: float) -> Answer:
+    def call_ordered(self, question: Request, _seconds: float) -> Answer:
         """The same as `call`: this group is always reachable."""
         target, operation, arguments, policy, others, within = question
         return self.call(target, operation, arguments, policy, others=others, within=within)
@@ -140,7 +140,7 @@ class LocalClient(BaseClient):
 
     def close(self) -> None:
         """Ends the session."""
-        self._group.catch_up()  # a launched call may be about to open it
+        self._group.catch_up()  # a started call may be about to open it
         if self.session:
             self._group.submit(encode(wire.Close(self.session)), wait=True)
 
@@ -197,5 +197,5 @@ class LocalClient(BaseClient):
                 f"{request.operation} of {request.target}: it was asked by a finalizer that the collector ran in the"
                 " thread of the local group, where nothing can be waited for"
             )
-        self.launch(request, None)
+        self.start_call(request, None)
         return Answer(None, self.session)

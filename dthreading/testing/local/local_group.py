@@ -83,7 +83,7 @@ class LocalGroup:
         """Expires the lease of `client`: its session ends, and what it held passes on."""
         from replicas.machine import log_commands  # noqa: PLC0415
 
-        self.catch_up()  # a launched call may be about to open the session
+        self.catch_up()  # a started call may be about to open the session
         epoch = self.machine.sessions[client.session].epoch
         self.submit(log_commands.codec.encode(log_commands.Expire(client.session, epoch, *self._ballot)), wait=True)
 

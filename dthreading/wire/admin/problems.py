@@ -15,7 +15,7 @@ from typing import Any, Final, NamedTuple
 from dthreading.wire.admin.deadlocks import format_deadlock
 from dthreading.wire.group_ids import descends
 
-__all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Kind", "Problem", "partial_revocations", "problems_of"]
+__all__ = ["ENDS_SOON_S", "UNKNOWN_ID", "Problem", "ProblemKind", "partial_revocations", "problems_of"]
 
 ENDS_SOON_S: Final = 14 * 86400
 """How long before it expires a certificate or a grant is warned about."""
@@ -30,7 +30,7 @@ UNKNOWN_ID: Final = "ID"
 """Stands for a member's id where replicas do not report it; `dthreading members list` shows it."""
 
 
-class Kind(StrEnum):
+class ProblemKind(StrEnum):
     """The kinds of problems, as metrics and alerts name them."""
 
     NO_GROUP = auto()
@@ -51,7 +51,7 @@ class Kind(StrEnum):
 class Problem(NamedTuple):
     """One problem."""
 
-    kind: Kind
+    kind: ProblemKind
     text: str
     """What it is, and what to do."""
     over: str
@@ -67,13 +67,13 @@ def problems_of(status: dict[str, Any], now_s: float) -> Iterator[Problem]:
     if broken := status.get("broken"):
         what = "1 object is" if broken == 1 else f"{broken} objects are"
         text = f"{what} broken, by an error of ours: `dthreading locks` shows which and why. Please report it"
-        yield Problem(Kind.OBJECTS_BROKEN, text, "no object is broken any more")
+        yield Problem(ProblemKind.OBJECTS_BROKEN, text, "no object is broken any more")
     for deadlock in status.get("deadlocks", ()):
         head, *waits = map(str.strip, format_deadlock(deadlock))
         text = f"deadlock: {head}: {' '.join(waits)}. End one of these programs, or use `dthreading release --force`"
         first = deadlock["waits"][0]
         over = f"the deadlock of session {first['session']} at {first['name']!r} is over"
-        yield Problem(Kind.DEADLOCK, text, over, (0, f"{first['session']}/{first['thread']}"))
+        yield Problem(ProblemKind.DEADLOCK, text, over, (0, f"{first['session']}/{first['thread']}"))
 
 
 def partial_revocations(statuses: Iterable[dict[str, Any]]) -> Iterator[str]:
@@ -94,16 +94,16 @@ def _of_outsider(status: dict[str, Any]) -> Iterator[Problem]:
             f"{address} has lost its disk: the group has a member there, and this directory is new. It takes no part"
             f" until it is replaced: run `dthreading members replace {replica} {address}`"
         )
-        yield Problem(Kind.DISK_LOST, text, over)
+        yield Problem(ProblemKind.DISK_LOST, text, over)
     elif status["role"] == "forming":
         there = {status["replica"], *status["linked"]}
         missing = [other for replica, other in enumerate(status["servers"], 1) if replica not in there]
         why = "the others do not form one with it. If they are one already, start it with --join; else see its log"
         if missing:
             why = f"it has no link to {' and '.join(missing)}. Start all members, with the same --cluster and secret"
-        yield Problem(Kind.NO_GROUP, f"{address} is in no group yet: {why}", over)
+        yield Problem(ProblemKind.NO_GROUP, f"{address} is in no group yet: {why}", over)
     elif status.get("hindrance"):
-        yield Problem(Kind.NO_GROUP, f"{address} is in no group yet: {status['hindrance']}", over)
+        yield Problem(ProblemKind.NO_GROUP, f"{address} is in no group yet: {status['hindrance']}", over)
 
 
 def _of_group(status: dict[str, Any]) -> Iterator[Problem]:
@@ -113,19 +113,19 @@ def _of_group(status: dict[str, Any]) -> Iterator[Problem]:
             f"{address} does not hear replica {replica} at {other}: start it, mend the way there, or replace it if it"
             " is lost (`dthreading members replace`)"
         )
-        yield Problem(Kind.MEMBER_SILENT, text, f"replica {replica} at {other} is back", (replica, other))
+        yield Problem(ProblemKind.MEMBER_SILENT, text, f"replica {replica} at {other} is back", (replica, other))
     if error := status.get("database_trouble"):
         text = f"{address} cannot use the database {status['database']}, and decides nothing meanwhile: {error}"
-        yield Problem(Kind.DATABASE_AWAY, text, f"{address} has its database again")
+        yield Problem(ProblemKind.DATABASE_AWAY, text, f"{address} has its database again")
     elif status["leader"] is None and status["role"] != "newcomer":
         text = f"{address} hears no leader: {_why_leaderless(status)}"
-        yield Problem(Kind.NO_LEADER, text, f"{address} hears a leader again")
+        yield Problem(ProblemKind.NO_LEADER, text, f"{address} hears a leader again")
     if (error := status.get("database_snapshot_error")) and not status["database_trouble"]:
         text = (
             f"{address} has trouble with snapshots in the database {status['database']}. Check its password, its"
             f" rights, and the database's free space and connections: {error}"
         )
-        yield Problem(Kind.SNAPSHOTS_FAIL, text, f"the snapshots of {address} work again")
+        yield Problem(ProblemKind.SNAPSHOTS_FAIL, text, f"the snapshots of {address} work again")
     group, replica = status.get("sought") or (status["cluster"], 0)
     if group != status["cluster"] and not descends(status["cluster"], group):
         text = (
@@ -133,7 +133,7 @@ def _of_group(status: dict[str, Any]) -> Iterator[Problem]:
             " that one has lost its disk, this one hands out locks of its own: stop it, and start it on an empty"
             f" directory with --join and --replace {replica}. Else remove that member from the group {group}"
         )
-        yield Problem(Kind.TWO_GROUPS, text, f"the group {group} looks for no member at {address} any more")
+        yield Problem(ProblemKind.TWO_GROUPS, text, f"the group {group} looks for no member at {address} any more")
 
 
 def _why_leaderless(status: dict[str, Any]) -> str:
@@ -153,21 +153,21 @@ def _of_machine(status: dict[str, Any], now_s: float) -> Iterator[Problem]:
     address = status["address"]
     if error := status.get("credentials_error"):
         text = f"{address} goes on with its former credentials, so no new secret or revocation is in force: {error}"
-        yield Problem(Kind.CREDENTIALS_UNUSABLE, text, f"the credentials of {address} are in force again")
+        yield Problem(ProblemKind.CREDENTIALS_UNUSABLE, text, f"the credentials of {address} are in force again")
     if (ends_s := status.get("certificate_ends")) is not None and ends_s < now_s + ENDS_SOON_S:
         when = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(ends_s))
         text = f"{address} has a certificate that ends on {when}: put a new one in its file"
-        yield Problem(Kind.CERTIFICATE_ENDS, text, f"{address} has a new certificate")
+        yield Problem(ProblemKind.CERTIFICATE_ENDS, text, f"{address} has a new certificate")
     over = f"the disk of {address} is in order again"
     if status.get("directory_gone"):
         text = (
             f"{address} runs without its data directory, {status['directory']}, which was removed, moved or replaced:"
             " it cannot be started again. Replace it (`dthreading members replace`) while the others run"
         )
-        yield Problem(Kind.DIRECTORY_GONE, text, over)
+        yield Problem(ProblemKind.DIRECTORY_GONE, text, over)
     elif (free := status.get("disk_free")) is not None and free < LOG_BYTES + SNAPSHOTS * status["snapshot_bytes"]:
         text = (
             f"{address} has {free // 1_000_000} MB left on its disk, and ends when that is full: make room where"
             f" {status['directory']} is"
         )
-        yield Problem(Kind.DISK_FULL, text, over)
+        yield Problem(ProblemKind.DISK_FULL, text, over)

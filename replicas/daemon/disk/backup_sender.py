@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.backup_format import sealed
-from dthreading.wire.messages import Answer, Query
+from dthreading.wire.messages import Query, QueryAnswer
 from replicas.machine.snapshot import without_secrets
 
 if TYPE_CHECKING:
@@ -57,14 +57,14 @@ class Backups:
         """
         match query.name, query.arguments:
             case "backup.begin", () if rights.namespaces:
-                self._send(connection, Answer(query.number, f"{rights.whose} is not for all namespaces"))
+                self._send(connection, QueryAnswer(query.number, f"{rights.whose} is not for all namespaces"))
             case "backup.begin", () if not core.machine.applied:
-                self._send(connection, Answer(query.number, "nothing of the group's state has reached it yet"))
+                self._send(connection, QueryAnswer(query.number, "nothing of the group's state has reached it yet"))
             case "backup.begin", ():
                 self.gone(connection)
                 self._wanted[connection] = core.machine.applied
                 core.request_snapshot()
-                self._send(connection, Answer(query.number, core.machine.applied))
+                self._send(connection, QueryAnswer(query.number, core.machine.applied))
             case "backup.next", () if connection in self._wanted:
                 self._next(connection, query.number, core.paxos.configuration.cluster)
             case _:
@@ -80,8 +80,8 @@ class Backups:
         if parts is None:
             header = self._storage.snapshot
             if header is None or header.slot < self._wanted[connection]:
-                self._send(connection, Answer(number, None))
+                self._send(connection, QueryAnswer(number, None))
                 return
             state = without_secrets(self._storage.whole_snapshot())
             parts = self._parts[connection] = sealed(state, group, int(time.time()))
-        self._keeper.run_then(lambda: next(parts, b""), lambda part: self._send(connection, Answer(number, part)))
+        self._keeper.run_then(lambda: next(parts, b""), lambda part: self._send(connection, QueryAnswer(number, part)))

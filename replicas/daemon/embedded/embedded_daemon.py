@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final
 import msgpack
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.messages import NOTICE, Answer, Attach, Lifetime, Open, Query, Resume, ToReplica
+from dthreading.wire.messages import NOTICE, Attach, Lifetime, Open, Query, QueryAnswer, Resume, ToReplica
 from dthreading.wire.notes import note_in
 from replicas.daemon.embedded.legacy_names import LegacyNames
 from replicas.daemon.embedded.namespace_users import NamespaceUsers
@@ -122,13 +122,13 @@ class EmbeddedDaemon(Daemon):
     def asked(self, connection: int, query: Query, body: bytes) -> None:
         if query.name == "ends":
             self.clients.send(
-                connection, Answer(query.number, self._queues_lost_with(self.clients.process(connection)))
+                connection, QueryAnswer(query.number, self._queues_lost_with(self.clients.process(connection)))
             )
         elif query.name == "home" and self.core is not None:
             match query.arguments:
                 case str() as script, str() as name, str() as kind, str() as asking:
                     namespace = self._legacy_names().namespace_of_pickled(script, name, kind, asking)
-                    self.clients.send(connection, Answer(query.number, namespace))
+                    self.clients.send(connection, QueryAnswer(query.number, namespace))
                 case _:
                     raise ProtocolError("home takes a path, a name, a kind and a project")
         else:
@@ -180,7 +180,7 @@ class EmbeddedDaemon(Daemon):
         for session, text in warnings:
             if (connection := self.core.clients.connection(session)) is not None:
                 self._wake()
-                self.clients.send(connection, Answer(NOTICE, text))
+                self.clients.send(connection, QueryAnswer(NOTICE, text))
 
     def _warn_of_stale_event(self, connection: int, wanted: Attach) -> None:
         assert self.core is not None

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 from replicas.daemon.metrics.figures import FigureReader
 from replicas.daemon.process.log_output import log
 from replicas.daemon.readiness import unready
-from replicas.daemon.sockets.http_server import HttpServer, Request, Response
+from replicas.daemon.sockets.http_server import HttpRequest, HttpServer, Response
 
 if TYPE_CHECKING:
     from replicas.daemon.health_check import HealthCheck
@@ -36,16 +36,16 @@ class Monitoring(HttpServer):
         else:
             self._exposition = Exposition()
 
-    async def _metrics(self, request: Request) -> Response:
+    async def _metrics(self, request: HttpRequest) -> Response:
         if self._exposition is None:
             return Response.of(HTTPStatus.NOT_IMPLEMENTED, MISSING)
         figures = await self._reader.read()
         return Response(HTTPStatus.OK, *self._exposition.write(figures, request.headers.get("accept", "")))
 
-    async def _health(self, _: Request) -> Response:
+    async def _health(self, _: HttpRequest) -> Response:
         """An answer shows that the loop is running."""
         return Response.of(HTTPStatus.OK, "ok")
 
-    async def _readiness(self, _: Request) -> Response:
+    async def _readiness(self, _: HttpRequest) -> Response:
         why = unready(self._daemon.core)
         return Response.of(HTTPStatus.SERVICE_UNAVAILABLE, why) if why else Response.of(HTTPStatus.OK, "ready")

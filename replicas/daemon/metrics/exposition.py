@@ -12,7 +12,7 @@ from prometheus_client.exposition import choose_encoder
 from prometheus_client.registry import Collector
 
 from replicas.daemon.metrics.figures import Figure, Figures
-from replicas.daemon.metrics.table import METRICS, PREFIX, Kind, Metric
+from replicas.daemon.metrics.table import METRICS, PREFIX, Metric, MetricType
 from replicas.daemon.process.timing import BOUNDS_S, Durations
 
 __all__ = ["Exposition"]
@@ -50,7 +50,7 @@ class Exposition(Collector):
 
 def _family(metric: Metric, samples: Mapping[tuple[str, ...], Figure]) -> Family:
     name = PREFIX + metric.name
-    if metric.kind is Kind.HISTOGRAM:
+    if metric.kind is MetricType.HISTOGRAM:
         made = HistogramMetricFamily(name, metric.help, labels=metric.labels)
         for labels, durations in samples.items():
             assert isinstance(durations, Durations)
@@ -58,7 +58,7 @@ def _family(metric: Metric, samples: Mapping[tuple[str, ...], Figure]) -> Family
             bounds = [*map(str, BOUNDS_S), "+Inf"]
             made.add_metric(labels, list(zip(bounds, upto, strict=True)), durations.sum_s)
         return made
-    make = CounterMetricFamily if metric.kind is Kind.COUNTER else GaugeMetricFamily
+    make = CounterMetricFamily if metric.kind is MetricType.COUNTER else GaugeMetricFamily
     family = make(name, metric.help, labels=metric.labels)
     for labels, value in samples.items():
         assert not isinstance(value, Durations)

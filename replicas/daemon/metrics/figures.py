@@ -10,14 +10,14 @@ from collections.abc import Mapping
 from dataclasses import fields
 from typing import TYPE_CHECKING, Final
 
-from dthreading.wire.admin.problems import Kind, problems_of
+from dthreading.wire.admin.problems import ProblemKind, problems_of
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from replicas.daemon.disk.data_directory import disk_bytes
 from replicas.daemon.process.distribution import version
 from replicas.daemon.process.timing import Durations
 from replicas.daemon.readiness import unready
 from replicas.machine.reports.census import SLICE, Census
-from replicas.replica.clients.quota_limits import Shares
+from replicas.replica.clients.quota_limits import QuotaLimits
 
 if TYPE_CHECKING:
     from replicas.daemon.health_check import HealthCheck
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 
 __all__ = ["Figure", "FigureReader", "Figures"]
 
-LIMITS: Final = ("sessions_max", *(share.name for share in fields(Shares)))
+LIMITS: Final = ("sessions_max", *(share.name for share in fields(QuotaLimits)))
 """Reported as 0 from the start, or a monitoring system would miss their first rise."""
 
 FRESH_S: Final = 1.0
@@ -88,7 +88,7 @@ class FigureReader:
         facts = self._health.facts()
         problems = Counter(problem.kind for problem in problems_of(facts, time.time()))
         found: Figures = {
-            "worries": {(kind,): problems[kind] for kind in Kind},
+            "worries": {(kind,): problems[kind] for kind in ProblemKind},
             "info": {(version(), str(daemon.replica), options.zone): 1},
             "command_seconds": daemon.stopwatch.took,
             "command_waits_seconds": daemon.stopwatch.lasts_s,

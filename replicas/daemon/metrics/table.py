@@ -6,12 +6,12 @@ from __future__ import annotations
 from enum import Enum
 from typing import Final, NamedTuple
 
-__all__ = ["METRICS", "PREFIX", "Kind", "Metric"]
+__all__ = ["METRICS", "PREFIX", "Metric", "MetricType"]
 
 PREFIX: Final = "dthreading_"
 
 
-class Kind(Enum):
+class MetricType(Enum):
     """As Prometheus calls them."""
 
     GAUGE = "gauge"
@@ -23,12 +23,12 @@ class Metric(NamedTuple):
     """One line. Counters are served with `_total` behind their names."""
 
     name: str
-    kind: Kind
+    kind: MetricType
     labels: tuple[str, ...]
     help: str
 
 
-_G, _C, _H = Kind
+_G, _C, _H = MetricType
 
 METRICS: Final = (
     Metric("info", _G, ("version", "replica", "zone"), "always 1; the labels describe the replica"),

@@ -26,7 +26,7 @@ from dthreading.wire.admin.listing import (
     own_line,
     state_of,
 )
-from dthreading.wire.admin.problems import Kind, partial_revocations, problems_of
+from dthreading.wire.admin.problems import ProblemKind, partial_revocations, problems_of
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.kinds.deliveries import FAILED_SUFFIX
 from dthreading.wire.limits import PLACE_CHARACTERS_MAX
@@ -39,7 +39,7 @@ if TYPE_CHECKING:
     from replicas.daemon.health_check import HealthCheck
     from replicas.daemon.server import Daemon
 
-__all__ = ["Overview", "View"]
+__all__ = ["Overview", "PageQuery"]
 
 ROUND_S: Final = 2.0
 ROUND_S_MAX: Final = 20.0
@@ -69,7 +69,7 @@ PLACES_MAX: Final = 8
 """The most stack frames that are kept of a thread; our clients send no more."""
 
 
-class View(NamedTuple):
+class PageQuery(NamedTuple):
     """What a viewer wants to see."""
 
     part: str = ""
@@ -94,10 +94,10 @@ class Overview:
         self.ends_s = 0.0
         """When this round is over, by the loop's clock."""
 
-    async def document(self, view: View) -> bytes:
+    async def document(self, view: PageQuery) -> bytes:
         """The document for this view, as one line of JSON."""
         if self._loop.time() >= self.ends_s:
-            work = sum(DOCUMENT_WORK if isinstance(key, View) else 1 for key in self._round)
+            work = sum(DOCUMENT_WORK if isinstance(key, PageQuery) else 1 for key in self._round)
             lasts_s = min(max(ROUND_S, work / WORK_PER_S), ROUND_S_MAX)
             self._last_round, self._round, self.ends_s = self._round, {}, self._loop.time() + lasts_s
             if self._idle is not None:
@@ -148,7 +148,7 @@ class Overview:
                 return listed
         raise ConnectionError("no replica answers")
 
-    async def _make(self, view: View) -> bytes:
+    async def _make(self, view: PageQuery) -> bytes:
         statuses = await self._statuses()
         own, best, may = statuses[self._own], next(iter(statuses.values())), Rights(namespaces=view.namespaces)
         busiest = await self._listed(statuses, "locks", "", LISTED_MAX, view.namespaces)
@@ -220,7 +220,7 @@ def _deadlocks(found: Sequence[ShownDeadlock], may: Rights) -> Iterator[dict[str
 
 
 def _objects(
-    listed: list[dict[str, Any]], busiest: Any, deadlocks: list[dict[str, Any]], view: View
+    listed: list[dict[str, Any]], busiest: Any, deadlocks: list[dict[str, Any]], view: PageQuery
 ) -> list[dict[str, Any]]:
     """The objects as shown; copies, since answers serve many documents. Those shown in detail have a `chain`."""
     objects: list[dict[str, Any]] = []
@@ -266,7 +266,7 @@ def _problems(statuses: dict[str, Any], now_s: float) -> list[str]:
     texts: dict[object, str] = {}
     for status in statuses.values():
         for problem in problems_of(status, now_s):
-            if problem.kind is not Kind.DEADLOCK:
+            if problem.kind is not ProblemKind.DEADLOCK:
                 other_replica, _ = problem.about
                 texts.setdefault(other_replica or problem.text, problem.text)
     return [*texts.values(), *partial_revocations(statuses.values())]

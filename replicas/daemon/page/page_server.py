@@ -17,9 +17,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from dthreading.wire.limits import NAME_BYTES_MAX
-from replicas.daemon.page.overview import Overview, View
+from replicas.daemon.page.overview import Overview, PageQuery
 from replicas.daemon.process.log_output import log
-from replicas.daemon.sockets.http_server import HttpServer, Parts, Request, Response
+from replicas.daemon.sockets.http_server import HttpRequest, HttpServer, Parts, Response
 
 if TYPE_CHECKING:
     import ssl
@@ -66,16 +66,16 @@ class PageServer(HttpServer):
         self._names = {"localhost", *(name.lower() for name in names)}
         self._readers = 0
 
-    async def _file(self, name: str, content_type: str, request: Request) -> Response:
+    async def _file(self, name: str, content_type: str, request: HttpRequest) -> Response:
         return self._misdirected(request) or Response(HTTPStatus.OK, _CONTENTS[name], content_type)
 
-    async def _key(self, request: Request) -> Response:
+    async def _key(self, request: HttpRequest) -> Response:
         if refusal := self._misdirected(request):
             return refusal
         key = self._keys.redeem(_bearer(request), time.time())
         return Response(HTTPStatus.OK, key.encode()) if key else NO_KEY
 
-    async def _overview(self, request: Request) -> Response:
+    async def _overview(self, request: HttpRequest) -> Response:
         if refusal := self._misdirected(request):
             return refusal
         key = _bearer(request)
@@ -86,10 +86,10 @@ class PageServer(HttpServer):
             return Response.of(HTTPStatus.SERVICE_UNAVAILABLE, f"{READERS_MAX} browsers are here already")
         query = request.query
         opened = (query.get("namespace", ""), query["open"]) if "open" in query else ()
-        view = View(query.get("name", "")[:NAME_BYTES_MAX], namespaces, opened)
+        view = PageQuery(query.get("name", "")[:NAME_BYTES_MAX], namespaces, opened)
         return Response(HTTPStatus.OK, b"", "application/x-ndjson", self._rounds(key, view))
 
-    async def _rounds(self, key: str, view: View) -> Parts:
+    async def _rounds(self, key: str, view: PageQuery) -> Parts:
         self._readers += 1
         try:
             while self._keys.namespaces(key, time.time()) is not None:
@@ -102,7 +102,7 @@ class PageServer(HttpServer):
         finally:
             self._readers -= 1
 
-    def _misdirected(self, request: Request) -> Response | None:
+    def _misdirected(self, request: HttpRequest) -> Response | None:
         """Refuses unknown host names, against DNS rebinding: a site that points its name here would share the page's
         origin.
         """
@@ -117,5 +117,5 @@ class PageServer(HttpServer):
         return Response.of(HTTPStatus.MISDIRECTED_REQUEST, why)
 
 
-def _bearer(request: Request) -> str:
+def _bearer(request: HttpRequest) -> str:
     return request.headers.get("authorization", "").removeprefix("Bearer ")

@@ -10,8 +10,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.auth.certificates import NEEDED
-from dthreading.wire.messages import Answer, Query
-from replicas.daemon.page.overview import Overview, View
+from dthreading.wire.messages import Query, QueryAnswer
+from replicas.daemon.page.overview import Overview, PageQuery
 from replicas.daemon.page.page_keys import PageKeys
 from replicas.daemon.page.page_server import PageServer
 from replicas.daemon.process.log_output import log
@@ -94,12 +94,12 @@ class PageService:
         clients = self._daemon.clients
         match query.name, query.arguments:
             case "page", patterns if all(type(pattern) is str for pattern in patterns):
-                clients.send(connection, Answer(query.number, self._address(connection, patterns)))
+                clients.send(connection, QueryAnswer(query.number, self._address(connection, patterns)))
             case "overview", (str(part),):
-                view = View(part, clients.rights(connection).namespaces)
+                view = PageQuery(part, clients.rights(connection).namespaces)
                 self._loop.spawn(self._send_overview(connection, query.number, view), "make an overview")
             case "trace", (str(namespace), str(name)):
-                clients.send(connection, Answer(query.number, self._record(connection, core, namespace, name)))
+                clients.send(connection, QueryAnswer(query.number, self._record(connection, core, namespace, name)))
             case _:
                 raise ProtocolError(f"{query.name} does not take these arguments")
 
@@ -126,9 +126,9 @@ class PageService:
         fingerprint = self._certificate.fingerprint if self._certificate else ""
         return {"url": self._url, "key": key, "ticket": self._keys.ticket(key, time.time()), "fingerprint": fingerprint}
 
-    async def _send_overview(self, connection: int, number: int, view: View) -> None:
+    async def _send_overview(self, connection: int, number: int, view: PageQuery) -> None:
         try:
-            self._daemon.clients.send(connection, Answer(number, await self._overview.document(view)))
+            self._daemon.clients.send(connection, QueryAnswer(number, await self._overview.document(view)))
         except Exception:  # noqa: BLE001 - it must not end the replica
             log.exception("the overview cannot be made")
             self._daemon.clients.disconnect(connection, "")

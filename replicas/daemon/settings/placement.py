@@ -63,7 +63,7 @@ def locate(values: dict[str, Any]) -> Placement:
     """
     members, servers = _members(values), _servers(values)
     if values.get("replace") and not servers:
-        raise BadOptions("--replace says whose place a newcomer takes, so it goes with --join")
+        raise BadOptions("--replace says whose place a learner takes, so it goes with --join")
     advertised = _advertised(values)
     listen = _listen(values) or _default_listen(members, servers)
     address = advertised or (_own_address(members, servers, listen) if is_wildcard(listen) else listen)

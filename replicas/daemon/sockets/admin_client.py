@@ -13,7 +13,7 @@ from dthreading.errors import DThreadingError, NotAuthenticated, ProtocolError
 from dthreading.wire import limits
 from dthreading.wire.auth.handshake import Connector, Relayed, refusal
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.messages import Answer, ConnectorRole, Query, Rejected, Welcome
+from dthreading.wire.messages import ConnectorRole, Query, QueryAnswer, Rejected, Welcome
 from replicas.daemon.settings.address import Address
 from replicas.daemon.sockets.clients import QUERIES_MAX, Clients
 from replicas.daemon.sockets.connections import Connection, Outgoing
@@ -94,7 +94,7 @@ class AdminConnection(Connection):
                     self._fail(error)
                 if self._welcome is not None:
                     self._handshake_over.set()
-            case Answer(number=number, value=value) if number in self._answers:
+            case QueryAnswer(number=number, value=value) if number in self._answers:
                 if not (answer := self._answers.pop(number)).done():
                     answer.set_result(value)
             case message:

@@ -23,13 +23,13 @@ from dthreading.wire.framing import frame
 from dthreading.wire.messages import (
     COMMANDS,
     NOTICE,
-    Answer,
     CloseAtEnd,
     ConnectorRole,
     Keepalive,
     MoveOn,
     Open,
     Query,
+    QueryAnswer,
     Rejected,
     Reply,
     StackReply,
@@ -131,7 +131,7 @@ class Clients:
             connection = self._clients.get(number)
             if connection is None or (connection.is_old and type(message) is StackRequest):
                 continue
-            if type(message) is Answer:
+            if type(message) is QueryAnswer:
                 connection.queries -= 1
             body = encode(message)
             if len(body) > limits.FRAME_BYTES_MAX:
@@ -142,7 +142,7 @@ class Clients:
         """Sends a warning about an object of that namespace, if the connection is open and may use the namespace."""
         connection = self._clients.get(number)
         if connection is not None and not connection.rights.forbids_namespace(namespace):
-            self.send(number, Answer(NOTICE, text))
+            self.send(number, QueryAnswer(NOTICE, text))
 
     def process(self, number: int) -> int:
         """The pid at the other end; 0 if unknown."""
@@ -276,8 +276,8 @@ class Clients:
 
 def _too_large(message: ToClient, size: int) -> ToClient:
     """The error that replaces a message which does not fit a frame."""
-    if isinstance(message, Answer):
-        return Answer(message.number, {"error": "the answer is too large: ask for less (by name)"})
+    if isinstance(message, QueryAnswer):
+        return QueryAnswer(message.number, {"error": "the answer is too large: ask for less (by name)"})
     assert isinstance(message, Reply), f"a {type(message).__name__} of {size} bytes"
     why = f"the answer takes {size} bytes, and FRAME_BYTES_MAX = {limits.FRAME_BYTES_MAX} are the most"
     return Reply(message.call_slot, message.number, int(Status.ERROR), ("limit", why, ()))

@@ -21,7 +21,7 @@ if TYPE_CHECKING:
     import socket
     import ssl
 
-__all__ = ["HttpServer", "Parts", "Request", "Response"]
+__all__ = ["HttpRequest", "HttpServer", "Parts", "Response"]
 
 HEAD_BYTES_MAX: Final = 8192
 """The largest request, headers included, unless a server sets its own `head_bytes_max`."""
@@ -63,7 +63,7 @@ sites.
 Parts: TypeAlias = AsyncGenerator[bytes, None]
 
 
-class Request(NamedTuple):
+class HttpRequest(NamedTuple):
     """An HTTP request."""
 
     query: dict[str, str]
@@ -100,7 +100,7 @@ class HttpServer:
     head_bytes_max = HEAD_BYTES_MAX
 
     def __init__(
-        self, pages: Mapping[str, Callable[[Request], Awaitable[Response]]], tls: ssl.SSLContext | None = None
+        self, pages: Mapping[str, Callable[[HttpRequest], Awaitable[Response]]], tls: ssl.SSLContext | None = None
     ) -> None:
         self._pages = pages
         self._tls = tls
@@ -176,7 +176,7 @@ class HttpServer:
             return Response.of(HTTPStatus.METHOD_NOT_ALLOWED, "pages are read here: GET")
         headers = {name.lower(): value.strip() for name, value in _HEADER.findall(text)}
         try:
-            return await make(Request(dict(parse_qsl(query)), headers))
+            return await make(HttpRequest(dict(parse_qsl(query)), headers))
         except Exception:  # noqa: BLE001 - it must not end the replica
             log.exception("%s cannot be served", path)
             return Response.of(HTTPStatus.INTERNAL_SERVER_ERROR, "an error of ours: this replica's log has the details")

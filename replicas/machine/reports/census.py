@@ -18,16 +18,16 @@ from replicas.objects.kinds.simple_queue import SimpleQueue
 from replicas.objects.registry import GONE
 
 if TYPE_CHECKING:
-    from replicas.machine.state import State
+    from replicas.machine.state import MachineState
     from replicas.objects.base import Replicated, Waiter, WaitQueue
 
-__all__ = ["SLICE", "Backlog", "Census", "Line"]
+__all__ = ["SLICE", "Backlog", "Census", "WaitQueueReport"]
 
 SLICE: Final = 500
 """Objects counted in one slice: a quarter of a millisecond."""
 
 
-class Line(NamedTuple):
+class WaitQueueReport(NamedTuple):
     """One wait queue that is not empty."""
 
     owner: Replicated
@@ -58,7 +58,7 @@ class Census:
 
     """
 
-    def __init__(self, state: State, previous: Census | None, now_s: float) -> None:
+    def __init__(self, state: MachineState, previous: Census | None, now_s: float) -> None:
         self.state = state
         self._now_s = now_s
         self._previous = previous.fronts if previous is not None and previous.state is state else {}
@@ -66,7 +66,7 @@ class Census:
         """The first waiter of each queue, and when it was first seen there."""
         self.kinds: Counter[str] = Counter()
         self.broken = 0
-        self.lines: list[Line] = []
+        self.lines: list[WaitQueueReport] = []
         self.items = 0
         """The items in all queues together."""
         self.items_most = 0
@@ -97,7 +97,7 @@ class Census:
                     since_s = self._now_s
                 self.fronts[queue] = (first, since_s)
                 call = f"{first.owner.kind}.{first.operation.name}"
-                self.lines.append(Line(obj, call, len(queue), first, self._now_s - since_s))
+                self.lines.append(WaitQueueReport(obj, call, len(queue), first, self._now_s - since_s))
 
     def _count_items(self, queue: SimpleQueue) -> None:
         summary = queue.summary()
@@ -122,6 +122,6 @@ class Census:
         """The label of one of its holders; "" if it has none."""
         return next((self.state.sessions.label(session) for session in held.holders()), "")
 
-    def busiest(self, most: int) -> list[Line]:
+    def busiest(self, most: int) -> list[WaitQueueReport]:
         """The longest wait queues; among equals, those that have not moved for longest."""
         return nlargest(most, self.lines, key=lambda line: (line.length, line.still_s))

@@ -8,7 +8,7 @@ from operator import index
 from typing import Any, Final
 
 from dthreading.wire.admin.listing import CONTENTS_MAX
-from replicas.machine.state import State
+from replicas.machine.state import MachineState
 from replicas.objects.kinds.container import Container
 from replicas.objects.kinds.queue_contents import QueueContents
 
@@ -18,7 +18,7 @@ ANSWER_BYTES: Final = 1024 * 1024
 """The bytes of all values of one answer, in equal shares. A longer value is cut, and comes with its size."""
 
 
-def contents(state: State, namespace: Any, name: Any, most: Any, places: Any = ()) -> dict[str, Any]:
+def contents(state: MachineState, namespace: Any, name: Any, most: Any, places: Any = ()) -> dict[str, Any]:
     """The "rows" of the object, each (key, value, size, failure). For a queue of failed items also their "origin"."""
     obj, most = state.registry.objects.get((namespace, name)), max(0, min(index(most), CONTENTS_MAX))
     rows: list[tuple[bytes, bytes, int, Any]] = []

@@ -17,7 +17,7 @@ from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import NAME_BYTES_MAX, OBJECTS_LISTED_MAX
 from dthreading.wire.messages import Lifetime
 from replicas.machine.reports.contents import contents
-from replicas.machine.state import State
+from replicas.machine.state import MachineState
 from replicas.objects.base import Replicated, Waiter
 from replicas.objects.registry import GONE
 
@@ -36,7 +36,7 @@ as a frame, and a label is repeated wherever its session appears.
 
 
 def _locks(
-    state: State, part: Any = "", most: Any = OBJECTS_LISTED_MAX, namespaces: Any = (), *_: Any
+    state: MachineState, part: Any = "", most: Any = OBJECTS_LISTED_MAX, namespaces: Any = (), *_: Any
 ) -> list[dict[str, Any]]:
     """The objects whose name contains `part`, with their holders and waiters. If not all fit, those with the most
     waiters come first, then broken ones, the fullest queues, and held ones.
@@ -64,16 +64,16 @@ def _locks(
     return [_object(state, obj) for obj in sorted(listed, key=lambda obj: obj.number)]
 
 
-def _label(state: State, session: int) -> str:
+def _label(state: MachineState, session: int) -> str:
     return state.sessions.label(session)[:SHOWN_MAX]
 
 
-def holder_of(state: State, shown: dict[str, Any]) -> dict[str, Any]:
+def holder_of(state: MachineState, shown: dict[str, Any]) -> dict[str, Any]:
     """Adds the session's label to one of `Replicated.shown_holders`."""
     return shown | {"label": _label(state, shown["session"])}
 
 
-def waiter_of(state: State, waiter: Waiter) -> dict[str, Any]:
+def waiter_of(state: MachineState, waiter: Waiter) -> dict[str, Any]:
     """Describes a waiter."""
     return {
         "session": waiter.session,
@@ -84,7 +84,7 @@ def waiter_of(state: State, waiter: Waiter) -> dict[str, Any]:
     }
 
 
-def _object(state: State, obj: Replicated) -> dict[str, Any]:
+def _object(state: MachineState, obj: Replicated) -> dict[str, Any]:
     return {
         "kind": obj.kind,
         "namespace": obj.namespace,
@@ -100,7 +100,7 @@ def _object(state: State, obj: Replicated) -> dict[str, Any]:
     }
 
 
-def _sessions(state: State, wanted: Any = 0, *_: Any) -> list[dict[str, Any]]:
+def _sessions(state: MachineState, wanted: Any = 0, *_: Any) -> list[dict[str, Any]]:
     """All sessions, or the one with id `wanted`."""
     sessions = state.sessions.values() if not wanted else filter(None, [state.sessions.get(wanted)])
     return [
@@ -124,7 +124,7 @@ def _sessions(state: State, wanted: Any = 0, *_: Any) -> list[dict[str, Any]]:
     ]
 
 
-def _status(state: State, *_: Any) -> dict[str, Any]:
+def _status(state: MachineState, *_: Any) -> dict[str, Any]:
     objects = state.registry.objects
     return {
         "sessions": len(state.sessions),

@@ -12,12 +12,12 @@ from replicas.objects.rate_limits import rate_in_arguments
 from replicas.objects.resizable import Resizable
 
 if TYPE_CHECKING:
-    from replicas.machine.state import State
+    from replicas.machine.state import MachineState
 
 __all__ = ["warning_for"]
 
 
-def warning_for(state: State, wanted: Attach) -> str | None:
+def warning_for(state: MachineState, wanted: Attach) -> str | None:
     """The warning for the session that is attaching, if one is due."""
     found = state.registry.find(wanted.namespace, wanted.name)
     if found is None or found.kind != wanted.kind or wanted.lifetime == Lifetime.PRIVATE:

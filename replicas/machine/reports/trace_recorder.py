@@ -10,7 +10,7 @@ from replicas.machine.reports.inspection import holder_of, waiter_of
 from replicas.objects.base import Waiter
 
 if TYPE_CHECKING:
-    from replicas.machine.state import State
+    from replicas.machine.state import MachineState
 
 __all__ = ["Recording"]
 
@@ -32,7 +32,7 @@ class Recording:
         self._fingerprint: object = None
         self._changes: list[dict[str, Any]] = []
 
-    def on_applied(self, state: State, now_us: int) -> None:
+    def on_applied(self, state: MachineState, now_us: int) -> None:
         """Called after each entry. If the object is unchanged, the cost does not depend on the number of waiters."""
         obj = state.find(*self._place)
         holders = {} if obj is None else {(one["session"], one.get("fence")): one for one in obj.shown_holders()}

@@ -22,7 +22,7 @@ from itertools import islice
 from typing import Final, NamedTuple, TypeAlias, TypeVar
 
 from dthreading.wire.messages import Wait, Waits
-from replicas.machine.state import State
+from replicas.machine.state import MachineState
 from replicas.objects.base import Blockers, Waiter, WaitQueue
 
 __all__ = ["BlockedCall", "Graph", "Node", "blockers_of", "parked"]
@@ -45,7 +45,7 @@ class BlockedCall(NamedTuple):
     wait: Wait
 
 
-def parked(state: State, session: int, wait: Wait) -> Waiter | None:
+def parked(state: MachineState, session: int, wait: Wait) -> Waiter | None:
     """That call, if it still waits."""
     known = state.sessions.get(session)
     waiter = None if known is None else known.waits.get(wait.call_slot)
@@ -60,7 +60,7 @@ def blockers_of(waiter: Waiter) -> Blockers:
 class Graph:
     """Built from one state and one round of clients' reports."""
 
-    def __init__(self, state: State) -> None:
+    def __init__(self, state: MachineState) -> None:
         self._state = state
         self.members: dict[Waiter, BlockedCall] = {}
         self._calls: dict[Party, list[Waiter]] = {}

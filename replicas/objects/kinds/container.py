@@ -24,7 +24,7 @@ from dthreading.wire.kinds.item_refs import is_item_ref
 from dthreading.wire.limits import DELAY_US_MAX, ENTRIES_MAX, ITEM_BYTES_MAX, PART_BYTES
 from replicas.objects.base import Caller, Refused, Services, Waiter, operation
 from replicas.objects.kinds.container_batches import ContainerBatches, check_key, has_large_batch, lengths_in
-from replicas.objects.kinds.container_entries import SERIAL_BYTES, Entry, Row, version_of
+from replicas.objects.kinds.container_entries import SERIAL_BYTES, ContainerEntry, Row, version_of
 from replicas.objects.machine_limits import CLOCK_SINCE
 
 __all__ = ["Array", "Container", "Dict", "List", "Namespace", "Set", "Value"]
@@ -248,7 +248,7 @@ class Container(ContainerBatches):
         """Drops the parts of a write that the caller has abandoned."""
         self._take_staged(call.session, item_ref)
 
-    def first_entries(self, most: int, places: tuple[bytes | int, ...] = ()) -> list[Entry]:
+    def first_entries(self, most: int, places: tuple[bytes | int, ...] = ()) -> list[ContainerEntry]:
         """For operators: its first entries, or those at these places. Expired ones are left out."""
         serials = self.order.slice(0, min(most, self.order.size))
         found = map(self._find, places or [self.entries[serial].key for serial in serials])
@@ -256,7 +256,7 @@ class Container(ContainerBatches):
 
     # --- inside
 
-    def _newer(self, chosen: range, after: int) -> list[Entry]:
+    def _newer(self, chosen: range, after: int) -> list[ContainerEntry]:
         """Of the entries at these indexes, those whose version is above `after`: the oldest, a page and one more."""
         most, order = PAGE_ROWS_MAX + 1, self.order
         if len(chosen) <= 2 * most:
@@ -293,7 +293,7 @@ class Container(ContainerBatches):
             self._put_all(None, writer, batch, None)
             self.had_initial = True
 
-    def _add(self, key: bytes, value: bytes, writer: int) -> Entry:
+    def _add(self, key: bytes, value: bytes, writer: int) -> ContainerEntry:
         check_key(len(key))
         if self.order.size >= ENTRIES_MAX:
             self._check_room(1)
@@ -349,7 +349,7 @@ class Container(ContainerBatches):
             self.turns, self.rewriter, self.tick_us = dict(turns[0]), turns[1], turns[2]
 
 
-def _matches(entry: Entry | None, expected: int | None) -> bool:
+def _matches(entry: ContainerEntry | None, expected: int | None) -> bool:
     return expected is None or expected == (0 if entry is None else entry.version)
 
 

@@ -39,7 +39,7 @@ _HARMLESS: Final = frozenset({"changed", "stage", "unstage", "key_turn", "end_tu
 
 
 @dataclass(slots=True)
-class Change:
+class PartialChange:
     """What is left to do: first to remove `removals` entries from `index` on, and then to write the batch there."""
 
     batch: bytes
@@ -69,7 +69,7 @@ class ContainerBatches(ContainerTurns):
 
     def __init__(self, machine: Services) -> None:
         super().__init__(machine)
-        self.change: Change | None = None
+        self.change: PartialChange | None = None
         self.checking = WaitQueue(self)
         """The caller of a change that is being checked. The payload is its answer."""
         self.deferred = WaitQueue(self)
@@ -81,7 +81,7 @@ class ContainerBatches(ContainerTurns):
         if len(indexes) == self.order.size > AT_ONCE and (self._has_clock or not self.waiting):
             self._remove_all()
             indexes = range(0)
-        self._begin(Change(batch, count, indexes.start, len(indexes), indexes.step, writer=writer))
+        self._begin(PartialChange(batch, count, indexes.start, len(indexes), indexes.step, writer=writer))
 
     def _put_all(self, call: Caller | None, writer: int, batch: bytes, answer: Any, *, discards: bool = False) -> Any:
         """Appends a batch's values, or writes its keys and values. Returns `answer`, or parks the call to check it."""
@@ -96,7 +96,7 @@ class ContainerBatches(ContainerTurns):
             raise Refused("value", "a batch has a key without a value")
         if max(lengths[::2], default=0) > KEY_BYTES_MAX:
             check_key(next(length for length in lengths[::2] if length > KEY_BYTES_MAX))
-        change = Change(batch, len(lengths), discards=discards, writer=writer)
+        change = PartialChange(batch, len(lengths), discards=discards, writer=writer)
         if self._size() + change.count // 2 > ENTRIES_MAX:
             if call is not None and self._is_large(change):
                 change.new_keys, answer = 0, call.park(self.checking, answer)
@@ -105,7 +105,7 @@ class ContainerBatches(ContainerTurns):
         self._begin(change)
         return answer
 
-    def _count_new(self, change: Change, strings: list[bytes]) -> int:
+    def _count_new(self, change: PartialChange, strings: list[bytes]) -> int:
         pairs = zip(strings[::2], strings[1::2], strict=True)
         return len({identity_of(key) for key, value in pairs if (value or not change.discards) and not self._find(key)})
 
@@ -118,10 +118,10 @@ class ContainerBatches(ContainerTurns):
     def _has_clock(self) -> bool:
         return self.machine.limits.machine_version >= CLOCK_SINCE
 
-    def _is_large(self, change: Change) -> bool:
+    def _is_large(self, change: PartialChange) -> bool:
         return change.removals + change.count // (1 if self.is_sequence else 2) > AT_ONCE and self._has_clock
 
-    def _begin(self, change: Change) -> None:
+    def _begin(self, change: PartialChange) -> None:
         if self.rewriter:
             self._end_turn(None)  # also if nothing changes
         if self._is_large(change):
@@ -130,7 +130,7 @@ class ContainerBatches(ContainerTurns):
         else:
             self._advance(change, change.removals + change.count)
 
-    def _advance(self, change: Change, most: int) -> None:
+    def _advance(self, change: PartialChange, most: int) -> None:
         """Removes or writes up to `most` entries."""
         if removals := min(most, change.removals):
             self._remove_range(range(change.index, change.index + removals * change.step, change.step))
@@ -151,7 +151,7 @@ class ContainerBatches(ContainerTurns):
             elif found is not None:
                 self._remove(found.serial)
 
-    def _check(self, change: Change, most: int) -> None:
+    def _check(self, change: PartialChange, most: int) -> None:
         """Counts the new keys among the next `most`, and answers the caller after the last."""
         change.new_keys = (change.new_keys or 0) + self._count_new(change, change.take(2 * most))
         if not self.checking:
@@ -224,7 +224,7 @@ class ContainerBatches(ContainerTurns):
 
     def load_row(self, row: Any) -> None:
         if row[0] == _CHANGE:
-            self.change = Change(self._joined(row[1]), *row[2:])
+            self.change = PartialChange(self._joined(row[1]), *row[2:])
         else:
             super().load_row(row)
 

@@ -23,7 +23,7 @@ __all__ = [
     "ENTRY_BYTES",
     "SERIAL_BYTES",
     "ContainerEntries",
-    "Entry",
+    "ContainerEntry",
     "Row",
     "WaitersByKey",
     "last_piece",
@@ -52,7 +52,7 @@ version_of: Final = attrgetter("version")
 _new_serials: Final = partial(array, "Q")
 
 
-class Entry(NamedTuple):
+class ContainerEntry(NamedTuple):
     """One key and its value."""
 
     key: bytes
@@ -71,7 +71,7 @@ class Entry(NamedTuple):
         return self.key, self.value if fits else b"", self.assigned, self.version
 
 
-_entry: Final = partial(tuple.__new__, Entry)
+_entry: Final = partial(tuple.__new__, ContainerEntry)
 """Skips the Python-level constructor, which is a third of the cost of a large `update`."""
 
 
@@ -110,7 +110,7 @@ class ContainerEntries(Replicated):
         super().__init__(machine)
         self.stored: dict[int, int] = {}
         # Invariant: `order` has the keys of `entries`. In a mapping they ascend, and are the values of `serials`.
-        self.entries: dict[int, Entry] = {}
+        self.entries: dict[int, ContainerEntry] = {}
         """By serial, in the order of their versions."""
         self.serials: dict[bytes, int] = {}
         """By the identity of a mapping's key."""
@@ -124,7 +124,7 @@ class ContainerEntries(Replicated):
         self._pieces: list[bytes] = []
         """The leading pieces of large bytes, while a snapshot is loaded."""
 
-    def _find(self, place: bytes | int) -> Entry | None:
+    def _find(self, place: bytes | int) -> ContainerEntry | None:
         if isinstance(place, int):
             size = self.order.size
             return self.entries[self.order.at(place % size)] if -size <= place < size else None
@@ -144,14 +144,16 @@ class ContainerEntries(Replicated):
 
     # --- changes
 
-    def _put(self, key: bytes, value: bytes, writer: int, former: Entry | None, *, assigns: bool = True) -> Entry:
+    def _put(
+        self, key: bytes, value: bytes, writer: int, former: ContainerEntry | None, *, assigns: bool = True
+    ) -> ContainerEntry:
         """Replaces the entry `former`, or adds a mapping's key. An assignment also ends a time to live."""
         identity = identity_of(key)
         if former is None and identity in self.serials:
             self._remove(self.serials[identity])  # it has expired
         self.version = version = self.version + 1
         if former is None:
-            entry: Entry = _entry((key, value, version, version, version, writer))
+            entry: ContainerEntry = _entry((key, value, version, version, version, writer))
             self.serials[identity] = version
             self.order.append(version)
         else:
@@ -222,7 +224,7 @@ class ContainerEntries(Replicated):
         if self.waiting.by_key:
             self.waiting.wake(identity)
 
-    def _count(self, entry: Entry, sign: int) -> None:
+    def _count(self, entry: ContainerEntry, sign: int) -> None:
         self._add_bytes(entry.writer, sign * (len(entry.key) + len(entry.value) + ENTRY_BYTES))
 
     def _add_bytes(self, writer: int, n: int) -> None:
@@ -231,7 +233,7 @@ class ContainerEntries(Replicated):
 
     # --- expiry
 
-    def _set_ttl(self, entry: Entry, ttl_us: int | None) -> None:
+    def _set_ttl(self, entry: ContainerEntry, ttl_us: int | None) -> None:
         if ttl_us is not None:
             self.expiry = self.expiry or Expiry()
             self._set_alarm()
@@ -274,7 +276,7 @@ class ContainerEntries(Replicated):
             self.expiry.load_row(*fields)
         else:
             key, piece, serial, assigned, version = fields
-            entry = self.entries[serial] = Entry(key, self._joined(piece), serial, assigned, version, 0)
+            entry = self.entries[serial] = ContainerEntry(key, self._joined(piece), serial, assigned, version, 0)
             if not self.is_sequence:
                 self.serials[identity_of(key)] = serial
             self.order.append(serial)
@@ -298,7 +300,7 @@ def last_piece(data: bytes) -> bytes:
     return data[max(len(data) - 1, 0) // PART_BYTES * PART_BYTES :]
 
 
-def _snapshot_rows(entry: Entry) -> Iterable[tuple[Any, ...]]:
+def _snapshot_rows(entry: ContainerEntry) -> Iterable[tuple[Any, ...]]:
     key, value, *numbers, _ = entry
     if len(value) <= PART_BYTES:
         return ((_ENTRY, key, value, *numbers),)

@@ -216,7 +216,7 @@ class SimpleQueue(DeliveringQueue):
         if self.is_shutdown:
             raise Refused("shutdown")
         if not is_item_ref(item_ref):
-            raise Refused("value", "that is no voucher")
+            raise Refused("value", "that is not the reference of a large item")
         self.large_items.add(call.session, item_ref, index, part)
         self.machine.add_holder(call.session, self)
 

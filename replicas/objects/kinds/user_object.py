@@ -16,7 +16,7 @@ from itertools import chain, islice
 from typing import Any, Final, NamedTuple
 
 from dthreading.wire.classes.program import CLAIM, RATE_LIMITER, TAKES_OVER
-from replicas.classes.worker_messages import Change, Key, Step, Stored, Tag, leaver_of, unpack
+from replicas.classes.worker_messages import CallOutcome, Change, Key, Stored, Tag, leaver_of, unpack
 from replicas.objects.base import PARKED, Caller, Refused, Replicated, Services, Waiter, WaitQueue, operation
 from replicas.objects.class_catalogue import Definition, other_constants
 from replicas.objects.machine_limits import CLASSES_SINCE, WORKERS_SINCE
@@ -284,10 +284,10 @@ class UserObject(Replicated):
         if ran.after != self.state:
             return False
         for step, key, _ in ran.steps:
-            if step == Step.UNCALLED:
+            if step == CallOutcome.UNCALLED:
                 if (leaver := leaver_of(key)) is not None and leaver not in self.missed:
                     return False
-            elif step != Step.WAITS and self.waiting.find(*key) is None:
+            elif step != CallOutcome.WAITS and self.waiting.find(*key) is None:
                 return False
         return True
 
@@ -302,7 +302,7 @@ class UserObject(Replicated):
             self._change(Change(*unpack(change)))
         self.due_ms, self.last_error = ran.due_ms, ran.last_error
         for step, key, value in ran.steps:
-            if step == Step.UNCALLED:
+            if step == CallOutcome.UNCALLED:
                 if (leaver := leaver_of(key)) is not None:
                     self.missed.remove(leaver)
             elif (waiter := self.waiting.find(*key)) is not None:
@@ -333,15 +333,15 @@ class UserObject(Replicated):
         self.rows, self.journal, self._journal_program = [], [], b""
 
     def _step(self, waiter: Waiter, step: int, value: Any) -> None:
-        if step in {Step.WAITS, Step.SENT_ON}:
+        if step in {CallOutcome.WAITS, CallOutcome.SENT_ON}:
             if not is_at_guard(waiter):  # waiters at guards queue in the order in which the worker saw them
                 waiter.leave()
                 self.waiting.park(waiter)
                 self.machine.tell_parked(waiter)
-            waiter.amend(value if step == Step.SENT_ON else waiter.payload[:2])
+            waiter.amend(value if step == CallOutcome.SENT_ON else waiter.payload[:2])
             return
         waiter.leave()
-        if step == Step.REFUSED:
+        if step == CallOutcome.REFUSED:
             waiter.refuse(Refused(*value))
             return
         if _method_of(waiter) == "resize" and self._is_resizable and (rate := rate_in_answer(value)):

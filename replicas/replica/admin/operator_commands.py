@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from dthreading.errors import ProtocolError
 from dthreading.wire.limits import LABEL_BYTES_MAX
-from dthreading.wire.messages import Answer, Call, Close, Query
+from dthreading.wire.messages import Call, Close, Query, QueryAnswer
 from dthreading.wire.notes import Note
 from replicas.machine.core import Effects, Machine
 from replicas.machine.log_commands import Delete, Forced, Logged
@@ -67,13 +67,13 @@ class OperatorCommands:
     def _wait(self, key: Any, connection: int, query: Query) -> None:
         self._waiting.setdefault(key, []).append((connection, query.number))
 
-    def applied(self, effects: Effects, machine: Machine) -> list[tuple[int, Answer]]:
+    def applied(self, effects: Effects, machine: Machine) -> list[tuple[int, QueryAnswer]]:
         """A command was applied: the answers that are due, each with its connection."""
         done: list[tuple[Any, bool]] = [((namespace, name), existed) for namespace, name, existed in effects.deleted]
         if effects.forced is not None:
             done.append((effects.forced, _is_done(effects.forced, machine)))
         return [
-            (connection, Answer(number, is_so))
+            (connection, QueryAnswer(number, is_so))
             for key, is_so in done
             for connection, number in self._waiting.pop(key, [])
         ]

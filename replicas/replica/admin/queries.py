@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 from dthreading.errors import ProtocolError
 from dthreading.wire.auth.rights import Rights
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
-from dthreading.wire.messages import Answer, Query
+from dthreading.wire.messages import Query, QueryAnswer
 from replicas.machine.core import Machine
 from replicas.machine.reports.inspection import WAITERS_MAX, holder_of
 from replicas.objects.base import Replicated
@@ -97,7 +97,7 @@ class Queries:
         elif query.name in operator_commands.QUERIES:
             self._submit(*self.commands.ask(connection, query, machine))
         elif query.name == "status":
-            output.to_clients.append((connection, Answer(query.number, self._status())))
+            output.to_clients.append((connection, QueryAnswer(query.number, self._status())))
         elif releases is not None and releases.last in self._clients.pending:
             releases.flush()
             self.delayed.append((releases.last, connection, query))
@@ -128,7 +128,7 @@ class Observer(NamedTuple):
     slow: Callable[[], Iterable[tuple[Replicated, str, float]]]
     """Gives the objects whose methods take long, each with the method and its seconds."""
 
-    def answer(self, machine: Machine, query: Query) -> Answer:
+    def answer(self, machine: Machine, query: Query) -> QueryAnswer:
         """The answer to a query about the replicated state. Raises ProtocolError if there is no such query."""
         try:
             if query.name == "endangered":
@@ -146,7 +146,7 @@ class Observer(NamedTuple):
                     shown["running"] = running[place]
                 if isinstance(queue := machine.registry.objects.get(place), QueueContents):
                     self._complete_queue(machine, queue, shown)
-        return Answer(query.number, value)
+        return QueryAnswer(query.number, value)
 
     def _complete_queue(self, machine: Machine, queue: QueueContents, shown: dict[str, Any]) -> None:
         """Adds the ages of its backlog. Each open block becomes a holder, in the place of its session."""

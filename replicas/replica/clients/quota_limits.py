@@ -6,7 +6,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-__all__ = ["CALLS_PER_SECOND_MAX", "QUEUED_MB_MAX", "Shares"]
+__all__ = ["CALLS_PER_SECOND_MAX", "QUEUED_MB_MAX", "QuotaLimits"]
 
 CALLS_PER_SECOND_MAX: Final = 50_000
 QUEUED_MB_MAX: Final = 2048
@@ -15,7 +15,7 @@ _MB: Final = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Shares:
+class QuotaLimits:
     """The limits. A refusal names the field that was reached."""
 
     objects_per_session_max: int = 500_000
@@ -42,7 +42,7 @@ class Shares:
     """
 
     @classmethod
-    def of(cls, calls_per_second: int, queued_mb: int) -> Shares:
+    def of(cls, calls_per_second: int, queued_mb: int) -> QuotaLimits:
         """From the server's options."""
         return cls(
             calls_per_second_and_session_max=calls_per_second,

@@ -20,7 +20,7 @@ from replicas.machine.log_commands import Reset
 from replicas.objects import KINDS
 from replicas.objects.base import Replicated
 from replicas.objects.kinds.container import Container
-from replicas.replica.clients.quota_limits import Shares
+from replicas.replica.clients.quota_limits import QuotaLimits
 
 if TYPE_CHECKING:
     from collections.abc import Callable
@@ -75,7 +75,7 @@ class Quotas:
         self._submit = submit
         self._all_in_use: dict[str, int] = {}
         """By namespace, when it was last searched in vain for objects that nobody uses."""
-        self.shares = Shares()
+        self.shares = QuotaLimits()
         self._window_ms = 0
         self._calls: dict[int | str, int] = {}
         """Of this window, by session and by namespace."""
@@ -174,7 +174,7 @@ class Quotas:
         return False
 
     def _first_reached(self, used: dict[str, int], session: Session, namespace: str) -> str:
-        """`used` has the amounts by the names of their limits in `Shares`."""
+        """`used` has the amounts by the names of their limits in `QuotaLimits`."""
         for name, amount in used.items():
             most = getattr(self.shares, name)
             if amount >= most:

@@ -200,7 +200,7 @@ class MemberRequests:
         coming = [learner for learner in self._roster.learners.values() if learner.replaces not in members]
         if replaces not in members and len(members) + len(coming) >= MEMBERS_MAX:
             return refuse(
-                f"the group has {len(members)} members and {len(coming)} newcomers, and {MEMBERS_MAX} are the most:"
+                f"the group has {len(members)} members and {len(coming)} learners, and {MEMBERS_MAX} are the most:"
                 " remove one first, or replace one"
             )
         return None
@@ -224,7 +224,7 @@ class MemberRequests:
         if place_known not in {"", address}:
             return refuse(
                 f"this is replica {known}, which the others look for at {place_known}, and it was started at {address}:"
-                " to move it, let a newcomer on an empty data directory take its place"
+                " to move it, let a learner on an empty data directory take its place"
             )
         if not known:
             place = self._find(replaces) if replaces else 0

@@ -98,14 +98,14 @@ class Membership:
         """An operator, or a learner, asks something that only the leader may answer."""
         value = self._decide(query.name, query.arguments, now_ms)
         if value is not None:
-            output.to_clients.append((connection, wire.Answer(query.number, value)))
+            output.to_clients.append((connection, wire.QueryAnswer(query.number, value)))
             return
         leader = self._paxos.leader
         if leader is None or leader == self._paxos.replica or not self._paxos.has_peers:
             servers = list(self._paxos.configuration.addresses.values())
             why = "another replica leads" if self._paxos.follows and leader else "the group has no leader at the moment"
             answer = {**wait(why), "servers": servers, "elsewhere": True}
-            output.to_clients.append((connection, wire.Answer(query.number, answer)))
+            output.to_clients.append((connection, wire.QueryAnswer(query.number, answer)))
             return
         self._number += 1
         self._asked[self._number] = (connection, query.number)
@@ -128,7 +128,7 @@ class Membership:
             case MemberReply(number=number, value=value):
                 connection, asked = self._asked.pop(number, (0, 0))
                 if connection:
-                    output.to_clients.append((connection, wire.Answer(asked, value)))
+                    output.to_clients.append((connection, wire.QueryAnswer(asked, value)))
             case Learning():
                 if self._reconfiguration is not None:
                     self._reconfiguration.heard(source, message, now_ms)

@@ -26,7 +26,7 @@ async def upgraded() -> None:
     meet = asyncio.Barrier(1, name="upgraded")._proxy_request("meet", WAIT_BARRIER, 0)
     while True:
         with contextlib.suppress(TypeError):
-            await event_loops.ask(meet)
+            await event_loops.await_call(meet)
             return
         await asyncio.sleep(0.01)
 

@@ -8,7 +8,7 @@ import pytest
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.process_records import outliving
 from dthreading.asyncio import task_holds
-from dthreading.asyncio.task_holds import Grant, Grants, Holder, acting_as, new_ticket, releaser, task_token
+from dthreading.asyncio.task_holds import Grants, HoldingTask, TaskGrant, acting_as, new_ticket, releaser, task_token
 
 OURS, THEIRS, THIRD = -1, -2, -3
 OLD, NEW = 1, 2
@@ -23,7 +23,7 @@ def grants(monkeypatch):
 
 
 def note(grants, task, session=NEW):
-    grants.note(grant := Grant(task, new_ticket(), session))
+    grants.note(grant := TaskGrant(task, new_ticket(), session))
     return grant
 
 
@@ -80,6 +80,6 @@ def test_forking_thread_releases_no_grant_of_childs_tasks(grants):
 
 
 def test_acting_as_applies_to_one_object_during_one_call(grants):
-    holder, own, another = Holder(THEIRS, OLD), Holder(task_token()), Grants(outlives_proxies=False)
+    holder, own, another = HoldingTask(THEIRS, OLD), HoldingTask(task_token()), Grants(outlives_proxies=False)
     assert acting_as(grants, holder, lambda: (releaser(grants), releaser(another))) == (holder, own)
     assert releaser(grants) == own

@@ -1,21 +1,21 @@
 # SPDX-License-Identifier: Apache-2.0
-"""The output and the exit code of a command that raises `Failed` or `Refused`."""
+"""The output and the exit code of a command that raises `CommandFailed` or `CommandRefused`."""
 
 from unittest import mock
 
 import pytest
 
 from dthreading.commands import docs
-from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.failures import CommandFailed, CommandRefused
 
 
 @pytest.mark.parametrize(
     ("error", "code", "printed"),
     [
-        (Failed("no replica answered"), 1, "dthreading: no replica answered\n"),
-        (Failed(), 1, ""),
-        (Refused("held by café.py"), 2, "dthreading: held by café.py\n"),
-        (Refused("held by a\x1b[2J\nb"), 2, "dthreading: held by a\\x1b[2J\\nb\n"),
+        (CommandFailed("no replica answered"), 1, "dthreading: no replica answered\n"),
+        (CommandFailed(), 1, ""),
+        (CommandRefused("held by café.py"), 2, "dthreading: held by café.py\n"),
+        (CommandRefused("held by a\x1b[2J\nb"), 2, "dthreading: held by a\\x1b[2J\\nb\n"),
     ],
     ids=["failed", "failed without text", "refused", "refused with control characters"],
 )

@@ -10,7 +10,7 @@ from unittest import mock
 import pytest
 
 from dthreading._client.settings import config
-from dthreading.commands.failures import Failed, Refused
+from dthreading.commands.failures import CommandFailed, CommandRefused
 from dthreading.commands.lookup import described, find_one, send_order, signature
 from dthreading.errors import NotAllowed
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
@@ -45,13 +45,13 @@ def test_find_one_prefers_given_namespace_to_own(find):
     ],
 )
 def test_find_one_says_why_no_single_object_matches(find, name, namespace, message):
-    with pytest.raises(Refused, match=message):
+    with pytest.raises(CommandRefused, match=message):
         find(name, namespace)
 
 
 def test_find_one_does_not_deny_object_that_full_listing_may_lack(find, fake_group):
     fake_group.objects = [entry(f"job {number}") for number in range(OBJECTS_LISTED_MAX)]
-    with pytest.raises(Refused, match="too many names contain 'job'"):
+    with pytest.raises(CommandRefused, match="too many names contain 'job'"):
         find("job")
 
 
@@ -61,7 +61,7 @@ def test_find_one_does_not_deny_object_that_full_listing_may_lack(find, fake_gro
 )
 def test_send_order_tells_unknown_outcome_from_denial(fake_group, error, message):
     fake_group.answer("delete", error)
-    with pytest.raises(Failed, match=message):
+    with pytest.raises(CommandFailed, match=message):
         send_order(config.current(), LEADER, "deleted", "delete", "shop", "orders")
 
 

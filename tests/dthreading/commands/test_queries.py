@@ -4,7 +4,7 @@
 import pytest
 
 from dthreading._client.settings import config
-from dthreading.commands.failures import Failed
+from dthreading.commands.failures import CommandFailed
 from dthreading.commands.queries import NoAnswer, ask_all, ask_one, best_answer, is_same, replicas_with_overview
 from dthreading.errors import NotAuthenticated
 from tests.dthreading.commands.harness import FIRST, FOURTH, LEADER, THIRD, status
@@ -57,7 +57,7 @@ def test_best_answer_asks_leader_then_most_current_follower(fake_group, capsys):
 
 def test_best_answer_fails_with_each_reason_if_nobody_answers(fake_group, capsys):
     fake_group.statuses.clear()
-    with pytest.raises(Failed, match="no replica answered"):
+    with pytest.raises(CommandFailed, match="no replica answered"):
         best_answer(config.current(), "sessions")
     assert capsys.readouterr().err.count("Connection refused") == 3
 
@@ -66,7 +66,7 @@ def test_replicas_with_overview_leaves_out_older_ones(fake_group):
     del fake_group.statuses[FIRST]["shows"], fake_group.statuses[LEADER]["shows"]
     assert [answer["address"] for answer in replicas_with_overview(config.current())] == [THIRD]
     del fake_group.statuses[THIRD]["shows"]
-    with pytest.raises(Failed, match="older dthreading"):
+    with pytest.raises(CommandFailed, match="older dthreading"):
         replicas_with_overview(config.current())
 
 

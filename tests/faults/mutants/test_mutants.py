@@ -199,12 +199,12 @@ def test_trial_that_cannot_start_raises() -> None:
 
 def test_mutant_using_undefined_name_does_not_count_as_caught() -> None:
     """Any simulation would fail on it, which proves nothing: the mutant is out of date."""
-    mutant = Mutant("strange", "paxos", "It is.", "replicas/paxos Log.__init__", ("returns", "gone"))
+    mutant = Mutant("strange", "paxos", "It is.", "replicas/paxos PaxosLog.__init__", ("returns", "gone"))
     path, tree = mutant.module()
     names: dict[str, Any] = {"__name__": "replicas.paxos.strange"}
     exec(compile(tree, f"{path}{MUTANT_MARK}{mutant.name}", "exec"), names)
     with pytest.raises(NameError) as failure:
-        names["Log"](0, 0, [])
+        names["PaxosLog"](0, 0, [])
     assert trial._said(failure.value).startswith(BROKEN)
 
 

@@ -174,7 +174,7 @@ class SteppedClient:
         self._session.abandon(call)
         self.exchange()
 
-    def tell(self, *_: Any) -> bool:
+    def send_one_way(self, *_: Any) -> bool:
         """Refuse to send without waiting, since a refusal would go unnoticed and all results must be compared."""
         return False
 

@@ -16,7 +16,7 @@ from dthreading.wire.classes import marks
 from dthreading.wire.classes.data import Data
 from dthreading.wire.classes.marks import parameters_of
 from replicas.classes.methods import GuardedMethod
-from replicas.classes.worker_messages import Key, Step, Stored, Tag
+from replicas.classes.worker_messages import CallOutcome, Key, Stored, Tag
 from replicas.machine import log_commands
 from replicas.machine.core import Effects, Machine
 from replicas.objects.machine_limits import MACHINE_VERSION, Limits
@@ -168,5 +168,5 @@ def call_message(run: int, number: int, method: str, *values: Any, is_read: bool
 
 def answers(steps: Iterable[tuple[int, Key, Any]]) -> dict[int, Any]:
     """The results of the calls that have returned, by their numbers."""
-    results = {key[2]: value for step, key, value in steps if step == Step.ANSWERED}
+    results = {key[2]: value for step, key, value in steps if step == CallOutcome.ANSWERED}
     return {number: Data({}).loads(value) if type(value) is bytes else value for number, value in results.items()}

@@ -10,7 +10,7 @@ import pytest
 
 from dthreading.errors import ClassMismatch
 from replicas.classes.instance import BATCH_STEPS
-from replicas.classes.worker_messages import LEFT, Step
+from replicas.classes.worker_messages import LEFT, CallOutcome
 from replicas.machine import log_commands
 from tests.replicas.classes.harness import NOW_S, Led, module_of
 from tests.replicas.machine.harness import Handle
@@ -83,7 +83,7 @@ def test_entry_for_stale_state_is_ignored(tables: Tables) -> None:
     before = tables.object("it").state
     tables.holds = True
     table.reset()
-    answer = (Step.ANSWERED, (table.client.id, *waits.call), b"\x01")
+    answer = (CallOutcome.ANSWERED, (table.client.id, *waits.call), b"\x01")
     assert tables.do(entry(tables, answer, after=before)).ran[1] is False
     assert waits.waits
     assert tables.do(entry(tables, answer)).ran[1] is True
@@ -95,9 +95,9 @@ def test_entry_answering_withdrawn_call_is_ignored(tables: Tables) -> None:
     first, second = tables.waits("first"), tables.waits("first")
     tables.holds = True
     assert first.withdraw() is False
-    answers = [(Step.ANSWERED, (one.client.id, *one.call), b"\x01") for one in (first, second)]
+    answers = [(CallOutcome.ANSWERED, (one.client.id, *one.call), b"\x01") for one in (first, second)]
     assert tables.do(entry(tables, *answers)).ran[1] is False
-    assert tables.do(entry(tables, (Step.UNCALLED, (*LEFT, 77), None))).ran[1] is False
+    assert tables.do(entry(tables, (CallOutcome.UNCALLED, (*LEFT, 77), None))).ran[1] is False
     assert second.waits
 
 

@@ -11,7 +11,7 @@ from replicas.classes.class_loader import Loaded
 from replicas.classes.legacy_objects import restored
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
-from replicas.classes.worker_messages import Step, Stored, Tag
+from replicas.classes.worker_messages import CallOutcome, Stored, Tag
 from tests.replicas.classes.harness import answers, call_message, stored_object
 
 MAILBOX = """
@@ -88,7 +88,7 @@ def test_unanswered_call_in_journal_is_answered_and_not_repeated(tmp_path: Path)
 
 def test_call_still_at_guard_keeps_waiting(tmp_path: Path) -> None:
     stored = stored_object(MAILBOX, tmp_path, journal=[call(1, "get")], waiting=[waiting(1, "get")])
-    assert [step for step, key, _ in steps_after_loading(stored) if key == (1, 0, 1)] == [Step.SENT_ON]
+    assert [step for step, key, _ in steps_after_loading(stored) if key == (1, 0, 1)] == [CallOutcome.SENT_ON]
 
 
 def rebuild(folder: Path, *rows: tuple[Any, ...]) -> Any:

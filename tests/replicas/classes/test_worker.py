@@ -10,7 +10,7 @@ import pytest
 
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
-from replicas.classes.worker_messages import MAKING, Change, Failed, Step, Stored, Tag, unpack
+from replicas.classes.worker_messages import MAKING, CallOutcome, Change, Stored, Tag, WorkerFailed, unpack
 from tests.replicas.classes.harness import answers, call_message, stored_object
 
 COUNTER = """
@@ -99,7 +99,7 @@ def test_error_in_init_answers_every_call(worker: Worker, tmp_path: Path) -> Non
         worker.step(call_message(1, number, "add", 1))
         done = worker.take()
         ((step, key, error),) = done.steps
-        assert (step, key, done.change) == (Step.ANSWERED, (1, 0, number), b"")
+        assert (step, key, done.change) == (CallOutcome.ANSWERED, (1, 0, number), b"")
         assert "ValueError" in repr(error)
 
 
@@ -107,11 +107,11 @@ def test_unreadable_state_refuses_calls_and_is_kept(worker: Worker, counter: Sto
     send(worker, (Tag.LOAD, 1, 0, counter._replace(image=b"garbage")), call_message(1, 1, "add", 1))
     done = worker.take()
     ((step, _, (code, message, *_)),) = done.steps
-    assert (step, code, done.change, done.last_error) == (Step.REFUSED, "class_mismatch", b"", message)
+    assert (step, code, done.change, done.last_error) == (CallOutcome.REFUSED, "class_mismatch", b"", message)
     assert message.startswith("'it': its state does not fit the class any more")
 
 
 def test_memory_error_fails_whole_worker(worker: Worker, counter: Stored, tmp_path: Path) -> None:
     send(worker, (Tag.LOAD, 1, 0, stored_object(COUNTER, tmp_path, None)), (Tag.LOAD, 2, 0, counter))
-    assert worker.take() == Failed(1, MAKING, "limit", "has run out of memory")
+    assert worker.take() == WorkerFailed(1, MAKING, "limit", "has run out of memory")
     assert not worker.due

@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from replicas.classes.worker_messages import Change, Failed, frame, frames, pack, unpack
+from replicas.classes.worker_messages import Change, WorkerFailed, frame, frames, pack, unpack
 
 
 @pytest.mark.parametrize(
@@ -21,7 +21,7 @@ def test_unpack_inverts_pack(message: Any) -> None:
 
 @pytest.mark.parametrize("chunk_bytes", [1, 7, 1000])
 def test_frames_are_independent_of_chunk_boundaries(chunk_bytes: int) -> None:
-    messages = [Failed(1, (2, 3, 4), "limit", "why"), (), b"x" * 100]
+    messages = [WorkerFailed(1, (2, 3, 4), "limit", "why"), (), b"x" * 100]
     data, buffer, received = b"".join(map(frame, messages)), bytearray(), []
     for start in range(0, len(data), chunk_bytes):
         buffer += data[start : start + chunk_bytes]

@@ -14,7 +14,18 @@ from typing import Any, TypeVar
 from dthreading.wire import limits
 from dthreading.wire.auth.handshake import UNIX, Connector
 from dthreading.wire.codec import decode, encode
-from dthreading.wire.messages import Answer, Attach, Call, ConnectorRole, Lifetime, Open, Opened, Query, Reply, Welcome
+from dthreading.wire.messages import (
+    Attach,
+    Call,
+    ConnectorRole,
+    Lifetime,
+    Open,
+    Opened,
+    Query,
+    QueryAnswer,
+    Reply,
+    Welcome,
+)
 from replicas.daemon.admin_queries import AdminQueries
 from replicas.daemon.health_check import HealthCheck
 from replicas.daemon.page.page_service import PageService
@@ -99,7 +110,7 @@ class Client(Connection):
 
     def query(self, name: str, *arguments: Any) -> Any:
         self.write(Query(next(self._numbers), name, arguments))
-        return self.take(Answer).value
+        return self.take(QueryAnswer).value
 
     def open_session(self) -> None:
         self.write(Open(os.urandom(16), 600_000, "test", "a test"))

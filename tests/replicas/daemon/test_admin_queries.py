@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from dthreading.wire.messages import Answer, Query, StackReply, StackRequest
+from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackRequest
 from replicas.daemon.admin_queries import validate_address
 from tests.replicas.daemon.harness import Running
 
@@ -62,7 +62,7 @@ def test_where_is_forwarded_to_sessions_program(running: Running) -> None:
     request = program.take(StackRequest)
     assert request.threads == (42,)
     program.write(StackReply(request.number, (("shop.py:3",),)))
-    assert operator.take(Answer) == Answer(7, (("shop.py:3",),))
+    assert operator.take(QueryAnswer) == QueryAnswer(7, (("shop.py:3",),))
 
 
 @pytest.mark.parametrize("session", [12345, "text"])

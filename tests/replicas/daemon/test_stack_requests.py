@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from dthreading.errors import ProtocolError
-from dthreading.wire.messages import Answer, Query, StackReply, StackRequest
+from dthreading.wire.messages import Query, QueryAnswer, StackReply, StackRequest
 from replicas.daemon.stack_requests import ANSWER_S, THREADS_MAX, StackRequests
 from tests.replicas.daemon.harness import ManualLoop
 
@@ -43,7 +43,7 @@ def test_replies_in_any_order_answer_their_own_queries_once(forwarder: Forwarder
     for number, stacks in ((second, ()), (first, STACKS), (first, STACKS)):
         forwarder.requests.answered(PROGRAM, StackReply(number, stacks))
     loop.advance(ANSWER_S)
-    assert forwarder.sent == [(OPERATOR, Answer(8, ())), (OPERATOR, Answer(7, STACKS))]
+    assert forwarder.sent == [(OPERATOR, QueryAnswer(8, ())), (OPERATOR, QueryAnswer(7, STACKS))]
 
 
 def test_silent_program_times_out_and_late_reply_is_ignored(forwarder: Forwarder, loop: ManualLoop) -> None:
@@ -52,7 +52,7 @@ def test_silent_program_times_out_and_late_reply_is_ignored(forwarder: Forwarder
     assert not forwarder.sent
     loop.advance(ANSWER_S / 2)
     forwarder.requests.answered(PROGRAM, StackReply(number, STACKS))
-    assert forwarder.sent == [(OPERATOR, Answer(7, ()))]
+    assert forwarder.sent == [(OPERATOR, QueryAnswer(7, ()))]
 
 
 def test_reply_from_other_connection_is_ignored(forwarder: Forwarder) -> None:
@@ -62,7 +62,7 @@ def test_reply_from_other_connection_is_ignored(forwarder: Forwarder) -> None:
 
 def test_oversized_reply_is_truncated(forwarder: Forwarder) -> None:
     forwarder.requests.answered(PROGRAM, StackReply(forwarder.forward(7), STACKS * (THREADS_MAX + 1)))
-    assert forwarder.sent == [(OPERATOR, Answer(7, STACKS * THREADS_MAX))]
+    assert forwarder.sent == [(OPERATOR, QueryAnswer(7, STACKS * THREADS_MAX))]
 
 
 @pytest.mark.parametrize("threads", [(), (-1,), ("1",), (True,), (1,) * (THREADS_MAX + 1)])

@@ -13,7 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
-from replicas.classes.worker_messages import MAKING, Done, Failed, Tag
+from replicas.classes.worker_messages import MAKING, Done, Tag, WorkerFailed
 from replicas.daemon.worker_processes import METHOD_S_MAX, POLL_S, Workers
 from tests.replicas.classes.harness import answers, call_message, stored_object
 from tests.replicas.daemon.harness import ManualLoop
@@ -36,7 +36,7 @@ class FakeReplica:
 
     def __init__(self, loop: ManualLoop, folder: Path) -> None:
         self.loop, self.folder = loop, folder
-        self.messages: list[Done | Failed] = []
+        self.messages: list[Done | WorkerFailed] = []
         self.slow_ms: list[int] = []
         self.workers = Workers(loop, lambda: self)
 
@@ -45,11 +45,11 @@ class FakeReplica:
         load = Tag.LOAD, RUN, 0, stored_object(SOURCE, self.folder)
         self.workers.tell([(WORKER, (None, ())), (WORKER, load), (WORKER, call_message(RUN, 8, method, *values))])
 
-    def failure(self) -> Failed:
-        (failed,) = self.loop.until(lambda: [message for message in self.messages if isinstance(message, Failed)])
+    def failure(self) -> WorkerFailed:
+        (failed,) = self.loop.until(lambda: [message for message in self.messages if isinstance(message, WorkerFailed)])
         return failed
 
-    def on_worker_message(self, number: int, message: Done | Failed) -> None:
+    def on_worker_message(self, number: int, message: Done | WorkerFailed) -> None:
         assert number == WORKER
         self.messages.append(message)
 
@@ -77,7 +77,9 @@ def test_call_larger_than_pipe_is_answered_without_replicas_settings(
 
 def test_crash_is_blamed_on_running_call(replica: FakeReplica) -> None:
     replica.call("crash")
-    assert replica.failure() == Failed(RUN, KEY, "runtime", "has ended its worker by SIGTERM, and changed nothing")
+    assert replica.failure() == WorkerFailed(
+        RUN, KEY, "runtime", "has ended its worker by SIGTERM, and changed nothing"
+    )
 
 
 def test_hanging_call_is_reported_as_slow_and_then_killed(replica: FakeReplica, logged: list[str]) -> None:

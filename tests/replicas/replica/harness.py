@@ -67,7 +67,7 @@ class Group:
         """Sends a `members.*` query to one replica, and returns the answer."""
         self._asked += 1
         self.send(number, -1, wire.Query(self._asked, f"members.{query_name}", arguments))
-        answers = [message for message in self.received.get(-1, []) if isinstance(message, wire.Answer)]
+        answers = [message for message in self.received.get(-1, []) if isinstance(message, wire.QueryAnswer)]
         assert answers[-1].number == self._asked
         return dict(answers[-1].value)
 

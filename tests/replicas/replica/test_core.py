@@ -419,7 +419,7 @@ def test_delete_is_answered_when_applied() -> None:
     group.attach(leader, 7, session)
     group.send(leader, 9, wire.Query(1, "delete", ("test", "x")))
     group.send(leader, 9, wire.Query(2, "delete", ("test", "x")))
-    assert group.received[9] == [wire.Answer(1, True), wire.Answer(2, False)]
+    assert group.received[9] == [wire.QueryAnswer(1, True), wire.QueryAnswer(2, False)]
 
 
 def test_concurrent_identical_deletes_are_both_answered() -> None:
@@ -430,7 +430,7 @@ def test_concurrent_identical_deletes_are_both_answered() -> None:
         query = wire.Query(number, "delete", ("test", "x"))
         group.replicas[leader].on_client_message(9, query, codec.encode(query))
     group.deliver_all()
-    assert group.received[9] == [wire.Answer(1, False), wire.Answer(2, False)]
+    assert group.received[9] == [wire.QueryAnswer(1, False), wire.QueryAnswer(2, False)]
 
 
 def test_delete_reply_is_specific_to_namespace() -> None:
@@ -442,8 +442,8 @@ def test_delete_reply_is_specific_to_namespace() -> None:
         query = wire.Query(1, "delete", (namespace, "x"))
         group.replicas[leader].on_client_message(connection, query, codec.encode(query))
     group.deliver_all()
-    assert group.received[8] == [wire.Answer(1, True)]
-    assert group.received[9] == [wire.Answer(1, False)]
+    assert group.received[8] == [wire.QueryAnswer(1, True)]
+    assert group.received[9] == [wire.QueryAnswer(1, False)]
 
 
 def test_too_many_pending_commands_disconnect_client(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -11,7 +11,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.messages import Lifetime
 from dthreading.wire.notes import NOTES_SINCE, Note
 from replicas.objects import owners
-from replicas.replica.clients.quota_limits import Shares
+from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.replicas.replica.harness import TTL_MS, Group, other_than
 
 TERM_MS = 6_000
@@ -69,8 +69,10 @@ def test_leader_drops_run_after_the_limit(monkeypatch: pytest.MonkeyPatch) -> No
     assert not group.replicas[1].machine.registry.objects
 
 
-@pytest.mark.parametrize("shares", [Shares(objects_per_namespace_max=3), Shares(queued_bytes_per_namespace_max=250)])
-def test_quota_drops_the_oldest_run_before_it_refuses(shares: Shares) -> None:
+@pytest.mark.parametrize(
+    "shares", [QuotaLimits(objects_per_namespace_max=3), QuotaLimits(queued_bytes_per_namespace_max=250)]
+)
+def test_quota_drops_the_oldest_run_before_it_refuses(shares: QuotaLimits) -> None:
     group = Group(1, version=NOTES_SINCE)
     core = group.replicas[1]
     core.quotas.shares = shares

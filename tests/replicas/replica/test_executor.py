@@ -14,7 +14,7 @@ from dthreading.wire import messages as wire
 from dthreading.wire.classes.data import Data
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
-from replicas.classes.worker_messages import MAKING, Failed
+from replicas.classes.worker_messages import MAKING, WorkerFailed
 from replicas.objects.clock import HostClocks
 from replicas.objects.machine_limits import CLASSES_SINCE, MACHINE_VERSION, WORKERS_SINCE
 from replicas.paxos.messages import Accepted
@@ -164,7 +164,7 @@ def test_call_that_kills_worker_fails_and_is_not_retried(boxes: Boxes) -> None:
         ((_, worker),) = boxes.hand()
         (run,) = boxes.replicas[boxes.at]._executor._workers[worker].runs
         boxes.replicas[boxes.at].on_worker_message(
-            worker, Failed(run, (boxes.session, call_slot, 1), "limit", "is poison")
+            worker, WorkerFailed(run, (boxes.session, call_slot, 1), "limit", "is poison")
         )
         boxes.deliver_all()
     boxes.call(9, "look", "all")
@@ -175,7 +175,7 @@ def test_call_that_kills_worker_fails_and_is_not_retried(boxes: Boxes) -> None:
 def test_worker_start_failure_fails_callers(boxes: Boxes) -> None:
     boxes.call(0, "call", "put", 0)
     ((_, worker),) = boxes.hand()
-    boxes.replicas[boxes.at].on_worker_message(worker, Failed(0, MAKING, "internal", "has no worker"))
+    boxes.replicas[boxes.at].on_worker_message(worker, WorkerFailed(0, MAKING, "internal", "has no worker"))
     boxes.pass_ms(1_000)
     assert (boxes.answers(), boxes.hand()) == ({0: "internal"}, [])
 

@@ -22,7 +22,7 @@ class Box:
 
 def ask(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:
     group.send(number, -1, wire.Query(1, f"objects.{query_name}", arguments))
-    return dict([message for message in group.received[-1] if isinstance(message, wire.Answer)][-1].value)
+    return dict([message for message in group.received[-1] if isinstance(message, wire.QueryAnswer)][-1].value)
 
 
 def until_done(group: Group, number: int, query_name: str, *arguments: Any) -> dict[str, Any]:

@@ -45,7 +45,7 @@ class Holdable(Protocol):
         """Whether the thread was granted it in that session, lost or not, and has not released it."""
 
 
-class Line(Protocol):
+class KeptObject(Protocol):
     """A kept lock or semaphore, whose record shows its holders only once it is closed."""
 
     is_closed: bool
@@ -110,7 +110,7 @@ class _Own(threading.local):
 
     def __init__(self) -> None:
         self.index = _Index()
-        self.lines: dict[tuple[Line, int], None] = {}
+        self.lines: dict[tuple[KeptObject, int], None] = {}
         """The kept objects that the thread has used, each with its token."""
         self.is_pool_thread = pool_jobs.is_pool_thread()
 
@@ -132,7 +132,7 @@ def note(record: Holdable, thread: int, session: int) -> None:
             pool_jobs.note_grant(record)
 
 
-def note_kept(line: Line, thread: int) -> bool:
+def note_kept(line: KeptObject, thread: int) -> bool:
     """Notes that the calling thread holds a kept object. True: its further holds there need not be noted."""
     if (line, thread) not in _own.lines:
         _own.lines[line, thread] = None

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple
 from dthreading._client.proxies.holding import fencing
 from dthreading._client.proxies.process_records import KeepableRecord, is_own, outliving
 
-__all__ = ["ConditionWait", "Hold", "Holds", "Waiter", "generation", "is_in_fork", "is_inherited"]
+__all__ = ["ConditionWait", "Hold", "Holds", "KeptWaiter", "generation", "is_in_fork", "is_inherited"]
 
 
 class Hold(NamedTuple):
@@ -33,7 +33,7 @@ class Hold(NamedTuple):
     """RLock levels beyond `depth`, of which only this process knows."""
 
 
-class Waiter(NamedTuple):
+class KeptWaiter(NamedTuple):
     """An entry in the line of a kept lock or semaphore: see `kept_locks`."""
 
     thread: int

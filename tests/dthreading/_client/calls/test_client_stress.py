@@ -76,7 +76,7 @@ def pair(client, lock, timeout):
 
 def tell_then_call(number, iteration):
     client = runtime.client()
-    if client.tell(jobs, "first", (number, iteration), CHANGE, client.session):
+    if client.send_one_way(jobs, "first", (number, iteration), CHANGE, client.session):
         count("gone on")
         client.call(jobs, "then", (number, iteration), READ)
 

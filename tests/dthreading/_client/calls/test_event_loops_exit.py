@@ -20,7 +20,7 @@ def test_call_failing_at_exit_is_reported_once(
     client = SimpleNamespace(settings=SimpleNamespace(lease=600))
     monkeypatch.setattr(event_loops, "runtime", SimpleNamespace(client=lambda: client))
     monkeypatch.setattr(event_loops, "_unanswered", set(in_hand))
-    monkeypatch.setattr(event_loops, "sleep", lambda _: in_hand[0].over(GroupUnreachable("away")))
+    monkeypatch.setattr(event_loops, "sleep", lambda _: in_hand[0].set_outcome(GroupUnreachable("away")))
     event_loops._wait_for_answers()
     expected = ["set of Event 'left' failed, and nobody waits for it: away"]
     assert caplog.messages == expected

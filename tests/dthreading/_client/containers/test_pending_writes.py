@@ -91,7 +91,7 @@ def test_change_is_written_before_release_of_kept_lock(shared, monkeypatch, make
 def test_change_is_written_before_call_that_is_not_waited_for(shared):
     shared["job"]["log"].append(1)
     client = Client(config.current())
-    assert not client.tell(None, "task_done", (), None, 0)
+    assert not client.send_one_way(None, "task_done", (), None, 0)
     assert written(shared) == [1]
 
 

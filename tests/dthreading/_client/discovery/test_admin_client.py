@@ -20,7 +20,7 @@ from dthreading.wire.auth.handshake import Binding, HandshakeAcceptor
 from dthreading.wire.auth.keys import Keys
 from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
-from dthreading.wire.messages import Answer, MoveOn, Query, Welcome
+from dthreading.wire.messages import MoveOn, Query, QueryAnswer, Welcome
 from tests.dthreading._client.foreign_server import ForeignServer
 
 
@@ -58,7 +58,7 @@ def stopping() -> Iterator[Any]:
 
 def test_ask_server_accepts_answer_after_move_on(stopping: Any, secret_file: Path) -> None:
     """A stopping replica sends MoveOn to operators too, and the answer may follow that."""
-    server = stopping(MoveOn("stopping"), Answer(1, {"replica": 1}))
+    server = stopping(MoveOn("stopping"), QueryAnswer(1, {"replica": 1}))
     assert admin_client.ask_server(Settings(servers=("one",), secret=secret_file), server, "status", ()) == {
         "replica": 1
     }
@@ -76,7 +76,7 @@ def test_query_skips_foreign_server(stopping: Any, secret_file: Path) -> None:
     """`dthreading.delete` and the commands query in this way."""
     other = ForeignServer("a web server")
     try:
-        servers = other.address, stopping(Answer(1, "an answer"))
+        servers = other.address, stopping(QueryAnswer(1, "an answer"))
         assert (
             admin_client.ask_any(Settings(servers=servers, namespace="", secret=secret_file), "status", ())
             == "an answer"

@@ -14,7 +14,7 @@ from dthreading._client.primitives import kept_locks as module
 from dthreading._client.primitives.kept_locks import KeptLock
 from dthreading._client.process.thread_ids import thread_token
 from dthreading._client.proxies.holding import fencing
-from dthreading._client.proxies.holding.holds import Hold, Holds, Waiter
+from dthreading._client.proxies.holding.holds import Hold, Holds, KeptWaiter
 from dthreading._client.proxies.lifetimes import Pin
 from dthreading._client.session.calls import Target
 from dthreading._client.session.core import ClientSession
@@ -46,7 +46,7 @@ def test_thread_detects_lease_expiry_without_service_thread() -> None:
     """A paused process resumes. Its hold is then recorded, so that the release raises LockLost."""
     now = [0.0]
     local, holds = kept(now)
-    waiter = Waiter(THREAD, _thread.allocate_lock(), 0)
+    waiter = KeptWaiter(THREAD, _thread.allocate_lock(), 0)
     assert local.enter(waiter, True, -1)
     now[0] = 10.0
     assert not local.leave(waiter)
@@ -57,7 +57,7 @@ def test_leave_during_recall_reports_whether_group_has_hold() -> None:
     """The closing thread may have seen the holder, and be paused before it removes the holder's entry."""
     for step in itertools.count(1):
         local, holds = kept([0.0])
-        waiter, left = Waiter(THREAD, _thread.allocate_lock(), 0), []
+        waiter, left = KeptWaiter(THREAD, _thread.allocate_lock(), 0), []
         assert local.enter(waiter, True, -1)
         with calling_at(step, lambda _: left.append(local.leave(waiter)), [module.__file__]):
             local.close()
@@ -68,7 +68,7 @@ def test_leave_during_recall_reports_whether_group_has_hold() -> None:
 
 
 def test_holder_is_fenced_before_and_after_recall() -> None:
-    (local, holds), waiter = kept([0.0]), Waiter(thread_token(), _thread.allocate_lock(), 0)
+    (local, holds), waiter = kept([0.0]), KeptWaiter(thread_token(), _thread.allocate_lock(), 0)
     assert local.enter(waiter, True, -1)
     fencing.note_kept(local, waiter.thread)
     assert local.leave(waiter)

@@ -3,7 +3,7 @@
 
 import pytest
 
-from dthreading.wire.admin.problems import ENDS_SOON_S, Kind, problems_of
+from dthreading.wire.admin.problems import ENDS_SOON_S, ProblemKind, problems_of
 
 NOW_S = 1_800_000_000
 HEALTHY = {
@@ -34,20 +34,28 @@ def test_healthy_replica_has_no_problems(changes):
 @pytest.mark.parametrize(
     ("changes", "kind", "text"),
     [
-        ({"cluster": "", "disk_lost": 3}, Kind.DISK_LOST, "`dthreading members replace 3 a:1`"),
-        ({"cluster": "", "role": "forming", "linked": [3]}, Kind.NO_GROUP, "it has no link to b:1."),
-        ({"cluster": "", "role": "forming", "linked": [2, 3]}, Kind.NO_GROUP, "start it with --join"),
-        ({"cluster": "", "role": "joining", "hindrance": "wrong secret"}, Kind.NO_GROUP, "yet: wrong secret"),
-        ({"silent": [(3, "c:1")]}, Kind.MEMBER_SILENT, "does not hear replica 3 at c:1"),
-        ({"leader": None, "in_reach": 1}, Kind.NO_LEADER, "the majority is lost. 1 of the 3 members is in reach"),
-        ({"leader": None, "in_reach": 2}, Kind.NO_LEADER, "2 of the 3 members are in reach, and have not agreed"),
-        (DATABASE | {"database_snapshot_error": "disk full"}, Kind.SNAPSHOTS_FAIL, ": disk full"),
-        ({"sought": ("g2", 3)}, Kind.TWO_GROUPS, "--replace 3"),
-        ({"certificate_ends": NOW_S}, Kind.CERTIFICATE_ENDS, "2027-01-15 08:00 UTC"),
-        ({"credentials_error": "line 2"}, Kind.CREDENTIALS_UNUSABLE, "or revocation is in force: line 2"),
-        ({"disk_free": 5_000_000}, Kind.DISK_FULL, "5 MB left"),
-        ({"directory_gone": True, "disk_free": 0}, Kind.DIRECTORY_GONE, "without its data directory, /data"),
-        ({"broken": 2}, Kind.OBJECTS_BROKEN, "2 objects are broken"),
+        ({"cluster": "", "disk_lost": 3}, ProblemKind.DISK_LOST, "`dthreading members replace 3 a:1`"),
+        ({"cluster": "", "role": "forming", "linked": [3]}, ProblemKind.NO_GROUP, "it has no link to b:1."),
+        ({"cluster": "", "role": "forming", "linked": [2, 3]}, ProblemKind.NO_GROUP, "start it with --join"),
+        ({"cluster": "", "role": "joining", "hindrance": "wrong secret"}, ProblemKind.NO_GROUP, "yet: wrong secret"),
+        ({"silent": [(3, "c:1")]}, ProblemKind.MEMBER_SILENT, "does not hear replica 3 at c:1"),
+        (
+            {"leader": None, "in_reach": 1},
+            ProblemKind.NO_LEADER,
+            "the majority is lost. 1 of the 3 members is in reach",
+        ),
+        (
+            {"leader": None, "in_reach": 2},
+            ProblemKind.NO_LEADER,
+            "2 of the 3 members are in reach, and have not agreed",
+        ),
+        (DATABASE | {"database_snapshot_error": "disk full"}, ProblemKind.SNAPSHOTS_FAIL, ": disk full"),
+        ({"sought": ("g2", 3)}, ProblemKind.TWO_GROUPS, "--replace 3"),
+        ({"certificate_ends": NOW_S}, ProblemKind.CERTIFICATE_ENDS, "2027-01-15 08:00 UTC"),
+        ({"credentials_error": "line 2"}, ProblemKind.CREDENTIALS_UNUSABLE, "or revocation is in force: line 2"),
+        ({"disk_free": 5_000_000}, ProblemKind.DISK_FULL, "5 MB left"),
+        ({"directory_gone": True, "disk_free": 0}, ProblemKind.DIRECTORY_GONE, "without its data directory, /data"),
+        ({"broken": 2}, ProblemKind.OBJECTS_BROKEN, "2 objects are broken"),
     ],
 )
 def test_each_condition_gives_one_problem(changes, kind, text):
@@ -58,12 +66,12 @@ def test_each_condition_gives_one_problem(changes, kind, text):
 
 def test_unusable_database_hides_its_consequences():
     (problem,) = problems(DATABASE | {"database_trouble": "refused", "database_snapshot_error": "x", "leader": None})
-    assert problem.kind is Kind.DATABASE_AWAY
+    assert problem.kind is ProblemKind.DATABASE_AWAY
 
 
 def test_deadlocks_are_told_apart_by_their_first_thread():
     wait = {"session": 7, "label": "pay.py", "operation": "Lock.acquire", "name": "a", "places": [], "waits_for": [0]}
     first, second = problems({"deadlocks": [{"size": 1, "waits": [wait | {"thread": thread}]} for thread in (1, 2)]})
-    assert first.kind is second.kind is Kind.DEADLOCK
+    assert first.kind is second.kind is ProblemKind.DEADLOCK
     assert "pay.py (session 7) waits in Lock.acquire of 'a'" in first.text
     assert first.about != second.about

@@ -325,7 +325,7 @@ TO_CLIENT: Final = (
     wire.Reply,
     wire.Alive,
     wire.Leader,
-    wire.Answer,
+    wire.QueryAnswer,
     wire.Welcome,
 )
 MANNERS: Final = (ACQUIRE, RELEASE, GET, PUT, READ, WAIT_EVENT)

@@ -376,7 +376,7 @@ def test_disconnected_operator_is_removed_from_client_table() -> None:
         operator = _Remote(daemon, random.Random(1), wire.ConnectorRole.ADMIN)
         await operator.shake_hands()
         operator.say(codec.encode(wire.Query(1, "delete", ("n", "x"))))
-        assert wire.Answer(1, False) in await operator.hear()
+        assert wire.QueryAnswer(1, False) in await operator.hear()
         operator.leave()
         return daemon.replica.clients.connections
 

@@ -70,7 +70,7 @@ class _Client(Client):
                 self._process.undone(strand.asked[-1])
             raise
 
-    def tell(self, *arguments: Any) -> bool:
+    def send_one_way(self, *arguments: Any) -> bool:
         self._process.thread()
         return super().tell(*arguments)
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from replicas.classes.library import Clock
 from replicas.classes.worker import Worker
-from replicas.classes.worker_messages import MAKING, Done, Failed, Key, pack, unpack
+from replicas.classes.worker_messages import MAKING, Done, Key, WorkerFailed, pack, unpack
 from tests.faults.sim.classes import DATA
 
 if TYPE_CHECKING:
@@ -78,10 +78,10 @@ class ClassWorkers:
         said = process.worker.take()
         if crashed := [key for _, key, value in said.steps if value == CRASHED]:
             kernel.seen["worker: a call ended it"] += 1
-            self._died(number, Failed(said.run, crashed[0], "runtime", "has ended its worker"))
+            self._died(number, WorkerFailed(said.run, crashed[0], "runtime", "has ended its worker"))
         elif has_faults and rng.random() < DIES:
             kernel.seen["worker: it died with its answers"] += 1
-            self._died(number, Failed(0, MAKING, "", ""))
+            self._died(number, WorkerFailed(0, MAKING, "", ""))
         else:
             delay_us = rng.randint(20, PAUSE_US if has_faults and rng.random() < PAUSES else 2_000)
             if delay_us > SLOW_US:
@@ -97,7 +97,7 @@ class ClassWorkers:
             process.is_busy = False
             self._wake(number, process)
 
-    def _died(self, number: int, failure: Failed) -> None:
+    def _died(self, number: int, failure: WorkerFailed) -> None:
         del self._processes[number]
         self._do(lambda core: core.on_worker_message(number, failure))
 

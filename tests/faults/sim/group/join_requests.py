@@ -11,7 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from dthreading.wire import codec
-from dthreading.wire.messages import Answer, Query
+from dthreading.wire.messages import Query, QueryAnswer
 from replicas.replica.members.admission import Admission
 from replicas.replica.output import ReplicaOutput
 from tests.faults.sim.core.host import Gone
@@ -75,7 +75,7 @@ class Queries:
             self._connection = 0
             return ENDED
         said = codec.decode(message.body)
-        if not isinstance(said, Answer):
+        if not isinstance(said, QueryAnswer):
             return None
         self.disconnect()
         return said.value

@@ -17,7 +17,7 @@ import pytest
 from dthreading.errors import ProtocolError
 from dthreading.wire.admin.backup_format import CHECKSUM_BYTES, PART_BYTES, Backup, BackupChecker, sealed
 from dthreading.wire.auth.rights import OPERATOR, Rights
-from dthreading.wire.messages import Answer, Call, Query, Reply
+from dthreading.wire.messages import Call, Query, QueryAnswer, Reply
 from replicas.daemon.disk.backup_sender import Backups
 from replicas.daemon.disk.new_group import FENCE_LEAP, FENCES_PER_S, fence_floor
 from replicas.daemon.disk.snapshot_thread import SnapshotKeeper
@@ -248,7 +248,7 @@ def test_backup_requires_access_to_all_namespaces() -> None:
     backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
     query = Query(1, "backup.begin", ())
     backups.asked(1, query, cast("Replica", None), Rights(OPERATOR, ("shop",), "the grant 7c1e"))
-    assert said == [Answer(1, "the grant 7c1e is not for all namespaces")]
+    assert said == [QueryAnswer(1, "the grant 7c1e is not for all namespaces")]
     with pytest.raises(ProtocolError):
         backups.asked(1, query._replace(name="backup.next"), cast("Replica", None), Rights())
 
@@ -259,7 +259,7 @@ def test_backup_refused_before_any_entry_is_applied() -> None:
     backups = Backups(MemoryStorage(), cast("SnapshotKeeper", None), lambda _, message: said.append(message))
     new = cast("Replica", SimpleNamespace(machine=SimpleNamespace(applied=0)))
     backups.asked(1, Query(1, "backup.begin", ()), new, Rights())
-    assert said == [Answer(1, "nothing of the group's state has reached it yet")]
+    assert said == [QueryAnswer(1, "nothing of the group's state has reached it yet")]
 
 
 def test_checksum_is_independent_of_chunk_boundaries() -> None:

@@ -9,12 +9,12 @@ import re
 import yaml
 
 from dthreading.wire.admin import problems
-from replicas.daemon.metrics.table import METRICS, PREFIX, Kind
+from replicas.daemon.metrics.table import METRICS, PREFIX, MetricType
 from tests.cluster import ROOT
 from tests.project.test_documents import code, rows
 from tests.replicas.daemon.metrics.promql import selectors
 
-ENDS = {Kind.GAUGE: ("",), Kind.COUNTER: ("_total",), Kind.HISTOGRAM: ("_bucket", "_sum", "_count")}
+ENDS = {MetricType.GAUGE: ("",), MetricType.COUNTER: ("_total",), MetricType.HISTOGRAM: ("_bucket", "_sum", "_count")}
 SERVED = {PREFIX + metric.name + end: set(metric.labels) for metric in METRICS for end in ENDS[metric.kind]}
 OF_ANY_PROCESS = {"process_cpu_seconds_total": set[str](), "up": set[str]()}
 SCRAPED = {"instance", "job"}
@@ -24,7 +24,7 @@ SCRAPED = {"instance", "job"}
 def test_metrics_document_lists_every_metric() -> None:
     meant = []
     for metric in METRICS:
-        name = metric.name + ("_total" if metric.kind is Kind.COUNTER else "")
+        name = metric.name + ("_total" if metric.kind is MetricType.COUNTER else "")
         labels = "{" + ",".join(metric.labels) + "}" if metric.labels else ""
         meant.append([code(name + labels), metric.kind.value, metric.help])
     assert rows("metrics.md", "What is served") == meant
@@ -32,11 +32,11 @@ def test_metrics_document_lists_every_metric() -> None:
 
 def test_every_problem_kind_has_alert_and_documentation() -> None:
     (group,) = yaml.safe_load((ROOT / "deploy" / "alerts.yaml").read_text())["groups"]
-    assert {f'dthreading_worries{{kind="{kind}"}} > 0' for kind in problems.Kind} <= {
+    assert {f'dthreading_worries{{kind="{kind}"}} > 0' for kind in problems.ProblemKind} <= {
         rule["expr"] for rule in group["rules"]
     }
     assert [row[0] for row in rows("operations.md", "Problems that a replica reports")] == [
-        code(kind) for kind in problems.Kind
+        code(kind) for kind in problems.ProblemKind
     ]
 
 

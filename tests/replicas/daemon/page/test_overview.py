@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 
 from dthreading.wire.messages import StackReply, StackRequest
-from replicas.daemon.page.overview import LISTED_MAX, PATIENCE_S, ROUND_S, Overview, View
+from replicas.daemon.page.overview import LISTED_MAX, PATIENCE_S, ROUND_S, Overview, PageQuery
 from tests.replicas.daemon.harness import Running
 
 
@@ -23,7 +23,7 @@ def overview(running: Running) -> Iterator[Overview]:
 
 def document(running: Running, overview: Overview, **view: Any) -> dict[str, Any]:
     """The document, for which no program reports a stack."""
-    task = running.loop.create_task(overview.document(View(**view)))
+    task = running.loop.create_task(overview.document(PageQuery(**view)))
     running.loop.until(lambda: task.done() or running.loop.advance(PATIENCE_S / 10))
     return json.loads(task.result())
 
@@ -73,7 +73,7 @@ def test_long_list_is_truncated(running: Running, overview: Overview) -> None:
 def test_opened_object_shows_holders_innermost_own_frame(running: Running, overview: Overview) -> None:
     client = running.client()
     client.acquire("orders")
-    task = running.loop.create_task(overview.document(View(opened=("test", "orders"))))
+    task = running.loop.create_task(overview.document(PageQuery(opened=("test", "orders"))))
     stack = ("/usr/lib/python3.13/subprocess.py:10", "/srv/shop.py:3", "/srv/main.py:9")
     client.write(StackReply(client.take(StackRequest).number, (stack,)))
     running.loop.until(task.done)

@@ -20,7 +20,6 @@ from dthreading.wire.codec import decode, encode
 from dthreading.wire.framing import FrameDecoder, frame
 from dthreading.wire.messages import (
     Alive,
-    Answer,
     BoundChallenge,
     Challenge,
     ConnectorRole,
@@ -29,6 +28,7 @@ from dthreading.wire.messages import (
     Opened,
     Proof,
     Query,
+    QueryAnswer,
     Rejected,
     Reply,
     Status,
@@ -78,7 +78,7 @@ class FakeHandler:
     def asked(self, connection: int, query: Query, body: bytes) -> None:
         if query.name != "known":
             raise ProtocolError("unknown query")
-        self.clients.send(connection, Answer(query.number, {}))
+        self.clients.send(connection, QueryAnswer(query.number, {}))
 
     def on_replica_connected(self, connection: object) -> None:
         self.replicas.append(connection)
@@ -360,7 +360,7 @@ def test_unknown_query_disconnects_operator() -> None:
         operator = await bench.connect()
         await operator.shake_hands(ConnectorRole.ADMIN)
         operator.say(Query(3, "known", ()))
-        assert await operator.hear() == Answer(3, {})
+        assert await operator.hear() == QueryAnswer(3, {})
         operator.say(Query(4, "unknown", ()))
         assert await operator.is_disconnected()
 
@@ -371,9 +371,9 @@ def test_oversized_query_answer_becomes_error() -> None:
     async def scenario(bench: Bench) -> None:
         operator = await bench.connect()
         await operator.shake_hands(ConnectorRole.ADMIN)
-        bench.clients.send(1, Answer(1, bytes(limits.FRAME_BYTES_MAX + 1)))
+        bench.clients.send(1, QueryAnswer(1, bytes(limits.FRAME_BYTES_MAX + 1)))
         answer = await operator.hear()
-        assert isinstance(answer, Answer)
+        assert isinstance(answer, QueryAnswer)
         assert "too large" in answer.value["error"]
 
     run(scenario)
@@ -421,7 +421,7 @@ def test_too_many_pending_queries_disconnect_operator() -> None:
         def ask(connection: int, query: Query, body: bytes) -> None:
             asked.append(query.number)
             if connection == first:
-                bench.clients.send(connection, Answer(query.number, {}))
+                bench.clients.send(connection, QueryAnswer(query.number, {}))
 
         bench.handler.asked = ask  # type: ignore[method-assign]
         patient, hasty = await bench.connect(), await bench.connect()
@@ -430,12 +430,12 @@ def test_too_many_pending_queries_disconnect_operator() -> None:
         first, second = bench.clients._clients
         for number in range(3 * clients_module.QUERIES_MAX):
             patient.say(Query(number, "locks", ()))
-            assert await patient.hear() == Answer(number, {})
+            assert await patient.hear() == QueryAnswer(number, {})
         asked.clear()
         hasty.writer.write(b"".join(frame(encode(Query(number, "locks", ()))) for number in range(3000)))
         assert await hasty.is_disconnected()
         assert len(asked) == clients_module.QUERIES_MAX
-        bench.clients.send(second, Answer(1, {}))
+        bench.clients.send(second, QueryAnswer(1, {}))
 
     run(scenario)
 

@@ -13,7 +13,7 @@ import pytest
 
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.sockets import http_server
-from replicas.daemon.sockets.http_server import HttpServer, Request, Response
+from replicas.daemon.sockets.http_server import HttpRequest, HttpServer, Response
 
 Place = tuple[str, int]
 
@@ -21,10 +21,10 @@ Place = tuple[str, int]
 def run_scenario(scenario: Callable[[Place], Awaitable[None]]) -> None:
     """Runs the scenario against a server with three pages, on the daemon's loop."""
 
-    async def good(request: Request) -> Response:
+    async def good(request: HttpRequest) -> Response:
         return Response.of(HTTPStatus.OK, f"good {request.headers.get('accept', '')}")
 
-    async def bad(_: Request) -> Response:
+    async def bad(_: HttpRequest) -> Response:
         raise RuntimeError("a bug of ours")
 
     async def whole() -> None:

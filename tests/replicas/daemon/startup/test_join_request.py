@@ -13,7 +13,7 @@ import pytest
 from dthreading.wire.auth.keys import Keys
 from dthreading.wire.codec import encode
 from dthreading.wire.framing import frame
-from dthreading.wire.messages import Answer, Welcome
+from dthreading.wire.messages import QueryAnswer, Welcome
 from replicas.daemon.process.loop import Loop
 from replicas.daemon.settings import options as options_module
 from replicas.daemon.sockets.connections import Connection, Outgoing
@@ -116,7 +116,7 @@ WELCOME = Welcome("a group", 1, "", ())
 GO_AWAY = {"refused": True, "removed": True, "say": "go away"}
 
 
-@pytest.mark.parametrize("words", [[WELCOME, Answer(1, {}), Answer(2, GO_AWAY)], [Answer(2, GO_AWAY)]])
+@pytest.mark.parametrize("words", [[WELCOME, QueryAnswer(1, {}), QueryAnswer(2, GO_AWAY)], [QueryAnswer(2, GO_AWAY)]])
 def test_member_that_skips_challenge_is_not_trusted(words: list[Any], tmp_path: Path) -> None:
     """Otherwise a process on a member's port could refuse a learner, or admit it to another group."""
 

@@ -7,7 +7,7 @@ import pytest
 
 from dthreading.wire.codec import encode
 from dthreading.wire.limits import OBJECTS_LISTED_MAX
-from dthreading.wire.messages import Answer
+from dthreading.wire.messages import QueryAnswer
 from replicas.machine.reports.inspection import WAITERS_MAX
 from tests.replicas.machine.harness import Bench, Client
 
@@ -60,7 +60,7 @@ def test_describe_truncates_oversized_labels(bench: Bench) -> None:
     for number in range(20):
         client.attach("Lock", f"l{number}").acquire(True, 1)
     for query in ("locks", "sessions"):
-        assert len(encode(Answer(1, bench.machine.describe(query)))) < 100_000
+        assert len(encode(QueryAnswer(1, bench.machine.describe(query)))) < 100_000
 
 
 def test_describe_converts_filter_to_string_once(bench: Bench, ann: Client) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from dthreading.errors import ClassMismatch
 from dthreading.wire.classes.program import Program
-from replicas.classes.worker_messages import LEFT, Change, Step, pack
+from replicas.classes.worker_messages import LEFT, CallOutcome, Change, pack
 from replicas.machine.core import Machine
 from replicas.machine.log_commands import Define
 from replicas.objects.kinds.user_object import ROW_BYTES, ROW_ENTRIES, Ran
@@ -36,7 +36,7 @@ def call(cart: Handle) -> Pending:
     return cart.parked("call", "add", b"")
 
 
-def step(kind: Step, pending: Pending, value: Any = None) -> tuple[Any, ...]:
+def step(kind: CallOutcome, pending: Pending, value: Any = None) -> tuple[Any, ...]:
     return int(kind), (pending.client.id, *pending.call), value
 
 
@@ -54,7 +54,10 @@ def ran(bench: Bench, *steps: tuple[Any, ...], **fields: Any) -> bool:
 
 def test_ran_answers_calls_and_changes_state(bench: Bench, cart: Handle) -> None:
     answered, refused, later = call(cart), call(cart), call(cart)
-    steps = step(Step.ANSWERED, answered, b"result"), step(Step.REFUSED, refused, ("type", "no such method"))
+    steps = (
+        step(CallOutcome.ANSWERED, answered, b"result"),
+        step(CallOutcome.REFUSED, refused, ("type", "no such method")),
+    )
     assert not cart.is_made()
     assert ran(bench, *steps, change=change((0, 0, b"state")))
     assert answered.outcome() == b"result"
@@ -67,7 +70,7 @@ def test_ran_answers_calls_and_changes_state(bench: Bench, cart: Handle) -> None
 def test_ran_from_earlier_state_is_ignored(bench: Bench, cart: Handle) -> None:
     pending, earlier = call(cart), bench.object("cart").state
     assert ran(bench, change=change((0, 0, b"first")))
-    assert not ran(bench, step(Step.ANSWERED, pending), change=change((0, 5, b"second")), after=earlier)
+    assert not ran(bench, step(CallOutcome.ANSWERED, pending), change=change((0, 5, b"second")), after=earlier)
     assert pending.waits
     assert bench.object("cart").image == b"first"
 
@@ -75,7 +78,9 @@ def test_ran_from_earlier_state_is_ignored(bench: Bench, cart: Handle) -> None:
 def test_ran_is_ignored_entirely_if_one_caller_has_withdrawn(bench: Bench, cart: Handle) -> None:
     staying, leaving = call(cart), call(cart)
     assert leaving.withdraw() is False
-    assert not ran(bench, step(Step.ANSWERED, staying), step(Step.ANSWERED, leaving), change=change((0, 0, b"state")))
+    assert not ran(
+        bench, step(CallOutcome.ANSWERED, staying), step(CallOutcome.ANSWERED, leaving), change=change((0, 0, b"state"))
+    )
     assert staying.waits
     assert not cart.is_made()
 
@@ -84,7 +89,7 @@ def test_reset_discards_state_and_invalidates_ran_in_flight(bench: Bench, cart: 
     assert ran(bench, change=change((0, 0, b"state")))
     pending, before = call(cart), bench.object("cart").state
     cart.reset()
-    assert not ran(bench, step(Step.ANSWERED, pending), after=before)
+    assert not ran(bench, step(CallOutcome.ANSWERED, pending), after=before)
     assert pending.waits
     assert not cart.is_made()
 
@@ -114,8 +119,8 @@ def test_snapshot_restores_state_of_several_rows(bench: Bench, cart: Handle) -> 
 
 def test_end_of_callers_session_is_handled_exactly_once(bench: Bench, cart: Handle) -> None:
     other = bench.open().attach("Object", "cart", CLASS, b"")
-    assert ran(bench, step(Step.ANSWERED, call(other)), listens=True)
-    left = int(Step.UNCALLED), (*LEFT, other.client.id), None
+    assert ran(bench, step(CallOutcome.ANSWERED, call(other)), listens=True)
+    left = int(CallOutcome.UNCALLED), (*LEFT, other.client.id), None
     assert not ran(bench, left)
     other.client.close()
     assert ran(bench, left)

@@ -10,7 +10,7 @@ import pytest
 from dthreading._system.nonces import marked
 from dthreading.wire import codec
 from dthreading.wire import messages as wire
-from dthreading.wire.admin.problems import Kind, problems_of
+from dthreading.wire.admin.problems import ProblemKind, problems_of
 from dthreading.wire.auth.rights import Rights
 from replicas.machine.reports import wait_graph
 from replicas.objects.machine_limits import MACHINE_VERSION
@@ -119,7 +119,7 @@ def test_all_replicas_detect_deadlock_and_report_it_once(group: Group) -> None:
     assert behind.heard(wire.Probe)
     assert not behind.heard(wire.Deadlocked)
     (problem,) = problems_of({**group.replicas[1].status(), "cluster": "test", "address": "r1"}, 0.0)
-    assert problem.kind is Kind.DEADLOCK
+    assert problem.kind is ProblemKind.DEADLOCK
     assert "of 'b' for (b) at test.py:7" in problem.text
 
 

@@ -30,7 +30,9 @@ def lock(group: Group, number: int) -> Ownable:
 
 def answers(group: Group) -> dict[int, object]:
     return {
-        message.number: message.value for message in group.received.get(OPERATOR, []) if type(message) is wire.Answer
+        message.number: message.value
+        for message in group.received.get(OPERATOR, [])
+        if type(message) is wire.QueryAnswer
     }
 
 

@@ -111,5 +111,5 @@ def test_concurrent_identical_deletes_are_both_answered(group: Group) -> None:
                 group.replicas[number].client_gone(21)
             group.deliver_all()
             group.pass_ms(1_000)
-            assert group.received.pop(20) == [wire.Answer(20, False)]
-            assert group.received.pop(21, []) == [wire.Answer(21, False)] * (not leaves)
+            assert group.received.pop(20) == [wire.QueryAnswer(20, False)]
+            assert group.received.pop(21, []) == [wire.QueryAnswer(21, False)] * (not leaves)

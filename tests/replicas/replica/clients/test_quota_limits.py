@@ -3,11 +3,11 @@
 
 from __future__ import annotations
 
-from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX, Shares
+from replicas.replica.clients.quota_limits import CALLS_PER_SECOND_MAX, QUEUED_MB_MAX, QuotaLimits
 
 
 def test_session_gets_half_of_namespace_quota() -> None:
-    assert Shares.of(calls_per_second=100, queued_mb=1) == Shares(
+    assert QuotaLimits.of(calls_per_second=100, queued_mb=1) == QuotaLimits(
         calls_per_second_and_session_max=100,
         calls_per_second_and_namespace_max=200,
         queued_bytes_per_session_max=512 * 1024,
@@ -16,4 +16,4 @@ def test_session_gets_half_of_namespace_quota() -> None:
 
 
 def test_default_options_give_default_quotas() -> None:
-    assert Shares.of(CALLS_PER_SECOND_MAX, QUEUED_MB_MAX) == Shares()
+    assert QuotaLimits.of(CALLS_PER_SECOND_MAX, QUEUED_MB_MAX) == QuotaLimits()

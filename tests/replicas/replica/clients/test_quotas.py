@@ -10,7 +10,7 @@ import pytest
 from dthreading.wire import messages as wire
 from replicas.machine.core import Machine
 from replicas.replica.clients.early_releases import HOLD_MS
-from replicas.replica.clients.quota_limits import Shares
+from replicas.replica.clients.quota_limits import QuotaLimits
 from tests.replicas.replica.harness import Group
 
 ANN, BOB = 7, 8
@@ -23,7 +23,7 @@ class Two:
         self.group = Group()
         self.leader = self.group.leader()
         self.core = self.group.replicas[self.leader]
-        self.core.quotas.shares = Shares(**shares)
+        self.core.quotas.shares = QuotaLimits(**shares)
         self.sessions = {connection: self.group.open(self.leader, connection) for connection in (ANN, BOB)}
         self.numbers: dict[tuple[int, int], int] = {}
         for connection in self.sessions:

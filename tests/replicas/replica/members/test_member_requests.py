@@ -36,7 +36,7 @@ def test_learners_count_toward_member_limit() -> None:
     assert not made.ask(leader, "add", "r7", b"r7").get("refused")
     said = made.ask(leader, "add", "r8", b"r8")
     assert said["refused"]
-    assert "6 members and 1 newcomers, and 7 are the most" in said["say"]
+    assert "6 members and 1 learners, and 7 are the most" in said["say"]
 
 
 def test_remove_that_would_lose_quorum_is_refused() -> None:
@@ -199,6 +199,6 @@ def test_former_leader_does_not_claim_to_lead_after_transfer() -> None:
     for number, target in enumerate((other, leader), 1):
         core.on_client_message(-1, wire.Query(number, "members.transfer", (str(target), 0)), made.now_ms)
     made.deliver_all()
-    answers = [message.value for message in made.received[-1] if isinstance(message, wire.Answer)]
+    answers = [message.value for message in made.received[-1] if isinstance(message, wire.QueryAnswer)]
     assert answers[-1]["say"] != f"replica {leader} leads"
     assert not answers[-1]["done"]

@@ -20,7 +20,7 @@ from dthreading.wire.messages import Status
 from replicas.classes.class_loader import Loaded
 from replicas.classes.images import Image
 from replicas.classes.library import Clock
-from replicas.classes.worker_messages import AT, LEFT, Step
+from replicas.classes.worker_messages import AT, LEFT, CallOutcome
 from replicas.machine import log_commands
 from tests.faults.sim.checkers.models.base import WAITS, Caller, Model, Raises, Waiting
 from tests.faults.sim.classes import DATA, SIGHT, VERSIONS, Version
@@ -88,7 +88,7 @@ class Object(Model):
 
     def counts(self, entry: log_commands.Ran) -> bool:
         """Return whether an entry is valid: it continues from the current state, and its callers are still waiting."""
-        needed = [key for step, key, _ in entry.steps if step != Step.WAITS and key[0]]
+        needed = [key for step, key, _ in entry.steps if step != CallOutcome.WAITS and key[0]]
         heard = [key[2] for _, key, _ in entry.steps if key[:2] == LEFT]
         return entry.after == self.state and all(map(self._find, needed)) and set(heard) <= set(self.missed)
 
@@ -97,7 +97,7 @@ class Object(Model):
         reference = self.reference
         assert entry.now_ms >= self.now_ms, "the object's time went backwards"
         self.state, self.now_ms = entry.name, entry.now_ms
-        is_run = any(step != Step.REFUSED for step, _, _ in entry.steps) or bool(entry.change)
+        is_run = any(step != CallOutcome.REFUSED for step, _, _ in entry.steps) or bool(entry.change)
         with mock.patch.object(time, "time", return_value=entry.now_ms / 1000):
             if is_run:
                 self._bring()
@@ -142,7 +142,7 @@ class Object(Model):
 
     def _step(self, waiting: Waiting, step: int, value: Any) -> None:
         name, values, waits, is_asked = waiting.data
-        if step == Step.REFUSED:
+        if step == CallOutcome.REFUSED:
             assert name == "crash", f"{waiting.caller} is refused: {value}"
             waiting.leave()
             self.refused(waiting, "runtime")
@@ -154,7 +154,7 @@ class Object(Model):
             self.reference.has(waiting.caller.session, self)
         outcome = self._run(waiting.caller.session, name, values)
         if isinstance(outcome, list) and waits:
-            assert step in {Step.WAITS, Step.SENT_ON}, f"{waiting.caller} is to wait"
+            assert step in {CallOutcome.WAITS, CallOutcome.SENT_ON}, f"{waiting.caller} is to wait"
             waiting.data = [*outcome, True, True]
             if not is_asked:
                 self.waiting.remove(waiting)

@@ -1,5 +1,5 @@
 # SPDX-License-Identifier: Apache-2.0
-"""`Client.tell`: calls whose reply is not awaited.
+"""`Client.send_one_way`: calls whose reply is not awaited.
 
 They are sent before the thread's later calls and leak no call slot.
 """
@@ -31,7 +31,7 @@ def test_tell_returns_before_the_reply(fake: Fake, client: Client) -> None:
     jobs = target("jobs")
     client.call(jobs, "echo", (), READ)
     fake.on_call = lambda call: call.operation == "done"  # the call is never answered
-    assert client.tell(jobs, "done", (1,), CHANGE, client.session)
+    assert client.send_one_way(jobs, "done", (1,), CHANGE, client.session)
     assert client.call(jobs, "echo", (2,), READ).value == (2,)
     assert [call.arguments for call in said(fake, Call)[1:]] == [(1,), (2,)]
 
@@ -40,14 +40,14 @@ def test_tell_returns_false_when_it_cannot_send_at_once(
     fake: Fake, client: Client, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     jobs = target("jobs")
-    assert not client.tell(jobs, "done", (), CHANGE, 1), "there is no session"
+    assert not client.send_one_way(jobs, "done", (), CHANGE, 1), "there is no session"
     client.call(jobs, "echo", (), READ)
-    assert not client.tell(jobs, "done", (), CHANGE, client.session + 1), "the session is not the current one"
-    assert not client.tell(target("others"), "done", (), CHANGE, client.session), "the object is not attached"
+    assert not client.send_one_way(jobs, "done", (), CHANGE, client.session + 1), "the session is not the current one"
+    assert not client.send_one_way(target("others"), "done", (), CHANGE, client.session), "the object is not attached"
     monkeypatch.setattr("dthreading._client.calls.client.AHEAD_MAX", 0)
-    assert not client.tell(jobs, "done", (), CHANGE, client.session), "too many calls are in flight"
+    assert not client.send_one_way(jobs, "done", (), CHANGE, client.session), "too many calls are in flight"
     client.close()
-    assert not client.tell(jobs, "done", (), CHANGE, client.session)
+    assert not client.send_one_way(jobs, "done", (), CHANGE, client.session)
     assert len(said(fake, Call)) == 1
 
 
@@ -58,7 +58,7 @@ def test_tell_is_resent_before_later_calls_on_reconnect(fake: Fake, client: Clie
     fake.on_call = lambda _: True
     first = Caller(client, jobs, "echo", ("first",), READ)
     until(lambda: len(said(fake, Call)) == 2)
-    assert client.tell(jobs, "done", (), CHANGE, client.session)
+    assert client.send_one_way(jobs, "done", (), CHANGE, client.session)
     until(lambda: len(said(fake, Call)) == 3)
     fake.state.heard.clear()
     fake.on_call = None
@@ -71,7 +71,7 @@ def test_refused_tell_is_logged(fake: Fake, client: Client, caplog: pytest.LogCa
     lock = target()
     client.call(lock, "echo", (), READ)
     with caplog.at_level(logging.ERROR, "dthreading"):
-        assert client.tell(lock, "release", (1,), CHANGE, client.session)
+        assert client.send_one_way(lock, "release", (1,), CHANGE, client.session)
         assert client.call(lock, "echo", (), READ).value == ()
         until(lambda: caplog.records)
     assert "release of Lock 'orders' was refused" in caplog.text
@@ -83,7 +83,7 @@ def test_forked_child_does_not_resend_parents_tell(fake: Fake, run: Any) -> None
     program = run("""
         jobs = target("jobs")
         session = call(jobs, "echo", (), READ).session
-        assert runtime.client().tell(jobs, "done", (), CHANGE, session)
+        assert runtime.client().send_one_way(jobs, "done", (), CHANGE, session)
         child = os.fork()
         if child == 0:
             os._exit(call(jobs, "echo", (7,), READ).value[0])
@@ -112,7 +112,7 @@ def test_tell_is_not_delayed_while_another_answer_is_expected(
     fake.on_call = lambda call: call.operation == "unanswered"
     unanswered = client.begin(jobs, "unanswered", (), READ)
     monkeypatch.setattr("dthreading._client.calls.client._tell_flags", lambda _: pytest.fail("it may be delayed"))
-    assert client.tell(jobs, "done", (), CHANGE, client.session)
+    assert client.send_one_way(jobs, "done", (), CHANGE, client.session)
     client.leave(unanswered)
 
 
