@@ -420,9 +420,15 @@ class Client(BaseClient):
                 self._submit(call, may_block=False)
             if is_awaited:
                 if not service.threaded:
-                    raise GroupUnreachable(f"{describe_call(call)}: the interpreter is shutting down")  # noqa: TRY301 -
-                    to undo it if (link := service.dialer.link) is not None: link.role.awaited = True if not
-                    link.role.ours: service.wake() return call except BaseException: self.leave(call) raise
+                    raise GroupUnreachable(f"{describe_call(call)}: the interpreter is shutting down")  # noqa: TRY301 - to undo it
+                if (link := service.dialer.link) is not None:
+                    link.role.awaited = True
+                    if not link.role.ours:
+                        service.wake()
+            return call
+        except BaseException:
+            self.leave(call)
+            raise
 
     def may_wait(self) -> bool:
         """Whether the calling thread may block: another thread would read its answer."""
