@@ -121,3 +121,17 @@ async def test_subclass_keeps_the_clear_of_its_other_base(placement):
         pass
 
     assert Jobs(**placement).clear() == "own"
+
+
+async def test_subclass_that_gets_twice_for_a_block_does_not_wait_for_that_block(placement):
+    class Pairs(asyncio.Queue):
+        async def get(self):
+            return await super().get(), await super().get()
+
+    jobs = Pairs(**placement)
+    await jobs.put(1)
+    await jobs.shutdown()
+    with pytest.raises(SHUT_DOWN):
+        async with jobs.task(timeout=1):
+            pass
+    assert await jobs.peek(9) == [1]

@@ -68,3 +68,16 @@ def test_immediate_shutdown_does_not_wait_for_blocks(make_queue, background):
         jobs.shutdown(immediate=True)
         with pytest.raises(queue.ShutDown):
             getter.result()
+
+
+def test_subclass_that_gets_twice_for_a_block_does_not_wait_for_that_block(late_group):
+    class Pairs(queue.Queue):
+        def get(self, block=True, timeout=None):
+            return super().get(block, timeout), super().get(block, timeout)
+
+    jobs = Pairs(name="jobs")
+    jobs.put(1)
+    jobs.shutdown()
+    with pytest.raises(queue.ShutDown), jobs.task(timeout=1):
+        pass
+    assert jobs.peek(9) == [1]

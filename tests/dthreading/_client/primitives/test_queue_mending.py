@@ -152,3 +152,15 @@ def test_subclass_keeps_its_own_clear_and_peek(late_group):
     jobs.put(1)
     jobs.shutdown(immediate=True)
     assert (jobs.peek(), jobs.clear, jobs.peek_failed(), jobs.qsize()) == ("own", None, [], 0)
+
+
+@pytest.mark.parametrize(("early", "late"), [(1, 2), ((1, "a"), (2, "b"))])
+def test_retried_item_without_recorded_priority_goes_to_the_tail(late_group, early, late):
+    jobs = queue.PriorityQueue(name="jobs", max_deliveries=2)
+    jobs.failed.put("repaired")
+    assert (jobs.retry_failed(), fail(jobs.task())) == (1, "repaired")
+    jobs.put(late)
+    assert jobs.peek(9) == [late, "repaired"]
+    assert (jobs.get(), fail(jobs.task()), jobs.retry_failed()) == (late, "repaired", 1)
+    jobs.put_many([late, early])
+    assert drain(jobs) == [early, late, "repaired"]

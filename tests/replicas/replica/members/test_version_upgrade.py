@@ -178,3 +178,26 @@ def test_on_demand_upgrade_beside_an_open_block(
         group.send(1, 1, wire.Call(session, 0, number, 1, name, values, False))
         group.pass_ms(100)
     assert versions(group) == {expected}
+
+
+PUT, TASK, SHUTDOWN = ("put", (False, b"item")), ("get_many", (False, 1, 1, 2)), ("shutdown", (False,))
+
+
+@pytest.mark.parametrize(
+    ("earlier", "first", "expected"),
+    [([PUT, TASK], SHUTDOWN, 5), ([PUT, SHUTDOWN], TASK, 5), ([PUT, SHUTDOWN], ("get_many", (False, 1, 1, 0)), 4)],
+    ids=["shutdown beside a block", "block after a shutdown", "batch after a shutdown"],
+)
+def test_on_demand_upgrade_for_call_that_arrives_with_its_attach(
+    earlier: list[tuple[str, tuple[object, ...]]], first: tuple[str, tuple[object, ...]], expected: int
+) -> None:
+    group = Group(1, version=1, on_demand=True)
+    session, late = attached(group, "Queue", 0, False), group.open(1, 2)
+    for number, call in enumerate(earlier, 1):
+        group.send(1, 1, wire.Call(session, 0, number, 1, *call, False))
+        group.pass_ms(100)
+    attach = wire.Attach(late, 1, "test", "x", "Queue", (0, False), 0, True)
+    group.replicas[1].on_client_message(2, attach, codec.encode(attach))
+    group.send(1, 2, wire.Call(late, 0, 1, 1, *first, False))
+    group.pass_ms(100)
+    assert versions(group) == {expected}
