@@ -106,12 +106,14 @@ class Queue(FailingQueue, Resizable):
             raise Refused("shutdown")
         return self.get_many(call, blocking, thread, most, block)
 
-    def version_to_serve(self, operation: str) -> int:
+    def version_to_serve(self, operation: str, arguments: tuple[Any, ...]) -> int:
         """The machine version from which that call has its present behaviour, if older ones differ in this state."""
         if operation == "fail_block":
             differs = self.max_deliveries > 0
         elif self.putters and operation in {"put", "offer", "put_many"}:
             differs = "put_many" in {operation, next(iter(self.putters)).operation.name}
+        elif self.is_shutdown and self.size and operation == "get_many" and any(arguments[3:]):
+            differs = True  # it opens a block, and the next getter may arrive before it is applied
         else:
             differs = self.deliveries.in_blocks > 0 and (self.is_shutdown or operation == "shutdown")
         return FAILURES_SINCE if differs else 0

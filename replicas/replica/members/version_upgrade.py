@@ -20,7 +20,7 @@ from dthreading.wire.notes import NOTES_SINCE, note_in
 from replicas.machine import log_commands
 from replicas.machine.core import Machine
 from replicas.objects import KINDS
-from replicas.objects.base import Refused, Replicated
+from replicas.objects.base import Replicated
 from replicas.objects.kinds.container_batches import has_large_batch
 from replicas.objects.kinds.queue import Queue
 from replicas.objects.machine_limits import CLASSES_SINCE, CLOCK_SINCE, MACHINE_VERSION, WORKERS_SINCE
@@ -55,11 +55,6 @@ def _needs() -> dict[str, dict[str, int]]:
 _NEEDS: Final = _needs()
 
 
-def _target_of(call: Call, machine: Machine) -> Replicated | Refused | None:
-    session = machine.sessions.get(call.session)
-    return None if session is None else session.handles.get(call.handle)
-
-
 class VersionUpgrade:
     """One replica's side: a follower reports its versions, and a leader makes the change."""
 
@@ -72,8 +67,8 @@ class VersionUpgrade:
         self._submit = submit
         self._heard: dict[tuple[int, int], int] = {}
         """By replica and version, the time of the last report."""
-        self._attaching: dict[tuple[int, int], str] = {}
-        """By session and handle, the kind of each `Attach` that may not be applied yet."""
+        self._attaching: dict[tuple[int, int], Attach] = {}
+        """By session and handle, each `Attach` that may not be applied yet."""
         self._making: dict[tuple[str, str], Attach] = {}
         """By namespace and name, the first of those that makes a semaphore or queue."""
         self._say_ms = self._now_ms = 0
@@ -84,14 +79,15 @@ class VersionUpgrade:
         """Upgrades the group ahead of a client's message, if its present version cannot serve that."""
         needed = 0
         if type(message) is Call:
+            kind, target = self._target_of(message, machine)
             if kinds := _NEEDS.get(message.operation):
-                needed = kinds.get(self._kind_of(message, machine), 0)
+                needed = kinds.get(kind, 0)
                 if message.operation in {"update", "splice", "stage"} and has_large_batch(message.arguments):
                     needed = CLOCK_SINCE  # to apply it in parts
-            if isinstance(queue := _target_of(message, machine), Queue):
-                needed = max(needed, queue.version_to_serve(message.operation))
+            if isinstance(target, Queue):
+                needed = max(needed, target.version_to_serve(message.operation, message.arguments))
         elif type(message) is Attach and message.kind in KINDS:
-            self._attaching[message.session, message.handle] = message.kind
+            self._attaching[message.session, message.handle] = message
             needed = KINDS[message.kind].version_needed(message.arguments)
             needed = max(needed, self._version_to_admit(message, machine))
         elif type(message) is Attach and message.create and note_in(message):
@@ -126,9 +122,13 @@ class VersionUpgrade:
             return found.version_to_admit(wanted)
         return RESIZE_SINCE if found and found.kind == wanted.kind and found.differs_in_limit(wanted.arguments) else 0
 
-    def _kind_of(self, call: Call, machine: Machine) -> str:
-        target = _target_of(call, machine)
-        return target.kind if isinstance(target, Replicated) else self._attaching.get((call.session, call.handle), "")
+    def _target_of(self, call: Call, machine: Machine) -> tuple[str, Replicated | None]:
+        """The kind of the call's object, and that object if it exists. Its `Attach` may not be applied yet."""
+        session = machine.sessions.get(call.session)
+        if session is not None and isinstance(target := session.handles.get(call.handle), Replicated):
+            return target.kind, target
+        wanted = self._attaching.get((call.session, call.handle))
+        return ("", None) if wanted is None else (wanted.kind, machine.registry.find(wanted.namespace, wanted.name))
 
     def knows(self, source: int, *arguments: object) -> None:
         """Records that a replica knows a version, and so all the earlier ones."""
